@@ -198,7 +198,7 @@ func (c *mqttConn) readPacket() error {
 	if size > 2*maxBodyBytes {
 		return fmt.Errorf("packet of %d bytes is too large", size)
 	}
-	c.packet = wire.Packet{Type: wire.Type(header >> 4), Flags: header & 15, Body: slices.Grow(c.packet.Body[:0], int(size))[:size]}
+	c.packet = wire.Packet{Type: header >> 4, Flags: header & 15, Body: slices.Grow(c.packet.Body[:0], int(size))[:size]}
 	_, err = io.ReadFull(c.reader, c.packet.Body)
 	return err
 }
@@ -233,8 +233,8 @@ func (c *mqttConn) send(slot int, batch []message) error {
 	return c.producer.ack(slot) // QoS 0 has no acknowledgement.
 }
 
-func (c *mqttConn) reply(t wire.Type, id uint16) {
-	c.replies = wire.AppendAck(c.replies, c.version, t, id, wire.Success)
+func (c *mqttConn) reply(t byte, id uint16) {
+	c.replies = wire.AppendAck(c.replies, c.version, t, id, packets.CodeSuccess.Code)
 }
 
 func (c *mqttConn) handleNext() error {
@@ -242,11 +242,11 @@ func (c *mqttConn) handleNext() error {
 		return err
 	}
 	switch t := c.packet.Type; {
-	case t == wire.PINGRESP:
+	case t == packets.Pingresp:
 		return nil
-	case t == wire.PUBLISH && c.consumer != nil:
+	case t == packets.Publish && c.consumer != nil:
 		return c.handlePublish()
-	case t == wire.PUBREL, c.producer != nil && (t == wire.PUBACK || t == wire.PUBREC || t == wire.PUBCOMP):
+	case t == packets.Pubrel, c.producer != nil && (t == packets.Puback || t == packets.Pubrec || t == packets.Pubcomp):
 		return c.handleAck()
 	}
 	return c.unexpectedPacket()
@@ -260,9 +260,9 @@ func (c *mqttConn) handlePublish() error {
 	c.consumer.deliver(p.Payload)
 	switch p.QoS {
 	case 1:
-		c.reply(wire.PUBACK, p.ID)
+		c.reply(packets.Puback, p.ID)
 	case 2:
-		c.reply(wire.PUBREC, p.ID)
+		c.reply(packets.Pubrec, p.ID)
 	}
 	return nil
 }
@@ -272,12 +272,12 @@ func (c *mqttConn) handleAck() error {
 	switch {
 	case err != nil:
 		return err
-	case ack.Reason >= wire.Unspecified:
-		return fmt.Errorf("server rejected a message with code %#02x", byte(ack.Reason))
-	case c.packet.Type == wire.PUBREC:
-		c.reply(wire.PUBREL, ack.ID)
-	case c.packet.Type == wire.PUBREL:
-		c.reply(wire.PUBCOMP, ack.ID)
+	case wire.Failed(ack.Reason):
+		return fmt.Errorf("server rejected a message with code %#02x", ack.Reason)
+	case c.packet.Type == packets.Pubrec:
+		c.reply(packets.Pubrel, ack.ID)
+	case c.packet.Type == packets.Pubrel:
+		c.reply(packets.Pubcomp, ack.ID)
 	default:
 		return c.producer.ack(int(ack.ID) - 1)
 	}

@@ -3,6 +3,8 @@ package mqtt
 import (
 	"slices"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -15,7 +17,7 @@ const maxAckBatch = 64
 // qos2Transition is a state change caused by a packet of the QoS 2 handshake. The broker must store the change before
 // it continues the handshake.
 type qos2Transition struct {
-	kind wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
+	kind byte // type of the packet received: PUBREC, PUBREL or PUBCOMP
 	id   uint16
 	// ticket is set only for a PUBREL. It is the position in the reply queue that is reserved for the broker's PUBCOMP.
 	ticket   uint64
@@ -30,16 +32,16 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	}
 	t, action := qos2Transition{kind: pk.Type, id: a.ID}, ackNone
 	c.Lock()
-	if pk.Type == wire.PUBREL {
+	if pk.Type == packets.Pubrel {
 		t.ticket, action = c.pubrelLocked(a.ID)
 	} else {
 		t.delivery, action, err = c.outbound.acknowledge(pk.Type, a)
 	}
 	switch action {
 	case ackResend:
-		c.writePubrelLocked(a.ID, wire.Success)
+		c.writePubrelLocked(a.ID, packets.CodeSuccess)
 	case ackUnknownID:
-		c.writePubrelLocked(a.ID, wire.IDNotFound)
+		c.writePubrelLocked(a.ID, packets.ErrPacketIdentifierNotFound)
 	case ackSettle, ackDone:
 		c.WakeLocked()
 	}
@@ -47,7 +49,7 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	switch {
 	case action == ackSettle:
 		c.settleLater(t.delivery, a.Reason)
-	case action == ackCommit && t.kind == wire.PUBREC && !t.delivery.persistent:
+	case action == ackCommit && t.kind == packets.Pubrec && !t.delivery.persistent:
 		c.settleQoS2([]qos2Transition{t})
 	case action == ackCommit:
 		if c.transitions = append(c.transitions, t); len(c.transitions) >= maxAckBatch {
@@ -65,18 +67,18 @@ func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
 	ticket, held := c.inbound.release(id)
 	switch {
 	case !held:
-		c.inbound.complete(ticket, wire.IDNotFound, nil)
+		c.inbound.complete(ticket, packets.ErrPacketIdentifierNotFound, nil)
 	case c.session.persistent:
 		return ticket, ackCommit
 	default:
-		c.inbound.complete(ticket, wire.Success, nil)
+		c.inbound.complete(ticket, packets.CodeSuccess, nil)
 	}
 	c.flushRepliesLocked()
 	return ticket, ackNone
 }
 
-func (c *conn) writePubrelLocked(id uint16, r wire.Reason) {
-	c.WriteLocked(wire.AppendAck(c.BufferLocked(), c.version, wire.PUBREL, id, r))
+func (c *conn) writePubrelLocked(id uint16, r packets.Code) {
+	c.WriteLocked(wire.AppendAck(c.BufferLocked(), c.version, packets.Pubrel, id, r.Code))
 }
 
 func deletion(r core.Receipt) core.Settlement {
@@ -87,11 +89,11 @@ func deletion(r core.Receipt) core.Settlement {
 //
 // An MQTT 5 acknowledgement can carry a reason code that reports a failure. If the message came from a $queue/NAME
 // subscription, such an acknowledgement acts as a NACK: the message is rejected instead of deleted.
-func (c *conn) settleLater(d inFlight, r wire.Reason) {
+func (c *conn) settleLater(d inFlight, reason byte) {
 	s, settlement := d.source, deletion(d.receipt)
-	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
+	if wire.Failed(reason) && s.kind == sourceShared && !s.shared.isGroup() {
 		settlement.Action = core.SettleReject
-	} else if r.Failed() {
+	} else if wire.Failed(reason) {
 		c.Client.CountDiscarded(discard.Rejected, s.queue, 1)
 	}
 	if len(s.acked) == 0 {
@@ -153,12 +155,12 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	tx := c.Client.Begin()
 	for i := range batch { // ignore errors: a batch is far too small to exceed the transaction's limits
 		switch t := &batch[i]; t.kind {
-		case wire.PUBREC:
+		case packets.Pubrec:
 			_ = c.session.putReleased(tx, t.id, t.delivery.receipt.Ref.Seq)
 			if settle {
 				_ = tx.Settle(t.delivery.source.queue, deletion(t.delivery.receipt))
 			}
-		case wire.PUBREL:
+		case packets.Pubrel:
 			_ = tx.DropRecord(state.WithID(state.In(c.session.key), t.id))
 		default:
 			_ = tx.DropRecord(state.WithID(state.Out(c.session.key), t.id))
@@ -184,11 +186,11 @@ func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
 	}
 	for i := range batch {
 		switch t := &batch[i]; t.kind {
-		case wire.PUBREC:
+		case packets.Pubrec:
 			c.outbound.committed(t.id)
-			c.writePubrelLocked(t.id, wire.Success)
-		case wire.PUBREL:
-			c.inbound.complete(t.ticket, wire.Success, nil)
+			c.writePubrelLocked(t.id, packets.CodeSuccess)
+		case packets.Pubrel:
+			c.inbound.complete(t.ticket, packets.CodeSuccess, nil)
 		default:
 			c.outbound.committed(t.id)
 		}

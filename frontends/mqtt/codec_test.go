@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -32,7 +34,7 @@ func TestEncoderSendsReasonStringOnlyIfAccepted(t *testing.T) {
 		{Version: wire.V311, ProblemInfo: true}:              "",
 	} {
 		e := newEncoder(&in)
-		if got := e.failure(wire.PUBACK, 7, wire.Errorf(wire.ImplementationError, "no")); string(got) != want {
+		if got := e.failure(packets.Puback, 7, wire.Errorf(packets.ErrImplementationSpecificError, "no")); string(got) != want {
 			t.Errorf("client with CONNECT %+v: encoded PUBACK = %x, want %x", in, got, want)
 		}
 	}

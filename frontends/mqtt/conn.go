@@ -7,6 +7,8 @@ import (
 	"net"
 	"os"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
@@ -86,7 +88,7 @@ func (c *conn) Serve() error {
 //
 // It returns [push.ErrIdle] if the last packet is one after which clients often stay silent.
 func (c *conn) handleBuffered() error {
-	var last wire.Type
+	var last byte
 	pk, ok, err := c.reader.Next()
 	for ; ok; pk, ok, err = c.reader.Next() {
 		c.server.packets.Add(1)
@@ -103,7 +105,7 @@ func (c *conn) handleBuffered() error {
 		return err
 	case !c.Wait(c.canReadLocked):
 		return net.ErrClosed
-	case last == wire.CONNECT, last == wire.SUBSCRIBE, last == wire.PINGREQ:
+	case last == packets.Connect, last == packets.Subscribe, last == packets.Pingreq:
 		return push.ErrIdle
 	}
 	return nil
@@ -134,31 +136,31 @@ func (c *conn) handle(pk *wire.Packet) error {
 		return c.connect(pk)
 	}
 	switch pk.Type {
-	case wire.PUBLISH:
+	case packets.Publish:
 		return c.publish(pk)
-	case wire.PUBACK, wire.PUBREC, wire.PUBREL, wire.PUBCOMP:
+	case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
 		return c.acknowledge(pk)
-	case wire.SUBSCRIBE, wire.UNSUBSCRIBE:
+	case packets.Subscribe, packets.Unsubscribe:
 		return c.changeSubscriptions(pk)
-	case wire.PINGREQ:
+	case packets.Pingreq:
 		if len(pk.Body) > 0 {
-			return wire.Errorf(wire.MalformedPacket, "PINGREQ must not have a body")
+			return wire.Errorf(packets.ErrMalformedPacket, "PINGREQ must not have a body")
 		}
 		c.Lock()
 		defer c.Unlock()
 		c.WriteStatelessLocked(wire.AppendPingresp(c.BufferLocked()))
 		return nil
-	case wire.DISCONNECT:
+	case packets.Disconnect:
 		d, err := wire.ParseDisconnect(pk, c.version)
 		if err == nil && d.SessionExpiry > 0 && c.session.record.Expiry == 0 {
-			return wire.Errorf(wire.ProtocolError, "DISCONNECT cannot raise a session expiry interval of 0")
+			return wire.Errorf(packets.ErrProtocolViolation, "DISCONNECT cannot raise a session expiry interval of 0")
 		}
 		c.disconnect = d
 		return cmp.Or(err, io.EOF)
-	case wire.AUTH:
-		return wire.Errorf(wire.ProtocolError, "unexpected AUTH")
+	case packets.Auth:
+		return wire.Errorf(packets.ErrProtocolViolation, "unexpected AUTH")
 	}
-	return wire.Errorf(wire.ProtocolError, "duplicate CONNECT")
+	return wire.Errorf(packets.ErrProtocolViolation, "duplicate CONNECT")
 }
 
 // respond sends an encoded packet after all earlier responses.
@@ -224,13 +226,13 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn]. If the argument is a *wire.Error, the DISCONNECT has that error's reason code.
 func (c *conn) Close(reason error) {
-	code := wire.AdministrativeAction
+	code := packets.ErrAdministrativeAction
 	if plugins.CredentialsEnded(reason) {
-		code = wire.NotAuthorized
+		code = packets.ErrNotAuthorized
 	} else if errors.Is(reason, budget.ErrExhausted) {
-		code = wire.QuotaExceeded
+		code = packets.ErrQuotaExceeded
 	} else if push.ShardLost(reason) {
-		code = wire.ServerUnavailable
+		code = packets.ErrServerUnavailable
 	}
 	c.Lock()
 	defer c.Unlock()
@@ -248,7 +250,7 @@ func (c *conn) closeLocked(fault *wire.Error) {
 		c.failure = fault
 	}
 	if c.loggedIn {
-		c.WriteStatelessLocked(append(c.BufferLocked(), c.encoder.failure(wire.DISCONNECT, 0, fault)...))
+		c.WriteStatelessLocked(append(c.BufferLocked(), c.encoder.failure(packets.Disconnect, 0, fault)...))
 	}
 	c.StopLocked()
 }
@@ -274,15 +276,15 @@ func (c *conn) Finish(err error) {
 	case c.StoppedLocked(), c.disconnect != nil:
 	case c.Draining():
 		drained = true
-		c.closeLocked(&wire.Error{Reason: wire.ServerShuttingDown})
+		c.closeLocked(&wire.Error{Reason: packets.ErrServerShuttingDown})
 	case errors.As(err, &fault):
 		c.closeLocked(fault)
 	case errors.Is(err, budget.ErrExhausted):
-		c.closeLocked(wire.Errorf(wire.QuotaExceeded, "%v", err))
+		c.closeLocked(wire.Errorf(packets.ErrQuotaExceeded, "%v", err))
 	case errors.Is(err, plugins.ErrBudgetExhausted):
-		c.closeLocked(wire.Errorf(wire.ServerBusy, "%v", err))
+		c.closeLocked(wire.Errorf(packets.ErrServerBusy, "%v", err))
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		c.closeLocked(wire.Errorf(wire.KeepAliveTimeout, "timed out waiting for a packet"))
+		c.closeLocked(wire.Errorf(packets.ErrKeepAliveTimeout, "timed out waiting for a packet"))
 	case c.version == 0 && err != io.EOF && frontends.IsTLS(c.Socket):
 		c.failure = err // the TLS handshake failed, usually because of a certificate
 	}
@@ -313,7 +315,7 @@ func (c *conn) closeSession(drained bool) {
 			// The client may already have received this QoS 2 message. If the message came from a shared subscription,
 			// returning it to the queue would deliver it to a second subscriber. Delete it instead (MQTT-4.8.2-5).
 			if d.source.kind == sourceShared {
-				c.settleLater(d, wire.Success)
+				c.settleLater(d, packets.CodeSuccess.Code)
 			}
 		}
 		c.flushAcks()

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/match"
@@ -30,7 +32,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {
 		var fault *wire.Error
-		if errors.As(err, &fault) && c.version < wire.V5 && fault.Reason != wire.UnsupportedVersion {
+		if errors.As(err, &fault) && c.version < wire.V5 && fault.Reason != packets.ErrUnsupportedProtocolVersion {
 			return err // MQTT 3 has no return code for a malformed CONNECT
 		}
 		return c.refuse(err)
@@ -74,27 +76,27 @@ func (c *conn) connect(pk *wire.Packet) error {
 // login authenticates the client, claims its client ID and opens its session.
 func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if in.EnhancedAuth {
-		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
+		return wire.Errorf(packets.ErrBadAuthenticationMethod, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
 	// If the credentials could not be checked in time, report a temporary error so that the client tries again. A
 	// client that is told its password is wrong might give up.
 	if errors.Is(err, plugins.ErrBusy) {
-		return wire.Errorf(wire.ServerBusy, "too many logins are waiting")
+		return wire.Errorf(packets.ErrServerBusy, "too many logins are waiting")
 	} else if errmatch.Any(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
-		return wire.Errorf(wire.ServerUnavailable, "authentication is temporarily unavailable")
+		return wire.Errorf(packets.ErrServerUnavailable, "authentication is temporarily unavailable")
 	} else if err != nil {
-		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
+		return wire.Errorf(packets.ErrBadUsernameOrPassword, "invalid user name or password")
 	}
 	if in.Will != nil && c.LoginAbandoned() {
-		return wire.Errorf(wire.ServerUnavailable, "the client disconnected during authentication")
+		return wire.Errorf(packets.ErrServerUnavailable, "the client disconnected during authentication")
 	}
 	if err := checkWill(in.Will); err != nil {
 		return err
 	}
 	if in.ClientID == "" {
 		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
-			return wire.Errorf(wire.BadClientID, "a client identifier is required")
+			return wire.Errorf(packets.ErrClientIdentifierNotValid, "a client identifier is required")
 		}
 		ack.AssignedID = "auto-" + core.NewMessageID().String()
 	}
@@ -103,7 +105,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	client, store := c.server.broker.Client(principal), c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
 	if !c.encoder.fits(ack.Append(nil, c.version)) {
-		return wire.Errorf(wire.PacketTooLarge, "CONNACK exceeds the client's maximum packet size")
+		return wire.Errorf(packets.ErrPacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
 	defer func() {
 		if errors.Is(err, errClientIDOwned) {
@@ -148,7 +150,7 @@ func (c *conn) refuse(err error) error {
 	c.Lock()
 	defer c.Unlock()
 	// Record the reason so that it is logged. Skip a wrong user name or password, which c.Login has already logged.
-	if fault.Reason != wire.BadUserOrPassword {
+	if fault.Reason != packets.ErrBadUsernameOrPassword {
 		c.failure = fault
 	}
 	for _, text := range []string{fault.Text, ""} {
@@ -166,11 +168,11 @@ func checkWill(w *wire.Will) error {
 	switch {
 	case w == nil:
 	case reservedTopic(w.Topic):
-		return wire.Errorf(wire.BadTopic, "will topic is reserved")
+		return wire.Errorf(packets.ErrTopicNameInvalid, "will topic is reserved")
 	case match.CheckTopic(w.Topic) != nil:
-		return wire.Errorf(wire.BadTopic, "will topic has too many levels")
+		return wire.Errorf(packets.ErrTopicNameInvalid, "will topic has too many levels")
 	case len(w.Users) > maxWillUserProperties, len(w.ContentType) > core.MaxGroupBytes:
-		return wire.Errorf(wire.QuotaExceeded, "will has too many user properties or too long a content type")
+		return wire.Errorf(packets.ErrQuotaExceeded, "will has too many user properties or too long a content type")
 	}
 	return nil
 }
@@ -189,7 +191,7 @@ func (c *conn) resumeQoS2() error {
 	}
 	for _, id := range released {
 		c.outbound.add(id, inFlight{state: stateReleased, qos: 2, persistent: true})
-		c.writePubrelLocked(id, wire.Success)
+		c.writePubrelLocked(id, packets.CodeSuccess)
 	}
 	return nil
 }

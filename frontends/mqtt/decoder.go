@@ -3,6 +3,8 @@ package mqtt
 import (
 	"time"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -41,14 +43,14 @@ func publisherName(clientID string) string { return "mqtt:" + clientID }
 //   - If it has both a name and an alias, the alias is remembered for later packets.
 func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	if p.Alias > maxAliases {
-		return "", wire.Errorf(wire.BadAlias, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
+		return "", wire.Errorf(packets.ErrTopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
 	}
 	if p.Alias > 0 && d.aliases == nil {
 		d.aliases = make([]string, maxAliases+1)
 	}
 	if len(p.Topic) == 0 { // ParsePublish accepts an empty topic only together with an alias
 		if d.aliases[p.Alias] == "" {
-			return "", wire.Errorf(wire.ProtocolError, "unknown topic alias %d", p.Alias)
+			return "", wire.Errorf(packets.ErrProtocolViolation, "unknown topic alias %d", p.Alias)
 		}
 		return d.aliases[p.Alias], nil
 	}

@@ -40,7 +40,7 @@ func (e *encoder) fits(packet []byte) bool {
 
 // failure encodes a DISCONNECT, PUBACK or PUBREC that reports an error. The error's text is included only if the client
 // accepts reason strings and the packet stays within the client's size limit.
-func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
+func (e *encoder) failure(t byte, id uint16, fault *wire.Error) []byte {
 	if b := wire.AppendFailure(nil, e.version, t, id, fault.Reason, fault.Text); e.problemInfo && e.fits(b) {
 		return b
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -11,9 +13,9 @@ import (
 )
 
 var (
-	errClientIDOwned = wire.Errorf(wire.NotAuthorized, "client identifier belongs to another user")
-	errSuperseded    = wire.Errorf(wire.ServerUnavailable, "a newer connection uses the client identifier")
-	errTakenOver     = wire.Errorf(wire.SessionTakenOver, "another connection took over the client identifier")
+	errClientIDOwned = wire.Errorf(packets.ErrNotAuthorized, "client identifier belongs to another user")
+	errSuperseded    = wire.Errorf(packets.ErrServerUnavailable, "a newer connection uses the client identifier")
+	errTakenOver     = wire.Errorf(packets.ErrSessionTakenOver, "another connection took over the client identifier")
 )
 
 // ignore returns nil if err matches one of the expected errors, and err otherwise.
@@ -32,44 +34,44 @@ func logError(log *slog.Logger, msg string, err error) {
 }
 
 // subscribeReason maps an error to a SUBACK reason code.
-func subscribeReason(err error) wire.Reason {
+func subscribeReason(err error) packets.Code {
 	switch {
 	case errmatch.Any(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
-		return wire.BadFilter
+		return packets.ErrTopicFilterInvalid
 	case errmatch.Any(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota):
-		return wire.QuotaExceeded
+		return packets.ErrQuotaExceeded
 	case errmatch.Any(err, core.ErrForbidden):
-		return wire.NotAuthorized
+		return packets.ErrNotAuthorized
 	case errmatch.Any(err, core.ErrCrossShard):
-		return wire.ImplementationError
+		return packets.ErrImplementationSpecificError
 	}
-	return wire.Unspecified
+	return packets.ErrUnspecifiedError
 }
 
 // reasonOf maps a core error to a reason code for packets other than SUBACK.
-func reasonOf(err error) wire.Reason {
+func reasonOf(err error) packets.Code {
 	switch {
 	case errmatch.Any(err, core.ErrRejected, core.ErrCrossShard):
-		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
+		return packets.ErrImplementationSpecificError // MQTT 5 uses this code for a valid packet that the server declines
 	case plugins.CredentialsEnded(err):
-		return wire.NotAuthorized
+		return packets.ErrNotAuthorized
 	case errmatch.Any(err, core.ErrInvalidTopic):
-		return wire.BadTopic
+		return packets.ErrTopicNameInvalid
 	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
-		return wire.QuotaExceeded
+		return packets.ErrQuotaExceeded
 	case errmatch.Any(err, core.ErrStopped, core.ErrDraining, context.Canceled):
-		return wire.ServerShuttingDown
+		return packets.ErrServerShuttingDown
 	case errmatch.Any(err, core.ErrNotPrimary, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
-		return wire.ServerUnavailable
+		return packets.ErrServerUnavailable
 	case errmatch.Any(err, core.ErrForbidden):
-		return wire.NotAuthorized
+		return packets.ErrNotAuthorized
 	}
-	return wire.Unspecified
+	return packets.ErrUnspecifiedError
 }
 
 // unavailable reports whether r means that this node can no longer serve clients.
-func unavailable(r wire.Reason) bool {
-	return r == wire.ServerShuttingDown || r == wire.ServerUnavailable
+func unavailable(r packets.Code) bool {
+	return r == packets.ErrServerShuttingDown || r == packets.ErrServerUnavailable
 }
 
 // coreError converts an error from the core into one that can be sent to the client. The text names the failed action

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
@@ -69,13 +71,13 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 	}
 	if reservedTopic(m.Topic) {
 		if c.version != wire.V5 {
-			return wire.Errorf(wire.BadTopic, "%v", errReservedTopic)
+			return wire.Errorf(packets.ErrTopicNameInvalid, "%v", errReservedTopic)
 		}
 		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
 	} else if err := c.Client.PublishTopicAsync(*m, nil); err != nil {
 		c.server.dropped.Add(1)
 		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
-		if r := reasonOf(err); unavailable(r) || r == wire.BadTopic {
+		if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid {
 			return coreError("publish", err)
 		}
 	}
@@ -98,7 +100,7 @@ func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64
 			c.published(ticket, qos, id, results, err)
 		})
 	}
-	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == wire.PUBREL && t.id == id }) {
+	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == packets.Pubrel && t.id == id }) {
 		// The client is reusing a packet ID that it has just released with PUBREL. Submit the deletion of the ID's old
 		// record before storing the new record.
 		c.flushAcks()
@@ -126,23 +128,23 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 		// partial failure, so an MQTT 3 publisher gets a normal acknowledgement. Without an acknowledgement, that
 		// publisher would resend the message forever.
 		if qos == 1 || !c.session.persistent {
-			c.finishPublish(ticket, wire.QuotaExceeded, nil)
+			c.finishPublish(ticket, packets.ErrQuotaExceeded, nil)
 			return
 		}
 		// Delete the stored packet ID before reporting the failure, because the client may reuse the ID as soon as it
 		// gets the PUBREC. The deletion needs its own goroutine, because a commit callback like this one must not
 		// block.
 		name := state.WithID(state.In(c.session.key), id)
-		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
+		go func() { c.finishPublish(ticket, packets.ErrQuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:
-		c.finishPublish(ticket, wire.NoMatchingSubscriber, err)
+		c.finishPublish(ticket, packets.CodeNoMatchingSubscribers, err)
 	default:
-		c.finishPublish(ticket, wire.Success, err)
+		c.finishPublish(ticket, packets.CodeSuccess, err)
 	}
 }
 
 // finishPublish sends the PUBACK or PUBREC. If the commit failed, it closes the connection instead.
-func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
+func (c *conn) finishPublish(ticket uint64, reason packets.Code, err error) {
 	c.Lock()
 	defer c.Unlock()
 	c.addCallbacksLocked(-1)
@@ -164,7 +166,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	switch {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
-	case fault.Reason == wire.NotAuthorized:
+	case fault.Reason == packets.ErrNotAuthorized:
 		// The ACL denied the message. Acknowledge it to an MQTT 3 client anyway, as Mosquitto does. Otherwise, the
 		// client would resend the message forever.
 		if c.version != wire.V5 {
@@ -174,7 +176,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
 	case errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard):
 		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
-	case fault.Reason == wire.Unspecified:
+	case fault.Reason == packets.ErrUnspecifiedError:
 		logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
 	}
 	c.Lock()

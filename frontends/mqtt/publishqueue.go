@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -46,7 +48,7 @@ func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
 	}
 	err := queueError(c.Client.PublishAsync(queue, m.Messages, countDrop))
 	countDrop(nil, err)
-	if r := reasonOf(err); unavailable(r) || r == wire.BadTopic && c.version != wire.V5 {
+	if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid && c.version != wire.V5 {
 		return coreError("publish", err)
 	}
 	return nil
@@ -58,11 +60,11 @@ func (c *conn) sendReliable(queue string, msgs []core.Message, ticket uint64) er
 		// Another shard refuses a message through this callback. An MQTT 5 client gets the same reason code as for a
 		// queue on this shard, and stays connected.
 		err = queueError(err)
-		if r := reasonOf(err); c.version == wire.V5 && r != wire.Unspecified && !unavailable(r) {
+		if r := reasonOf(err); c.version == wire.V5 && r != packets.ErrUnspecifiedError && !unavailable(r) {
 			c.finishPublish(ticket, r, nil)
 			return
 		}
-		c.finishPublish(ticket, wire.Success, err)
+		c.finishPublish(ticket, packets.CodeSuccess, err)
 	})
 }
 

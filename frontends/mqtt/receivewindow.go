@@ -1,15 +1,17 @@
 package mqtt
 
 import (
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 )
 
 // reply is a pending response to a client's packet.
 type reply struct {
-	kind   wire.Type
+	kind   byte
 	id     uint16
-	reason wire.Reason
+	reason byte
 	// freesSlot is true if this reply ends a PUBLISH that counts toward the server's Receive Maximum. The PUBLISH stops
 	// counting when the reply is sent.
 	freesSlot bool
@@ -40,11 +42,11 @@ func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) 
 // nor call w.complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
-		w.add(reply{kind: wire.PUBREC, id: id})
+		w.add(reply{kind: packets.Pubrec, id: id})
 		return 0, true, nil
 	}
 	if w.limit > 0 && w.used >= w.limit {
-		return 0, false, wire.Errorf(wire.ReceiveMaxExceeded, "more than %d unacknowledged messages", w.limit)
+		return 0, false, wire.Errorf(packets.ErrReceiveMaximum, "more than %d unacknowledged messages", w.limit)
 	}
 	w.used++
 	if qos == 2 {
@@ -53,11 +55,11 @@ func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate boo
 	return w.replies.Reserve(reply{kind: responseType(qos), id: id, freesSlot: qos == 1}), false, nil
 }
 
-func responseType(qos byte) wire.Type {
+func responseType(qos byte) byte {
 	if qos == 2 {
-		return wire.PUBREC
+		return packets.Pubrec
 	}
-	return wire.PUBACK
+	return packets.Puback
 }
 
 // hold marks a QoS 2 packet ID as in use. Pass counted=false for an ID restored from an earlier connection, which does
@@ -74,15 +76,15 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	counted, held := w.held[id]
 	delete(w.held, id)
-	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
+	return w.replies.Reserve(reply{kind: packets.Pubcomp, id: id, freesSlot: counted}), held
 }
 
 // complete fills in a reserved response. The ticket is the response's position in the reply queue. If raw is not nil,
 // those bytes are sent as the response packet.
-func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
+func (w *receiveWindow) complete(ticket uint64, reason packets.Code, raw []byte) {
 	r := w.replies.Complete(ticket)
-	r.reason, r.raw = reason, raw
-	if r.kind == wire.PUBREC && reason.Failed() { // a PUBREC that reports a failure ends the QoS 2 handshake
+	r.reason, r.raw = reason.Code, raw
+	if r.kind == packets.Pubrec && wire.Failed(r.reason) { // a PUBREC that reports a failure ends the QoS 2 handshake
 		r.freesSlot = true
 		delete(w.held, r.id)
 	}

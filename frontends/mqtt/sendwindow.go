@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -183,25 +185,25 @@ func (w *sendWindow) remove(id uint16) {
 }
 
 // acknowledge applies a PUBACK, PUBREC or PUBCOMP and returns the delivery that it refers to.
-func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, error) {
+func (w *sendWindow) acknowledge(t byte, a wire.Ack) (inFlight, ackAction, error) {
 	d, ok := w.deliveries[a.ID]
 	switch {
-	case !ok && t == wire.PUBREC && !a.Reason.Failed():
+	case !ok && t == packets.Pubrec && !wire.Failed(a.Reason):
 		return d, ackUnknownID, nil
-	case !ok, t == wire.PUBREC && d.state == stateReceived, t == wire.PUBCOMP && d.state == stateCompleted:
+	case !ok, t == packets.Pubrec && d.state == stateReceived, t == packets.Pubcomp && d.state == stateCompleted:
 		return d, ackNone, nil
-	case t == wire.PUBACK && d.qos == 2:
-		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBACK for a QoS 2 message")
-	case t == wire.PUBREC && d.qos != 2:
-		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBREC for a QoS 1 message")
-	case t == wire.PUBCOMP && d.state != stateReleased:
-		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBCOMP before PUBREL")
-	case t == wire.PUBREC && d.state != stateSent:
+	case t == packets.Puback && d.qos == 2:
+		return d, ackNone, wire.Errorf(packets.ErrProtocolViolation, "PUBACK for a QoS 2 message")
+	case t == packets.Pubrec && d.qos != 2:
+		return d, ackNone, wire.Errorf(packets.ErrProtocolViolation, "PUBREC for a QoS 1 message")
+	case t == packets.Pubcomp && d.state != stateReleased:
+		return d, ackNone, wire.Errorf(packets.ErrProtocolViolation, "PUBCOMP before PUBREL")
+	case t == packets.Pubrec && d.state != stateSent:
 		return d, ackResend, nil
-	case t == wire.PUBACK, t == wire.PUBREC && a.Reason.Failed():
+	case t == packets.Puback, t == packets.Pubrec && wire.Failed(a.Reason):
 		w.remove(a.ID)
 		return d, ackSettle, nil
-	case t == wire.PUBREC:
+	case t == packets.Pubrec:
 		d.state = stateReceived
 	case d.persistent:
 		// Do not reuse the packet ID until its stored record is deleted. After a crash, that record makes the broker

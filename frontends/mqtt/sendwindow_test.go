@@ -3,6 +3,8 @@ package mqtt
 import (
 	"testing"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -31,7 +33,7 @@ func TestSendWindowWaitsForPacketIDInUse(t *testing.T) {
 	equal(t, "credit while blocked", w.credit(false), 0)
 	w.reserve()
 	equal(t, "shared credit", w.credit(true), 98)
-	_, action, err := w.acknowledge(wire.PUBACK, wire.Ack{ID: id})
+	_, action, err := w.acknowledge(packets.Puback, wire.Ack{ID: id})
 	must(t, err)
 	equal(t, "action", action, ackSettle)
 	equal(t, "credit after PUBACK", w.credit(false), 100)
@@ -53,25 +55,25 @@ func TestSendWindowPersistentQoS2Flow(t *testing.T) {
 	d := inFlight{qos: 2, persistent: true}
 	d.receipt.Ref.Seq = 3
 	w.add(1, d)
-	for _, packet := range []wire.Type{wire.PUBACK, wire.PUBCOMP} {
+	for _, packet := range []byte{packets.Puback, packets.Pubcomp} {
 		if _, _, err := w.acknowledge(packet, wire.Ack{ID: 1}); err == nil {
 			t.Errorf("a QoS 2 delivery that awaits PUBREC accepted packet type %d, want an error", packet)
 		}
 	}
-	ack := func(packet wire.Type) ackAction {
+	ack := func(packet byte) ackAction {
 		_, action, err := w.acknowledge(packet, wire.Ack{ID: 1})
 		must(t, err)
 		return action
 	}
-	equal(t, "PUBREC", ack(wire.PUBREC), ackCommit)
-	equal(t, "PUBREC during the commit", ack(wire.PUBREC), ackNone)
+	equal(t, "PUBREC", ack(packets.Pubrec), ackCommit)
+	equal(t, "PUBREC during the commit", ack(packets.Pubrec), ackNone)
 	equal(t, "unconfirmed during the commit", w.unconfirmed(), []uint64{3, 9})
 	w.committed(1)
 	equal(t, "unconfirmed after the commit", w.unconfirmed(), []uint64{9})
-	equal(t, "PUBREC after the commit", ack(wire.PUBREC), ackResend)
-	equal(t, "PUBCOMP", ack(wire.PUBCOMP), ackCommit)
+	equal(t, "PUBREC after the commit", ack(packets.Pubrec), ackResend)
+	equal(t, "PUBCOMP", ack(packets.Pubcomp), ackCommit)
 	equal(t, "credit during the commit", w.credit(false), 0)
 	w.committed(1)
 	equal(t, "credit after the commit", w.credit(false), 1)
-	equal(t, "PUBREC after completion", ack(wire.PUBREC), ackUnknownID)
+	equal(t, "PUBREC after completion", ack(packets.Pubrec), ackUnknownID)
 }

@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -221,7 +223,7 @@ func (s *session) reserveSub(filter string, reserved *int, limit int) bool {
 func (s *session) saveSubs(requests []subscribeRequest) error {
 	changed := false
 	for i := range requests {
-		if r := &requests[i]; s.persistent && !r.code.Failed() {
+		if r := &requests[i]; s.persistent && !wire.Failed(r.code) {
 			changed = s.removeSub(r.Filter) || changed
 			if !r.Bound {
 				s.record.Subs, changed = append(s.record.Subs, r.Sub), true
@@ -282,7 +284,7 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if d != nil && d.HasExpiry {
 		s.setExpiry(d.SessionExpiry)
 	}
-	if d != nil && d.Reason == wire.Success { // only a normal disconnect cancels the will (MQTT-3.1.2-8)
+	if d != nil && d.Reason == packets.CodeDisconnect.Code { // only a normal disconnect cancels the will (MQTT-3.1.2-8)
 		rec.Will = nil
 	}
 	rec.Connected, rec.Deadline = false, now+int64(rec.Expiry)*1000

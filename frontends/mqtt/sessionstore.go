@@ -8,10 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
-	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
@@ -124,7 +125,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 		resume = err == nil
 	}
 	if !resume || !rec.Connected && rec.WillAt <= s.now() {
-		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
+		if err := s.publishWill(ctx, rec); reasonOf(err) == packets.ErrQuotaExceeded {
 			// There is no space to store the overdue will message. Drop the will and let the login proceed. Refusing
 			// the login would keep the client from consuming its backlog.
 			s.reportLostWill(rec, err)

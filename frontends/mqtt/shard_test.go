@@ -11,7 +11,6 @@ import (
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -37,17 +36,17 @@ func TestPublishToQueueOnAnotherShard(t *testing.T) {
 	for _, step := range []struct {
 		publish  string
 		response byte
-		want     wire.Reason
+		want     packets.Code
 	}{
-		{"qos=2 id=1 p=a", packets.Pubrec, wire.ImplementationError}, // the session and the queue are on different shards
-		{"qos=1 id=2 p=b", packets.Puback, wire.Success},
-		{"qos=1 id=3 p=b", packets.Puback, wire.Success},
-		{"qos=1 id=4 p=c", packets.Puback, wire.QuotaExceeded},
-		{"qos=1 id=5 p=d", packets.Puback, wire.QuotaExceeded},
+		{"qos=2 id=1 p=a", packets.Pubrec, packets.ErrImplementationSpecificError}, // the session and the queue are on different shards
+		{"qos=1 id=2 p=b", packets.Puback, packets.CodeSuccess},
+		{"qos=1 id=3 p=b", packets.Puback, packets.CodeSuccess},
+		{"qos=1 id=4 p=c", packets.Puback, packets.ErrQuotaExceeded},
+		{"qos=1 id=5 p=d", packets.Puback, packets.ErrQuotaExceeded},
 	} {
 		must(t, p.write("PUBLISH $queue/q.fifo "+step.publish))
-		if ack, err := p.await(step.response, testTimeout); err != nil || ack.ReasonCode != byte(step.want) {
-			t.Fatalf("%s: got reason code %#x, error %v; want %#x", step.publish, ack.ReasonCode, err, byte(step.want))
+		if ack, err := p.await(step.response, testTimeout); err != nil || ack.ReasonCode != step.want.Code {
+			t.Fatalf("%s: got reason code %#x, error %v; want %#x", step.publish, ack.ReasonCode, err, step.want.Code)
 		}
 	}
 	got, err := shards.Client(1).Receive(t.Context(), "q.fifo", core.ReceiveOptions{Max: 10, Visibility: time.Minute}, nil)
@@ -87,7 +86,7 @@ func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
 
 	shards.Network.Cut(0, 1)
 	_, _, err := first.Receive("q", testTimeout)
-	if want := fmt.Sprintf("disconnected: %x", byte(wire.ServerUnavailable)); err == nil || !strings.HasPrefix(err.Error(), want) {
+	if want := fmt.Sprintf("disconnected: %x", packets.ErrServerUnavailable.Code); err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Fatalf("got %v, want %q", err, want)
 	}
 	if n := shards.AwaitRequeued(1, "q"); n != 0 {

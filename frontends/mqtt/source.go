@@ -5,10 +5,11 @@ import (
 	"math"
 	"time"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
-	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -207,7 +208,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	case needsPubrel:
 		flow.state = stateReceived
 		c.outbound.add(p.ID, flow)
-		s.abandoned = append(s.abandoned, qos2Transition{kind: wire.PUBREC, id: p.ID, delivery: flow})
+		s.abandoned = append(s.abandoned, qos2Transition{kind: packets.Pubrec, id: p.ID, delivery: flow})
 	default:
 		s.finished = append(s.finished, deletion(d.Receipt))
 	}

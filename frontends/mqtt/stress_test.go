@@ -11,8 +11,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/mochi-mqtt/server/v2/packets"
-
-	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
 // TestNothingIsLostOrRepeated injects disconnects, crashes and out-of-order acknowledgements. It checks that:
@@ -248,7 +246,7 @@ func TestSharedSubscriptionLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	ack, err := p.await(packets.Suback, testTimeout)
-	if err != nil || len(ack.ReasonCodes) != len(filters) || ack.ReasonCodes[maxGroups-1] != 1 || ack.ReasonCodes[maxGroups] != byte(wire.QuotaExceeded) {
+	if err != nil || len(ack.ReasonCodes) != len(filters) || ack.ReasonCodes[maxGroups-1] != 1 || ack.ReasonCodes[maxGroups] != packets.ErrQuotaExceeded.Code {
 		t.Errorf("SUBACK has %d reason codes, ending in %x, error %v; want every filter granted except the last, which exceeds maxGroups", len(ack.ReasonCodes), ack.ReasonCodes[max(0, len(ack.ReasonCodes)-2):], err)
 	}
 }
@@ -266,8 +264,8 @@ func TestSessionRecordSizeLimit(t *testing.T) {
 		filters string
 		codes   []byte
 	}{
-		{long("a") + " " + long("b") + " " + long("c"), []byte{0, 0, byte(wire.QuotaExceeded)}},
-		{long("d") + " " + long("a") + " x:qos=0", []byte{byte(wire.QuotaExceeded), 0, 0}},
+		{long("a") + " " + long("b") + " " + long("c"), []byte{0, 0, packets.ErrQuotaExceeded.Code}},
+		{long("d") + " " + long("a") + " x:qos=0", []byte{packets.ErrQuotaExceeded.Code, 0, 0}},
 	} {
 		if err := p.write("SUBSCRIBE 1 " + c.filters); err != nil {
 			t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"github.com/mochi-mqtt/server/v2/packets"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/core"
@@ -29,13 +30,13 @@ type subscribeRequest struct {
 	state.Sub
 	retainHandling byte
 	shared         bool
-	previous       *state.Sub  // the subscription that this one replaces, or nil
-	code           wire.Reason // code for the SUBACK: the granted QoS, or the reason for failure
+	previous       *state.Sub // the subscription that this one replaces, or nil
+	code           byte       // code for the SUBACK: the granted QoS, or the reason for failure
 	err            error
 }
 
 func (r *subscribeRequest) wantsRetained() bool {
-	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && r.previous == nil)
+	return !wire.Failed(r.code) && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && r.previous == nil)
 }
 
 // leavesQoS0 reports whether the request changes an existing QoS 0 subscription to QoS 1 or 2.
@@ -46,7 +47,7 @@ func (r *subscribeRequest) leavesQoS0() bool {
 // check returns true if err is nil. Otherwise it marks the request as failed and returns false.
 func (r *subscribeRequest) check(err error) bool {
 	if err != nil {
-		r.code, r.err = subscribeReason(err), err
+		r.code, r.err = subscribeReason(err).Code, err
 	}
 	return err == nil
 }
@@ -65,11 +66,11 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 		return err
 	}
 	codes := make([]byte, len(in.Filters))
-	if !c.encoder.fits(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes)) {
-		return wire.Errorf(wire.PacketTooLarge, "response exceeds the client's maximum packet size")
+	if !c.encoder.fits(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes)) {
+		return wire.Errorf(packets.ErrPacketTooLarge, "response exceeds the client's maximum packet size")
 	}
 	c.flushAcks()
-	if pk.Type == wire.SUBSCRIBE {
+	if pk.Type == packets.Subscribe {
 		return c.subscribe(in, codes)
 	}
 	if err := c.unsubscribe(in, codes); err != nil {
@@ -77,7 +78,7 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	}
 	c.recountSubscriptions()
 	c.Announce()
-	c.respond(wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes))
+	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, codes))
 	return nil
 }
 
@@ -87,7 +88,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		q, shared := parseShared(f.Filter)
 		switch {
 		case shared && f.NoLocal:
-			return wire.Errorf(wire.ProtocolError, "No Local is not allowed on a shared subscription")
+			return wire.Errorf(packets.ErrProtocolViolation, "No Local is not allowed on a shared subscription")
 		case shared && !q.isGroup():
 			f.QoS = min(f.QoS, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
 		case !shared && c.bridge:
@@ -95,7 +96,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		}
 		r := &requests[i]
 		r.Sub = state.Sub{Filter: f.Filter, QoS: f.QoS, NoLocal: f.NoLocal, RetainPublished: f.RetainPublished, ID: in.SubscriptionID}
-		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, wire.Reason(f.QoS)
+		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.QoS
 	}
 	c.bindAll(requests)
 	c.recountSubscriptions()
@@ -111,12 +112,12 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 			filter := fmt.Sprintf("%.200s", r.Filter)
 			c.server.refusals.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "filter", filter, "reason", r.err)
 		}
-		if codes[i] = byte(requests[i].code); c.version != wire.V5 {
-			codes[i] = min(codes[i], byte(wire.Unspecified)) // MQTT 3 has a single failure code
+		if codes[i] = requests[i].code; c.version != wire.V5 {
+			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code
 		}
 	}
 	c.Announce()
-	c.respond(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes))
+	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
 			c.replayer.start(c.Context(), r.Sub, "", c.reliableQueue, c.qos0Queue)
@@ -309,7 +310,7 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 	config, queue := c.server.config, prefix+strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
 	_, err := c.Client.DeclareMemory(queue, core.QueueConfig{
 		Kind: core.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
-	}, c.Owner, func() { c.Close(wire.Errorf(wire.QuotaExceeded, "slow consumer: the session's queue is full")) })
+	}, c.Owner, func() { c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full")) })
 	return queue, err
 }
 
@@ -364,7 +365,7 @@ func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 			s.stop()
 			c.server.sessions.groups.leave(s.shared.sharedQueue, c.session.key)
 		} else if sub := c.subs.find(filter); sub == nil {
-			codes[i] = byte(wire.NoSubscription)
+			codes[i] = packets.CodeNoSubscriptionExisted.Code
 		} else if err = c.removeSubscription(sub); err == nil && sub.Bound {
 			unbinds.Go(func() error { return c.unbind(filter, c.reliableQueue) })
 		}

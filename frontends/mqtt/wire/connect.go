@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // Connect is a CONNECT packet. It shares no memory with the read buffer.
@@ -67,13 +69,13 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	name, b, err := cutBytes(pk.Body)
 	switch {
 	case err != nil || len(b) < 4:
-		return c, Errorf(MalformedPacket, "truncated CONNECT")
+		return c, Errorf(packets.ErrMalformedPacket, "truncated CONNECT")
 	case string(name) != "MQTT" && string(name) != "MQIsdp":
-		return c, Errorf(MalformedPacket, "the protocol is not MQTT")
+		return c, Errorf(packets.ErrMalformedPacket, "the protocol is not MQTT")
 	}
 	c.Version, c.Bridge = Version(b[0]&^flagBridge), b[0]&flagBridge != 0
 	if v := c.Version; v < V31 || v > V5 || (v == V31) != (string(name) == "MQIsdp") || v == V5 && c.Bridge {
-		return c, Errorf(UnsupportedVersion, "unsupported MQTT version %d", b[0])
+		return c, Errorf(packets.ErrUnsupportedProtocolVersion, "unsupported MQTT version %d", b[0])
 	}
 	flags := b[1]
 	c.Clean, c.KeepAlive, b = flags&flagClean != 0, binary.BigEndian.Uint16(b[2:]), b[4:]
@@ -87,25 +89,25 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 }
 
 func (c *Connect) parseProperties(b []byte) ([]byte, error) {
-	s, rest, err := properties(b, CONNECT)
+	s, rest, err := properties(b, packets.Connect)
 	for s.next() {
 		switch s.id {
-		case propSessionExpiry:
+		case packets.PropSessionExpiryInterval:
 			c.SessionExpiry = s.number
-		case propReceiveMax:
+		case packets.PropReceiveMaximum:
 			c.ReceiveMax = uint16(s.number)
-		case propMaxPacket:
+		case packets.PropMaximumPacketSize:
 			c.MaxPacket = s.number
-		case propAliasMax:
+		case packets.PropTopicAliasMaximum:
 			c.AliasMax = uint16(s.number)
-		case propProblemInfo:
+		case packets.PropRequestProblemInfo:
 			c.ProblemInfo = s.number == 1
-		case propAuthMethod:
+		case packets.PropAuthenticationMethod:
 			c.EnhancedAuth = true
 		}
 	}
-	if s.err == nil && s.seen&(1<<propAuthData) != 0 && !c.EnhancedAuth {
-		s.err = Errorf(ProtocolError, "authentication data without an authentication method")
+	if s.err == nil && s.seen&(1<<packets.PropAuthenticationData) != 0 && !c.EnhancedAuth {
+		s.err = Errorf(packets.ErrProtocolViolation, "authentication data without an authentication method")
 	}
 	return rest, cmp.Or(err, s.err)
 }
@@ -125,7 +127,7 @@ func (c *Connect) parsePayload(b []byte, flags byte) error {
 		password, b, err = cutBytes(b)
 	}
 	if err == nil && len(b) > 0 {
-		err = Errorf(MalformedPacket, "trailing bytes in CONNECT")
+		err = Errorf(packets.ErrMalformedPacket, "trailing bytes in CONNECT")
 	}
 	c.ClientID, c.User, c.Password = string(id), string(user), string(password)
 	return err
@@ -135,13 +137,13 @@ func checkFlags(version Version, flags byte) error {
 	qos := flags >> 3 & 3
 	switch {
 	case version != V31 && flags&flagReserved != 0:
-		return Errorf(MalformedPacket, "the reserved flag of CONNECT is set")
+		return Errorf(packets.ErrMalformedPacket, "the reserved flag of CONNECT is set")
 	case qos == 3:
-		return Errorf(MalformedPacket, "invalid will QoS 3")
+		return Errorf(packets.ErrMalformedPacket, "invalid will QoS 3")
 	case version != V31 && flags&flagWill == 0 && flags&(flagWillQoS1|flagWillQoS2|flagWillRetain) != 0:
-		return Errorf(MalformedPacket, "will QoS or retain flag set without a will")
+		return Errorf(packets.ErrMalformedPacket, "will QoS or retain flag set without a will")
 	case version != V5 && flags&flagPassword != 0 && flags&flagUser == 0:
-		return Errorf(MalformedPacket, "CONNECT has a password but no user name")
+		return Errorf(packets.ErrMalformedPacket, "CONNECT has a password but no user name")
 	}
 	return nil
 }
@@ -158,7 +160,7 @@ func (w *Will) parse(b []byte, v Version) (_ []byte, err error) {
 		return nil, err
 	}
 	if len(topic) == 0 || bytes.ContainsAny(topic, "+#") {
-		return nil, Errorf(BadTopic, "will topic is empty or contains a wildcard")
+		return nil, Errorf(packets.ErrTopicNameInvalid, "will topic is empty or contains a wildcard")
 	}
 	payload, b, err := cutBytes(b)
 	w.Topic, w.Payload = string(topic), bytes.Clone(payload)
@@ -169,19 +171,19 @@ func (w *Will) parseProperties(b []byte) ([]byte, error) {
 	s, rest, err := properties(b, will)
 	for s.next() {
 		switch s.id {
-		case propFormat:
+		case packets.PropPayloadFormat:
 			w.Format = s.number == 1
-		case propWillDelay:
+		case packets.PropWillDelayInterval:
 			w.Delay = s.number
-		case propExpiry:
+		case packets.PropMessageExpiryInterval:
 			w.Expiry = s.number
-		case propContentType:
+		case packets.PropContentType:
 			w.ContentType = string(s.value)
-		case propResponseTopic:
+		case packets.PropResponseTopic:
 			w.ResponseTopic = string(s.value)
-		case propCorrelation:
+		case packets.PropCorrelationData:
 			w.Correlation = bytes.Clone(s.value)
-		case propUser:
+		case packets.PropUser:
 			w.Users = append(w.Users, [2]string{string(s.value), string(s.second)})
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"unicode/utf8"
+
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // Version identifies an MQTT version by the Protocol Level byte of the CONNECT packet.
@@ -16,82 +18,26 @@ const (
 	V5   Version = 5
 )
 
-// Type is the type of a packet.
-type Type byte
-
-// Control packet types.
-const (
-	CONNECT     Type = 1
-	CONNACK     Type = 2
-	PUBLISH     Type = 3
-	PUBACK      Type = 4
-	PUBREC      Type = 5
-	PUBREL      Type = 6
-	PUBCOMP     Type = 7
-	SUBSCRIBE   Type = 8
-	SUBACK      Type = 9
-	UNSUBSCRIBE Type = 10
-	UNSUBACK    Type = 11
-	PINGREQ     Type = 12
-	PINGRESP    Type = 13
-	DISCONNECT  Type = 14
-	AUTH        Type = 15
-)
-
-// Reason is an MQTT 5 reason code.
-type Reason byte
-
-// Reason codes used by the broker (MQTT 5, section 2.4).
-const (
-	Success              Reason = 0x00
-	DisconnectWithWill   Reason = 0x04
-	NoMatchingSubscriber Reason = 0x10
-	NoSubscription       Reason = 0x11
-	Unspecified          Reason = 0x80
-	MalformedPacket      Reason = 0x81
-	ProtocolError        Reason = 0x82
-	ImplementationError  Reason = 0x83
-	UnsupportedVersion   Reason = 0x84
-	BadClientID          Reason = 0x85
-	BadUserOrPassword    Reason = 0x86
-	NotAuthorized        Reason = 0x87
-	ServerUnavailable    Reason = 0x88
-	ServerBusy           Reason = 0x89
-	ServerShuttingDown   Reason = 0x8B
-	BadAuthentication    Reason = 0x8C
-	KeepAliveTimeout     Reason = 0x8D
-	SessionTakenOver     Reason = 0x8E
-	BadFilter            Reason = 0x8F
-	BadTopic             Reason = 0x90
-	IDNotFound           Reason = 0x92
-	ReceiveMaxExceeded   Reason = 0x93
-	BadAlias             Reason = 0x94
-	PacketTooLarge       Reason = 0x95
-	QuotaExceeded        Reason = 0x97
-	AdministrativeAction Reason = 0x98
-	PayloadFormatInvalid Reason = 0x99
-)
-
-// Failed reports whether r indicates an error.
-func (r Reason) Failed() bool { return r >= Unspecified }
+// Failed reports whether a reason code indicates an error.
+func Failed(code byte) bool { return code >= packets.ErrUnspecifiedError.Code }
 
 // Error describes a malformed or refused packet, with the reason code to send to the client.
 type Error struct {
-	Reason Reason
+	Reason packets.Code
 	Text   string
 }
 
 // Error returns the text followed by the reason code.
-func (e *Error) Error() string { return fmt.Sprintf("%s (0x%02X)", e.Text, byte(e.Reason)) }
+func (e *Error) Error() string { return fmt.Sprintf("%s (0x%02X)", e.Text, e.Reason.Code) }
 
 // Errorf returns an Error with formatted text.
-func Errorf(r Reason, format string, args ...any) *Error {
+func Errorf(r packets.Code, format string, args ...any) *Error {
 	return &Error{Reason: r, Text: fmt.Sprintf(format, args...)}
 }
 
 // Packet is an undecoded packet. Body is valid until the next [Reader.Fill].
 type Packet struct {
-	Type  Type
+	Type  byte // packet type, such as packets.Publish
 	Flags byte
 	Body  []byte
 	Size  int // bytes, including the fixed header
@@ -130,9 +76,9 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 	*p = Publish{QoS: pk.Flags >> 1 & 3, Dup: pk.Flags&8 != 0, Retain: pk.Flags&1 != 0}
 	switch {
 	case p.QoS == 3:
-		return Errorf(MalformedPacket, "invalid QoS 3 in PUBLISH")
+		return Errorf(packets.ErrMalformedPacket, "invalid QoS 3 in PUBLISH")
 	case p.QoS == 0 && p.Dup && v != V31:
-		return Errorf(MalformedPacket, "DUP flag set in a QoS 0 PUBLISH")
+		return Errorf(packets.ErrMalformedPacket, "DUP flag set in a QoS 0 PUBLISH")
 	}
 	b := pk.Body
 	var err error
@@ -151,11 +97,11 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 	}
 	p.Payload = b
 	if len(p.Topic) == 0 && p.Alias == 0 {
-		return Errorf(ProtocolError, "PUBLISH has no topic")
+		return Errorf(packets.ErrProtocolViolation, "PUBLISH has no topic")
 	}
 	for _, c := range p.Topic {
 		if c == '+' || c == '#' {
-			return Errorf(BadTopic, "topic name contains a wildcard")
+			return Errorf(packets.ErrTopicNameInvalid, "topic name contains a wildcard")
 		}
 	}
 	return nil
@@ -163,30 +109,30 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 
 // parseProperties decodes the properties at the start of b and returns the remaining bytes.
 func (p *Publish) parseProperties(b []byte) ([]byte, error) {
-	s, rest, err := properties(b, PUBLISH)
+	s, rest, err := properties(b, packets.Publish)
 	if err != nil {
 		return nil, err
 	}
 	for s.next() {
 		switch s.id {
-		case propFormat:
+		case packets.PropPayloadFormat:
 			p.Format = s.number == 1
-		case propExpiry:
+		case packets.PropMessageExpiryInterval:
 			p.Expiry, p.HasExpiry = s.number, true
-		case propContentType:
+		case packets.PropContentType:
 			p.ContentType = s.value
-		case propResponseTopic:
+		case packets.PropResponseTopic:
 			p.ResponseTopic = s.value
-		case propCorrelation:
+		case packets.PropCorrelationData:
 			p.Correlation = s.value
-		case propAlias:
+		case packets.PropTopicAlias:
 			if s.number == 0 {
-				return nil, Errorf(BadAlias, "topic alias must not be 0")
+				return nil, Errorf(packets.ErrTopicAliasInvalid, "topic alias must not be 0")
 			}
 			p.Alias = uint16(s.number)
-		case propSubscriptionID:
-			return nil, Errorf(ProtocolError, "clients must not send a subscription identifier in PUBLISH")
-		case propUser:
+		case packets.PropSubscriptionIdentifier:
+			return nil, Errorf(packets.ErrProtocolViolation, "clients must not send a subscription identifier in PUBLISH")
+		case packets.PropUser:
 			if p.Users == 0 {
 				p.users = s.all[s.at:]
 			}
@@ -199,9 +145,9 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 
 // EachUser calls visit with the user properties in order.
 func (p *Publish) EachUser(visit func(name, value []byte)) {
-	s := scanner{packetType: PUBLISH, all: p.users}
+	s := scanner{packetType: packets.Publish, all: p.users}
 	for s.next() {
-		if s.id == propUser {
+		if s.id == packets.PropUser {
 			visit(s.value, s.second)
 		}
 	}
@@ -210,7 +156,7 @@ func (p *Publish) EachUser(visit func(name, value []byte)) {
 // Ack is a PUBACK, PUBREC, PUBREL or PUBCOMP.
 type Ack struct {
 	ID     uint16
-	Reason Reason
+	Reason byte
 }
 
 // ParseAck reads an acknowledgement.
@@ -221,11 +167,11 @@ func ParseAck(pk *Packet, v Version) (Ack, error) {
 		return a, err
 	}
 	if v != V5 {
-		return a, Errorf(MalformedPacket, "trailing bytes in acknowledgement")
+		return a, Errorf(packets.ErrMalformedPacket, "trailing bytes in acknowledgement")
 	}
-	a.Reason = Reason(b[0])
-	if !a.Reason.validFor(pk.Type) {
-		return a, Errorf(ProtocolError, "invalid reason code 0x%02X for packet type %d", b[0], pk.Type)
+	a.Reason = b[0]
+	if a.Reason != packets.CodeSuccess.Code && !validAckReason(pk.Type, a.Reason) {
+		return a, Errorf(packets.ErrProtocolViolation, "invalid reason code 0x%02X for packet type %d", b[0], pk.Type)
 	}
 	if len(b) == 1 {
 		return a, nil
@@ -233,43 +179,40 @@ func ParseAck(pk *Packet, v Version) (Ack, error) {
 	return a, checkProperties(b[1:], pk.Type)
 }
 
-// validFor reports whether r is allowed in an acknowledgement of type t.
-func (r Reason) validFor(t Type) bool {
-	if t == PUBREL || t == PUBCOMP {
-		return r == Success || r == IDNotFound
+// validAckReason reports whether a reason code is allowed in an acknowledgement of type t.
+func validAckReason(t, code byte) bool {
+	if t == packets.Puback {
+		t = packets.Pubrec // both have the same codes, but mochi-mqtt lists them only for PUBREC
 	}
-	switch r {
-	case Success, NoMatchingSubscriber, Unspecified, ImplementationError, NotAuthorized, BadTopic, 0x91, QuotaExceeded, PayloadFormatInvalid:
-		return true
-	}
-	return false
+	pk := packets.Packet{FixedHeader: packets.FixedHeader{Type: t}, ReasonCode: code}
+	return pk.ReasonCodeValid()
 }
 
 func cutID(b []byte) (uint16, []byte, error) {
 	if len(b) < 2 {
-		return 0, nil, Errorf(MalformedPacket, "truncated packet")
+		return 0, nil, Errorf(packets.ErrMalformedPacket, "truncated packet")
 	}
 	id := binary.BigEndian.Uint16(b)
 	if id == 0 {
-		return 0, nil, Errorf(ProtocolError, "packet identifier must not be 0")
+		return 0, nil, Errorf(packets.ErrProtocolViolation, "packet identifier must not be 0")
 	}
 	return id, b[2:], nil
 }
 
 func cutBytes(b []byte) (value, rest []byte, err error) {
 	if len(b) < 2 {
-		return nil, nil, Errorf(MalformedPacket, "truncated packet")
+		return nil, nil, Errorf(packets.ErrMalformedPacket, "truncated packet")
 	}
 	n := int(binary.BigEndian.Uint16(b))
 	if len(b) < 2+n {
-		return nil, nil, Errorf(MalformedPacket, "truncated packet")
+		return nil, nil, Errorf(packets.ErrMalformedPacket, "truncated packet")
 	}
 	return b[2 : 2+n : 2+n], b[2+n:], nil
 }
 
 func cutText(b []byte) (value, rest []byte, err error) {
 	if value, rest, err = cutBytes(b); err == nil && !ValidText(value) {
-		err = Errorf(MalformedPacket, "string contains invalid UTF-8 or a null character")
+		err = Errorf(packets.ErrMalformedPacket, "string contains invalid UTF-8 or a null character")
 	}
 	return value, rest, err
 }

@@ -1,34 +1,14 @@
 package wire
 
-import "encoding/binary"
+import (
+	"encoding/binary"
 
-// Property identifiers (MQTT 5, section 2.2.2.2).
-const (
-	propFormat          = 1
-	propExpiry          = 2
-	propContentType     = 3
-	propResponseTopic   = 8
-	propCorrelation     = 9
-	propSubscriptionID  = 11
-	propSessionExpiry   = 17
-	propAssignedID      = 18
-	propServerKeepAlive = 19
-	propAuthMethod      = 21
-	propAuthData        = 22
-	propProblemInfo     = 23
-	propWillDelay       = 24
-	propResponseInfo    = 25
-	propReasonString    = 31
-	propReceiveMax      = 33
-	propAliasMax        = 34
-	propAlias           = 35
-	propUser            = 38
-	propMaxPacket       = 39
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // will is a made-up packet type that stands for a will message. It lets a will's properties be validated like those of
 // a real packet.
-const will Type = 16
+const will byte = 16
 
 // dataType is the encoding of a property value.
 type dataType uint8
@@ -46,46 +26,46 @@ const (
 
 // propertyType returns a property's encoding and a bit mask of the client packet types that may carry it.
 func propertyType(id byte) (dataType, uint32) {
-	const publishes = 1<<PUBLISH | 1<<will
-	const acks = 1<<PUBACK | 1<<PUBREC | 1<<PUBREL | 1<<PUBCOMP
+	const publishes = 1<<packets.Publish | 1<<will
+	const acks = 1<<packets.Puback | 1<<packets.Pubrec | 1<<packets.Pubrel | 1<<packets.Pubcomp
 	switch id {
-	case propFormat:
+	case packets.PropPayloadFormat:
 		return typeByte, publishes
-	case propExpiry:
+	case packets.PropMessageExpiryInterval:
 		return typeUint32, publishes
-	case propContentType, propResponseTopic:
+	case packets.PropContentType, packets.PropResponseTopic:
 		return typeString, publishes
-	case propCorrelation:
+	case packets.PropCorrelationData:
 		return typeBinary, publishes
-	case propSubscriptionID:
-		return typeVarint, 1<<PUBLISH | 1<<SUBSCRIBE
-	case propSessionExpiry:
-		return typeUint32, 1<<CONNECT | 1<<DISCONNECT
-	case propAuthMethod:
-		return typeString, 1<<CONNECT | 1<<AUTH
-	case propAuthData:
-		return typeBinary, 1<<CONNECT | 1<<AUTH
-	case propProblemInfo, propResponseInfo:
-		return typeByte, 1 << CONNECT
-	case propWillDelay:
+	case packets.PropSubscriptionIdentifier:
+		return typeVarint, 1<<packets.Publish | 1<<packets.Subscribe
+	case packets.PropSessionExpiryInterval:
+		return typeUint32, 1<<packets.Connect | 1<<packets.Disconnect
+	case packets.PropAuthenticationMethod:
+		return typeString, 1<<packets.Connect | 1<<packets.Auth
+	case packets.PropAuthenticationData:
+		return typeBinary, 1<<packets.Connect | 1<<packets.Auth
+	case packets.PropRequestProblemInfo, packets.PropRequestResponseInfo:
+		return typeByte, 1 << packets.Connect
+	case packets.PropWillDelayInterval:
 		return typeUint32, 1 << will
-	case propReasonString:
-		return typeString, acks | 1<<DISCONNECT | 1<<AUTH
-	case propReceiveMax, propAliasMax:
-		return typeUint16, 1 << CONNECT
-	case propAlias:
-		return typeUint16, 1 << PUBLISH
-	case propUser:
-		return typeStringPair, publishes | acks | 1<<CONNECT | 1<<SUBSCRIBE | 1<<UNSUBSCRIBE | 1<<DISCONNECT | 1<<AUTH
-	case propMaxPacket:
-		return typeUint32, 1 << CONNECT
+	case packets.PropReasonString:
+		return typeString, acks | 1<<packets.Disconnect | 1<<packets.Auth
+	case packets.PropReceiveMaximum, packets.PropTopicAliasMaximum:
+		return typeUint16, 1 << packets.Connect
+	case packets.PropTopicAlias:
+		return typeUint16, 1 << packets.Publish
+	case packets.PropUser:
+		return typeStringPair, publishes | acks | 1<<packets.Connect | 1<<packets.Subscribe | 1<<packets.Unsubscribe | 1<<packets.Disconnect | 1<<packets.Auth
+	case packets.PropMaximumPacketSize:
+		return typeUint32, 1 << packets.Connect
 	}
 	return typeNone, 0
 }
 
 // scanner iterates over encoded properties.
 type scanner struct {
-	packetType Type
+	packetType byte
 	all        []byte
 	pos        int
 	seen       uint64
@@ -102,25 +82,25 @@ type scanner struct {
 }
 
 // properties returns a scanner for the properties at the start of b. It also returns the bytes that follow them.
-func properties(b []byte, packetType Type) (scanner, []byte, error) {
+func properties(b []byte, packetType byte) (scanner, []byte, error) {
 	n, size, err := cutVarint(b)
 	if err != nil {
 		return scanner{}, nil, err
 	}
 	if n > len(b)-size {
-		return scanner{}, nil, Errorf(MalformedPacket, "truncated properties")
+		return scanner{}, nil, Errorf(packets.ErrMalformedPacket, "truncated properties")
 	}
 	return scanner{packetType: packetType, all: b[size : size+n]}, b[size+n:], nil
 }
 
 // checkProperties validates the properties in b and checks that no bytes follow them.
-func checkProperties(b []byte, packetType Type) error {
+func checkProperties(b []byte, packetType byte) error {
 	s, rest, err := properties(b, packetType)
 	if err != nil {
 		return err
 	}
 	if len(rest) > 0 {
-		return Errorf(MalformedPacket, "trailing bytes after properties")
+		return Errorf(packets.ErrMalformedPacket, "trailing bytes after properties")
 	}
 	for s.next() {
 	}
@@ -137,11 +117,11 @@ func (s *scanner) next() bool {
 	s.pos++
 	f, packetType := propertyType(s.id)
 	if packetType&(1<<s.packetType) == 0 {
-		s.err = Errorf(MalformedPacket, "property %d is not allowed in this packet", s.id)
+		s.err = Errorf(packets.ErrMalformedPacket, "property %d is not allowed in this packet", s.id)
 		return false
 	}
-	if s.seen&(1<<s.id) != 0 && s.id != propUser && (s.id != propSubscriptionID || s.packetType != PUBLISH) {
-		s.err = Errorf(ProtocolError, "duplicate property %d", s.id)
+	if s.seen&(1<<s.id) != 0 && s.id != packets.PropUser && (s.id != packets.PropSubscriptionIdentifier || s.packetType != packets.Publish) {
+		s.err = Errorf(packets.ErrProtocolViolation, "duplicate property %d", s.id)
 		return false
 	}
 	s.seen |= 1 << s.id
@@ -150,11 +130,11 @@ func (s *scanner) next() bool {
 		s.err = s.validate()
 	}
 	switch {
-	case s.id == propFormat && s.number == 0:
+	case s.id == packets.PropPayloadFormat && s.number == 0:
 		s.zeros |= ZeroFormat
-	case s.id == propContentType && len(s.value) == 0:
+	case s.id == packets.PropContentType && len(s.value) == 0:
 		s.zeros |= ZeroContentType
-	case s.id == propExpiry && s.number == 0:
+	case s.id == packets.PropMessageExpiryInterval && s.number == 0:
 		s.zeros |= ZeroExpiry
 	}
 	return s.err == nil
@@ -172,7 +152,7 @@ func (s *scanner) read(f dataType) (err error) {
 		size = 4
 	}
 	if len(b) < size {
-		return Errorf(MalformedPacket, "truncated property")
+		return Errorf(packets.ErrMalformedPacket, "truncated property")
 	}
 	rest := b[size:]
 	switch f {
@@ -205,18 +185,18 @@ func (s *scanner) read(f dataType) (err error) {
 func (s *scanner) validate() error {
 	bad := false
 	switch s.id {
-	case propFormat, propProblemInfo, propResponseInfo:
+	case packets.PropPayloadFormat, packets.PropRequestProblemInfo, packets.PropRequestResponseInfo:
 		bad = s.number > 1
-	case propReceiveMax, propMaxPacket, propSubscriptionID:
+	case packets.PropReceiveMaximum, packets.PropMaximumPacketSize, packets.PropSubscriptionIdentifier:
 		bad = s.number == 0
-	case propResponseTopic:
+	case packets.PropResponseTopic:
 		bad = len(s.value) == 0
 		for _, c := range s.value {
 			bad = bad || c == '+' || c == '#'
 		}
 	}
 	if bad {
-		return Errorf(ProtocolError, "invalid value for property %d", s.id)
+		return Errorf(packets.ErrProtocolViolation, "invalid value for property %d", s.id)
 	}
 	return nil
 }
@@ -225,17 +205,17 @@ func (s *scanner) validate() error {
 func cutVarint(b []byte) (n, size int, err error) {
 	for size < 4 {
 		if size == len(b) {
-			return 0, 0, Errorf(MalformedPacket, "truncated packet")
+			return 0, 0, Errorf(packets.ErrMalformedPacket, "truncated packet")
 		}
 		c := b[size]
 		n |= int(c&0x7f) << (7 * size)
 		size++
 		if c < 0x80 {
 			if c == 0 && size > 1 {
-				return 0, 0, Errorf(MalformedPacket, "variable byte integer is not minimally encoded")
+				return 0, 0, Errorf(packets.ErrMalformedPacket, "variable byte integer is not minimally encoded")
 			}
 			return n, size, nil
 		}
 	}
-	return 0, 0, Errorf(MalformedPacket, "variable byte integer exceeds four bytes")
+	return 0, 0, Errorf(packets.ErrMalformedPacket, "variable byte integer exceeds four bytes")
 }

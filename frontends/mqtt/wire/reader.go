@@ -3,6 +3,8 @@ package wire
 import (
 	"io"
 	"slices"
+
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // Sizes of a Reader's buffer, in bytes.
@@ -58,9 +60,9 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 	if len(b) == 0 {
 		return pk, false, nil
 	}
-	pk.Type, pk.Flags = Type(b[0]>>4), b[0]&15
-	if r.version == 0 && b[0] != byte(CONNECT)<<4 {
-		return pk, false, Errorf(ProtocolError, "the first packet is not CONNECT")
+	pk.Type, pk.Flags = b[0]>>4, b[0]&15
+	if r.version == 0 && b[0] != packets.Connect<<4 {
+		return pk, false, Errorf(packets.ErrProtocolViolation, "the first packet is not CONNECT")
 	}
 	if err := checkHeader(pk.Type, pk.Flags, r.version); err != nil {
 		return pk, false, err
@@ -70,7 +72,7 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 		return pk, false, err
 	}
 	if pk.Size = 1 + size + n; pk.Size > r.max {
-		return pk, false, Errorf(PacketTooLarge, "packet size %d exceeds the limit of %d bytes", pk.Size, r.max)
+		return pk, false, Errorf(packets.ErrPacketTooLarge, "packet size %d exceeds the limit of %d bytes", pk.Size, r.max)
 	}
 	if len(b) < pk.Size {
 		return pk, false, nil
@@ -96,21 +98,21 @@ func (r *Reader) length(b []byte) (n, size int, short bool, err error) {
 }
 
 // checkHeader validates the type and flags of a packet from a client.
-func checkHeader(t Type, flags byte, v Version) error {
+func checkHeader(t byte, flags byte, v Version) error {
 	want := byte(0)
 	switch t {
-	case PUBLISH:
+	case packets.Publish:
 		return nil
-	case PUBREL, SUBSCRIBE, UNSUBSCRIBE:
+	case packets.Pubrel, packets.Subscribe, packets.Unsubscribe:
 		want = 2
-	case CONNECT, PUBACK, PUBREC, PUBCOMP, PINGREQ, DISCONNECT, AUTH:
+	case packets.Connect, packets.Puback, packets.Pubrec, packets.Pubcomp, packets.Pingreq, packets.Disconnect, packets.Auth:
 	default:
-		return Errorf(ProtocolError, "clients must not send packet type %d", t)
+		return Errorf(packets.ErrProtocolViolation, "clients must not send packet type %d", t)
 	}
 	// Do not check the flags in MQTT 3.1. That version sets DUP on any resent packet, and does not require unused flags
 	// to have fixed values.
 	if flags != want && v != V31 {
-		return Errorf(MalformedPacket, "packet type %d has invalid flags %d", t, flags)
+		return Errorf(packets.ErrMalformedPacket, "packet type %d has invalid flags %d", t, flags)
 	}
 	return nil
 }

@@ -2,7 +2,10 @@ package wire
 
 import (
 	"cmp"
+	"slices"
 	"strings"
+
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // Filter is a topic filter with its subscription options.
@@ -31,7 +34,7 @@ func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
 	if err == nil && v == V5 {
 		var s scanner
 		for s, b, err = properties(b, pk.Type); s.next(); {
-			if s.id == propSubscriptionID {
+			if s.id == packets.PropSubscriptionIdentifier {
 				in.SubscriptionID = s.number
 			}
 		}
@@ -46,25 +49,25 @@ func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
 	case err != nil:
 		return nil, err
 	case len(in.Filters) == 0:
-		return nil, Errorf(ProtocolError, "at least one topic filter is required")
+		return nil, Errorf(packets.ErrProtocolViolation, "at least one topic filter is required")
 	case len(b) > 0:
-		return nil, Errorf(QuotaExceeded, "packet has more than %d topic filters", maxFilters)
+		return nil, Errorf(packets.ErrQuotaExceeded, "packet has more than %d topic filters", maxFilters)
 	}
 	return in, nil
 }
 
 // parse decodes the filter at the start of b and returns the remaining bytes.
-func (f *Filter) parse(b []byte, v Version, t Type) ([]byte, error) {
+func (f *Filter) parse(b []byte, v Version, t byte) ([]byte, error) {
 	text, b, err := cutText(b)
 	switch f.Filter = string(text); {
 	case err != nil:
 		return nil, err
 	case !validFilter(f.Filter):
-		return nil, Errorf(MalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", f.Filter)
-	case t == UNSUBSCRIBE:
+		return nil, Errorf(packets.ErrMalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", f.Filter)
+	case t == packets.Unsubscribe:
 		return b, nil
 	case len(b) == 0:
-		return nil, Errorf(MalformedPacket, "truncated SUBSCRIBE")
+		return nil, Errorf(packets.ErrMalformedPacket, "truncated SUBSCRIBE")
 	}
 	o := b[0]
 	if v == V31 {
@@ -72,10 +75,10 @@ func (f *Filter) parse(b []byte, v Version, t Type) ([]byte, error) {
 	}
 	f.QoS, f.NoLocal, f.RetainPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4&3
 	if f.QoS == 3 || o>>6 != 0 || v != V5 && o>>2 != 0 {
-		return nil, Errorf(MalformedPacket, "invalid subscription options 0x%02X", o)
+		return nil, Errorf(packets.ErrMalformedPacket, "invalid subscription options 0x%02X", o)
 	}
 	if f.RetainHandling == 3 {
-		return nil, Errorf(ProtocolError, "invalid retain handling option 3")
+		return nil, Errorf(packets.ErrProtocolViolation, "invalid retain handling option 3")
 	}
 	return b[1:], nil
 }
@@ -93,7 +96,7 @@ func validFilter(filter string) bool {
 
 // Disconnect is a DISCONNECT from a client.
 type Disconnect struct {
-	Reason        Reason
+	Reason        byte
 	HasExpiry     bool
 	SessionExpiry uint32
 }
@@ -106,20 +109,20 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 		return d, nil
 	}
 	if v != V5 {
-		return nil, Errorf(MalformedPacket, "MQTT 3 DISCONNECT must not have a body")
+		return nil, Errorf(packets.ErrMalformedPacket, "MQTT 3 DISCONNECT must not have a body")
 	}
-	d.Reason = Reason(b[0])
+	d.Reason = b[0]
 	if !d.validReason() {
-		return nil, Errorf(ProtocolError, "invalid reason code 0x%02X in DISCONNECT", b[0])
+		return nil, Errorf(packets.ErrProtocolViolation, "invalid reason code 0x%02X in DISCONNECT", b[0])
 	}
 	if len(b) == 1 {
 		return d, nil
 	}
-	if err := checkProperties(b[1:], DISCONNECT); err != nil {
+	if err := checkProperties(b[1:], packets.Disconnect); err != nil {
 		return nil, err
 	}
-	for s, _, _ := properties(b[1:], DISCONNECT); s.next(); { // validated above
-		if s.id == propSessionExpiry {
+	for s, _, _ := properties(b[1:], packets.Disconnect); s.next(); { // validated above
+		if s.id == packets.PropSessionExpiryInterval {
 			d.HasExpiry, d.SessionExpiry = true, s.number
 		}
 	}
@@ -128,10 +131,10 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 
 // validReason reports whether a client may send this reason code.
 func (d *Disconnect) validReason() bool {
-	switch d.Reason {
-	case Success, DisconnectWithWill, Unspecified, MalformedPacket, ProtocolError, ImplementationError, BadTopic, ReceiveMaxExceeded,
-		BadAlias, PacketTooLarge, 0x96, QuotaExceeded, AdministrativeAction, PayloadFormatInvalid:
-		return true
-	}
-	return false
+	return slices.ContainsFunc([]packets.Code{
+		packets.CodeDisconnect, packets.CodeDisconnectWillMessage, packets.ErrUnspecifiedError, packets.ErrMalformedPacket,
+		packets.ErrProtocolViolation, packets.ErrImplementationSpecificError, packets.ErrTopicNameInvalid,
+		packets.ErrReceiveMaximum, packets.ErrTopicAliasInvalid, packets.ErrPacketTooLarge, packets.ErrMessageRateTooHigh,
+		packets.ErrQuotaExceeded, packets.ErrAdministrativeAction, packets.ErrPayloadFormatInvalid,
+	}, func(c packets.Code) bool { return c.Code == d.Reason })
 }

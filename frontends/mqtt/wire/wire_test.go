@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/mochi-mqtt/server/v2/packets"
 )
 
 // parse decodes packets from the stream and returns the first error.
@@ -26,19 +28,19 @@ func parse(stream io.Reader, v Version) error {
 			continue
 		}
 		switch pk.Type {
-		case CONNECT:
+		case packets.Connect:
 			_, err = ParseConnect(&pk)
-		case PUBLISH:
+		case packets.Publish:
 			err = ParsePublish(&pk, v, &p)
 			p.EachUser(func(name, value []byte) { p.Users-- })
 			if err == nil && p.Users != 0 {
 				return errors.New("EachUser skipped user properties")
 			}
-		case SUBSCRIBE, UNSUBSCRIBE:
+		case packets.Subscribe, packets.Unsubscribe:
 			_, err = ParseSubscribe(&pk, v)
-		case DISCONNECT:
+		case packets.Disconnect:
 			_, err = ParseDisconnect(&pk, v)
-		case PUBACK, PUBREC, PUBREL, PUBCOMP:
+		case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
 			_, err = ParseAck(&pk, v)
 		}
 		if err != nil {
@@ -131,7 +133,7 @@ func TestReaderFreesLargeBuffer(t *testing.T) {
 func BenchmarkParsePublish(b *testing.B) {
 	o := Outgoing{Topic: []byte("device/17/up"), ID: 7, QoS: 1, Payload: make([]byte, 200), Properties: AppendUser(nil, "k", "v")}
 	packet := o.Append(nil, V5)
-	pk := Packet{Type: PUBLISH, Flags: packet[0] & 15, Body: packet[3:], Size: len(packet)}
+	pk := Packet{Type: packets.Publish, Flags: packet[0] & 15, Body: packet[3:], Size: len(packet)}
 	var p Publish
 	b.ReportAllocs()
 	for b.Loop() {
