@@ -38,16 +38,18 @@ func (c *conn) connect(pk *wire.Packet) error {
 		return c.refuse(err)
 	}
 	config := c.server.config
-	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
+	ack := wire.Connack{Properties: packets.Properties{
+		ReceiveMaximum: uint16(config.ReceiveMaximum), MaximumPacketSize: uint32(config.MaxPacket), TopicAliasMaximum: maxAliases,
+	}}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
 		// The server overrides the client's keep-alive with a value in whole seconds. Use at least 1, because 0 would
 		// turn the keep-alive off.
 		interval = max(limit, time.Second)
-		ack.HasKeepAlive, ack.KeepAlive = true, uint16(interval/time.Second)
+		ack.ServerKeepAliveFlag, ack.ServerKeepAlive = true, uint16(interval/time.Second)
 	}
-	ack.SessionExpiry = config.capExpiry(in.SessionExpiry)
-	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry
+	ack.SessionExpiryInterval = config.capExpiry(in.SessionExpiry)
+	ack.SessionExpiryIntervalFlag = ack.SessionExpiryInterval != in.SessionExpiry
 	if err := c.login(in, &ack); err != nil {
 		return c.refuse(err)
 	}
@@ -98,9 +100,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
 			return wire.Errorf(packets.ErrClientIdentifierNotValid, "a client identifier is required")
 		}
-		ack.AssignedID = "auto-" + core.NewMessageID().String()
+		ack.AssignedClientID = "auto-" + core.NewMessageID().String()
 	}
-	id := cmp.Or(in.ClientID, ack.AssignedID)
+	id := cmp.Or(in.ClientID, ack.AssignedClientID)
 	principal.ClientID = id
 	client, store := c.server.broker.Client(principal), c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
@@ -154,7 +156,8 @@ func (c *conn) refuse(err error) error {
 		c.failure = fault
 	}
 	for _, text := range []string{fault.Text, ""} {
-		if b := (&wire.Connack{Reason: fault.Reason, Text: text}).Append(nil, c.version); c.encoder.fits(b) {
+		ack := wire.Connack{Reason: fault.Reason, Properties: packets.Properties{ReasonString: text}}
+		if b := ack.Append(nil, c.version); c.encoder.fits(b) {
 			c.WriteStatelessLocked(append(c.BufferLocked(), b...))
 			break
 		}

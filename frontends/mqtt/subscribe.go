@@ -90,13 +90,13 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		case shared && f.NoLocal:
 			return wire.Errorf(packets.ErrProtocolViolation, "No Local is not allowed on a shared subscription")
 		case shared && !q.isGroup():
-			f.QoS = min(f.QoS, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
+			f.Qos = min(f.Qos, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
 		case !shared && c.bridge:
-			f.NoLocal, f.RetainPublished = true, true
+			f.NoLocal, f.RetainAsPublished = true, true
 		}
 		r := &requests[i]
-		r.Sub = state.Sub{Filter: f.Filter, QoS: f.QoS, NoLocal: f.NoLocal, RetainPublished: f.RetainPublished, ID: in.SubscriptionID}
-		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.QoS
+		r.Sub = state.Sub{Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, ID: uint32(f.Identifier)}
+		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.Qos
 	}
 	c.bindAll(requests)
 	c.recountSubscriptions()

@@ -12,8 +12,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// Encode encodes packet descriptions separated by ";". It uses the mochi-mqtt encoder, which is
-// independent of the code under test.
+// Encode encodes packet descriptions separated by ";". It uses the mochi-mqtt encoder.
 //
 //	CONNECT [v=5] id=a [clean] [keepalive=10] [user=u] [pass=p] [will=TOPIC:PAYLOAD] [willqos=1] [willretain]
 //	        [willdelay=5] [willuser=a:b] [expiry=60] [rm=2] [max=100] [alias=5] [noinfo] [auth=x]

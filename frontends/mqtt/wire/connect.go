@@ -3,7 +3,7 @@ package wire
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
+	"strings"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 )
@@ -62,74 +62,106 @@ const (
 // flagBridge is the bit that a Mosquitto bridge sets in the protocol version.
 const flagBridge = 0x80
 
-// ParseConnect decodes a CONNECT. It returns a non-nil Connect even on error, so that the caller can respond in the
-// client's protocol version. The Version field is 0 if decoding failed before the version was read.
+// ParseConnect decodes a CONNECT. It may modify pk.Body.
+//
+// It returns a non-nil Connect even on error, so that the caller can respond in the client's protocol version and
+// within its size limit. Version and MaxPacket are 0 if decoding failed before they were read.
 func ParseConnect(pk *Packet) (*Connect, error) {
-	c := &Connect{ReceiveMax: 65535, ProblemInfo: true}
-	name, b, err := cutBytes(pk.Body)
+	c := &Connect{}
+	if err := c.check(pk.Body); err != nil {
+		return c, err
+	}
+	in := packets.Packet{FixedHeader: packets.FixedHeader{Type: packets.Connect}}
+	if err := in.ConnectDecode(pk.Body); err != nil {
+		return c, Errorf(packets.ErrMalformedPacket, "%v", err)
+	}
+	// The strings that mochi-mqtt returns point into the read buffer, so they must be copied.
+	c.ClientID, c.Clean, c.KeepAlive = strings.Clone(in.Connect.ClientIdentifier), in.Connect.Clean, in.Connect.Keepalive
+	c.User, c.Password = string(in.Connect.Username), string(in.Connect.Password)
+	p := &in.Properties
+	c.SessionExpiry, c.ReceiveMax, c.AliasMax = p.SessionExpiryInterval, cmp.Or(p.ReceiveMaximum, 65535), p.TopicAliasMaximum
+	c.ProblemInfo = !p.RequestProblemInfoFlag || p.RequestProblemInfo == 1
+	if c.Will != nil {
+		c.Will.copyFrom(&in.Connect)
+	}
+	return c, nil
+}
+
+func (w *Will) copyFrom(in *packets.ConnectParams) {
+	w.Topic, w.Payload, w.QoS, w.Retain = strings.Clone(in.WillTopic), bytes.Clone(in.WillPayload), in.WillQos, in.WillRetain
+	p := &in.WillProperties
+	w.Format, w.Delay, w.Expiry = p.PayloadFormat == 1, p.WillDelayInterval, p.MessageExpiryInterval
+	w.ContentType, w.ResponseTopic = strings.Clone(p.ContentType), strings.Clone(p.ResponseTopic)
+	w.Correlation = bytes.Clone(p.CorrelationData)
+	for _, u := range p.User {
+		w.Users = append(w.Users, [2]string{strings.Clone(u.Key), strings.Clone(u.Val)})
+	}
+}
+
+// check validates the body of a CONNECT. It sets the fields that a refusal needs, and those that mochi-mqtt cannot
+// report: Bridge, EnhancedAuth and Will.Zeros.
+func (c *Connect) check(body []byte) error {
+	name, b, err := cutBytes(body)
 	switch {
 	case err != nil || len(b) < 4:
-		return c, Errorf(packets.ErrMalformedPacket, "truncated CONNECT")
+		return Errorf(packets.ErrMalformedPacket, "truncated CONNECT")
 	case string(name) != "MQTT" && string(name) != "MQIsdp":
-		return c, Errorf(packets.ErrMalformedPacket, "the protocol is not MQTT")
+		return Errorf(packets.ErrMalformedPacket, "the protocol is not MQTT")
 	}
 	c.Version, c.Bridge = Version(b[0]&^flagBridge), b[0]&flagBridge != 0
 	if v := c.Version; v < V31 || v > V5 || (v == V31) != (string(name) == "MQIsdp") || v == V5 && c.Bridge {
-		return c, Errorf(packets.ErrUnsupportedProtocolVersion, "unsupported MQTT version %d", b[0])
+		return Errorf(packets.ErrUnsupportedProtocolVersion, "unsupported MQTT version %d", b[0])
 	}
-	flags := b[1]
-	c.Clean, c.KeepAlive, b = flags&flagClean != 0, binary.BigEndian.Uint16(b[2:]), b[4:]
-	if err = checkFlags(c.Version, flags); err == nil && c.Version == V5 {
-		b, err = c.parseProperties(b)
+	flags, b := &b[1], b[4:]
+	if err = checkFlags(c.Version, *flags); err == nil && c.Version == V5 {
+		b, err = c.checkProperties(b)
 	}
 	if err != nil {
-		return c, err
+		return err
 	}
-	return c, c.parsePayload(b, flags)
+	return c.checkPayload(b, flags)
 }
 
-func (c *Connect) parseProperties(b []byte) ([]byte, error) {
+// checkProperties validates the properties at the start of b and returns the remaining bytes.
+func (c *Connect) checkProperties(b []byte) ([]byte, error) {
 	s, rest, err := properties(b, packets.Connect)
 	for s.next() {
-		switch s.id {
-		case packets.PropSessionExpiryInterval:
-			c.SessionExpiry = s.number
-		case packets.PropReceiveMaximum:
-			c.ReceiveMax = uint16(s.number)
-		case packets.PropMaximumPacketSize:
+		if s.id == packets.PropMaximumPacketSize {
 			c.MaxPacket = s.number
-		case packets.PropTopicAliasMaximum:
-			c.AliasMax = uint16(s.number)
-		case packets.PropRequestProblemInfo:
-			c.ProblemInfo = s.number == 1
-		case packets.PropAuthenticationMethod:
-			c.EnhancedAuth = true
 		}
 	}
-	if s.err == nil && s.seen&(1<<packets.PropAuthenticationData) != 0 && !c.EnhancedAuth {
+	c.EnhancedAuth = s.has(packets.PropAuthenticationMethod)
+	if s.err == nil && s.has(packets.PropAuthenticationData) && !c.EnhancedAuth {
 		s.err = Errorf(packets.ErrProtocolViolation, "authentication data without an authentication method")
 	}
 	return rest, cmp.Or(err, s.err)
 }
 
-func (c *Connect) parsePayload(b []byte, flags byte) error {
-	id, b, err := cutText(b)
-	if err == nil && flags&flagWill != 0 {
-		c.Will = &Will{QoS: flags >> 3 & 3, Retain: flags&flagWillRetain != 0}
-		b, err = c.Will.parse(b, c.Version)
+// checkPayload validates the client ID, will and credentials.
+//
+// An MQTT 3.1 client may set the user name or password flag and then omit the field. Later versions forbid that, and so
+// does mochi-mqtt. checkPayload therefore clears the flag of an omitted field.
+func (c *Connect) checkPayload(b []byte, flags *byte) error {
+	_, b, err := cutText(b)
+	if err == nil && *flags&flagWill != 0 {
+		c.Will = &Will{}
+		b, err = c.Will.check(b, c.Version)
 	}
-	// An MQTT 3.1 client may set the user name or password flag and then omit the field. Later versions forbid that.
-	var user, password []byte
-	if err == nil && flags&flagUser != 0 && (len(b) > 0 || c.Version != V31) {
-		user, b, err = cutText(b)
+	present := func(flag byte) bool {
+		if c.Version == V31 && len(b) == 0 {
+			*flags &^= flag
+		}
+		return *flags&flag != 0
 	}
-	if err == nil && flags&flagPassword != 0 && (len(b) > 0 || c.Version != V31) {
-		password, b, err = cutBytes(b)
+	if err == nil && present(flagUser) {
+		_, b, err = cutText(b)
+	}
+	if err == nil && present(flagPassword) {
+		_, b, err = cutBytes(b)
 	}
 	if err == nil && len(b) > 0 {
 		err = Errorf(packets.ErrMalformedPacket, "trailing bytes in CONNECT")
 	}
-	c.ClientID, c.User, c.Password = string(id), string(user), string(password)
 	return err
 }
 
@@ -148,10 +180,10 @@ func checkFlags(version Version, flags byte) error {
 	return nil
 }
 
-// parse decodes the will at the start of b and returns the remaining bytes.
-func (w *Will) parse(b []byte, v Version) (_ []byte, err error) {
+// check validates the will at the start of b, sets w.Zeros and returns the remaining bytes.
+func (w *Will) check(b []byte, v Version) (_ []byte, err error) {
 	if v == V5 {
-		if b, err = w.parseProperties(b); err != nil {
+		if w.Zeros, b, err = skipProperties(b, will); err != nil {
 			return nil, err
 		}
 	}
@@ -162,31 +194,6 @@ func (w *Will) parse(b []byte, v Version) (_ []byte, err error) {
 	if len(topic) == 0 || bytes.ContainsAny(topic, "+#") {
 		return nil, Errorf(packets.ErrTopicNameInvalid, "will topic is empty or contains a wildcard")
 	}
-	payload, b, err := cutBytes(b)
-	w.Topic, w.Payload = string(topic), bytes.Clone(payload)
+	_, b, err = cutBytes(b)
 	return b, err
-}
-
-func (w *Will) parseProperties(b []byte) ([]byte, error) {
-	s, rest, err := properties(b, will)
-	for s.next() {
-		switch s.id {
-		case packets.PropPayloadFormat:
-			w.Format = s.number == 1
-		case packets.PropWillDelayInterval:
-			w.Delay = s.number
-		case packets.PropMessageExpiryInterval:
-			w.Expiry = s.number
-		case packets.PropContentType:
-			w.ContentType = string(s.value)
-		case packets.PropResponseTopic:
-			w.ResponseTopic = string(s.value)
-		case packets.PropCorrelationData:
-			w.Correlation = bytes.Clone(s.value)
-		case packets.PropUser:
-			w.Users = append(w.Users, [2]string{string(s.value), string(s.second)})
-		}
-	}
-	w.Zeros = s.zeros
-	return rest, cmp.Or(err, s.err)
 }

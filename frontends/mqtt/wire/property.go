@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"encoding/binary"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -93,6 +94,14 @@ func properties(b []byte, packetType byte) (scanner, []byte, error) {
 	return scanner{packetType: packetType, all: b[size : size+n]}, b[size+n:], nil
 }
 
+// skipProperties validates the properties at the start of b. It returns their scanner.zeros and the bytes that follow.
+func skipProperties(b []byte, packetType byte) (zeros byte, rest []byte, err error) {
+	s, rest, err := properties(b, packetType)
+	for s.next() {
+	}
+	return s.zeros, rest, cmp.Or(err, s.err)
+}
+
 // checkProperties validates the properties in b and checks that no bytes follow them.
 func checkProperties(b []byte, packetType byte) error {
 	s, rest, err := properties(b, packetType)
@@ -107,6 +116,9 @@ func checkProperties(b []byte, packetType byte) error {
 	return s.err
 }
 
+// has reports whether the scanner has read a property with the given identifier.
+func (s *scanner) has(id byte) bool { return s.seen&(1<<id) != 0 }
+
 // next advances to the next property. It returns false at the end, or after setting s.err.
 func (s *scanner) next() bool {
 	if s.err != nil || s.pos == len(s.all) {
@@ -120,7 +132,7 @@ func (s *scanner) next() bool {
 		s.err = Errorf(packets.ErrMalformedPacket, "property %d is not allowed in this packet", s.id)
 		return false
 	}
-	if s.seen&(1<<s.id) != 0 && s.id != packets.PropUser && (s.id != packets.PropSubscriptionIdentifier || s.packetType != packets.Publish) {
+	if s.has(s.id) && s.id != packets.PropUser && (s.id != packets.PropSubscriptionIdentifier || s.packetType != packets.Publish) {
 		s.err = Errorf(packets.ErrProtocolViolation, "duplicate property %d", s.id)
 		return false
 	}

@@ -64,7 +64,7 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 	if r.version == 0 && b[0] != packets.Connect<<4 {
 		return pk, false, Errorf(packets.ErrProtocolViolation, "the first packet is not CONNECT")
 	}
-	if err := checkHeader(pk.Type, pk.Flags, r.version); err != nil {
+	if err := checkHeader(b[0], r.version); err != nil {
 		return pk, false, err
 	}
 	n, size, short, err := r.length(b[1:])
@@ -97,22 +97,19 @@ func (r *Reader) length(b []byte) (n, size int, short bool, err error) {
 	return 0, 0, true, nil
 }
 
-// checkHeader validates the type and flags of a packet from a client.
-func checkHeader(t byte, flags byte, v Version) error {
-	want := byte(0)
-	switch t {
+// checkHeader validates the first byte of a packet from a client. The flags of a PUBLISH are left to ParsePublish.
+func checkHeader(first byte, v Version) error {
+	switch t := first >> 4; t {
 	case packets.Publish:
 		return nil
-	case packets.Pubrel, packets.Subscribe, packets.Unsubscribe:
-		want = 2
-	case packets.Connect, packets.Puback, packets.Pubrec, packets.Pubcomp, packets.Pingreq, packets.Disconnect, packets.Auth:
-	default:
+	case packets.Reserved, packets.Connack, packets.Suback, packets.Unsuback, packets.Pingresp:
 		return Errorf(packets.ErrProtocolViolation, "clients must not send packet type %d", t)
 	}
 	// Do not check the flags in MQTT 3.1. That version sets DUP on any resent packet, and does not require unused flags
 	// to have fixed values.
-	if flags != want && v != V31 {
-		return Errorf(packets.ErrMalformedPacket, "packet type %d has invalid flags %d", t, flags)
+	var h packets.FixedHeader
+	if v != V31 && h.Decode(first) != nil {
+		return Errorf(packets.ErrMalformedPacket, "packet type %d has invalid flags %d", h.Type, first&15)
 	}
 	return nil
 }

@@ -1,83 +1,80 @@
 package wire
 
 import (
-	"cmp"
+	"bytes"
 	"slices"
 	"strings"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// Filter is a topic filter with its subscription options.
-type Filter struct {
-	Filter          string
-	QoS             byte
-	NoLocal         bool
-	RetainPublished bool // Retain As Published option
-	RetainHandling  byte // when to send retained messages: 0 always, 1 only for a new subscription, 2 never
-}
-
 // Subscribe is a SUBSCRIBE or UNSUBSCRIBE packet. It shares no memory with the read buffer.
 type Subscribe struct {
-	ID             uint16
-	SubscriptionID uint32 // 0 if absent
-	Filters        []Filter
+	ID      uint16
+	Filters packets.Subscriptions
 }
 
 // maxFilters limits the number of topic filters per packet.
 const maxFilters = 10_000
 
-// ParseSubscribe decodes a SUBSCRIBE or an UNSUBSCRIBE.
+// ParseSubscribe decodes a SUBSCRIBE or an UNSUBSCRIBE. It may modify pk.Body.
 func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
-	id, b, err := cutID(pk.Body)
-	in := &Subscribe{ID: id}
+	if err := checkSubscribe(pk, v); err != nil {
+		return nil, err
+	}
+	in := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: pk.Type}}
+	decode := in.SubscribeDecode
+	if pk.Type == packets.Unsubscribe {
+		decode = in.UnsubscribeDecode
+	}
+	if err := decode(pk.Body); err != nil {
+		return nil, Errorf(packets.ErrMalformedPacket, "%v", err)
+	}
+	for i := range in.Filters {
+		in.Filters[i].Filter = strings.Clone(in.Filters[i].Filter) // mochi-mqtt's strings point into the read buffer
+	}
+	return &Subscribe{ID: in.PacketID, Filters: in.Filters}, nil
+}
+
+// checkSubscribe validates a SUBSCRIBE or an UNSUBSCRIBE. It must run before mochi-mqtt's decoder, which panics if the
+// last filter has no options and which does not limit the number of filters.
+func checkSubscribe(pk *Packet, v Version) error {
+	_, b, err := cutID(pk.Body)
 	if err == nil && v == V5 {
-		var s scanner
-		for s, b, err = properties(b, pk.Type); s.next(); {
-			if s.id == packets.PropSubscriptionIdentifier {
-				in.SubscriptionID = s.number
-			}
+		_, b, err = skipProperties(b, pk.Type)
+	}
+	if err == nil && len(b) == 0 {
+		return Errorf(packets.ErrProtocolViolation, "at least one topic filter is required")
+	}
+	for n := 0; err == nil && len(b) > 0; n++ {
+		if n == maxFilters {
+			return Errorf(packets.ErrQuotaExceeded, "packet has more than %d topic filters", maxFilters)
 		}
-		err = cmp.Or(err, s.err)
+		b, err = checkFilter(b, v, pk.Type)
 	}
-	for err == nil && len(b) > 0 && len(in.Filters) < maxFilters {
-		var f Filter
-		b, err = f.parse(b, v, pk.Type)
-		in.Filters = append(in.Filters, f)
-	}
+	return err
+}
+
+// checkFilter validates the filter at the start of b, with its options, and returns the remaining bytes.
+func checkFilter(b []byte, v Version, t byte) ([]byte, error) {
+	filter, b, err := cutText(b)
 	switch {
 	case err != nil:
 		return nil, err
-	case len(in.Filters) == 0:
-		return nil, Errorf(packets.ErrProtocolViolation, "at least one topic filter is required")
-	case len(b) > 0:
-		return nil, Errorf(packets.ErrQuotaExceeded, "packet has more than %d topic filters", maxFilters)
-	}
-	return in, nil
-}
-
-// parse decodes the filter at the start of b and returns the remaining bytes.
-func (f *Filter) parse(b []byte, v Version, t byte) ([]byte, error) {
-	text, b, err := cutText(b)
-	switch f.Filter = string(text); {
-	case err != nil:
-		return nil, err
-	case !validFilter(f.Filter):
-		return nil, Errorf(packets.ErrMalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", f.Filter)
+	case !validFilter(filter):
+		return nil, Errorf(packets.ErrMalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", filter)
 	case t == packets.Unsubscribe:
 		return b, nil
 	case len(b) == 0:
 		return nil, Errorf(packets.ErrMalformedPacket, "truncated SUBSCRIBE")
 	}
-	o := b[0]
 	if v == V31 {
-		o &= 3 // keep only the QoS; MQTT 3.1 does not use the other bits
+		b[0] &= 3 // keep only the QoS; MQTT 3.1 ignores the other bits, but mochi-mqtt would reject them
 	}
-	f.QoS, f.NoLocal, f.RetainPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4&3
-	if f.QoS == 3 || o>>6 != 0 || v != V5 && o>>2 != 0 {
+	switch o := b[0]; {
+	case o&3 == 3 || o>>6 != 0 || v != V5 && o>>2 != 0:
 		return nil, Errorf(packets.ErrMalformedPacket, "invalid subscription options 0x%02X", o)
-	}
-	if f.RetainHandling == 3 {
+	case o>>4 == 3:
 		return nil, Errorf(packets.ErrProtocolViolation, "invalid retain handling option 3")
 	}
 	return b[1:], nil
@@ -85,13 +82,13 @@ func (f *Filter) parse(b []byte, v Version, t byte) ([]byte, error) {
 
 // validFilter reports whether a topic filter has valid syntax (MQTT 5, section 4.7). It does not check the broker's
 // limits on length and number of levels.
-func validFilter(filter string) bool {
-	for level := range strings.SplitSeq(filter, "/") {
-		if len(level) > 1 && strings.ContainsAny(level, "+#") {
+func validFilter(filter []byte) bool {
+	for level := range bytes.SplitSeq(filter, []byte("/")) {
+		if len(level) > 1 && bytes.ContainsAny(level, "+#") {
 			return false
 		}
 	}
-	return filter != "" && !strings.Contains(filter, "#/")
+	return len(filter) > 0 && !bytes.Contains(filter, []byte("#/"))
 }
 
 // Disconnect is a DISCONNECT from a client.
@@ -101,7 +98,8 @@ type Disconnect struct {
 	SessionExpiry uint32
 }
 
-// ParseDisconnect reads a DISCONNECT.
+// ParseDisconnect reads a DISCONNECT. It does not use mochi-mqtt's decoder, which ignores a reason code that no property
+// length follows. A client's request to publish its will would then be read as a normal disconnect.
 func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 	d := &Disconnect{}
 	b := pk.Body

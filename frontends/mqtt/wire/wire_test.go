@@ -15,7 +15,6 @@ import (
 func parse(stream io.Reader, v Version) error {
 	r := NewReader(stream, 64<<10)
 	r.Connected(v, 1<<20)
-	var p Publish
 	for {
 		pk, ok, err := r.Next()
 		if err != nil {
@@ -27,26 +26,31 @@ func parse(stream io.Reader, v Version) error {
 			}
 			continue
 		}
-		switch pk.Type {
-		case packets.Connect:
-			_, err = ParseConnect(&pk)
-		case packets.Publish:
-			err = ParsePublish(&pk, v, &p)
-			p.EachUser(func(name, value []byte) { p.Users-- })
-			if err == nil && p.Users != 0 {
-				return errors.New("EachUser skipped user properties")
-			}
-		case packets.Subscribe, packets.Unsubscribe:
-			_, err = ParseSubscribe(&pk, v)
-		case packets.Disconnect:
-			_, err = ParseDisconnect(&pk, v)
-		case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
-			_, err = ParseAck(&pk, v)
-		}
-		if err != nil {
+		if err := parsePacket(&pk, v); err != nil {
 			return err
 		}
 	}
+}
+
+func parsePacket(pk *Packet, v Version) (err error) {
+	switch pk.Type {
+	case packets.Connect:
+		_, err = ParseConnect(pk)
+	case packets.Publish:
+		var p Publish
+		err = ParsePublish(pk, v, &p)
+		p.EachUser(func(name, value []byte) { p.Users-- })
+		if err == nil && p.Users != 0 {
+			return errors.New("EachUser skipped user properties")
+		}
+	case packets.Subscribe, packets.Unsubscribe:
+		_, err = ParseSubscribe(pk, v)
+	case packets.Disconnect:
+		_, err = ParseDisconnect(pk, v)
+	case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
+		_, err = ParseAck(pk, v)
+	}
+	return err
 }
 
 func FuzzPackets(f *testing.F) {
