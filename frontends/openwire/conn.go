@@ -52,7 +52,7 @@ type conn struct {
 	// lock.
 	consumers map[localID]*consumer
 	keptBytes int64 // size of the messages in all consumers' keptLists; guarded by the lock
-	backlog   backlog
+	backlog   push.Backlog
 	keepAlive keepAlive
 	// clean is true if the connection was ended on purpose. Its unacknowledged messages then do not count as failed
 	// deliveries.
@@ -73,7 +73,7 @@ func (c *conn) Serve() error {
 	if err := c.negotiate(); err != nil {
 		return err
 	}
-	for early := 0; c.Wait(c.backlog.hasCapacity) && c.Context().Err() == nil; {
+	for early := 0; c.Wait(c.backlog.HasCapacity) && c.Context().Err() == nil; {
 		cmd, err := c.reader.Read()
 		if err != nil {
 			return err

@@ -7,47 +7,23 @@ import (
 	"github.com/leasemq/broker/frontends/push"
 )
 
-// While any of these limits is reached, the broker stops reading the client's commands.
-const (
-	maxPendingCommands = 1024
-	maxPendingBytes    = 8 << 20 // total size of the messages that await their commit
-	// maxResponseBytes limits the total size of unsent responses. Unsent messages do not count, so that a client that
-	// is slow to read its messages can still acknowledge them.
-	maxResponseBytes = 1 << 20
-)
-
-// backlog counts the work that a connection's commands have left unfinished.
-type backlog struct {
-	commands, bytes int // commands that await their commit, and their size
-	// These two fields together count the bytes of responses that have not been sent yet.
-	//   - oldResponses covers those queued before the latest socket write ended. The next write sends them.
-	//   - newResponses covers those queued since then.
-	oldResponses, newResponses int64
-}
-
-func (b *backlog) hasCapacity() bool {
-	return b.commands < maxPendingCommands && b.bytes <= maxPendingBytes && b.oldResponses+b.newResponses < maxResponseBytes
-}
-
 // flushed runs after each write to the socket.
 func (c *conn) flushed() {
 	c.Lock()
 	defer c.Unlock()
-	c.backlog.oldResponses, c.backlog.newResponses = min(c.backlog.newResponses, c.BufferedLocked()), 0
+	c.backlog.Flushed(c.BufferedLocked())
 }
 
 // beginCommit counts a command of the given size as pending. Call endCommitLocked when its result is known.
 func (c *conn) beginCommit(size int) {
 	c.Lock()
 	defer c.Unlock()
-	c.backlog.commands++
-	c.backlog.bytes += size
+	c.backlog.Begin(size)
 }
 
 // endCommitLocked undoes beginCommit and responds to the command.
 func (c *conn) endCommitLocked(h wire.Header, size int, err error) {
-	c.backlog.commands--
-	c.backlog.bytes -= size
+	c.backlog.End(size)
 	c.NotifyLocked()
 	c.respondLocked(h, err)
 }
@@ -60,7 +36,7 @@ func (c *conn) endCommit(h wire.Header, size int, err error) {
 }
 
 // awaitCommits blocks until the connection's earlier commands are durable or the connection is stopped.
-func (c *conn) awaitCommits() { c.Wait(func() bool { return c.backlog.commands == 0 }) }
+func (c *conn) awaitCommits() { c.Wait(c.backlog.Idle) }
 
 func (c *conn) respond(h wire.Header, err error) {
 	if err != nil || h.ResponseRequired {
@@ -95,7 +71,7 @@ func (c *conn) writeLocked(cmd wire.Command) {
 	before := c.BufferedLocked()
 	b, err := wire.Append(c.BufferLocked(), cmd, cmp.Or(c.version, wire.MaxVersion))
 	c.WriteLocked(b)
-	c.backlog.newResponses += c.BufferedLocked() - before
+	c.backlog.Responded(c.BufferedLocked() - before)
 	if err != nil {
 		c.server.LogError("encoding a command failed", err)
 		c.StopLocked()

@@ -86,7 +86,7 @@ func (s *server) newConn(base *push.Conn) push.Handler {
 
 // Serve executes frames until the connection ends.
 func (c *conn) Serve() error {
-	for c.Wait(c.replies.hasCapacity) && c.Context().Err() == nil {
+	for c.Wait(c.replies.HasCapacity) && c.Context().Err() == nil {
 		f, err := c.reader.Read()
 		if c.failed.Load() {
 			break
@@ -223,7 +223,7 @@ func (c *conn) release() {
 // that mode, writing a message counts as acknowledging it.
 func (c *conn) flushed() {
 	c.Lock()
-	c.replies.flushed(c.BufferedLocked())
+	c.replies.Flushed(c.BufferedLocked())
 	c.heartBeat.restart(c.Conn)
 	written := c.takeAutoAckedLocked()
 	c.Unlock()

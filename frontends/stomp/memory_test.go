@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	dest "github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -32,10 +33,10 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		// The server may accept a few frames more than maxReceiptBytes allows, because it is still handling one frame
+		// The server may accept a few frames more than push.MaxResponseBytes allows, because it is still handling one frame
 		// and writing one receipt when it reaches the limit.
-		if n := taken.Load(); n*size < maxReceiptBytes/2 || n*size > maxReceiptBytes+4*size {
-			t.Errorf("while the client read no receipts, the server accepted %d frames from it, want about %d", n, maxReceiptBytes/size)
+		if n := taken.Load(); n*size < push.MaxResponseBytes/2 || n*size > push.MaxResponseBytes+4*size {
+			t.Errorf("while the client read no receipts, the server accepted %d frames from it, want about %d", n, push.MaxResponseBytes/size)
 		}
 		r := frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 8, BodyBytes: 1})
 		for i := range 1 + count {

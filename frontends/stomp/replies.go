@@ -5,25 +5,12 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// Limits on the RECEIPT and ERROR frames that are waiting to be sent to one client. While any limit is reached, the
-// broker stops reading that client's frames.
-const (
-	maxPendingReplies = 1024
-	maxPendingBytes   = 8 << 20 // total size of the client frames that await a reply; see reply.size
-	// maxReceiptBytes limits the total size of unsent RECEIPT frames.
-	//
-	// Unsent MESSAGE frames do not count toward this limit, because that could cause a deadlock. Some clients finish
-	// writing before they read any messages. If the broker stopped reading from such a client, each side would wait for
-	// the other forever.
-	maxReceiptBytes = 1 << 20
-)
-
 // reply is a RECEIPT or ERROR that is waiting to be sent. A reply is queued only for a client frame that asks for a
 // receipt, or that starts an operation that may fail later.
 type reply struct {
 	receipt string
 	fault   *fault
-	size    int           // size of the client frame's body and receipt ID; counts toward maxPendingBytes
+	size    int           // size of the client frame's body and receipt ID, for the push.Backlog
 	starts  *subscription // subscription to start once this reply is sent
 	last    bool          // the connection closes after this reply
 	clean   bool          // the reply confirms a DISCONNECT
@@ -32,28 +19,13 @@ type reply struct {
 // replyQueue keeps a connection's replies in request order and tracks how much memory they use.
 type replyQueue struct {
 	push.Replies[reply]
-	pendingBytes int
-	// These two fields together count the bytes of RECEIPT frames that have not been sent yet.
-	//   - oldReceiptBytes covers the frames queued before the latest socket write ended. The next write sends them.
-	//   - newReceiptBytes covers the frames queued since then.
-	oldReceiptBytes, newReceiptBytes int64
-}
-
-func (q *replyQueue) hasCapacity() bool {
-	return q.Len() < maxPendingReplies && q.pendingBytes <= maxPendingBytes && q.oldReceiptBytes+q.newReceiptBytes < maxReceiptBytes
+	push.Backlog
 }
 
 func (q *replyQueue) add(r reply) (ticket uint64) {
 	r.size += len(r.receipt)
-	q.pendingBytes += r.size
+	q.Begin(r.size)
 	return q.Reserve(r)
-}
-
-// flushed updates the count of unsent RECEIPT bytes after a socket write. That write has sent the old receipts, so the
-// new receipts now become the old ones. Their size cannot exceed buffered, the number of bytes still in the write
-// buffer.
-func (q *replyQueue) flushed(buffered int64) {
-	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
 // reserveReply reserves a position in the reply queue for a frame whose result is not known yet. This keeps the replies
@@ -89,13 +61,13 @@ func (c *conn) flushRepliesLocked() {
 		if !ok {
 			return
 		}
-		c.replies.pendingBytes -= r.size
+		c.replies.End(r.size)
 		c.NotifyLocked()
 		if r.receipt != "" && r.fault == nil {
 			before := c.BufferedLocked()
 			b := frame.AppendCommand(c.BufferLocked(), frame.Receipt)
 			c.WriteLocked(frame.AppendEnd(frame.AppendHeader(b, c.version, "receipt-id", r.receipt)))
-			c.replies.newReceiptBytes += c.BufferedLocked() - before
+			c.replies.Responded(c.BufferedLocked() - before)
 			c.server.counters.receipts.Add(1)
 		}
 		if r.starts != nil {
