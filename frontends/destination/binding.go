@@ -51,13 +51,13 @@ func (c *Conn) BindMemory(t TopicBinding, owned bool) error {
 }
 
 // BindStored creates and binds a subscription's stored queue, if necessary. The config function returns the
-// configuration for a new queue; see [Conn.QueueConfig]. An ordinary queue is created only with Options.AutoCreate.
+// configuration for a new queue; see [Conn.QueueConfig]. An ordinary queue is created only with Config.AutoCreate.
 //
 // If a client reuses a durable subscription's name with a different topic or selector, the queue is deleted and created
 // again, as JMS requires.
 func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error)) error {
 	ctx, durable := c.conn.Context(), strings.HasPrefix(t.Queue, DurablePrefix)
-	if durable || c.server.options.AutoCreate {
+	if durable || c.server.options.Settings.AutoCreate {
 		created, err := c.declareBound(t, config)
 		if err != nil {
 			return err

@@ -40,6 +40,7 @@ type node struct {
 	t                     *testing.T
 	engine                *core.Engine
 	server                *destination.Server
+	frontend              destination.Frontend
 	stomp                 *stomp.Plugin
 	stopSTOMP             func()
 	stompAddress, address string
@@ -69,15 +70,18 @@ func newNode(t *testing.T) *node {
 	})
 	must(t, n.stomp.Init(host))
 	addresses, stop := frontendtest.Serve(t, n.stomp, n.engine)
-	n.server = destination.NewServer(destination.Options{Name: "jms", Origin: core.OriginPlugin, Host: host, Broker: n.engine, AutoCreate: true})
-	server := push.NewServer(push.Options{
-		Name: "jms", Host: host, Config: push.Config{MaxConnections: 100},
-		NewHandler: func(c *push.Conn) push.Handler { return &client{conn: c, node: n, done: make(chan struct{})} },
+	n.server = destination.NewServer(destination.Options{
+		Options: push.Options{
+			Name: "jms", Host: host, Config: push.Config{MaxConnections: 100}, Broker: n.engine,
+			NewHandler: func(c *push.Conn) push.Handler { return &client{conn: c, node: n, done: make(chan struct{})} },
+		},
+		Frontend: &n.frontend, Settings: destination.DefaultConfig(1000, 1<<20), Origin: core.OriginPlugin,
+		Sweep: func(push.Handler, int64) {},
 	})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(t.Context(), map[string]net.Listener{"jms": ln}) })
+	serving.Go(func() { _ = n.server.Serve(t.Context(), map[string]net.Listener{"jms": ln}) })
 	t.Cleanup(serving.Wait)
 	n.stompAddress, n.stopSTOMP, n.address = addresses["stomp"], stop, ln.Addr().String()
 	return n
@@ -280,17 +284,17 @@ func TestDurableSubscriptionsAreSharedBetweenFrontends(t *testing.T) {
 	want(t, n.connect("ann", "").DeleteDurable("s"), destination.ErrClientID)
 
 	c.subscribe(topic("news.b"), destination.SubscribeOptions{Durable: "t"})
-	if a, b := sessionIDs(t, n.stomp), sessionIDs(t, n.server); !slices.Equal(a, []string{"dsub/id/s"}) || !slices.Equal(b, []string{"dsub/id/t"}) {
+	if a, b := sessionIDs(t, n.stomp), sessionIDs(t, &n.frontend); !slices.Equal(a, []string{"dsub/id/s"}) || !slices.Equal(b, []string{"dsub/id/t"}) {
 		t.Errorf("the frontends list %q and %q, want each to list the subscription that it created", a, b)
 	}
 	n.stopSTOMP()
-	if ids := sessionIDs(t, n.server); len(ids) != 2 {
+	if ids := sessionIDs(t, &n.frontend); len(ids) != 2 {
 		t.Errorf("the only running frontend lists %q, want both subscriptions", ids)
 	}
 	must(t, s.Close())
 	must(t, c.DeleteDurable("s"))
 	want(t, c.DeleteDurable("s"), destination.ErrNotFound)
-	must(t, n.server.DeleteSession(t.Context(), "dsub/id/t"))
+	must(t, n.frontend.DeleteSession(t.Context(), "dsub/id/t"))
 	<-c.done
 }
 

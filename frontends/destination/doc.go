@@ -2,13 +2,10 @@
 // STOMP and OpenWire, so that their clients see the same queues, topics, durable subscriptions and client IDs.
 //
 // A frontend uses the package in these steps:
-//  1. In Serve, call [NewServer]. Call [Server.Close] before Serve returns.
+//  1. Embed [Frontend] in the plugin and [Config] in its configuration. In Serve, call [NewServer] and [Server.Serve].
 //  2. After authenticating a client, call [Server.NewConn] and [Conn.ClaimClientID], and then push.Conn.BeginSession.
 //  3. To send a message, call [Conn.Targets] and publish to each target. To consume, call [Conn.Subscribe].
 //  4. When the connection ends, release its core.Owner and then call [Conn.Release].
-//
-// The frontend's plugin must also return [ReservedQueuePrefixes] as a plugins.QueueReserver, and delegate the methods of
-// plugins.SessionManager to its [Server].
 //
 // # Locking
 //

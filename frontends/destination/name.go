@@ -22,9 +22,6 @@ const (
 	TemporaryTopicPrefix = "$temp/"
 )
 
-// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
-func ReservedQueuePrefixes() []string { return []string{DurablePrefix, TemporaryPrefix} }
-
 // MaxParts is the maximum number of destinations that a composite name can list.
 const MaxParts = 64
 

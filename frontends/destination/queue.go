@@ -81,10 +81,10 @@ func (c *Conn) DropReply(queue string, err error) bool {
 }
 
 // EnsureQueue creates an ordinary queue if it does not exist. It returns core.ErrNoQueue if the queue is missing and
-// cannot be created, because Options.AutoCreate is off or because the queue is internal.
+// cannot be created, because Config.AutoCreate is off or because the queue is internal.
 func (c *Conn) EnsureQueue(name string) error {
 	_, err := c.client.Touch(c.conn.Context(), name)
-	if !isNoQueue(err) || !c.server.options.AutoCreate || c.client.ReservedQueue(name) {
+	if !isNoQueue(err) || !c.server.options.Settings.AutoCreate || c.client.ReservedQueue(name) {
 		return err
 	}
 	cfg, err := c.QueueConfig(name, false, nil)
@@ -172,12 +172,12 @@ func SetAttribute(cfg *core.QueueConfig, name, value string) {
 }
 
 // DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the
-// settings that the client requested. If the queue overflows and Options.CloseSlow is set, the connection ends with a
-// [*SlowConsumerError] that has the given label.
+// settings that the client requested. If the queue overflows and Config.SlowSubscriber is "close", the connection ends
+// with a [*SlowConsumerError] that has the given label.
 func (c *Conn) DeclareMemory(name, label string, apply func(*core.QueueConfig) error) error {
-	o := &c.server.options
-	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: o.TopicMessages, MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest}
-	if o.CloseSlow {
+	o := &c.server.options.Settings
+	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest}
+	if o.SlowSubscriber == "close" {
 		cfg.Overflow = core.OverflowClose
 	}
 	if apply != nil {

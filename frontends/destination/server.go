@@ -3,28 +3,39 @@ package destination
 import (
 	"context"
 	"errors"
+	"net"
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
 
+// sweepInterval is the interval between calls to [Options.Sweep] for one connection.
+const sweepInterval = time.Second
+
+// Frontend implements [plugins.QueueReserver] and [plugins.SessionManager]. Embed it in the frontend's plugin. The zero
+// value is ready to use.
+type Frontend struct {
+	serving atomic.Pointer[Server] // nil unless this node is the primary
+}
+
+// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
+func (*Frontend) ReservedQueuePrefixes() []string { return []string{DurablePrefix, TemporaryPrefix} }
+
 // Options describes a frontend to a [Server].
 type Options struct {
-	Name   string      // plugin name
-	Origin core.Origin // origin of the bindings that the frontend's clients create
-	Host   plugins.Host
-	Broker plugins.Broker
-
-	AutoCreate   bool // create a missing queue on first use
-	StickyGroups bool // assign each message group to one consumer; see push.ConsumeOptions.Sticky
-	// TopicMessages and TopicSize limit the memory queue of a non-durable subscription or a temporary queue. The size
-	// is in bytes. A limit of 0 selects the core's default.
-	TopicMessages, TopicSize int64
-	// CloseSlow ends a connection when one of its memory queues overflows. Otherwise, the oldest messages are dropped.
-	CloseSlow bool
+	push.Options // Broker is required
+	Frontend     *Frontend
+	Settings     Config
+	Origin       core.Origin // origin of the bindings that the frontend's clients create
+	// Sweep enforces one connection's timeouts, such as Settings.AckTimeout. It is called once per second without the
+	// connection's lock. The time is in Unix milliseconds.
+	Sweep func(h push.Handler, now int64)
 }
 
 // registry lists the node's running servers.
@@ -35,9 +46,9 @@ type registry struct {
 
 func newRegistry() *registry { return &registry{servers: map[string]*Server{}} }
 
-// Server holds one frontend's settings until this node stops being the primary. It implements
-// [plugins.SessionManager]. Those two methods return core.ErrNotPrimary if the Server is nil.
+// Server serves one frontend's clients until this node stops being the primary.
 type Server struct {
+	*push.Server
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
@@ -45,19 +56,51 @@ type Server struct {
 
 // NewServer returns a server that shares client IDs and temporary destinations with the broker's other servers.
 func NewServer(o Options) *Server {
-	s := &Server{options: o, client: o.Broker.Client(core.Principal{Broker: true}), shared: plugins.Share(o.Host, newRegistry)}
-	s.shared.mu.Lock()
-	defer s.shared.mu.Unlock()
-	s.shared.servers[o.Name] = s
-	return s
+	return &Server{
+		Server: push.NewServer(o.Options), options: o,
+		client: o.Broker.Client(core.Principal{Broker: true}), shared: plugins.Share(o.Host, newRegistry),
+	}
 }
 
-// Close tells the node's other servers that this frontend has stopped.
-func (s *Server) Close() {
+// Serve is like [push.Server.Serve]. While it runs, it also calls Options.Sweep, and Options.Frontend manages sessions.
+func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) error {
+	s.register()
+	defer s.unregister()
+	var sweeper sync.WaitGroup
+	defer sweeper.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sweeper.Go(func() { s.sweep(ctx) })
+	return s.Server.Serve(ctx, listeners)
+}
+
+func (s *Server) register() {
+	s.shared.mu.Lock()
+	defer s.shared.mu.Unlock()
+	s.shared.servers[s.options.Name] = s
+	s.options.Frontend.serving.Store(s)
+}
+
+func (s *Server) unregister() {
 	s.shared.mu.Lock()
 	defer s.shared.mu.Unlock()
 	if s.shared.servers[s.options.Name] == s {
 		delete(s.shared.servers, s.options.Name)
+	}
+	s.options.Frontend.serving.CompareAndSwap(s, nil)
+}
+
+func (s *Server) sweep(ctx context.Context) {
+	for tick := time.Tick(sweepInterval); ; {
+		select {
+		case <-tick:
+			now := s.options.Broker.Now()
+			for _, c := range s.Conns() {
+				s.options.Sweep(c.Handler, now)
+			}
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 
@@ -91,7 +134,8 @@ func ignoreNoQueue(err error) error {
 
 // Sessions lists durable subscriptions. Each subscription is listed by exactly one of the node's servers. That is the
 // server of the frontend that created the subscription, if this frontend is running.
-func (s *Server) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+func (f *Frontend) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+	s := f.serving.Load()
 	if s == nil {
 		return core.ErrNotPrimary
 	}
@@ -146,10 +190,11 @@ func (s *Server) lists(creator string) bool {
 }
 
 // DeleteSession deletes a durable subscription and disconnects its subscribers, whichever frontend they use.
-func (s *Server) DeleteSession(ctx context.Context, id string) error {
+func (f *Frontend) DeleteSession(ctx context.Context, id string) error {
 	if !strings.HasPrefix(id, DurablePrefix) {
 		return plugins.ErrNoSession
 	}
+	s := f.serving.Load()
 	if s == nil {
 		return core.ErrNotPrimary
 	}

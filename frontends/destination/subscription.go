@@ -73,7 +73,7 @@ func (c *Conn) Subscribe(n Name, o SubscribeOptions) (*Subscription, error) {
 	}
 	if !s.transient && !o.Browse {
 		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
-		if s.Options.Selector == nil && c.server.options.StickyGroups && first.Kind != TempQueue {
+		if s.Options.Selector == nil && c.server.options.Settings.StickyGroups && first.Kind != TempQueue {
 			s.Options.Sticky = c.client.NewConsumer()
 		}
 	}

@@ -137,9 +137,12 @@ func (k *consumer) mayBatchLocked() bool {
 // checkAckTimeout closes the connection if a consumer holds messages and has acknowledged none for too long. The time
 // does not count from each message's dispatch, because a prefetched message can wait long in a healthy client.
 func (c *conn) checkAckTimeout(now int64) {
+	timeout := c.server.config.AckTimeout
+	if timeout == 0 {
+		return
+	}
 	c.Lock()
 	defer c.Unlock()
-	timeout := c.server.config.AckTimeout
 	for _, k := range c.consumers {
 		if k.mayBatchLocked() {
 			k.activeAt = now

@@ -59,7 +59,7 @@ type conn struct {
 	clean bool
 }
 
-func (s *server) newConn(base *push.Conn) push.Handler {
+func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{Conn: base, server: s, consumers: make(map[localID]*consumer)}
 	c.OnFlush = c.flushed
 	c.reader = wire.NewReader(c, wire.Limits{FrameBytes: maxLoginFrame, BeforeLogin: true})

@@ -84,7 +84,7 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
 	c.Unlock()
 	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))
-	c.destinations = c.server.destinations.NewConn(c.Conn, client, destination.ConnOptions{
+	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
 		ResumeID: string(c.id), GeneratedID: strings.HasPrefix(c.clientID, generatedIDPrefix), End: c.Close,
 	})
 	if err := c.destinations.ClaimClientID(info.ClientID); err != nil {

@@ -3,12 +3,10 @@ package openwire
 import (
 	"context"
 	"net"
-	"sync"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
@@ -16,6 +14,7 @@ import (
 
 // Plugin is the OpenWire frontend.
 type Plugin struct {
+	destination.Frontend
 	config Config
 	host   plugins.Host
 	server atomic.Pointer[server] // nil unless this node is the primary
@@ -32,9 +31,6 @@ func (p *Plugin) Config() any { return &p.config }
 
 // Enabled implements [plugins.Enabler]. The frontend runs only if it has a listener address.
 func (p *Plugin) Enabled() bool { return p.config.Listen != "" || p.config.TLSListen != "" }
-
-// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
-func (*Plugin) ReservedQueuePrefixes() []string { return destination.ReservedQueuePrefixes() }
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
@@ -54,30 +50,7 @@ func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
 	s := newServer(p, b)
-	defer s.destinations.Close()
 	p.server.Store(s)
 	defer p.server.Store(nil)
-	var sweeper sync.WaitGroup
-	defer sweeper.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	sweeper.Go(func() { s.sweep(ctx) })
 	return s.Serve(ctx, listeners)
-}
-
-// Sessions implements [plugins.SessionManager]. It lists the durable subscriptions.
-func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
-	if s := p.server.Load(); s != nil {
-		return s.destinations.Sessions(ctx, after, visit)
-	}
-	return core.ErrNotPrimary
-}
-
-// DeleteSession implements [plugins.SessionManager].
-func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
-	var destinations *destination.Server
-	if s := p.server.Load(); s != nil {
-		destinations = s.destinations
-	}
-	return destinations.DeleteSession(ctx, id)
 }

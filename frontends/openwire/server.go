@@ -1,10 +1,8 @@
 package openwire
 
 import (
-	"context"
 	"hash/maphash"
 	"sync/atomic"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
@@ -15,21 +13,17 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// sweepInterval is the interval between checks of the acknowledgement timeouts.
-const sweepInterval = time.Second
-
 // server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
-	*push.Server
-	config       *Config
-	host         plugins.Host
-	broker       plugins.Broker
-	destinations *destination.Server
-	id           string // the broker ID that clients see
-	seed         maphash.Seed
-	txMemory     *budget.Limit // shared by all open transactions
-	readBuffers  bufpool.Pool
-	counters     counters
+	*destination.Server
+	config      *Config
+	host        plugins.Host
+	broker      plugins.Broker
+	id          string // the broker ID that clients see
+	seed        maphash.Seed
+	txMemory    *budget.Limit // shared by all open transactions
+	readBuffers bufpool.Pool
+	counters    counters
 
 	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from
 	// before a failover is lower than those of its new deliveries.
@@ -45,31 +39,12 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 		seed: maphash.MakeSeed(), txMemory: budget.NewLimit(maxTxMemory),
 	}
 	s.sequence.Store(b.Now() << 20)
-	s.destinations = destination.NewServer(destination.Options{
-		Name: p.Name(), Origin: core.OriginOpenWire, Host: p.host, Broker: b,
-		AutoCreate: c.AutoCreate, StickyGroups: c.StickyGroups,
-		TopicMessages: int64(c.TopicMessages), TopicSize: c.TopicSize, CloseSlow: c.SlowSubscriber == "close",
+	s.Server = destination.NewServer(destination.Options{
+		Options:  push.Options{Name: p.Name(), Host: p.host, Config: c.listeners(), Broker: b, NewHandler: s.newHandler},
+		Frontend: &p.Frontend, Settings: c.Config, Origin: core.OriginOpenWire,
+		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
 	})
-	s.Server = push.NewServer(push.Options{Name: p.Name(), Host: p.host, Config: c.listeners(), Broker: b, NewHandler: s.newConn})
 	return s
-}
-
-// sweep enforces the acknowledgement timeout until ctx is canceled.
-func (s *server) sweep(ctx context.Context) {
-	if s.config.AckTimeout == 0 {
-		return
-	}
-	for tick := time.Tick(sweepInterval); ; {
-		select {
-		case <-tick:
-			now := s.broker.Now()
-			for _, c := range s.Conns() {
-				c.Handler.(*conn).checkAckTimeout(now)
-			}
-		case <-ctx.Done():
-			return
-		}
-	}
 }
 
 // messageKey is a hash of the parts of a message ID that stay the same when the message is redelivered. Its seed is

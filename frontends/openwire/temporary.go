@@ -82,7 +82,7 @@ func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destinati
 		c.advisories = make(map[localID]func())
 	}
 	s, id := c.server, info.ConsumerID
-	c.advisories[localID{id.SessionID, id.Value}] = s.destinations.WatchTemporaries(func(n destination.Name, exists bool) {
+	c.advisories[localID{id.SessionID, id.Value}] = s.WatchTemporaries(func(n destination.Name, exists bool) {
 		topic := wire.Destination{Kind: wire.Topic, Name: topics[n.Kind]}
 		if topic.Name == "" {
 			return

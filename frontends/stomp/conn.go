@@ -72,7 +72,7 @@ type conn struct {
 	txs         map[string]*transaction
 }
 
-func (s *server) newConn(base *push.Conn) push.Handler {
+func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{
 		Conn: base, server: s,
 		subs: make(map[string]*subscription), byNumber: make(map[uint64]*subscription), txs: make(map[string]*transaction),

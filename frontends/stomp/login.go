@@ -59,7 +59,7 @@ func (c *conn) login(f *frame.Frame) error {
 
 	client := c.server.broker.Client(principal)
 	client.Chain = new(core.PublishChain)
-	c.dest = c.server.dest.NewConn(c.Conn, client, dest.ConnOptions{End: c.endFor})
+	c.dest = c.server.NewConn(c.Conn, client, dest.ConnOptions{End: c.endFor})
 	c.session = c.dest.Session()
 	if err := c.claimClientID(get("client-id")); err != nil {
 		return err
