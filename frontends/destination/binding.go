@@ -12,12 +12,11 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// TopicBinding connects a topic subscription's queue to its topic. A frontend needs this type only for kinds of
-// subscription that [Conn.Subscribe] does not offer.
-type TopicBinding struct {
-	Queue, Filter string
-	Selector      *selector.Selector // selects which of the topic's messages are copied to the queue
-	NoLocal       bool               // skip the messages that this client publishes
+// topicBinding connects a topic subscription's queue to its topic.
+type topicBinding struct {
+	queue, filter string
+	selector      *selector.Selector // selects which of the topic's messages are copied to the queue
+	noLocal       bool               // skip the messages that this client publishes
 }
 
 // Removing a subscription deletes its queue only if subscribing created the queue. To record that fact, the broker
@@ -27,19 +26,19 @@ const (
 	createdMark = "created" // retained messages have been copied
 )
 
-func (c *Conn) binding(t TopicBinding, data []byte) core.Binding {
-	b := core.Binding{Filter: t.Filter, Queue: t.Queue, Origin: c.server.options.Origin}
-	b.Options.Data, b.Options.Selector = data, t.Selector.Text()
-	if t.NoLocal {
+func (c *Conn) binding(t topicBinding, data []byte) core.Binding {
+	b := core.Binding{Filter: t.filter, Queue: t.queue, Origin: c.server.options.Origin}
+	b.Options.Data, b.Options.Selector = data, t.selector.Text()
+	if t.noLocal {
 		b.Options.NoLocal = c.publisher
 	}
 	return b
 }
 
-// BindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
+// bindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
 //
 // Set owned if the filter is a temporary topic of this connection. The ACL does not apply to such a subscription.
-func (c *Conn) BindMemory(t TopicBinding, owned bool) error {
+func (c *Conn) bindMemory(t topicBinding, owned bool) error {
 	client := c.client
 	if owned {
 		client = c.server.client
@@ -50,15 +49,15 @@ func (c *Conn) BindMemory(t TopicBinding, owned bool) error {
 	return c.replay(client, t)
 }
 
-// BindStored creates and binds a subscription's stored queue, if necessary. The config function returns the
-// configuration for a new queue; see [Conn.QueueConfig]. An ordinary queue is created only with Config.AutoCreate.
+// bindStored creates and binds a subscription's stored queue, if necessary. An ordinary queue is created only with
+// Config.AutoCreate.
 //
 // If a client reuses a durable subscription's name with a different topic or selector, the queue is deleted and created
 // again, as JMS requires.
-func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error)) error {
-	ctx, durable := c.conn.Context(), strings.HasPrefix(t.Queue, DurablePrefix)
+func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
+	ctx, durable := c.conn.Context(), strings.HasPrefix(t.queue, DurablePrefix)
 	if durable || c.server.options.Settings.AutoCreate {
-		created, err := c.declareBound(t, config)
+		created, err := c.declareBound(t, configure)
 		if err != nil {
 			return err
 		}
@@ -67,32 +66,32 @@ func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error
 		}
 	}
 	if durable {
-		if err := c.authorizeResume(t.Queue); err != nil {
+		if err := c.authorizeResume(t.queue); err != nil {
 			return err
 		}
-		if err := c.client.ResumeBindings(ctx, t.Queue); err != nil {
+		if err := c.client.ResumeBindings(ctx, t.queue); err != nil {
 			return err
 		}
 	}
-	bindings, err := c.client.Bindings(ctx, t.Queue, "", core.MaxQueueBindings)
+	bindings, err := c.client.Bindings(ctx, t.queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}
-	own := durable && !strings.HasPrefix(t.Queue, SharedPrefix)
-	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.Filter })
-	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.Selector.Text())
+	own := durable && !strings.HasPrefix(t.queue, sharedPrefix)
+	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filter })
+	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.selector.Text())
 	switch {
-	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.Selector.Text()):
+	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()):
 		return ErrPatternConflict
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
 		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
 	case i >= 0 && !changed:
 		return c.client.Bind(ctx, c.binding(t, bindings[i].Options.Data))
 	case len(bindings) > 0 && durable:
-		if err := ignoreNoQueue(c.client.Delete(ctx, t.Queue)); err != nil {
+		if err := ignoreNoQueue(c.client.Delete(ctx, t.queue)); err != nil {
 			return err
 		}
-		if _, err := c.declareBound(t, config); err != nil {
+		if _, err := c.declareBound(t, configure); err != nil {
 			return err
 		}
 		return c.initStored(t)
@@ -112,39 +111,39 @@ func sameSelector(a, b string) bool {
 	return a == b || strict(a) == b || a == strict(b)
 }
 
-func (c *Conn) declareBound(t TopicBinding, config func() (core.QueueConfig, error)) (created bool, err error) {
-	cfg, err := config()
+func (c *Conn) declareBound(t topicBinding, configure ConfigureFunc) (created bool, err error) {
+	cfg, err := c.prepareQueue(t.queue, true, configure)
 	if err != nil {
 		return false, err
 	}
-	return c.Declare(t.Queue, cfg, c.binding(t, []byte(freshMark)))
+	return c.declare(t.queue, cfg, c.binding(t, []byte(freshMark)))
 }
 
 // initStored copies retained messages into a new subscription's stored queue. It then marks the binding, so that the
 // messages are not copied again when the client resumes the subscription.
-func (c *Conn) initStored(t TopicBinding) error {
+func (c *Conn) initStored(t topicBinding) error {
 	if err := c.replay(c.client, t); err != nil {
 		return err
 	}
 	return c.client.Bind(c.conn.Context(), c.binding(t, []byte(createdMark)))
 }
 
-// Unbind removes a binding that [Conn.BindStored] added to an ordinary queue. It also deletes the queue if BindStored
+// unbind removes a binding that bindStored added to an ordinary queue. It also deletes the queue if bindStored
 // created the queue and there are no other bindings.
-func (c *Conn) Unbind(t TopicBinding) error {
+func (c *Conn) unbind(queue, filter string) error {
 	ctx := c.conn.Context()
-	bindings, err := c.client.Bindings(ctx, t.Queue, "", core.MaxQueueBindings)
+	bindings, err := c.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}
 	mark := ""
-	if len(bindings) == 1 && bindings[0].Filter == t.Filter {
+	if len(bindings) == 1 && bindings[0].Filter == filter {
 		mark = string(bindings[0].Options.Data)
 	}
 	if mark == createdMark || mark == freshMark {
-		return c.client.Delete(ctx, t.Queue)
+		return c.client.Delete(ctx, queue)
 	}
-	if err = c.client.Unbind(ctx, t.Filter, t.Queue); errors.Is(err, core.ErrNoBinding) {
+	if err = c.client.Unbind(ctx, filter, queue); errors.Is(err, core.ErrNoBinding) {
 		return nil
 	}
 	return err
@@ -153,13 +152,19 @@ func (c *Conn) Unbind(t TopicBinding) error {
 // DurableQueue returns the name of the queue behind a durable subscription of this client. The caller may hold the
 // connection's lock.
 func (c *Conn) DurableQueue(name string) string {
-	return DurablePrefix + EscapeName(c.clientID) + "/" + EscapeName(name)
+	return DurablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
+}
+
+// globalQueue returns the name of the queue behind a durable subscription that belongs to a topic filter or routing
+// pattern. Different arguments give different names.
+func globalQueue(filter, name string) string {
+	return sharedPrefix + escapeName(TopicName(filter).Text) + "/" + escapeName(name)
 }
 
 // DeleteDurable deletes a durable subscription of this client with its messages. It returns [ErrInUse] if the
 // subscription is active on this connection, and [ErrNotFound] if the subscription does not exist.
 func (c *Conn) DeleteDurable(name string) error {
-	queue, err := c.inactiveDurable(name)
+	queue, err := c.ownDurable(name, false)
 	if err == nil {
 		err = c.authorizeResume(queue)
 	}
@@ -172,13 +177,14 @@ func (c *Conn) DeleteDurable(name string) error {
 	return err
 }
 
-// inactiveDurable returns a durable subscription's queue. It fails if the subscription is active on this connection.
-func (c *Conn) inactiveDurable(name string) (string, error) {
+// ownDurable returns the queue of a durable subscription of this client. Unless shared is set, it fails if the
+// subscription is active on this connection.
+func (c *Conn) ownDurable(name string, shared bool) (string, error) {
 	queue := c.DurableQueue(name)
 	switch {
 	case c.clientID == "":
 		return "", fmt.Errorf("%w: a durable subscription needs a client ID", ErrClientID)
-	case c.subscribesTo(queue):
+	case !shared && c.subscribesTo(queue):
 		return "", fmt.Errorf("%w: the durable subscription %.200q has an active consumer", ErrInUse, name)
 	}
 	return queue, c.requireClientID()
@@ -209,11 +215,11 @@ const (
 )
 
 // replay copies the matching retained messages into the subscription's queue.
-func (c *Conn) replay(client *core.Client, t TopicBinding) error {
+func (c *Conn) replay(client *core.Client, t topicBinding) error {
 	var msgs []core.Message
-	err := client.Retained(c.conn.Context(), t.Filter, func(topic string, m *core.Stored) bool {
-		if m.Selected(t.Selector) {
-			msgs = append(msgs, copyRetained(t.Queue, topic, m))
+	err := client.Retained(c.conn.Context(), t.filter, func(topic string, m *core.Stored) bool {
+		if m.Selected(t.selector) {
+			msgs = append(msgs, copyRetained(t.queue, topic, m))
 		}
 		return len(msgs) < maxReplay
 	})
@@ -221,7 +227,7 @@ func (c *Conn) replay(client *core.Client, t TopicBinding) error {
 		if err != nil {
 			return err
 		}
-		_, err = c.client.Publish(c.conn.Context(), t.Queue, chunk, nil)
+		_, err = c.client.Publish(c.conn.Context(), t.queue, chunk, nil)
 	}
 	return err
 }

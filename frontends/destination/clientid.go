@@ -39,7 +39,7 @@ func (c *Conn) ClaimClientID(id string) error {
 	if len(id) > MaxClientIDBytes {
 		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
 	}
-	key := core.ClaimKey{Space: clientIDSpace, Name: EscapeName(id) + "/"}
+	key := core.ClaimKey{Space: clientIDSpace, Name: escapeName(id) + "/"}
 	// Only one connection can hold a client ID, so a user could lock out another user by taking the same ID first. To
 	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
 	//

@@ -97,9 +97,8 @@ const publisherPrefix = "destination:"
 // receive the client's own messages. The caller may hold the connection's lock.
 func (c *Conn) Publisher() string { return c.publisher }
 
-// AddSubscriber records that the connection has a new consumer on a durable subscription's queue, for the sessions API.
-// [Conn.Subscribe] calls AddSubscriber itself.
-func (c *Conn) AddSubscriber(queue string) error {
+// addSubscriber records that the connection has a new consumer on a durable subscription's queue, for the sessions API.
+func (c *Conn) addSubscriber(queue string) error {
 	c.mu.Lock()
 	if c.durables == nil {
 		c.durables = map[string]int{}
@@ -108,13 +107,13 @@ func (c *Conn) AddSubscriber(queue string) error {
 	c.mu.Unlock()
 	err := c.claims.Acquire(c.conn.Context(), core.Claim{ClaimKey: c.subscriberKey(queue)})
 	if err != nil {
-		c.RemoveSubscriber(queue)
+		c.removeSubscriber(queue)
 	}
 	return err
 }
 
-// RemoveSubscriber undoes one successful call to AddSubscriber. The caller may hold the connection's lock.
-func (c *Conn) RemoveSubscriber(queue string) {
+// removeSubscriber undoes one successful call to addSubscriber.
+func (c *Conn) removeSubscriber(queue string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.durables[queue]--; c.durables[queue] <= 0 {
@@ -138,9 +137,9 @@ func (c *Conn) subscribesTo(queue string) bool {
 // owner first requeues the unacknowledged messages, so the next consumer receives them in order.
 func (c *Conn) Release() {
 	for _, s := range c.openSubscriptions() {
-		if err := s.Close(); err != nil && !c.conn.Draining() {
-			c.server.options.Host.Logger.Warn("closing a subscription failed", "queue", s.Queue, "error", err)
-		}
+		// The queue of a non-durable subscription was deleted when the owner was released.
+		s.closeGroups()
+		s.release(s.private || !c.conn.Draining())
 	}
 	c.releaseTemporaries()
 	c.claims.Close()

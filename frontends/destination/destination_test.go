@@ -156,9 +156,17 @@ func (n *node) dialSTOMP(clientID string) *gostomp.Conn {
 	return conn
 }
 
+func (c *client) trySubscribe(n destination.Name, o destination.SubscribeOptions) (*destination.Subscription, error) {
+	from, err := c.Source(n)
+	if err != nil {
+		return nil, err
+	}
+	return c.Subscribe(from, o)
+}
+
 func (c *client) subscribe(n destination.Name, o destination.SubscribeOptions) *destination.Subscription {
 	c.node.t.Helper()
-	s, err := c.Subscribe(n, o)
+	s, err := c.trySubscribe(n, o)
 	must(c.node.t, err)
 	return s
 }
@@ -220,12 +228,12 @@ func TestInvalidNamesAreRefused(t *testing.T) {
 	} {
 		_, err := c.Targets(n)
 		want(t, err, destination.ErrInvalid)
-		_, err = c.Subscribe(n, destination.SubscribeOptions{})
+		_, err = c.trySubscribe(n, destination.SubscribeOptions{})
 		want(t, err, destination.ErrInvalid)
 	}
 	want(t, c.send(topic("a.*"), ""), destination.ErrInvalid)
 	for _, n := range []destination.Name{queue("a,b"), queue("temp/" + destination.NewToken()), topic("$temp." + destination.NewToken())} {
-		_, err := c.Subscribe(n, destination.SubscribeOptions{})
+		_, err := c.trySubscribe(n, destination.SubscribeOptions{})
 		want(t, err, destination.ErrInvalid)
 	}
 }
@@ -243,7 +251,7 @@ func TestTopicSubscriptions(t *testing.T) {
 	must(t, wild.Close())
 	_, err := c.conn.Client.Queue(t.Context(), wild.Queue)
 	want(t, err, core.ErrNoQueue)
-	_, err = n.connect("ann", "").Subscribe(topic("news.a,sport"), destination.SubscribeOptions{})
+	_, err = n.connect("ann", "").trySubscribe(topic("news.a,sport"), destination.SubscribeOptions{})
 	want(t, err, core.ErrForbidden)
 }
 
@@ -278,7 +286,7 @@ func TestDurableSubscriptionsAreSharedBetweenFrontends(t *testing.T) {
 	must(t, err)
 	s := c.subscribe(topic("news.a"), destination.SubscribeOptions{Durable: "s", Selector: strict})
 	c.expect(s, "kept")
-	_, err = c.Subscribe(topic("news.a"), destination.SubscribeOptions{Durable: "s"})
+	_, err = c.trySubscribe(topic("news.a"), destination.SubscribeOptions{Durable: "s"})
 	want(t, err, destination.ErrInUse)
 	want(t, c.DeleteDurable("s"), destination.ErrInUse)
 	want(t, n.connect("ann", "").DeleteDurable("s"), destination.ErrClientID)
@@ -309,7 +317,7 @@ func TestTemporaryDestinations(t *testing.T) {
 
 		want(t, n.connectWithID("ann", "ID:a").CreateTemporary(name), destination.ErrInUse)
 		want(t, bob.DeleteTemporary(name), core.ErrForbidden)
-		_, err := bob.Subscribe(name, destination.SubscribeOptions{})
+		_, err := bob.trySubscribe(name, destination.SubscribeOptions{})
 		want(t, err, core.ErrForbidden)
 		want(t, n.connect("eve", "").send(name, "eve"), core.ErrForbidden)
 		must(t, bob.send(name, "bob"))

@@ -4,7 +4,8 @@
 // A frontend uses the package in these steps:
 //  1. Embed [Frontend] in the plugin and [Config] in its configuration. In Serve, call [NewServer] and [Server.Serve].
 //  2. After authenticating a client, call [Server.NewConn] and [Conn.ClaimClientID], and then push.Conn.BeginSession.
-//  3. To send a message, call [Conn.Targets] and publish to each target. To consume, call [Conn.Subscribe].
+//  3. To send a message, call [Conn.Targets] and publish to each target. To consume, call [Conn.Source] and
+//     [Conn.Subscribe].
 //  4. When the connection ends, release its core.Owner and then call [Conn.Release].
 //
 // # Locking

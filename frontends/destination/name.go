@@ -15,9 +15,9 @@ import (
 // Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
 const (
 	DurablePrefix = "dsub/"
-	// SharedPrefix starts the queue name of a durable subscription that belongs to no client ID. All connections share
+	// sharedPrefix starts the queue name of a durable subscription that belongs to no client ID. All connections share
 	// such a subscription.
-	SharedPrefix         = DurablePrefix + "~/"
+	sharedPrefix         = DurablePrefix + "~/"
 	TemporaryPrefix      = "temp/"
 	TemporaryTopicPrefix = "$temp/"
 )
@@ -175,13 +175,17 @@ func HasQueueWildcards(client *core.Client, name string) bool {
 func checkQueueName(client *core.Client, name string) error {
 	switch {
 	case !ValidName(name) || client.ReservedQueue(name):
-		return fmt.Errorf("%w: the queue name %.300q is empty, too long or reserved", ErrInvalid, name)
+		return invalidQueueName(name)
 	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
 		return fmt.Errorf("%w: %.300q needs ActiveMQ's statistics plugin; use the admin API or the metrics", ErrInvalid, name)
 	case HasQueueWildcards(client, name):
 		return fmt.Errorf("%w: %.300q contains wildcards, which are supported only for topics", ErrInvalid, name)
 	}
 	return nil
+}
+
+func invalidQueueName(name string) error {
+	return fmt.Errorf("%w: the queue name %.300q is empty, too long or reserved", ErrInvalid, name)
 }
 
 // parseTopic converts a topic's name to a core topic filter. As in ActiveMQ, # is an ordinary character.
@@ -193,8 +197,8 @@ func parseTopic(name string) (filter string, wild bool, err error) {
 	return filter, wild, nil
 }
 
-// EscapeName escapes s for use as one segment of a queue name.
-func EscapeName(s string) string {
+// escapeName escapes s for use as one segment of a queue name.
+func escapeName(s string) string {
 	if s == "~" {
 		return "%7E"
 	}

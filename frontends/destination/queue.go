@@ -80,22 +80,33 @@ func (c *Conn) DropReply(queue string, err error) bool {
 	return true
 }
 
-// EnsureQueue creates an ordinary queue if it does not exist. It returns core.ErrNoQueue if the queue is missing and
-// cannot be created, because Config.AutoCreate is off or because the queue is internal.
+// ConfigureFunc adds the settings that a client requested to the configuration of a new queue. If it sets
+// Redelivery.ClientTarget, that dead-letter queue is created too, as by [Conn.EnsureQueue].
+type ConfigureFunc func(queue string, cfg *core.QueueConfig) error
+
+// EnsureQueue calls [Conn.CreateQueue] if an ordinary queue does not exist.
 func (c *Conn) EnsureQueue(name string) error {
-	_, err := c.client.Touch(c.conn.Context(), name)
-	if !isNoQueue(err) || !c.server.options.Settings.AutoCreate || c.client.ReservedQueue(name) {
+	if _, err := c.client.Touch(c.conn.Context(), name); !isNoQueue(err) {
 		return err
 	}
-	cfg, err := c.QueueConfig(name, false, nil)
+	return c.CreateQueue(name, nil)
+}
+
+// CreateQueue creates an ordinary queue that was found missing. The configure function is optional. CreateQueue returns
+// core.ErrNoQueue if Config.AutoCreate is off or if the queue is internal.
+func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
+	if !c.server.options.Settings.AutoCreate || c.client.ReservedQueue(name) {
+		return core.ErrNoQueue
+	}
+	cfg, err := c.prepareQueue(name, false, configure)
 	if err == nil {
-		_, err = c.Declare(name, cfg)
+		_, err = c.declare(name, cfg)
 	}
 	return err
 }
 
-// Declare creates a queue together with its bindings, and reports whether the queue is new.
-func (c *Conn) Declare(name string, cfg core.QueueConfig, bindings ...core.Binding) (created bool, err error) {
+// declare creates a queue together with its bindings, and reports whether the queue is new.
+func (c *Conn) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) (created bool, err error) {
 	_, created, err = c.client.DeclareBound(c.conn.Context(), name, cfg, bindings...)
 	if o := &c.server.options; created && err == nil {
 		o.Host.Logger.Info("queue created", "queue", name, "frontend", o.Name)
@@ -103,11 +114,11 @@ func (c *Conn) Declare(name string, cfg core.QueueConfig, bindings ...core.Bindi
 	return created, err
 }
 
-// QueueConfig returns the configuration for a queue that the client is about to create. Set bound if the queue will
-// hold a topic subscription. The optional apply function adds the settings that the client requested.
+// prepareQueue returns the configuration for a queue that the client is about to create, and creates the dead-letter
+// queue that the client named. Set bound if the queue will hold a topic subscription. The configure function is optional.
 //
 // A name ending in .fifo selects a FIFO queue. Messages never expire by default, as in ActiveMQ and RabbitMQ.
-func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig) error) (core.QueueConfig, error) {
+func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (core.QueueConfig, error) {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, ".fifo") {
 		kind = core.KindFIFO
@@ -122,14 +133,17 @@ func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig
 	cfg.SaveDefaults()
 	c.client.ApplyVirtualDefaults(name, &cfg)
 	c.server.options.Host.NewQueue(name, &cfg)
-	if apply == nil {
-		apply = func(*core.QueueConfig) error { return nil }
+	if configure == nil {
+		configure = func(string, *core.QueueConfig) error { return nil }
 	}
 	var err error
 	if strings.HasPrefix(name, DurablePrefix) {
-		err = c.configureDurable(name, apply, &cfg)
+		err = c.configureDurable(name, configure, &cfg)
 	} else {
-		err = apply(&cfg)
+		err = configure(name, &cfg)
+	}
+	if target := cfg.Redelivery.ClientTarget; err == nil && target != "" {
+		err = c.EnsureQueue(core.DeadLetterName(target, name))
 	}
 	return cfg, err
 }
@@ -138,12 +152,12 @@ func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig
 //
 // Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
 // disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
-func (c *Conn) configureDurable(name string, apply func(*core.QueueConfig) error, cfg *core.QueueConfig) error {
+func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *core.QueueConfig) error {
 	messages, bytes := cmp.Or(cfg.MaxMessages, maxDurableMessages), cmp.Or(cfg.MaxBytes, maxDurableBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
 	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
 	cfg.SaveDefaults()
-	if err := apply(cfg); err != nil {
+	if err := configure(name, cfg); err != nil {
 		return err
 	}
 	if c.user != "" {
@@ -202,9 +216,9 @@ func (e *SlowConsumerError) Error() string {
 // Unwrap returns [ErrSlowConsumer].
 func (*SlowConsumerError) Unwrap() error { return ErrSlowConsumer }
 
-// AuthorizeConsume checks that the client may consume from a queue. If the queue consumes a virtual topic, the client
+// authorizeConsume checks that the client may consume from a queue. If the queue consumes a virtual topic, the client
 // must also be allowed to subscribe to that topic.
-func (c *Conn) AuthorizeConsume(queue string) error {
+func (c *Conn) authorizeConsume(queue string) error {
 	for _, b := range c.client.VirtualBindings(queue) {
 		if err := c.client.AuthorizeSubscribe(b.Filter); err != nil {
 			return err
@@ -213,9 +227,9 @@ func (c *Conn) AuthorizeConsume(queue string) error {
 	return c.client.AuthorizeQueue(access.Read, queue)
 }
 
-// BindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
+// bindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
 // the topic VirtualTopic.Orders. It ignores queues whose names match no rule in core.Options.VirtualTopics.
-func (c *Conn) BindVirtual(queue string) error {
+func (c *Conn) bindVirtual(queue string) error {
 	for _, b := range c.client.VirtualBindings(queue) {
 		if err := c.client.Bind(c.conn.Context(), b); err != nil {
 			return err

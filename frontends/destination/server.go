@@ -112,15 +112,19 @@ const (
 	frontendAttribute   = "destination.frontend" // the frontend that created a durable subscription
 )
 
-// DeleteIfAutoDelete deletes the queue if it has [AutoDeleteAttribute]. Call it when the queue has lost its last
+// deleteIfAutoDelete deletes the queue if it has [AutoDeleteAttribute]. Call it when the queue has lost its last
 // consumer. If a new consumer subscribes at the same moment, that consumer ends with core.ErrNoQueue.
-func (s *Server) DeleteIfAutoDelete(queue string) error {
+//
+// A failure is only logged, because the subscription has ended regardless.
+func (s *Server) deleteIfAutoDelete(queue string) {
 	ctx := context.Background()
 	q, err := s.client.Queue(ctx, queue)
 	if err == nil && q.Config.Attributes[AutoDeleteAttribute] == "true" {
 		err = s.client.Delete(ctx, queue)
 	}
-	return ignoreNoQueue(err)
+	if ignoreNoQueue(err) != nil {
+		s.LogError("deleting an auto-delete queue failed", err)
+	}
 }
 
 func isNoQueue(err error) bool { return errors.Is(err, core.ErrNoQueue) }
@@ -159,7 +163,7 @@ func (f *Frontend) Sessions(ctx context.Context, after string, visit func(plugin
 				return err
 			}
 			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(subscribers) > 0}
-			if !strings.HasPrefix(name, SharedPrefix) {
+			if !strings.HasPrefix(name, sharedPrefix) {
 				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, DurablePrefix), "/")
 				// The broker always escapes client IDs correctly. Unescaping can fail only if an operator created the
 				// queue by hand.

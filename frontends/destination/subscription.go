@@ -1,13 +1,14 @@
 package destination
 
 import (
-	"context"
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/push"
@@ -16,64 +17,108 @@ import (
 // SubscribeOptions configures a [Subscription].
 type SubscribeOptions struct {
 	Selector *selector.Selector
-	Durable  string // name of a durable subscription; only for a topic
-	NoLocal  bool   // skip the messages that this client publishes; ignored for a queue
+	NoLocal  bool // skip the messages that this client publishes; ignored for a queue
 	// Browse, Exclusive and Priority have the same meaning as in [push.ConsumeOptions]. Browse requires a queue.
 	Browse, Exclusive bool
 	Priority          int
-	// MaxBuffered, if positive, lowers the number of messages that a non-durable topic subscription buffers. The
-	// subscription drops its oldest messages to stay within this limit.
-	MaxBuffered int
+
+	// Durable is the name of a durable subscription to a topic. It belongs to the client ID and allows one consumer.
+	Durable string
+	// Shared lets the durable subscription have several consumers.
+	Shared bool
+	// Global makes the durable subscription belong to its topic instead of a client ID, so that all connections share
+	// it, as in RabbitMQ. Global implies Shared.
+	Global bool
+	// Queue names an ordinary queue to bind to the topic and to consume from, as in RabbitMQ. It overrides Durable.
+	Queue string
+
+	// Private deletes an auto-delete queue with its last consumer even during a shutdown. Other auto-delete queues are
+	// then kept for the clients that will reconnect.
+	Private bool
+	// Implicit marks a subscription that the client did not request, and that is its queue's only one. It takes no quota.
+	Implicit bool
+
+	// Check, if set, can refuse the subscription's stored queue, which may not exist yet. It is called after the client
+	// has been authorized, and before anything is created or changed.
+	Check func(queue string) error
+	// Configure, if set, adds the client's settings to a new stored queue.
+	Configure ConfigureFunc
+	// ConfigureBuffer, if set, adds the client's settings to the memory queue of a non-durable topic subscription.
+	ConfigureBuffer func(*core.QueueConfig) error
 }
 
-// Subscription gives a client access to the messages of one destination.
+// SubscriptionType determines the lifetime of a subscription's queue.
+type SubscriptionType uint8
+
+// The types of subscription.
+const (
+	QueueSubscription      SubscriptionType = iota // reads a stored queue
+	TempQueueSubscription                          // reads a temporary queue, which is deleted with the connection
+	NonDurableSubscription                         // reads topics through a memory queue, which is deleted with the subscription
+	DurableSubscription                            // reads a topic through an internal queue, which is kept until the client deletes it
+	BoundSubscription                              // reads a topic through the ordinary queue in SubscribeOptions.Queue
+)
+
+// Subscription gives a client access to the messages of one destination. Its methods are not safe for concurrent use.
 type Subscription struct {
+	Type   SubscriptionType
 	Queue  string // the core queue to consume from
 	Filter string // the first topic filter; empty if the destination is a queue
 	// Options holds the options for the consumer. The frontend may change them before calling Consume.
 	Options push.ConsumeOptions
-	// Buffer is the initial configuration of a non-durable topic subscription's queue. It is nil for other subscriptions.
-	Buffer *core.QueueConfig
 
-	conn      *Conn
-	consumer  *push.Consumer
-	temporary Name // the temporary destination that the subscription consumes, if any
-	charged   bool // counted toward the user's quota
-	durable   bool // counted by AddSubscriber
-	transient bool // the queue is deleted with the subscription
+	conn       *Conn
+	consumer   *push.Consumer
+	temporary  Name // the temporary destination that the subscription consumes, if any
+	charged    bool // counted toward the user's quota
+	subscriber bool // counted by addSubscriber
+	private    bool // see SubscribeOptions.Private
 }
 
-// Subscribe authorizes a consumer of the named destination, and finds or creates the queue that it will consume from.
-// The subscription counts toward the user's quota until it is closed.
+// RefusedError is an error of [Conn.Subscribe] that does not concern the subscription's source. Either the user has
+// reached the quota of subscriptions, or may not read SubscribeOptions.Queue.
+type RefusedError struct {
+	Queue string // empty if the quota is the reason
+	Err   error  // the core's error
+}
+
+// Error returns the text of Err.
+func (e *RefusedError) Error() string { return e.Err.Error() }
+
+// Unwrap returns Err.
+func (e *RefusedError) Unwrap() error { return e.Err }
+
+// Subscribe authorizes a consumer of the source, and finds or creates the queue that it will consume from. The
+// subscription counts toward the user's quota until it is closed.
 //
-// A composite name is allowed only for a non-durable subscription to topics. Only the connection that created a
-// temporary destination may subscribe to it.
-func (c *Conn) Subscribe(n Name, o SubscribeOptions) (*Subscription, error) {
-	parts, err := n.Parts()
-	if err != nil {
-		return nil, err
+// If the source's pattern and the selector are too large together, the error wraps selector.ErrSyntax.
+func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err error) {
+	s := &Subscription{
+		Options: push.ConsumeOptions{Reserve: true, Browse: o.Browse},
+		conn:    c, temporary: from.named, private: o.Private,
 	}
-	s := &Subscription{conn: c, Options: push.ConsumeOptions{Reserve: true}}
-	first := parts[0]
-	switch isQueue := first.Kind == Queue || first.Kind == TempQueue; {
-	case len(parts) > 1 && (o.Durable != "" || slices.ContainsFunc(parts, func(p Name) bool { return p.Kind != Topic })):
-		err = fmt.Errorf("%w: only a non-durable topic subscription can have a composite name such as %.300q", ErrInvalid, n.Text)
-	case o.Durable != "" && first.Kind != Topic:
+	if o.Check == nil {
+		o.Check = func(string) error { return nil }
+	}
+	switch stored := o.Durable != "" || o.Queue != ""; {
+	case stored && len(from.Filters) > 1:
+		err = from.compositeError()
+	case stored && (from.Queue != "" || from.Temporary):
 		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
-	case o.Browse && !isQueue:
+	case from.Queue != "":
+		err = s.openQueue(from, o)
+	case o.Browse:
 		err = fmt.Errorf("%w: only a queue can be browsed", ErrInvalid)
-	case isQueue:
-		err = s.openQueue(first, o)
 	default:
-		err = s.openTopics(parts, o)
+		err = s.openTopics(from, o)
 	}
 	if err != nil {
-		_ = s.release() // the first error is the one to report
+		_ = s.end() // the first error is the one to report
 		return nil, err
 	}
-	if !s.transient && !o.Browse {
+	if s.Type != NonDurableSubscription && !o.Browse && !o.Implicit {
 		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
-		if s.Options.Selector == nil && c.server.options.Settings.StickyGroups && first.Kind != TempQueue {
+		if s.Options.Selector == nil && c.server.options.Settings.StickyGroups && !from.Temporary {
 			s.Options.Sticky = c.client.NewConsumer()
 		}
 	}
@@ -87,87 +132,71 @@ func (c *Conn) Subscribe(n Name, o SubscribeOptions) (*Subscription, error) {
 }
 
 func (s *Subscription) takeQuota() error {
-	err := s.conn.client.TakeQuota(quota.Subscriptions)
-	s.charged = err == nil
-	return err
-}
-
-func (s *Subscription) openQueue(n Name, o SubscribeOptions) error {
-	c := s.conn
-	s.Options.Selector, s.Options.Browse = o.Selector, o.Browse
-	if err := s.takeQuota(); err != nil {
-		return err
+	if err := s.conn.client.TakeQuota(quota.Subscriptions); err != nil {
+		return &RefusedError{Err: err}
 	}
-	if n.Kind == TempQueue {
-		target, err := c.ownTemporary(n)
-		s.Queue, s.temporary = target.Queue, n
-		return err
-	}
-	if err := checkQueueName(c.client, n.Text); err != nil {
-		return err
-	}
-	s.Queue, s.Options.Authorize = n.Text, func() error { return c.AuthorizeConsume(n.Text) }
-	if err := s.Options.Authorize(); err != nil {
-		return err
-	}
-	if err := c.EnsureQueue(s.Queue); err != nil {
-		return err
-	}
-	return c.BindVirtual(s.Queue)
-}
-
-// openTopics subscribes to topics. The selector is applied as messages enter the queue, so the consumer needs none.
-func (s *Subscription) openTopics(topics []Name, o SubscribeOptions) error {
-	c := s.conn
-	filters, err := s.authorizeTopics(topics)
-	if err != nil {
-		return err
-	}
-	s.Filter = filters[0]
-	if o.Durable != "" {
-		return s.openDurable(o)
-	}
-	if err := s.takeQuota(); err != nil {
-		return err
-	}
-	s.Queue, s.transient = c.NewMemoryQueueName(), true
-	limit := func(cfg *core.QueueConfig) error {
-		if n := int64(o.MaxBuffered); n > 0 && n <= cfg.MaxMessages {
-			cfg.MaxMessages, cfg.Overflow = n, core.OverflowDropOldest
-		}
-		return nil
-	}
-	if err := c.DeclareMemory(s.Queue, topics[0].Text, limit); err != nil {
-		return err
-	}
-	q, err := c.server.client.Queue(c.conn.Context(), s.Queue)
-	if err != nil {
-		return err
-	}
-	s.Buffer = &q.Config
-	for _, filter := range filters {
-		t := TopicBinding{Queue: s.Queue, Filter: filter, Selector: o.Selector, NoLocal: o.NoLocal}
-		if err := c.BindMemory(t, topics[0].Kind == TempTopic); err != nil {
-			return err
-		}
-	}
+	s.charged = true
 	return nil
 }
 
-// authorizeTopics returns the topics' filters if the client may subscribe to all of them.
-func (s *Subscription) authorizeTopics(topics []Name) (filters []string, err error) {
-	if topics[0].Kind == TempTopic {
-		target, err := s.conn.ownTemporary(topics[0])
-		s.temporary = topics[0]
-		return []string{target.Topic}, err
-	}
-	for _, topic := range topics {
-		filter, _, err := parseTopic(topic.Text)
-		if err != nil {
-			return nil, err
+func (s *Subscription) openQueue(from Source, o SubscribeOptions) error {
+	c := s.conn
+	s.Queue, s.Options.Selector = from.Queue, o.Selector
+	if !o.Implicit {
+		if err := s.takeQuota(); err != nil {
+			return err
 		}
-		filters = append(filters, filter)
 	}
+	if from.Temporary {
+		s.Type = TempQueueSubscription
+		return nil
+	}
+	s.Options.Authorize = func() error { return c.authorizeConsume(s.Queue) }
+	if err := s.Options.Authorize(); err != nil {
+		return err
+	}
+	if err := o.Check(s.Queue); err != nil {
+		return err
+	}
+	_, err := c.client.Touch(c.conn.Context(), s.Queue)
+	if isNoQueue(err) && !from.MustExist {
+		err = c.CreateQueue(s.Queue, o.Configure)
+	}
+	if err != nil {
+		return err
+	}
+	return c.bindVirtual(s.Queue)
+}
+
+// openTopics subscribes to topics. The selector is applied as messages enter the queue.
+func (s *Subscription) openTopics(from Source, o SubscribeOptions) error {
+	sel, err := o.Selector.WithTopicPattern(from.Pattern)
+	if err != nil {
+		return err
+	}
+	s.Filter = from.Filters[0]
+	if !from.Temporary {
+		if err := s.authorizeTopics(from.Filters); err != nil {
+			return err
+		}
+	}
+	t := topicBinding{filter: s.Filter, selector: sel, noLocal: o.NoLocal}
+	switch {
+	case o.Queue != "":
+		err = s.chooseBoundQueue(o)
+	case o.Durable != "":
+		err = s.chooseDurableQueue(from, o)
+	default:
+		return s.openNonDurable(from, t, o)
+	}
+	if err != nil {
+		return err
+	}
+	return s.openStored(t, o)
+}
+
+// authorizeTopics checks that the client may subscribe to all of the filters, and has the consumer keep checking.
+func (s *Subscription) authorizeTopics(filters []string) error {
 	s.Options.DiscardDenied = true
 	s.Options.Authorize = func() error {
 		for _, filter := range filters {
@@ -177,35 +206,88 @@ func (s *Subscription) authorizeTopics(topics []Name) (filters []string, err err
 		}
 		return nil
 	}
-	return filters, s.Options.Authorize()
+	return s.Options.Authorize()
 }
 
-// openDurable creates or resumes a durable subscription. It takes no quota, because the core already counts the
-// subscription's queue.
-func (s *Subscription) openDurable(o SubscribeOptions) (err error) {
+func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOptions) error {
 	c := s.conn
-	if s.Queue, err = c.inactiveDurable(o.Durable); err != nil {
+	if err := s.takeQuota(); err != nil {
+		return err
+	}
+	s.Type, s.Queue = NonDurableSubscription, c.newMemoryQueueName()
+	if err := c.DeclareMemory(s.Queue, from.Label, o.ConfigureBuffer); err != nil {
+		return err
+	}
+	for _, filter := range from.Filters {
+		t.queue, t.filter = s.Queue, filter
+		if err := c.bindMemory(t, from.Temporary); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// chooseBoundQueue makes the subscription use the ordinary queue that the client named. That queue has its own ACL
+// rules and can get messages from elsewhere, so the consumer discards nothing and applies the selector too.
+func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
+	s.Type, s.Queue, s.Options.DiscardDenied, s.Options.Selector = BoundSubscription, o.Queue, false, o.Selector
+	if !ValidName(s.Queue) || s.conn.client.ReservedQueue(s.Queue) {
+		return invalidQueueName(s.Queue)
+	}
+	if err := s.conn.client.AuthorizeQueue(access.Read, s.Queue); err != nil {
+		return &RefusedError{Queue: s.Queue, Err: err}
+	}
+	return nil
+}
+
+func (s *Subscription) chooseDurableQueue(from Source, o SubscribeOptions) (err error) {
+	s.Type = DurableSubscription
+	if o.Global {
+		s.Queue = globalQueue(cmp.Or(from.Pattern, s.Filter), o.Durable)
+	} else {
+		s.Queue, err = s.conn.ownDurable(o.Durable, o.Shared)
+	}
+	return err
+}
+
+// openStored creates or resumes a durable or bound subscription.
+func (s *Subscription) openStored(t topicBinding, o SubscribeOptions) error {
+	c, durable := s.conn, s.Type == DurableSubscription
+	if err := o.Check(s.Queue); err != nil {
 		return err
 	}
 	if !ValidName(s.Queue) {
 		return fmt.Errorf("%w: the client ID and the subscription name must be text of at most %d bytes together",
 			ErrInvalid, core.MaxQueueNameBytes-len(DurablePrefix+"/"))
 	}
-	t := TopicBinding{Queue: s.Queue, Filter: s.Filter, Selector: o.Selector, NoLocal: o.NoLocal}
-	if err := c.BindStored(t, func() (core.QueueConfig, error) { return c.QueueConfig(s.Queue, true, nil) }); err != nil {
-		return err
+	// The core already counts a durable subscription's queue toward the quota, so its first consumer on this connection
+	// is free.
+	if !durable || c.subscribesTo(s.Queue) {
+		if err := s.takeQuota(); err != nil {
+			return err
+		}
 	}
-	err = c.AddSubscriber(s.Queue)
-	s.durable = err == nil
+	t.queue = s.Queue
+	err := c.bindStored(t, o.Configure)
+	if err == nil && durable {
+		err = c.addSubscriber(s.Queue)
+		s.subscriber = err == nil
+	}
 	return err
 }
 
-// NewMemoryQueueName returns an unused name for the queue of a non-durable subscription.
-func (c *Conn) NewMemoryQueueName() string {
+// newMemoryQueueName returns an unused name for the queue of a non-durable subscription.
+func (c *Conn) newMemoryQueueName() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.memoryQueues++
 	return TemporaryPrefix + c.session + "/" + strconv.FormatUint(c.memoryQueues, 10)
+}
+
+// QueueConfig returns the current configuration of the subscription's queue.
+func (s *Subscription) QueueConfig() (core.QueueConfig, error) {
+	q, err := s.conn.server.client.Queue(s.conn.conn.Context(), s.Queue)
+	return q.Config, err
 }
 
 // Consume creates the subscription's consumer; see [push.Conn.Consume]. Call it at most once. Do not call Unrank on the
@@ -218,9 +300,16 @@ func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
 // Close ends the subscription and lets other consumers take over its message groups and its exclusive access. Stop the
 // consumer and requeue its messages first, so that the next consumer receives them in order.
 //
-// Close deletes the queue of a non-durable topic subscription, and keeps a durable subscription. Further calls do
-// nothing.
+// Close deletes the queue of a non-durable topic subscription, and an auto-delete queue that has no other consumer. It
+// keeps a durable subscription. Further calls do nothing.
 func (s *Subscription) Close() error {
+	s.closeGroups()
+	return s.Detach()
+}
+
+// Detach is like Close, but keeps the subscription's message groups. Use it if the client can still acknowledge
+// messages. The caller must close Options.Sticky, if that is set, once those messages are settled or requeued.
+func (s *Subscription) Detach() error {
 	c := s.conn
 	c.mu.Lock()
 	_, open := c.subscriptions[s]
@@ -229,28 +318,56 @@ func (s *Subscription) Close() error {
 	if !open {
 		return nil
 	}
-	return s.release()
+	return s.end()
 }
 
-func (s *Subscription) release() error {
-	c := s.conn
+// Delete removes what Close keeps: a durable subscription with its messages, or a bound subscription's binding. It also
+// deletes a bound queue that the subscription created, unless the queue has other bindings. For other types of
+// subscription, Delete does nothing. Call it after Close or Detach.
+func (s *Subscription) Delete() (err error) {
+	switch c := s.conn; s.Type {
+	case DurableSubscription:
+		err = c.client.Delete(c.conn.Context(), s.Queue)
+	case BoundSubscription:
+		err = c.unbind(s.Queue, s.Filter)
+	}
+	return ignoreNoQueue(err)
+}
+
+// ReleaseQuota stops counting the subscription toward the user's quota before Close does. Use it if the client can
+// reconnect before its messages have been requeued. The caller may hold the connection's lock.
+func (s *Subscription) ReleaseQuota() {
 	if s.charged {
-		c.client.Account().Add(quota.Subscriptions, -1)
+		s.charged = false
+		s.conn.client.Account().Add(quota.Subscriptions, -1)
 	}
-	if s.durable {
-		c.RemoveSubscriber(s.Queue)
+}
+
+func (s *Subscription) closeGroups() {
+	if groups := s.Options.Sticky; groups != nil && !groups.Closed() {
+		groups.Close()
 	}
-	if s.Options.Sticky != nil {
-		s.Options.Sticky.Close()
-	}
-	// During a shutdown, keep an auto-delete queue for the clients that will reconnect.
-	if s.consumer != nil && s.consumer.Unrank() && !c.conn.Draining() {
-		return c.server.DeleteIfAutoDelete(s.Queue)
-	}
-	if s.transient {
-		return ignoreNoQueue(c.client.Delete(context.Background(), s.Queue))
+}
+
+// end releases a subscription while its connection stays open.
+func (s *Subscription) end() error {
+	s.release(true)
+	if c := s.conn; s.Type == NonDurableSubscription {
+		return ignoreNoQueue(c.client.Delete(c.conn.Context(), s.Queue))
 	}
 	return nil
+}
+
+// release gives up the subscription's quota, its claim and its place among the queue's consumers. If autoDelete is set
+// and no other consumer remains, it deletes an auto-delete queue.
+func (s *Subscription) release(autoDelete bool) {
+	s.ReleaseQuota()
+	if s.subscriber {
+		s.conn.removeSubscriber(s.Queue)
+	}
+	if s.consumer != nil && s.consumer.Unrank() && autoDelete {
+		s.conn.server.deleteIfAutoDelete(s.Queue)
+	}
 }
 
 func (c *Conn) openSubscriptions() []*Subscription {

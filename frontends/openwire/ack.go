@@ -27,7 +27,7 @@ func (c *conn) acknowledge(ack *wire.MessageAck) {
 		c.respond(ack.Header, c.ackInTx(k, ack))
 	case k == nil:
 		c.respond(ack.Header, nil)
-	case k.subscription.Buffer != nil:
+	case k.nonDurable():
 		k.settleKept(ack)
 	default:
 		k.settle(ack)

@@ -72,27 +72,12 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	if info.Browser {
 		c.awaitCommits() // show the browser the connection's earlier sends
 	}
-	prefetch, pendingLimit, maxBuffered := clampPrefetch(info.PrefetchSize), int(info.MaximumPendingMessageLimit), 0
-	if pendingLimit > 0 {
-		maxBuffered = pendingLimit + max(prefetch, 1) // as in ActiveMQ, the limit excludes prefetched messages
-	}
-	sub, err := c.destinations.Subscribe(name, destination.SubscribeOptions{
-		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
-		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority), MaxBuffered: maxBuffered,
-	})
-	if err != nil {
-		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
-	}
+	prefetch := clampPrefetch(info.PrefetchSize)
 	k := &consumer{
-		conn: c, id: info.ConsumerID, destination: info.Destination, subscription: sub,
-		leased: !info.Browser && (sub.Filter == "" || info.SubscriptionName != ""), unacked: unackedList{account: c.Account},
+		conn: c, id: info.ConsumerID, destination: info.Destination, optimizedAcks: info.OptimizedAcknowledge,
+		unacked: unackedList{account: c.Account},
 	}
-	k.optimizedAcks = info.OptimizedAcknowledge
-	if sub.Buffer != nil {
-		k.kept = newKeptList(sub.Buffer, pendingLimit, max(prefetch, 1))
-	}
-	if k.source, err = sub.Consume(k); err != nil {
-		_ = sub.Close() // the first error is the one to report
+	if err := k.subscribe(name, sel, info, max(prefetch, 1)); err != nil {
 		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
 	}
 	c.Account.Add(k.memoryBytes())
@@ -103,6 +88,46 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	c.Unlock()
 	c.Announce()
 	return nil
+}
+
+// subscribe opens the consumer's subscription and source.
+func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info *wire.ConsumerInfo, prefetch int) error {
+	from, err := k.conn.destinations.Source(name)
+	if err != nil {
+		return err
+	}
+	pendingLimit := int(info.MaximumPendingMessageLimit)
+	k.subscription, err = k.conn.destinations.Subscribe(from, destination.SubscribeOptions{
+		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
+		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
+		ConfigureBuffer: func(cfg *core.QueueConfig) error {
+			// As in ActiveMQ, the limit excludes prefetched messages.
+			if n := int64(pendingLimit + prefetch); pendingLimit > 0 && n <= cfg.MaxMessages {
+				cfg.MaxMessages, cfg.Overflow = n, core.OverflowDropOldest
+			}
+			return nil
+		},
+	})
+	if err != nil {
+		return err
+	}
+	k.leased = !info.Browser && !k.nonDurable()
+	if k.nonDurable() {
+		var buffer core.QueueConfig
+		buffer, err = k.subscription.QueueConfig()
+		k.kept = newKeptList(&buffer, pendingLimit, prefetch)
+	}
+	if err == nil {
+		k.source, err = k.subscription.Consume(k)
+	}
+	if err != nil {
+		_ = k.subscription.Close() // the first error is the one to report
+	}
+	return err
+}
+
+func (k *consumer) nonDurable() bool {
+	return k.subscription.Type == destination.NonDurableSubscription
 }
 
 func (k *consumer) memoryBytes() int { return 512 + len(k.destination.Name) + len(k.id.ConnectionID) }

@@ -68,7 +68,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		sent++
 		dispatched := delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt, priority: min(d.Priority, core.MaxPriority)}
 		k.unacked.add(dispatched)
-		if k.subscription.Buffer != nil {
+		if k.nonDurable() {
 			k.keepLocked(dispatched, int64(len(b)-start))
 		}
 		if m.GroupSequence < 0 && len(d.Group) > 0 {

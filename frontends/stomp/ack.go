@@ -173,7 +173,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
-	c.settleFor(n, s.queue, batch, settled)
+	c.settleFor(n, s.Queue, batch, settled)
 	return nil
 }
 

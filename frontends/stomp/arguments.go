@@ -168,6 +168,11 @@ func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	return nil
 }
 
+// forQueue returns a function that applies the arguments to a new stored queue.
+func (a *queueArguments) forQueue(client *core.Client) dest.ConfigureFunc {
+	return func(queue string, cfg *core.QueueConfig) error { return a.apply(client, queue, cfg) }
+}
+
 // apply copies the settings that the client requested in headers to a new queue's configuration.
 func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.QueueConfig) error {
 	switch {

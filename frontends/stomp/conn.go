@@ -191,30 +191,22 @@ func (c *conn) release() {
 	failed := make(map[core.MessageKey]bool)
 	c.Client.Account().Add(quota.Queues, -int64(c.tempQueues))
 	for _, s := range c.byNumber {
-		s.releaseQuota()
+		s.ReleaseQuota() // the client may already be reconnecting
 		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {
 			failed[d.receipt.Key()] = true
 		}
 	}
-	active, all := c.subs, c.byNumber
+	all := c.byNumber
 	c.subs, c.byNumber, c.txs = nil, nil, nil
 	c.Unlock()
 	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Let other consumers take over this connection's message groups and exclusive queues. This must come after the
-	// unacknowledged messages are requeued, or those consumers could get newer messages first.
+	// Let other consumers take over this connection's message groups, including those of detached subscriptions. This
+	// must come after the unacknowledged messages are requeued, or those consumers could get newer messages first.
 	for _, s := range all {
-		if s.options.Sticky != nil {
-			s.options.Sticky.Close()
-		}
-	}
-	for _, s := range active {
-		// Delete an auto-delete queue when its last consumer leaves. If the consumer is leaving because the server is
-		// shutting down, keep the queue for the clients that will reconnect. A queue that was created with the
-		// "exclusive" header is deleted even during a shutdown.
-		if s.consumer.Unrank() && (s.private || !c.Draining()) {
-			c.server.deleteIfAutoDelete(s.queue)
+		if s.Options.Sticky != nil {
+			s.Options.Sticky.Close()
 		}
 	}
 }
@@ -238,7 +230,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
 	for _, s := range c.subs {
-		sub := plugins.Subscription{Topic: s.filter, Queue: s.queue, Unacked: s.unacked.len()}
+		sub := plugins.Subscription{Topic: s.Filter, Queue: s.Queue, Unacked: s.unacked.len()}
 		if s.mode != ackAuto {
 			sub.Prefetch = s.maxMessages
 		}

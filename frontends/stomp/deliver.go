@@ -36,7 +36,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 		d := &batch[i]
 		s.lastSeq++
 		b = s.appendMessage(b, d, s.lastSeq)
-		if s.options.Browse {
+		if s.Options.Browse {
 			continue
 		}
 		size := int64(len(d.Body))
@@ -47,7 +47,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 			c.autoPending++
 		}
 	}
-	if !s.options.Browse {
+	if !s.Options.Browse {
 		c.server.counters.messages.Add(int64(len(batch)))
 	}
 	c.WriteLocked(b)
@@ -57,7 +57,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 // AfterDeliver releases each sticky message group whose last message is in the batch (see endsGroup). If more messages
 // are later sent to such a group, they may go to another consumer.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
-	if s.options.Sticky == nil {
+	if s.Options.Sticky == nil {
 		return
 	}
 	for i := range batch {
@@ -67,7 +67,7 @@ func (s *subscription) AfterDeliver(batch []core.Delivery) {
 		}
 		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
 		if !reopened {
-			s.options.Sticky.CloseGroup(d.Receipt)
+			s.Options.Sticky.CloseGroup(d.Receipt)
 		}
 	}
 }
@@ -88,7 +88,7 @@ func endsGroup(d *core.Delivery) (ends bool) {
 // IdleLocked is called when the queue has no more messages to deliver. If the client subscribed with browser:true,
 // IdleLocked signals the end of the queue by sending an empty MESSAGE with the header browser:end.
 func (s *subscription) IdleLocked() {
-	if !s.options.Browse || s.noEndMarker {
+	if !s.Options.Browse || s.noEndMarker {
 		return
 	}
 	c := s.conn
@@ -96,7 +96,7 @@ func (s *subscription) IdleLocked() {
 	if s.id != "" {
 		b = frame.AppendHeader(b, c.version, "subscription", s.id)
 	}
-	b = appendQueue(append(b, "destination:"...), c.version, s.queue)
+	b = appendQueue(append(b, "destination:"...), c.version, s.Queue)
 	b = appendMessageID(b, core.NewMessageID())
 	c.WriteLocked(frame.AppendBody(append(b, "browser:end\n"...), nil))
 }
@@ -144,7 +144,7 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 		if len(batch) > 0 {
 			c.server.counters.acked.Add(int64(len(batch)))
 			c.autoPending -= len(batch)
-			written = append(written, queueSettlements{s.queue, batch})
+			written = append(written, queueSettlements{s.Queue, batch})
 		}
 	}
 	c.pruneLocked()
@@ -175,8 +175,8 @@ func (c *conn) pruneLocked() {
 		if s.unsubscribed && s.done && s.unacked.len() == 0 {
 			delete(c.byNumber, n)
 			c.Account.Add(-s.frameBytes)
-			if s.options.Sticky != nil {
-				c.background.Go(s.options.Sticky.Close) // Close calls the core, so it must run without the lock
+			if s.Options.Sticky != nil {
+				c.background.Go(s.Options.Sticky.Close) // Close calls the core, so it must run without the lock
 			}
 		}
 	}
@@ -232,7 +232,7 @@ func (s *subscription) releaseUnackedLocked() {
 		return
 	}
 	c.Unlock()
-	c.Settle(s.queue, batch)
+	c.Settle(s.Queue, batch)
 	c.Lock()
 	for _, seq := range seqs {
 		if d := s.unacked.find(seq); d != nil {

@@ -33,8 +33,7 @@ type destination struct {
 	pattern   string
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
-	owned     bool            // topic is a temporary topic of this connection
-	create    bool            // create the queue if it is missing
+	create    bool            // create the queue if it is missing and auto_create is on
 	parts     []destination   // the individual destinations, if the header is a comma-separated list
 	named     dest.Name       // set for toNamed
 	args      *queueArguments // settings for a newly created queue, or nil
@@ -53,12 +52,6 @@ func (c *conn) resolve(text string) (destination, *fault) {
 	d, f := parseDestination(c.Client, text)
 	if f != nil {
 		return d, f
-	}
-	if !c.server.config.AutoCreate {
-		d.create = false
-		for i := range d.parts {
-			d.parts[i].create = false
-		}
 	}
 	if len(text) > maxCachedTextBytes || d.kind == toMany {
 		return d, nil
@@ -262,19 +255,5 @@ func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue
 	}
-	cfg, err := c.prepareQueue(d.queue, d.args, false)
-	if err == nil {
-		_, err = c.dest.Declare(d.queue, cfg)
-	}
-	return err
-}
-
-// prepareQueue returns the configuration of a new queue, and creates the dead-letter queue that args names. Set bound
-// if the queue will hold a topic subscription.
-func (c *conn) prepareQueue(name string, args *queueArguments, bound bool) (core.QueueConfig, error) {
-	cfg, err := c.dest.QueueConfig(name, bound, func(cfg *core.QueueConfig) error { return args.apply(c.Client, name, cfg) })
-	if err == nil && args != nil && args.deadLettered {
-		err = c.ensureQueue(destination{queue: core.DeadLetterName(args.deadLetterKey, name), create: c.server.config.AutoCreate})
-	}
-	return cfg, err
+	return c.dest.CreateQueue(d.queue, d.args.forQueue(c.Client))
 }

@@ -76,11 +76,11 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
 	switch {
-	case s.kind == kindQueue && !strings.HasPrefix(s.queue, dest.DurablePrefix):
+	case s.Type == dest.QueueSubscription && !strings.HasPrefix(s.Queue, dest.DurablePrefix):
 		b = frame.AppendHeader(b, v, "destination", s.subscribed)
 	case dead || d.Topic == nil:
-		b = appendQueue(append(b, "destination:"...), v, s.queue)
-	case string(d.Topic) == s.filter && !strings.HasPrefix(s.filter, exchangeTopic):
+		b = appendQueue(append(b, "destination:"...), v, s.Queue)
+	case string(d.Topic) == s.Filter && !strings.HasPrefix(s.Filter, exchangeTopic):
 		return frame.AppendHeader(b, v, "destination", s.subscribed)
 	default:
 		return appendSentTopic(b, v, "destination", d)

@@ -39,10 +39,3 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 	})
 	return s
 }
-
-// deleteIfAutoDelete deletes the queue if it is marked auto-delete. Call it when the queue has lost its last consumer.
-func (s *server) deleteIfAutoDelete(queue string) {
-	if err := s.DeleteIfAutoDelete(queue); err != nil {
-		s.LogError("deleting an auto-delete queue failed", err)
-	}
-}

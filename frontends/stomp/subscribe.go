@@ -2,12 +2,14 @@ package stomp
 
 import (
 	"cmp"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -31,14 +33,12 @@ const unsubscribeGrace = 5 * time.Second
 
 // subscription is a STOMP subscription. It implements [push.Sink].
 type subscription struct {
+	*dest.Subscription
 	conn        *conn
 	consumer    *push.Consumer
-	options     push.ConsumeOptions
 	id          string // chosen by the client; optional in STOMP 1.0
 	key         string // the subscription's ID, or "/" plus its destination if it has no ID
 	number      uint64 // assigned by the broker; part of the [ackID] of each delivery
-	queue       string
-	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
 	subscribed  string // the SUBSCRIBE frame's destination, spelled as MESSAGE frames spell it
 	mode        ackMode
@@ -47,19 +47,14 @@ type subscription struct {
 	maxBytes    int64 // prefetch limit in body bytes
 	ackTimeout  int64 // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
 
-	filter        string             // topic filter of the queue's binding
-	topicSelector *selector.Selector // selects which of the topic's messages are copied to the queue
-	args          *queueArguments    // settings for the queue, used only if this subscription creates it
-	private       bool               // SUBSCRIBE had RabbitMQ's 'exclusive' header; see makePrivate
-	noEndMarker   bool               // when browsing, omit the final "browser:end" message
-	noLocal       bool               // skip messages published by this client
-	implicit      bool               // created for a reply-to header instead of by SUBSCRIBE
+	request     dest.SubscribeOptions // what SUBSCRIBE asked for
+	args        *queueArguments       // settings for the queue, used only if this subscription creates it
+	noEndMarker bool                  // when browsing, omit the final "browser:end" message
 
 	batchTime int64 // when delivery of the current batch began, in Unix milliseconds
 
 	// Guarded by the connection's lock.
 	unsubscribed bool
-	charged      bool  // counted toward the user's quota
 	done         bool  // the consumer has finished
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
@@ -101,86 +96,88 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	if bad == nil {
 		bad = c.checkNewSubscription(s)
 	}
-	if bad == nil {
-		bad = s.open(f, d)
-	}
-	if bad == nil {
-		bad = coreFault(c.addSubscription(s, f.Get("receipt")), d.text)
-	}
 	if bad != nil {
-		s.releaseQuota()
+		return bad
 	}
-	return bad
+	from, bad := s.source(f, d)
+	if bad != nil {
+		return bad
+	}
+	s.request.Check = s.checkQueue
+	s.request.Configure, s.request.ConfigureBuffer = s.args.forQueue(c.Client), s.args.applyToMemory
+	return c.addSubscription(s, from, f.Get("receipt"))
 }
 
-// open finds or creates the subscription's queue.
-func (s *subscription) open(f *frame.Frame, d destination) *fault {
-	c := s.conn
-	if s.options.Browse && d.kind != toQueue {
-		return fail("Unsupported header", "'browser' is supported only for queues.")
-	}
-	if d.kind != toTopic && subscriptionName(f) != "" {
-		return fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.", d.text)
-	}
-	if s.private && d.kind == toQueue {
-		s.makePrivate()
-	}
-	if d.kind == toQueue || d.kind == toTemp {
-		if bad := s.takeQuota(); bad != nil {
-			return bad
+// source returns what the subscription reads, and completes s.request with the headers that depend on the kind of
+// destination.
+func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, bad *fault) {
+	from.Label = d.text
+	switch {
+	case s.request.Browse && d.kind != toQueue:
+		bad = fail("Unsupported header", "'browser' is supported only for queues.")
+	case d.kind != toTopic && subscriptionName(f) != "":
+		bad = fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.", d.text)
+	case d.kind == toQueue:
+		from.Queue, from.MustExist = d.queue, !d.create
+		if s.request.Private {
+			s.makePrivate()
 		}
+	case d.kind == toTopic:
+		from.Filters, from.Pattern = []string{d.topic}, d.pattern
+		bad = s.parseTopicOptions(f)
+	case d.kind == toTemp && s.args.configuresQueue():
+		bad = fail("Unsupported header", "A temporary queue cannot have queue arguments.")
+	case d.kind == toTemp:
+		s.destination, from.Temporary = d.text, true
+		if from.Queue, bad = s.conn.temporaryQueue(d.text); bad == nil {
+			s.conn.dropImplicit(from.Queue)
+		}
+	case d.kind == toTempTopic:
+		d, bad = s.conn.sendTarget(d)
+		s.destination, from.Filters, from.Temporary = d.text, []string{d.topic}, true
+	case d.kind == toMany:
+		bad = fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
+	default:
+		bad = fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
-	var err error
-	if s.topicSelector, err = s.options.Selector.WithTopicPattern(d.pattern); err != nil {
-		return fail("Invalid destination", "The topic pattern and the selector are too large together: %v.", err)
+	return from, bad
+}
+
+// checkQueue fails if the subscription cannot use the named stored queue.
+func (s *subscription) checkQueue(queue string) error {
+	if len(queue) > core.MaxQueueNameBytes {
+		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
 	}
-	switch d.kind {
-	case toTopic:
-		return s.openTopic(f, d)
-	case toTempTopic:
-		s.destination = d.text
-		d, bad := c.sendTarget(d)
-		if bad != nil {
-			return bad
-		}
-		return s.openTransient(d)
-	case toTemp:
-		if s.args.configuresQueue() {
-			return fail("Unsupported header", "A temporary queue cannot have queue arguments.")
-		}
-		s.kind, s.destination = kindTemporary, d.text
-		var bad *fault
-		if s.queue, bad = c.temporaryQueue(d.text); bad == nil {
-			c.dropImplicit(s.queue)
-		}
+	if bad := s.conn.checkArguments(queue, s.args); bad != nil {
 		return bad
-	case toMany:
-		return fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
-	case toReply, toNamed:
-		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
-	}
-	if bad := c.checkArguments(d.queue, s.args); bad != nil {
-		return bad
-	}
-	s.queue, d.args = d.queue, s.args
-	s.options.Authorize = func() error { return c.dest.AuthorizeConsume(s.queue) }
-	err = s.options.Authorize()
-	if err == nil {
-		err = c.ensureQueue(d)
-	}
-	if err == nil {
-		err = c.dest.BindVirtual(d.queue)
-	}
-	if err != nil {
-		return coreFault(err, d.text)
 	}
 	return nil
+}
+
+// subscribeFault converts an error of [dest.Conn.Subscribe] to the contents of an ERROR frame.
+func (s *subscription) subscribeFault(err error, destination string) *fault {
+	refused, isRefused := errors.AsType[*dest.RefusedError](err)
+	switch {
+	case isRefused:
+		destination = refused.Queue
+	case errors.Is(err, selector.ErrSyntax):
+		return fail("Invalid destination", "The topic pattern and the selector are too large together: %v.", err)
+	case errors.Is(err, dest.ErrClientID):
+		return missingClientID()
+	case errors.Is(err, dest.ErrPatternConflict):
+		return fail("Invalid destination", "The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.", s.request.Queue)
+	case errors.Is(err, dest.ErrInvalid) && s.request.Queue != "":
+		return invalidHeader("x-queue-name", s.request.Queue, "a valid queue name")
+	case errors.Is(err, dest.ErrInvalid): // the durable subscription's name is not valid text
+		err = core.ErrInvalidName
+	}
+	return coreFault(err, destination)
 }
 
 // makePrivate applies RabbitMQ's 'exclusive' header. The subscription becomes the queue's only consumer. If
 // the subscription creates the queue, the queue is marked auto-delete.
 func (s *subscription) makePrivate() {
-	s.options.Exclusive = true
+	s.request.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
 	// An exclusive consumer does not survive a broker restart. If a restart leaves the queue behind, have it deleted
 	// almost immediately.
@@ -201,17 +198,20 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 	return nil
 }
 
-func (c *conn) addSubscription(s *subscription, receipt string) (err error) {
-	o := &s.options
-	o.Reserve = true
-	if !o.Browse && s.kind != kindTransient && s.kind != kindTemporary {
-		o.Shared, o.Ranked = true, true
-		if o.Selector == nil && c.server.config.StickyGroups {
-			o.Sticky = c.Client.NewConsumer()
-		}
+// addSubscription opens the subscription, and starts it once the receipt has been sent.
+func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string) *fault {
+	var err error
+	if s.Subscription, err = c.dest.Subscribe(from, s.request); err != nil {
+		return s.subscribeFault(err, from.Label)
 	}
-	if s.consumer, err = c.Consume(s.queue, *o, s); err != nil {
-		return err
+	if from.Temporary {
+		// No other connection reads the queue, and DeliverLocked accepts every message. Save the system call that
+		// checks the socket before each receive.
+		s.Options.Shared = false
+	}
+	if s.consumer, err = s.Consume(s); err != nil {
+		_ = s.Close() // the first error is the one to report
+		return coreFault(err, from.Label)
 	}
 	c.Lock()
 	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
@@ -246,7 +246,7 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		if err != nil {
 			return fail("Invalid selector", "%v.", err)
 		}
-		s.options.Selector = sel
+		s.request.Selector = sel
 	}
 	for i, h := range f.Headers {
 		if f.Repeats(i) {
@@ -259,7 +259,7 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	if s.args != nil && !wantsDurable(f) {
 		s.args.orphanExpiry = reconnectGrace
 	}
-	if s.options.Browse {
+	if s.request.Browse {
 		s.mode = ackAuto
 	}
 	if s.mode == ackAuto {
@@ -317,24 +317,24 @@ func (s *subscription) parseOption(name, value string) *fault {
 		if err != nil {
 			return invalidHeader(name, value, "a number")
 		}
-		s.options.Priority = n
+		s.request.Priority = n
 	case "activemq.exclusive", "x-single-active-consumer":
-		return parseBool(&s.options.Exclusive, name, value)
+		return parseBool(&s.request.Exclusive, name, value)
 	case "exclusive":
-		return parseBool(&s.private, name, value)
+		return parseBool(&s.request.Private, name, value)
 	case "activemq.maximumPendingMessageLimit":
 		if value != "0" && value != "-1" { // 0 and -1 keep the broker's default limit
 			s.args = s.args.with("x-max-length", value)
 		}
 	case "browser":
-		return parseBool(&s.options.Browse, name, value)
+		return parseBool(&s.request.Browse, name, value)
 	case "browser-end":
 		end := true
 		bad := parseBool(&end, name, value)
 		s.noEndMarker = !end
 		return bad
 	case "activemq.noLocal", "no-local":
-		return parseBool(&s.noLocal, name, value)
+		return parseBool(&s.request.NoLocal, name, value)
 	case "include-seq", "from-seq":
 		if isFalse(value) {
 			return nil
@@ -394,24 +394,22 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	s.stopLocked()
 	c.Unlock()
 	c.Announce()
-	if s.consumer.Unrank() {
-		c.server.deleteIfAutoDelete(s.queue)
+	err := s.Detach()
+	// Delete a durable subscription only if the frame asks for that, by naming it or with RabbitMQ's durable headers.
+	if err == nil && (name != "" || wantsDurable(f)) {
+		err = s.Delete()
 	}
-	if bad := s.cleanUp(f, name); bad != nil {
-		return bad
+	if err != nil {
+		return coreFault(err, "")
 	}
 	c.sendReceipt(f)
 	return nil
 }
 
-// stopLocked ends the subscription. Messages already delivered can still be acknowledged for a short time; see
-// unsubscribeGrace.
+// stopLocked ends delivery. Call s.Detach afterward, without the lock. Messages already delivered can still be
+// acknowledged for a short time; see unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
-	if s.kind == kindDurable {
-		s.conn.dest.RemoveSubscriber(s.queue)
-	}
-	s.releaseQuota()
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
 	s.consumer.StopLocked()
 }

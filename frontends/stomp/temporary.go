@@ -62,7 +62,7 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 		if _, exists := c.temps[d.text]; !exists && len(c.temps) >= dest.MaxTemporaries {
 			return d, fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
 		}
-		d.kind, d.topic, d.owned = toTopic, dest.TemporaryTopicPrefix+c.token(d.text), true
+		d.kind, d.topic = toTopic, dest.TemporaryTopicPrefix+c.token(d.text)
 	case toNamed:
 		return c.namedTarget(d)
 	case toMany:
@@ -128,21 +128,20 @@ func (c *conn) replyTo(h *frame.Header) *fault {
 func (c *conn) subscribeImplicitly(d destination) *fault {
 	c.Lock()
 	for _, s := range c.subs {
-		if s.queue == d.queue {
+		if s.Queue == d.queue {
 			c.Unlock()
 			return nil
 		}
 	}
 	c.Unlock()
 	s := &subscription{
-		conn: c, id: d.text, key: d.text, queue: d.queue, kind: kindTemporary, destination: d.text, implicit: true,
+		conn: c, id: d.text, key: d.text, destination: d.text, request: dest.SubscribeOptions{Implicit: true},
 		maxMessages: core.MaxInFlight, maxBytes: 1 << 62,
 	}
 	if bad := c.checkNewSubscription(s); bad != nil {
 		return bad
 	}
-	c.addSubscription(s, "")
-	return nil
+	return c.addSubscription(s, dest.Source{Label: d.text, Queue: d.queue, Temporary: true}, "")
 }
 
 // dropImplicit ends the automatic subscription to a temporary queue, if there is one. The broker subscribes a client
@@ -150,11 +149,13 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 // SUBSCRIBE for that queue, the new subscription replaces the automatic one.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
-	defer c.Unlock()
 	for _, s := range c.subs {
-		if s.queue == queue && s.implicit {
+		if s.Queue == queue && s.request.Implicit {
 			s.stopLocked()
+			c.Unlock()
+			_ = s.Detach() // can fail only for a topic subscription
 			return
 		}
 	}
+	c.Unlock()
 }

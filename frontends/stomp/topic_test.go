@@ -59,19 +59,6 @@ func TestTopicFilter(t *testing.T) {
 	}
 }
 
-// Two topics must never share the queue of a durable subscription.
-func TestEscapeTopicIsUnambiguous(t *testing.T) {
-	for filter, want := range map[string]string{
-		"a/+": "a.*", "a/*": "a.%252A", "a/%2B": "a.+", "a/%252B": "a.%2525252B",
-		"a/#": "a.>", "a/>": "a.%253E", "a/%23": "a.%2523", "a/%2523": "a.%25252523",
-		"a/b": "a.b", "a.b": "a%252Eb", "c%23": "c#", "a/#/b": "a.>.b",
-	} {
-		if got := escapeTopic(filter); got != want {
-			t.Errorf("escapeTopic(%q) = %q, want %q", filter, got, want)
-		}
-	}
-}
-
 // Converting any valid topic to STOMP syntax and back must give the same topic. Characters such as * and > must not
 // turn into wildcards on the way.
 func FuzzTopicNames(f *testing.F) {

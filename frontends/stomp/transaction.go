@@ -222,7 +222,7 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	c.Lock()
 	for _, m := range t.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {
-			err = errors.Join(err, tx.Settle(m.sub.queue, d.settlement(m.action)))
+			err = errors.Join(err, tx.Settle(m.sub.Queue, d.settlement(m.action)))
 		}
 	}
 	n := c.replies.add(reply{receipt: f.Get("receipt"), size: t.bytes})

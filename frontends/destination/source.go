@@ -1,0 +1,59 @@
+package destination
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Source is the core queue or the topics that a subscription reads. Exactly one of Queue and Filters is set.
+//
+// [Conn.Source] resolves a [Name]. A frontend with its own syntax can fill in a Source itself, and must then keep clients
+// from naming reserved queues and other connections' temporary destinations.
+type Source struct {
+	Label   string // the destination as the client named it, for error messages
+	Queue   string
+	Filters []string
+	// Pattern is an optional routing pattern that a message's topic must match in addition to the only filter; see
+	// match.ParseRoutingPattern.
+	Pattern   string
+	MustExist bool // never create Queue
+	Temporary bool // a temporary destination of this connection, to which the ACL does not apply
+
+	named Name // set for a temporary destination from CreateTemporary
+}
+
+// Source returns the queue or topics that a consumer of n reads. A composite name may list only topics. Only the
+// connection that created a temporary destination may consume from it.
+func (c *Conn) Source(n Name) (Source, error) {
+	parts, err := n.Parts()
+	if err != nil {
+		return Source{}, err
+	}
+	from := Source{Label: n.Text}
+	switch first := parts[0]; {
+	case len(parts) > 1 && slices.ContainsFunc(parts, func(p Name) bool { return p.Kind != Topic }):
+		return from, from.compositeError()
+	case first.Kind == Queue:
+		from.Queue = first.Text
+		return from, checkQueueName(c.client, first.Text)
+	case first.Kind >= TempQueue:
+		target, err := c.ownTemporary(first)
+		from.Queue, from.Temporary, from.named = target.Queue, true, first
+		if first.Kind == TempTopic {
+			from.Filters = []string{target.Topic}
+		}
+		return from, err
+	}
+	for _, topic := range parts {
+		filter, _, err := parseTopic(topic.Text)
+		if err != nil {
+			return from, err
+		}
+		from.Filters = append(from.Filters, filter)
+	}
+	return from, nil
+}
+
+func (s Source) compositeError() error {
+	return fmt.Errorf("%w: only a non-durable topic subscription can have a composite name such as %.300q", ErrInvalid, s.Label)
+}
