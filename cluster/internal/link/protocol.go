@@ -54,10 +54,15 @@ const (
 	goodbyeTimeout   = 250 * time.Millisecond
 )
 
+// version is the version of the link protocol, including the calls that package router makes over it. Shards with
+// different versions refuse each other's links, so raise it only for a change that an added field cannot express.
+const version = "v2"
+
 // The handshake is a NATS request on helloSubject. Frames use the subjects "<hello.subject>.<direction>.<content>".
 // Package linktest recognizes data frames by the last token.
 const (
-	helloSubject = "link.v1.hello"
+	helloSubject    = "link." + version + ".hello"
+	anyHelloSubject = "link.*.hello" // lets the server tell a shard with another version why it is refused
 
 	requestDirection  = ".request"
 	responseDirection = ".response"

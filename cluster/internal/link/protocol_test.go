@@ -3,10 +3,38 @@ package link
 import (
 	"bytes"
 	"context"
+	"encoding/json"
+	"fmt"
 	"reflect"
 	"testing"
 	"testing/synctest"
 )
+
+// Shards of different releases exchange these bytes. The values inside records are frozen by a test of package router.
+func TestEncodingIsStable(t *testing.T) {
+	h := hello{From: Endpoint{1, 2, 3}, Shard: 4, ID: 0xab}
+	request, err := json.Marshal(h)
+	check(t, err)
+	response, err := json.Marshal(welcome{Self: h.From, Error: "e"})
+	check(t, err)
+	header, err := new(encoder).encode(record{op: 7, id: 300}, nil)
+	check(t, err)
+	goodbye := frame{goodbye: true, number: 2, consumed: 3, ping: 4, payload: []byte{5}}.appendTo(nil)
+	for _, c := range []struct{ got, want string }{
+		{helloSubject, "link.v2.hello"},
+		{h.subject() + requestDirection + dataContent, "link.1.2.3.ab.request.data"},
+		{h.subject() + responseDirection + controlContent, "link.1.2.3.ab.response.control"},
+		{string(request), `{"From":{"Shard":1,"Generation":2,"Epoch":3},"Shard":4,"ID":171}`},
+		{string(response), `{"Self":{"Shard":1,"Generation":2,"Epoch":3},"Error":"e"}`},
+		{fmt.Sprintf("%x", goodbye), "1a01" + "0000000000000002" + "0000000000000003" + "0000000000000004" + "05"},
+		{fmt.Sprintf("%x", header), "0007ac02"},
+		{fmt.Sprint(valueFlag, resetFlag), "1 2"},
+	} {
+		if c.got != c.want {
+			t.Errorf("got %s, want %s", c.got, c.want)
+		}
+	}
+}
 
 func TestMalformedFrameEndsTheLink(t *testing.T) {
 	longID := append([]byte{0, 0}, bytes.Repeat([]byte{0xff}, 11)...)

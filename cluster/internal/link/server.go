@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -109,7 +110,7 @@ func (s *server) start() (err error) {
 	if s.client, err = connect(s.nats, s.stop); err != nil {
 		return fmt.Errorf("connect to NATS server: %w", err)
 	}
-	if _, err := s.client.Subscribe(helloSubject, s.handshake); err != nil {
+	if _, err := s.client.Subscribe(anyHelloSubject, s.handshake); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
@@ -174,6 +175,10 @@ func (r timeoutReader) Read(b []byte) (int, error) {
 func (s *server) handshake(m *nats.Msg) {
 	var h hello
 	err := json.Unmarshal(m.Data, &h)
+	if m.Subject != helloSubject {
+		err = fmt.Errorf("shard %d uses link protocol %s, but the calling shard uses %s; run the same release on both",
+			s.o.Self.Shard, version, strings.Split(m.Subject, ".")[1])
+	}
 	if err == nil {
 		err = s.admit(h, m)
 	}

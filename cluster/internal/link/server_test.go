@@ -2,6 +2,7 @@ package link
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net"
@@ -79,6 +80,28 @@ func TestLinkFromAnOlderPrimaryOrToAnotherShardIsRefused(t *testing.T) {
 		synctest.Wait()
 		_, err = f.dial(DialOptions{From: older[0], Shard: servingShard})
 		check(t, err) // only a live link causes a refusal
+	})
+}
+
+func TestLinkWithAnotherVersionIsRefused(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		conn, err := f.Dial(t.Context(), dialingShard, servingShard)
+		check(t, err)
+		nc, err := connect(existingConn{conn}, func(error) {})
+		check(t, err)
+		defer nc.Close()
+		request, err := json.Marshal(hello{From: dialingEndpoint, Shard: servingShard})
+		check(t, err)
+		response, err := nc.Request("link.v1.hello", request, handshakeTimeout)
+		check(t, err)
+		var w welcome
+		check(t, json.Unmarshal(response.Data, &w))
+		if want := "shard 2 uses link protocol v2, but the calling shard uses v1"; !strings.HasPrefix(w.Error, want) {
+			t.Errorf("the handshake's error is %q, want %q", w.Error, want)
+		}
+		if synctest.Wait(); len(f.handlers) > 0 {
+			t.Error("the refused link has a handler")
+		}
 	})
 }
 
