@@ -8,7 +8,9 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -19,26 +21,64 @@ func unavailable(shard int) error {
 	return fmt.Errorf("%w: shard %d cannot be reached", core.ErrShardUnavailable, shard)
 }
 
-// sentinels lists the errors that keep their identity across a link. Their texts identify them.
+// sentinels returns the errors that keep their identity across a link, indexed by the number that stands for them there.
+// A number must never be changed or reused, and 0 is not a number.
 func sentinels() []error {
 	return []error{
-		core.ErrNoQueue, core.ErrQueueExists, core.ErrNoMessage, core.ErrBadReceipt, core.ErrForeignReceipt,
-		core.ErrReceiptExpired, core.ErrNotInFlight, core.ErrNotHeld, core.ErrOverLimit, core.ErrQueueFull,
-		core.ErrMissingGroup, core.ErrMissingDedupID, core.ErrDiskFull, core.ErrStoreFull, core.ErrCorrupt, core.ErrTooLarge,
-		core.ErrInvalidName, core.ErrInvalidConfig, core.ErrInvalidArgument, core.ErrFIFODelay, core.ErrMoveActive,
-		core.ErrTooManyMoves, core.ErrNoMove, core.ErrMoveTarget, core.ErrInvalidTopic, core.ErrNoBinding,
-		core.ErrTooManyBindings, core.ErrRoute, core.ErrForbidden, core.ErrQuota, core.ErrDeadLetterQueue, core.ErrRejected,
-		core.ErrShardUnavailable, core.ErrOutcomeUnknown, core.ErrCrossShard, core.ErrNoShard, quota.ErrRate,
-		budget.ErrExhausted, ErrState,
-		core.ErrClaimed,
+		1:  core.ErrNoQueue,
+		2:  core.ErrQueueExists,
+		3:  core.ErrNoMessage,
+		4:  core.ErrBadReceipt,
+		5:  core.ErrForeignReceipt,
+		6:  core.ErrReceiptExpired,
+		7:  core.ErrNotInFlight,
+		8:  core.ErrNotHeld,
+		9:  core.ErrOverLimit,
+		10: core.ErrQueueFull,
+		11: core.ErrCopyRefused,
+		12: core.ErrMissingGroup,
+		13: core.ErrMissingDedupID,
+		14: core.ErrDiskFull,
+		15: core.ErrStoreFull,
+		16: core.ErrCorrupt,
+		17: core.ErrTooLarge,
+		18: core.ErrInvalidName,
+		19: core.ErrInvalidConfig,
+		20: core.ErrInvalidArgument,
+		21: core.ErrFIFODelay,
+		22: core.ErrMoveActive,
+		23: core.ErrTooManyMoves,
+		24: core.ErrNoMove,
+		25: core.ErrMoveTarget,
+		26: core.ErrInvalidTopic,
+		27: core.ErrNoBinding,
+		28: core.ErrTooManyBindings,
+		29: core.ErrRoute,
+		30: core.ErrForbidden,
+		31: core.ErrQuota,
+		32: core.ErrDeadLetterQueue,
+		33: core.ErrRejected,
+		34: core.ErrInterceptorPanic,
+		35: core.ErrShardUnavailable,
+		36: core.ErrOutcomeUnknown,
+		37: core.ErrCrossShard,
+		38: core.ErrNoShard,
+		39: core.ErrClaimed,
+		40: core.ErrNoClaim,
+		41: quota.ErrRate,
+		42: budget.ErrExhausted,
+		43: selector.ErrSyntax,
+		44: match.ErrTopic,
+		45: match.ErrFilter,
+		46: ErrState,
 	}
 }
 
 // wireError is the form of an error that crosses a link.
 type wireError struct {
-	Text      string
-	Sentinels []string
-	Copy      bool // the error matches core.ErrCopyRefused, which has no text of its own
+	Text    string
+	Matches []int // numbers of the sentinels that the error matches
+	Equals  int   // number of the sentinel that the error is; 0 if the error only wraps sentinels
 }
 
 // encodeError converts an error of the serving shard. If the shard is stopping, the result wraps the given error
@@ -50,34 +90,35 @@ func encodeError(shard int, err, ifStopping error) *wireError {
 	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary, core.ErrDraining, context.Canceled, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: the primary of shard %d is stopping", ifStopping, shard)
 	}
-	w := &wireError{Text: err.Error(), Copy: errors.Is(err, core.ErrCopyRefused)}
-	for _, sentinel := range sentinels() {
+	w := &wireError{Text: err.Error()}
+	for number, sentinel := range sentinels() {
 		if errors.Is(err, sentinel) {
-			w.Sentinels = append(w.Sentinels, sentinel.Error())
+			w.Matches = append(w.Matches, number)
+		}
+		if err == sentinel {
+			w.Equals = number
 		}
 	}
 	return w
 }
 
-// decode returns the error that w describes. A sentinel that was not wrapped is returned as it is.
+// decode returns the error that w describes. A sentinel that was not wrapped is returned as it is. Numbers that this
+// version does not know are ignored.
 func (w *wireError) decode() error {
 	if w == nil {
 		return nil
 	}
-	e := &remoteError{text: w.Text}
-	if w.Copy {
-		e.causes = append(e.causes, core.ErrCopyRefused)
-	}
-	for _, sentinel := range sentinels() {
-		if !slices.Contains(w.Sentinels, sentinel.Error()) {
+	var causes []error
+	for number, sentinel := range sentinels() {
+		if sentinel == nil || !slices.Contains(w.Matches, number) {
 			continue
 		}
-		if w.Text == sentinel.Error() && !w.Copy {
+		if number == w.Equals {
 			return sentinel
 		}
-		e.causes = append(e.causes, sentinel)
+		causes = append(causes, sentinel)
 	}
-	return e
+	return &remoteError{text: w.Text, causes: causes}
 }
 
 // remoteError is an error that another shard has returned.
