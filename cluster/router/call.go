@@ -15,6 +15,22 @@ import (
 // A method is a kind of call between shards. Its value identifies it on a link; see methods.go.
 type method[In, Out any] link.Op
 
+// An event is a kind of message that a shard sends to a router that calls it. It carries a T and has no response.
+type event[T any] link.Op
+
+// send writes the event to a link without blocking.
+func (e event[T]) send(p *link.Peer, value T) { p.Event(link.Op(e), value) }
+
+// receive decodes the event's value and passes it to f.
+func (event[T]) receive(decode func(any) error, f func(T)) error {
+	var value T
+	err := decode(&value)
+	if err == nil {
+		f(value)
+	}
+	return err
+}
+
 // none is the argument or result of a method that has none.
 type none struct{}
 

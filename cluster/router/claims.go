@@ -176,11 +176,7 @@ func (l *linkClaims) end(reason error) {
 }
 
 // onChallenge handles a challengeEvent.
-func (k *conn) onChallenge(decode func(any) error) error {
-	var in challenge
-	if err := decode(&in); err != nil {
-		return err
-	}
+func (k *conn) onChallenge(in challenge) {
 	k.claims.mu.Lock()
 	held := k.claims.byID[in.Session]
 	k.claims.mu.Unlock()
@@ -188,7 +184,6 @@ func (k *conn) onChallenge(decode func(any) error) error {
 		yields := held.session.holder.Challenged(in.Key, in.Request)
 		challengeResponseMethod.notify(k, k.peer.router.broker, holderReply{in.Session, yields})
 	}
-	return nil
 }
 
 // servedClaims is the home shard's side of a claimSession.
@@ -209,7 +204,7 @@ func (s *inbound) claimSession(c *core.Client, id uint64) *servedClaims {
 		// missing, it returns true: the holder's shard may have failed, and the end of the link then releases the claim.
 		yields := !served.refused.Load()
 		yields = served.pending.Add(1) > 1 || yields
-		s.peer.Event(challengeEvent, challenge{Key: key, Request: request, Session: id})
+		challengeEvent.send(s.peer, challenge{Key: key, Request: request, Session: id})
 		return yields
 	}})
 	if s.claims == nil {

@@ -50,7 +50,7 @@ func (r *Router) Leave() {
 	links := slices.Collect(maps.Keys(cs.links))
 	cs.mu.Unlock()
 	for _, p := range links {
-		p.Event(leaveEvent, nil)
+		leaveEvent.send(p, none{})
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, leaveTimeout)
 	defer cancel()

@@ -1,13 +1,13 @@
 package router
 
 import (
-	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 )
 
 // This file lists every method and event that crosses a link. Shards may run different versions, so a number must never
 // be changed or reused. A new method can take any free number up to 255, and newHandlers must register its handler.
+// Field names are sent too; testdata/link.txt lists them, and TestLinkFormatIsStable fails if one changes.
 
 // Methods for messages and transactions. Any shard serves them.
 const (
@@ -101,9 +101,9 @@ const (
 
 // Events that a shard sends to the routers that call it. Their numbers are independent of those of methods.
 const (
-	wakeEvent      link.Op = 1   // a watch has fired; carries the watch's ID
-	overflowEvent  link.Op = 2   // a memory queue has overflowed; carries the queue's name
-	evictedEvent   link.Op = 3   // a session has used too much memory; carries the session's ID
-	leaveEvent     link.Op = 4   // the primary is about to stop; see Router.Leave
-	challengeEvent link.Op = 112 // carries a challenge for a claim's holder; the reply is challengeResponseMethod
+	wakeEvent      event[uint64]    = 1   // a watch has fired; carries the watch's ID
+	overflowEvent  event[string]    = 2   // a memory queue has overflowed; carries the queue's name
+	evictedEvent   event[uint64]    = 3   // a session has used too much memory; carries the session's ID
+	leaveEvent     event[none]      = 4   // the primary is about to stop; see Router.Leave
+	challengeEvent event[challenge] = 112 // carries a challenge for a claim's holder; the reply is challengeResponseMethod
 )

@@ -86,41 +86,32 @@ func (k *conn) end() {
 }
 
 func (k *conn) onEvent(op link.Op, decode func(any) error) error {
-	var id uint64
-	var name string
 	switch op {
-	case wakeEvent:
-		if err := decode(&id); err != nil {
-			return err
-		}
-		k.wake(id)
-	case overflowEvent:
-		if err := decode(&name); err != nil {
-			return err
-		}
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		if f := k.memory[name].onOverflow; f != nil {
-			k.peer.router.work.Go(f)
-		}
-	case evictedEvent:
-		if err := decode(&id); err != nil {
-			return err
-		}
-		if c := k.clientOf(id); c != nil {
-			c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
-		}
-	case leaveEvent:
+	case link.Op(wakeEvent):
+		return wakeEvent.receive(decode, k.wake)
+	case link.Op(overflowEvent):
+		return overflowEvent.receive(decode, func(name string) {
+			k.mu.Lock()
+			defer k.mu.Unlock()
+			if f := k.memory[name].onOverflow; f != nil {
+				k.peer.router.work.Go(f)
+			}
+		})
+	case link.Op(evictedEvent):
+		return evictedEvent.receive(decode, func(id uint64) {
+			if c := k.clientOf(id); c != nil {
+				c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
+			}
+		})
+	case link.Op(leaveEvent):
 		select {
 		case k.leaving <- struct{}{}:
 		default:
 		}
-	case challengeEvent:
-		return k.onChallenge(decode)
-	default:
-		return decode(nil)
+	case link.Op(challengeEvent):
+		return challengeEvent.receive(decode, k.onChallenge)
 	}
-	return nil
+	return decode(nil)
 }
 
 func (k *conn) clientOf(sessionID uint64) *core.Client {
@@ -365,7 +356,7 @@ func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg core.Queue
 func (s *inbound) owner(c *core.Client, id uint64) *core.Owner {
 	if id != 0 && s.owners[id] == nil {
 		o := c.NewOwner()
-		o.Account = s.router.options.Memory.Open(0, func() { s.peer.Event(evictedEvent, id) })
+		o.Account = s.router.options.Memory.Open(0, func() { evictedEvent.send(s.peer, id) })
 		o.Account.SetUser(c.Principal().Name)
 		s.owners[id] = o
 	}
@@ -412,7 +403,7 @@ func handleSessions(h handlers) {
 		return nil
 	})
 	declareMemoryMethod.handle(h, func(s *inbound, c *core.Client, in declareMemoryCall, respond func(core.Queue, error)) error {
-		q, err := c.DeclareMemory(in.Name, in.Config, s.owner(c, in.Owner), func() { s.peer.Event(overflowEvent, in.Name) })
+		q, err := c.DeclareMemory(in.Name, in.Config, s.owner(c, in.Owner), func() { overflowEvent.send(s.peer, in.Name) })
 		if err == nil {
 			respond(q, nil)
 		}

@@ -49,7 +49,7 @@ func (s *inbound) unlessStopping(serve func() error) error {
 	}
 	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary) {
 		s.stopping = err
-		s.peer.Event(leaveEvent, nil) // makes the caller end the link; see conn.leave
+		leaveEvent.send(s.peer, none{}) // makes the caller end the link; see conn.leave
 	}
 	return err
 }

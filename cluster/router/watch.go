@@ -121,7 +121,7 @@ func (ws *servedWatches) get(peer *link.Peer, id uint64) *servedWatch {
 			if old := w.timer.Swap(time.AfterFunc(wakeTimeout, w.passOn)); old != nil {
 				old.Stop()
 			}
-			peer.Event(wakeEvent, id)
+			wakeEvent.send(peer, id)
 		})
 		ws.byID[id] = w
 	}
