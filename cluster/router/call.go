@@ -127,7 +127,7 @@ func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error))
 		k.peer.usable.CompareAndSwap(k, nil)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: shard %d: %w", core.ErrShardUnavailable, k.shard, err)
+		return fmt.Errorf("%w: cannot call shard %d: %w", core.ErrShardUnavailable, k.shard, err)
 	}
 	return nil
 }

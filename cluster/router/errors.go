@@ -18,7 +18,7 @@ import (
 var ErrState = errors.New("invalid shard state")
 
 func unavailable(shard int) error {
-	return fmt.Errorf("%w: shard %d cannot be reached", core.ErrShardUnavailable, shard)
+	return fmt.Errorf("%w: no response from shard %d", core.ErrShardUnavailable, shard)
 }
 
 // sentinels returns the errors that keep their identity across a link, indexed by the number that stands for them there.

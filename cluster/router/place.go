@@ -107,9 +107,9 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 			sends = append(sends, shard)
 		case before != nil && before.Config.Shards.Equal(setting): // an unchanged setting may list inactive shards
 		case state == "" || state == Joined:
-			return nil, fmt.Errorf("%w: shard %d has not been added; see 'broker shard ls'", core.ErrNoShard, shard)
+			return nil, fmt.Errorf("%w: %d has not been added; see 'broker shard ls'", core.ErrNoShard, shard)
 		case explicit:
-			return nil, fmt.Errorf("%w: shard %d is %s", core.ErrNoShard, shard, state)
+			return nil, fmt.Errorf("%w: %d is %s", core.ErrNoShard, shard, state)
 		}
 	}
 	switch {
@@ -118,7 +118,7 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 	case before != nil:
 		return before.Placement.Sends, nil
 	}
-	return nil, fmt.Errorf("%w: none of the shards %v is active", core.ErrNoShard, setting.List)
+	return nil, fmt.Errorf("%w: none of %v is active", core.ErrNoShard, setting.List)
 }
 
 // expires reports whether the queue is deleted once it has been unused for some time.

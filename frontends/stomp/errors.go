@@ -94,11 +94,11 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()
 	case errors.Is(err, core.ErrCrossShard):
-		message, detail = "Not supported across shards", err.Error()
+		message, detail = "Not supported across shards", textAfter(err, core.ErrCrossShard)
 	case errors.Is(err, core.ErrOutcomeUnknown):
-		message, detail = "Outcome unknown", err.Error()+"; connect again and repeat the frames that have no receipt"
+		message, detail = "Outcome unknown", textAfter(err, core.ErrOutcomeUnknown)+"; connect again and repeat the frames that have no receipt"
 	case errors.Is(err, core.ErrShardUnavailable):
-		message, detail = "Shard unavailable", err.Error()+"; try again later"
+		message, detail = "Shard unavailable", textAfter(err, core.ErrShardUnavailable)+"; try again later"
 	case errors.Is(err, core.ErrNotPrimary):
 		message, detail = "Not primary", "this node is no longer the primary"
 	}
@@ -109,6 +109,11 @@ func coreFault(err error, destination string) *fault {
 		message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary),
 		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
 	}
+}
+
+// textAfter returns the text of err without that of the sentinel at its start, which the message header already conveys.
+func textAfter(err, sentinel error) string {
+	return strings.TrimPrefix(err.Error(), sentinel.Error()+": ")
 }
 
 func shuttingDown() *fault {
