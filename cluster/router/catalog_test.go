@@ -65,7 +65,7 @@ func TestSettingsThatCannotWorkAcrossShardsAreRefused(t *testing.T) {
 		"FIFO dead letters, other list":  withDeadLetters(fifo(0, 1), "all.fifo"),
 		"copy to fewer shards":           edit(standard(), func(c *core.QueueConfig) { c.Routes.CopyTo = []string{"all", "home"} }),
 		"move to a partitioned FIFO":     edit(standard(), func(c *core.QueueConfig) { c.Routes.MoveTo = "all.fifo" }),
-		"topic route off the home shard": edit(standard(), func(c *core.QueueConfig) { c.Routes.PublishTopic = "t" }),
+		"topic off the home shard":       edit(standard(), func(c *core.QueueConfig) { c.Routes.PublishTopic = "t" }),
 		"idle expiry off the home shard": edit(standard(1), func(c *core.QueueConfig) { c.IdleExpiry = time.Hour }),
 	} {
 		if err := f.tryDeclare(1, "new", cfg); !errors.Is(err, core.ErrCrossShard) {

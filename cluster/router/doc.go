@@ -12,6 +12,7 @@
 //
 // Package core defines partitions, placements, definitions and claims. In addition:
 //
+//   - The route of a queue, core.Route, says where its partitions are. It always comes from the catalog.
 //   - A shard takes sends for a queue if it is listed in the queue's core.Placement.Sends.
 //   - A refusal is an error that proves that the shard has applied nothing.
 //   - A send is diverted if it goes to another partition after a refusal. It is offloaded if it skips the local
@@ -32,12 +33,12 @@
 //   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.
-//   - queues.go finds, creates and changes queues. home.go forwards the operations on bindings, retained messages and
+//   - queues.go finds, creates and changes queues. home.go sends the operations on bindings, retained messages and
 //     records to the home shard.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
 //   - drain.go removes shards, and status.go and monitor.go describe them.
 //   - backlog.go counts, purges and lists the messages in all partitions of a queue, and move.go redrives them.
-//   - claims.go forwards claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
+//   - claims.go sends claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
 //
 // # Invariants
 //

@@ -112,7 +112,7 @@ func (s *inbound) Close() {
 	s.closeClaims() // last, so that a client that takes over a client ID finds its messages requeued
 }
 
-// client returns a client of this shard for a forwarded principal.
+// client returns a client of this shard for the principal of a call.
 func (s *inbound) client(p principal) *core.Client {
 	c := s.clients[p]
 	if c == nil {

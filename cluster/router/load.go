@@ -9,7 +9,7 @@ import (
 )
 
 // The local partition counts as overloaded if at least minOverloadSends sends are waiting for it, and the next one is
-// expected to take longer than overloadWait. Below these limits, forwarding a send costs more than it saves.
+// expected to take longer than overloadWait. Below these limits, offloading a send costs more than it saves.
 const (
 	minOverloadSends = 4
 	overloadWait     = 50 * time.Millisecond

@@ -141,7 +141,7 @@ func checkSettings(q, before *core.Queue) error {
 	return nil
 }
 
-// targets returns the queues to which a queue passes messages: its dead-letter queue and the targets of its routes.
+// targets returns the queues to which a queue passes messages: its dead-letter queue and its forwarding targets.
 func targets(q *core.Queue) []string {
 	cfg := &q.Config
 	all := append([]string{core.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Routes.MoveTo}, cfg.Routes.CopyTo...)

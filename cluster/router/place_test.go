@@ -15,7 +15,7 @@ func movingTo(cfg core.QueueConfig, queue string) core.QueueConfig {
 	return cfg
 }
 
-func TestRouteToTopicLosesNothingAfterShardIsAdded(t *testing.T) {
+func TestForwardingToTopicLosesNothingAfterShardIsAdded(t *testing.T) {
 	f := newFixture(t, 1)
 	relay := standard(0)
 	relay.Routes.PublishTopic = "t"
@@ -29,7 +29,7 @@ func TestRouteToTopicLosesNothingAfterShardIsAdded(t *testing.T) {
 	f.wantStored("subscriber", 1, 0)
 }
 
-func TestTopicRouteFromPolicyFailsWithoutHomePartition(t *testing.T) {
+func TestForwardingToTopicFromPolicyFailsWithoutHomePartition(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", standard(1))
 	for shard := range 2 {
@@ -38,7 +38,7 @@ func TestTopicRouteFromPolicyFailsWithoutHomePartition(t *testing.T) {
 	f.wantError(f.trySend(1, "q", "", "a"), core.ErrShardUnavailable)
 }
 
-func TestRouteKeepsEachGroupOfLaterFIFOQueueOnItsShard(t *testing.T) {
+func TestForwardingKeepsEachGroupOfLaterFIFOQueueOnItsShard(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", movingTo(standard(), "ordered"))
 	f.declare("ordered", fifo())
