@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Defaults of ForwarderOptions and ReceiverOptions.
@@ -60,7 +61,7 @@ type Forwarder struct {
 	tls     *tls.Config
 	log     *slog.Logger
 	buffers sync.Pool
-	warn    logLimiter
+	warn    loglimit.Limiter
 	slots   connlimit.Table
 
 	open                       atomic.Int64
@@ -100,6 +101,7 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
+	f.warn.Interval = warnInterval
 	if f.log == nil {
 		f.log = slog.Default()
 	}
@@ -193,7 +195,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 			return
 		}
 		f.unserved.Add(1)
-		if f.warn.allow() {
+		if f.warn.Allow() {
 			f.log.Warn("cannot reach the primary, closing client connection", "listener", listener, "client", client.RemoteAddr(), "error", err)
 		}
 		return
@@ -208,7 +210,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	// Check whether the primary rejected this node's certificate. In TLS 1.3, the client finishes the handshake before
 	// the server checks the client's certificate, so a rejection appears only on the first read.
 	var refused *net.OpError
-	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.allow() {
+	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.Allow() {
 		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // maxPendingHeaders limits how many connections one proxyListener holds before Accept has returned them. It counts both
@@ -23,7 +24,7 @@ type proxyListener struct {
 	net.Listener
 	trusted []netip.Prefix
 	log     *slog.Logger
-	warn    logLimiter
+	warn    loglimit.Limiter
 	pending connlimit.Table
 	ready   chan net.Conn
 	stop    context.CancelFunc
@@ -42,7 +43,7 @@ func TrustProxies(ln net.Listener, trusted []netip.Prefix, log *slog.Logger) net
 	ctx, stop := context.WithCancel(context.Background())
 	l := &proxyListener{
 		Listener: ln, trusted: trusted, log: log, pending: connlimit.Table{Max: maxPendingHeaders},
-		ready: make(chan net.Conn), stop: stop, done: make(chan struct{}),
+		ready: make(chan net.Conn), stop: stop, done: make(chan struct{}), warn: loglimit.Limiter{Interval: warnInterval},
 	}
 	go func() {
 		defer close(l.done)
@@ -71,7 +72,7 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	}
 	_ = socket.Close()
 	// A TCP health check disconnects without sending anything, which needs no warning.
-	if ctx.Err() == nil && !errors.Is(err, io.EOF) && l.warn.allow() {
+	if ctx.Err() == nil && !errors.Is(err, io.EOF) && l.warn.Allow() {
 		l.log.Warn("connection from a trusted proxy rejected", "peer", socket.RemoteAddr(), "address", l.Addr(), "error", err)
 	}
 }

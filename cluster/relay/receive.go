@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // DefaultHandshakes is the default limit on concurrent handshakes.
@@ -38,7 +39,7 @@ type Receiver struct {
 	o    ReceiverOptions
 	tls  *tls.Config
 	log  *slog.Logger
-	warn logLimiter
+	warn loglimit.Limiter
 
 	accepted, refused atomic.Uint64
 
@@ -63,7 +64,7 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	r := &Receiver{
-		o: o, tls: config, log: o.Logger,
+		o: o, tls: config, log: o.Logger, warn: loglimit.Limiter{Interval: warnInterval},
 		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Connections},
 		listeners: make(map[string]*listener), sockets: make(map[*socket]struct{}),
 	}
@@ -127,7 +128,7 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		}
 		_ = s.Close()
 		r.refused.Add(1)
-		if ctx.Err() == nil && r.warn.allow() {
+		if ctx.Err() == nil && r.warn.Allow() {
 			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 		}
 	})

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/internal/wait"
@@ -76,12 +75,5 @@ type evictFunc func()
 // Evict calls f.
 func (f evictFunc) Evict() { f() }
 
-// logLimiter allows one log message per second, so that a peer cannot flood the log output.
-type logLimiter struct {
-	next atomic.Int64 // earliest time of the next message, in Unix nanoseconds
-}
-
-func (o *logLimiter) allow() bool {
-	now, next := time.Now().UnixNano(), o.next.Load()
-	return now >= next && o.next.CompareAndSwap(next, now+int64(time.Second))
-}
+// warnInterval is the minimum time between two warnings about rejected connections.
+const warnInterval = time.Second
