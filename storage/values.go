@@ -22,9 +22,6 @@ const (
 	cleanVersion       = 1
 )
 
-// maxStateBytes is the maximum size of an encoded delivery record.
-const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
-
 // appendState appends an encoded delivery record, typically 15 bytes long.
 func appendState(b []byte, s *change.MessageState) []byte {
 	version := byte(stateVersion)

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"encoding/binary"
 	"errors"
 	"testing"
 
@@ -8,6 +9,9 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 )
+
+// maxStateBytes is the maximum size of an encoded delivery record.
+const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
 
 func drawState(t *rapid.T) change.MessageState {
 	return change.MessageState{

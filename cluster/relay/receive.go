@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
@@ -40,8 +39,6 @@ type Receiver struct {
 	tls  *tls.Config
 	log  *slog.Logger
 	warn loglimit.Limiter
-
-	accepted, refused atomic.Uint64
 
 	handshakes connlimit.Table // limits connections that are still in the handshake; grouped by the sender's address
 	clients    connlimit.Table // limits relayed connections; grouped by the original client's address
@@ -102,7 +99,6 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		s := &socket{Conn: c, receiver: r}
 		var slot connlimit.Slot
 		if r.handshakes.Admit(&slot, c.RemoteAddr(), s) != nil {
-			r.refused.Add(1)
 			_ = c.Close()
 			return
 		}
@@ -127,7 +123,6 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 			return
 		}
 		_ = s.Close()
-		r.refused.Add(1)
 		if ctx.Err() == nil && r.warn.Allow() {
 			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 		}
@@ -193,21 +188,6 @@ func (r *Receiver) CloseConns() {
 	}
 }
 
-// ReceiverCounts holds a Receiver's connection statistics.
-type ReceiverCounts struct {
-	Open     int    // current connections, including those still in the handshake
-	Accepted uint64 // total accepted by frontends
-	Refused  uint64 // total rejected for any reason
-}
-
-// Counts returns the current statistics.
-func (r *Receiver) Counts() ReceiverCounts {
-	r.mu.Lock()
-	open := len(r.sockets)
-	r.mu.Unlock()
-	return ReceiverCounts{Open: open, Accepted: r.accepted.Load(), Refused: r.refused.Load()}
-}
-
 // listener is the net.Listener from which a frontend accepts relayed connections.
 type listener struct {
 	receiver *Receiver
@@ -223,7 +203,6 @@ func (l *listener) deliver(ctx context.Context, c *conn, within time.Duration) e
 	defer t.Stop()
 	select {
 	case l.conns <- c:
-		l.receiver.accepted.Add(1)
 		return nil
 	case <-l.closed:
 		return fmt.Errorf("listener %q is closed", l.name)

@@ -153,6 +153,13 @@ func awaitClosed(t testing.TB, c net.Conn) {
 	}
 }
 
+// open returns the number of connections, including those still in the handshake.
+func (r *Receiver) open() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.sockets)
+}
+
 // eventually polls until the condition holds.
 func eventually(t testing.TB, what string, holds func() bool) {
 	t.Helper()
@@ -181,7 +188,7 @@ func TestBytesPassBothWaysWithTheAddressOfTheClient(t *testing.T) {
 	}
 	_, _ = client.Close(), server.Close()
 	eventually(t, "nothing stays open", func() bool {
-		return p.forwarder.Counts().Open == 0 && p.receiver.Counts() == ReceiverCounts{Accepted: 1}
+		return p.forwarder.Counts().Open == 0 && p.receiver.open() == 0
 	})
 }
 
@@ -245,7 +252,7 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	eventually(t, "a new connection is accepted", func() bool { open, _, _ := ln.Counts(); return open == 1 })
 	ln.CloseConns()
 	awaitClosed(t, client)
-	eventually(t, "nothing stays open", func() bool { return p.receiver.Counts().Open == 0 })
+	eventually(t, "nothing stays open", func() bool { return p.receiver.open() == 0 })
 	_ = ln.Close()
 }
 
@@ -335,7 +342,7 @@ func TestNewEpochClosesConnections(t *testing.T) {
 	p.receiver.CloseConns()
 	awaitClosed(t, client)
 	_ = server.Close()
-	eventually(t, "nothing stays open", func() bool { return p.receiver.Counts().Open == 0 })
+	eventually(t, "nothing stays open", func() bool { return p.receiver.open() == 0 })
 }
 
 func TestWithoutAPrimaryAClientWaitsAndIsClosed(t *testing.T) {
@@ -387,10 +394,10 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 	t.Run("handshakes", func(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Handshakes = 1 })
 		mute := dial(t, p.primary.Address)
-		eventually(t, "the handshake has started", func() bool { return p.receiver.Counts().Open == 1 })
+		eventually(t, "the handshake has started", func() bool { return p.receiver.open() == 1 })
 		awaitClosed(t, dial(t, p.primary.Address))
 		_ = mute.Close()
-		eventually(t, "the handshake slot is released", func() bool { return p.receiver.Counts().Open == 0 })
+		eventually(t, "the handshake slot is released", func() bool { return p.receiver.open() == 0 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
 		p.connect(t) // succeeds because the first connection freed its handshake slot
@@ -458,7 +465,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 			awaitClosed(t, client)
 		})
 	}
-	eventually(t, "all rejections are counted", func() bool { return p.receiver.Counts() == ReceiverCounts{Refused: 11} })
+	eventually(t, "nothing stays open", func() bool { return p.receiver.open() == 0 })
 }
 
 func TestStandbysRefuseAWrongPrimary(t *testing.T) {
@@ -521,7 +528,7 @@ func TestShutdownClosesOpenConnections(t *testing.T) {
 	p.connect(t)               // a connection that is fully relayed
 	dial(t, p.address)         // a connection that no frontend has accepted yet
 	dial(t, p.primary.Address) // a connection that is still in the TLS handshake
-	eventually(t, "all connections are open", func() bool { return p.receiver.Counts().Open == 3 })
+	eventually(t, "all connections are open", func() bool { return p.receiver.open() == 3 })
 }
 
 func BenchmarkRelay(b *testing.B) {

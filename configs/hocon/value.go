@@ -89,14 +89,6 @@ func (v *Value) Get(key string) *Value {
 	return v.fields[key]
 }
 
-// Items lists the items of an array.
-func (v *Value) Items() []*Value {
-	if v == nil {
-		return nil
-	}
-	return v.items
-}
-
 // fail returns an error that carries the source position of v.
 func (v *Value) fail(format string, args ...any) error {
 	return &Error{Pos: v.pos, Message: fmt.Sprintf(format, args...)}

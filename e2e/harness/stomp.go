@@ -66,11 +66,20 @@ func ConnectSTOMP(conn net.Conn, pairs ...string) (*STOMPClient, error) {
 
 // EncodeSTOMP encodes a frame. Headers are given as name-value pairs.
 func EncodeSTOMP(command, body string, pairs ...string) []byte {
-	f := &frame.Frame{Command: command, Body: []byte(body)}
-	for i := 0; i < len(pairs); i += 2 {
-		f.Headers = append(f.Headers, frame.Header{Name: pairs[i], Value: pairs[i+1]})
+	v := frame.V12
+	if command == frame.Connect || command == frame.Stomp {
+		v = frame.V10 // these frames are never escaped
 	}
-	return frame.Append(nil, frame.V12, f)
+	b := frame.AppendCommand(nil, command)
+	for i := 0; i < len(pairs); i += 2 {
+		if pairs[i] != frame.ContentLength {
+			b = frame.AppendHeader(b, v, pairs[i], pairs[i+1])
+		}
+	}
+	if body == "" {
+		return frame.AppendEnd(b)
+	}
+	return frame.AppendBody(b, []byte(body))
 }
 
 // Write sends encoded frames in a single write.

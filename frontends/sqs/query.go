@@ -262,7 +262,6 @@ type indexed[T any] interface {
 
 func (p *pair) number() *int      { return &p.index }
 func (a *attribute) number() *int { return &a.index }
-func (e *entry) number() *int     { return &e.index }
 
 // elementAt returns the list element with the given number, such as the 1 in "Tag.1.Key". If there is none, it appends
 // a new element.

@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"bytes"
+	"net"
 	"strconv"
 	"testing"
 
@@ -30,23 +31,18 @@ func BenchmarkRoundTrip(b *testing.B) {
 	b.ResetTimer()
 	consumed := make(chan error, 1)
 	go func() {
-		var out []byte
+		acks := &flushBeforeRead{Conn: consumer.conn}
+		reader := frame.NewReader(acks, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 1 << 20})
+		reader.SetVersion(frame.V12)
 		for range b.N {
-			f, err := consumer.reader.Read()
+			f, err := reader.Read()
 			if err != nil {
 				consumed <- err
 				return
 			}
-			out = frame.Append(out, frame.V12, &frame.Frame{Command: frame.Ack, Headers: headers("id", f.Get("ack"))})
-			if consumer.reader.Buffered() == 0 {
-				if _, err := consumer.conn.Write(out); err != nil {
-					consumed <- err
-					return
-				}
-				out = out[:0]
-			}
+			acks.pending = appendFrame(acks.pending, &frame.Frame{Command: frame.Ack, Headers: headers("id", f.Get("ack"))})
 		}
-		_, err := consumer.conn.Write(out)
+		_, err := consumer.conn.Write(acks.pending)
 		consumed <- err
 	}()
 	window := make(chan struct{}, 100)
@@ -69,7 +65,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 			out = out[:0]
 			window <- struct{}{}
 		}
-		out = frame.Append(out, frame.V12, &frame.Frame{
+		out = appendFrame(out, &frame.Frame{
 			Command: frame.Send, Headers: headers("destination", "/queue/q", "receipt", strconv.Itoa(i)), Body: body,
 		})
 	}
@@ -79,4 +75,20 @@ func BenchmarkRoundTrip(b *testing.B) {
 	if err := <-consumed; err != nil {
 		b.Fatal(err)
 	}
+}
+
+// flushBeforeRead writes the pending bytes whenever its reader needs more input, so that they go out in batches.
+type flushBeforeRead struct {
+	net.Conn
+	pending []byte
+}
+
+func (c *flushBeforeRead) Read(b []byte) (int, error) {
+	if len(c.pending) > 0 {
+		if _, err := c.Write(c.pending); err != nil {
+			return 0, err
+		}
+		c.pending = c.pending[:0]
+	}
+	return c.Conn.Read(b)
 }

@@ -71,8 +71,26 @@ func headers(pairs ...string) (out []frame.Header) {
 	return out
 }
 
+// appendFrame appends f in the encoding of STOMP 1.2.
+func appendFrame(b []byte, f *frame.Frame) []byte {
+	v := frame.V12
+	if f.Command == frame.Connect || f.Command == frame.Stomp {
+		v = frame.V10 // these frames are never escaped
+	}
+	b = frame.AppendCommand(b, f.Command)
+	for _, h := range f.Headers {
+		if h.Name != frame.ContentLength {
+			b = frame.AppendHeader(b, v, h.Name, h.Value)
+		}
+	}
+	if len(f.Body) == 0 {
+		return frame.AppendEnd(b)
+	}
+	return frame.AppendBody(b, f.Body)
+}
+
 func (p *peer) write(f *frame.Frame) error {
-	_, err := p.conn.Write(frame.Append(nil, frame.V12, f))
+	_, err := p.conn.Write(appendFrame(nil, f))
 	return err
 }
 

@@ -156,7 +156,7 @@ func TestRefusedSendStopsPipelinedSendsOnAnotherShard(t *testing.T) {
 	p.want(err, "")
 	var burst []byte
 	for i, size := range []int{1, 2000, 1, 1, 1} {
-		burst = frame.Append(burst, frame.V12, &frame.Frame{Command: frame.Send, Body: make([]byte, size), Headers: headers(
+		burst = appendFrame(burst, &frame.Frame{Command: frame.Send, Body: make([]byte, size), Headers: headers(
 			"destination", "/queue/q.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", strconv.Itoa(i))})
 	}
 	burst = append(burst, "BEGIN\ntransaction:t\n\n\x00"+

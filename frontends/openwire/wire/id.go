@@ -95,9 +95,6 @@ type Destination struct {
 // IsZero reports whether d names no destination.
 func (d Destination) IsZero() bool { return d.Kind == 0 }
 
-// IsTopic reports whether d is a topic or a temporary topic.
-func (d Destination) IsTopic() bool { return d.Kind == Topic || d.Kind == TempTopic }
-
 // IsTemporary reports whether d is a temporary queue or topic.
 func (d Destination) IsTemporary() bool { return d.Kind == TempQueue || d.Kind == TempTopic }
 

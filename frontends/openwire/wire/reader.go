@@ -65,8 +65,8 @@ func (r *Reader) Close() {
 	r.buf, r.start, r.end = nil, 0, 0
 }
 
-// Buffered returns the number of unconsumed bytes. If it is 0, the next Read must wait for the peer.
-func (r *Reader) Buffered() int { return r.end - r.start }
+// buffered returns the number of unconsumed bytes.
+func (r *Reader) buffered() int { return r.end - r.start }
 
 // FrameBytes returns the encoded size of the command that Read returned last.
 func (r *Reader) FrameBytes() int { return r.frameBytes }
@@ -83,7 +83,7 @@ func (r *Reader) Read() (Command, error) {
 		if err != nil {
 			return nil, err
 		}
-		if size > 0 && size <= r.Buffered() {
+		if size > 0 && size <= r.buffered() {
 			frame := r.buf[r.start+prefixBytes : r.start+size]
 			r.start += size
 			r.frameBytes = size
@@ -136,7 +136,7 @@ func (r *Reader) fill(frameSize int) error {
 	switch {
 	case n > 0:
 		return nil // if the source has failed, the next read returns the error again
-	case err == io.EOF && r.Buffered() > 0:
+	case err == io.EOF && r.buffered() > 0:
 		return io.ErrUnexpectedEOF
 	}
 	return err
@@ -145,7 +145,7 @@ func (r *Reader) fill(frameSize int) error {
 // ensureSpace makes space at the end of the buffer. The buffer grows only when full, so a peer cannot claim memory by
 // announcing a large frame.
 func (r *Reader) ensureSpace(frameSize int) error {
-	used, size := r.Buffered(), len(r.buf)
+	used, size := r.buffered(), len(r.buf)
 	switch {
 	case size == 0:
 		size = minBuffer

@@ -71,23 +71,3 @@ func AppendBody(b, body []byte) []byte {
 
 // AppendEnd ends a frame that has no body.
 func AppendEnd(b []byte) []byte { return append(b, '\n', 0, '\n') }
-
-// Append appends a complete frame. It computes the content-length header from the body, ignoring any such header in f.
-// A frame without a body gets no content-length.
-func Append(b []byte, v Version, f *Frame) []byte {
-	b = AppendCommand(b, f.Command)
-	for i := range f.Headers {
-		h := &f.Headers[i]
-		switch {
-		case h.Name == ContentLength:
-		case escaped(V12, f.Command):
-			b = AppendHeader(b, v, h.Name, h.Value)
-		default:
-			b = AppendHeader(b, V10, h.Name, h.Value)
-		}
-	}
-	if len(f.Body) == 0 {
-		return AppendEnd(b)
-	}
-	return AppendBody(b, f.Body)
-}

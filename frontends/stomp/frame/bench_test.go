@@ -7,7 +7,7 @@ import (
 
 // benchFrame returns a SEND frame with a 200-byte body.
 func benchFrame() []byte {
-	return Append(nil, V12, &Frame{Command: Send, Headers: []Header{
+	return appendFrame(nil, V12, &Frame{Command: Send, Headers: []Header{
 		{Name: "destination", Value: "/queue/orders"},
 		{Name: "receipt", Value: "message-12345"},
 		{Name: "content-type", Value: "text/plain"},

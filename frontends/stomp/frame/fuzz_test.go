@@ -68,7 +68,7 @@ func FuzzRoundTrip(f *testing.F) {
 			}
 			in.Headers = append(in.Headers, h)
 		}
-		r := NewReader(bytes.NewReader(Append(nil, v, &in)), Limits{CommandBytes: 32, HeaderBytes: 1 << 20, Headers: 8, BodyBytes: 1 << 20})
+		r := NewReader(bytes.NewReader(appendFrame(nil, v, &in)), Limits{CommandBytes: 32, HeaderBytes: 1 << 20, Headers: 8, BodyBytes: 1 << 20})
 		r.SetVersion(v)
 		out, err := r.Read()
 		if err != nil {

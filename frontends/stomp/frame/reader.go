@@ -85,14 +85,6 @@ func (r *Reader) SetVersion(v Version) { r.version = v }
 // SetLimits sets the limits for subsequent frames.
 func (r *Reader) SetLimits(l Limits) { r.limits = l }
 
-// Buffered returns the number of unconsumed bytes. If it is 0, the next Read must wait for the peer.
-func (r *Reader) Buffered() int {
-	if r.lines == 0 && r.bodyStart == 0 {
-		r.skip()
-	}
-	return r.end - r.start
-}
-
 // Read returns the next frame, skipping heart-beats. The possible errors are:
 //   - io.EOF, if the stream ends between frames
 //   - io.ErrUnexpectedEOF, if it ends within a frame
