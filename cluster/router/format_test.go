@@ -40,8 +40,8 @@ func (event[T]) carries() map[string]reflect.Type {
 }
 
 // operations returns all methods and events by their names in the golden files.
-func operations(t *testing.T) map[string]operation {
-	all := map[string]operation{
+func operations() map[string]operation {
+	return map[string]operation{
 		"hello":             helloMethod,
 		"publish":           publishMethod,
 		"receive":           receiveMethod,
@@ -109,19 +109,21 @@ func operations(t *testing.T) map[string]operation {
 		"leaveEvent":        leaveEvent,
 		"challengeEvent":    challengeEvent,
 	}
+}
+
+func TestLinkOperationsAreAllListed(t *testing.T) {
 	declared, listed := 0, map[operation]bool{}
 	for node := range ast.Preorder(parseFile(t, "methods.go")) {
 		if spec, ok := node.(*ast.ValueSpec); ok {
 			declared += len(spec.Names)
 		}
 	}
-	for _, op := range all {
+	for _, op := range operations() {
 		listed[op] = true
 	}
 	if declared != len(listed) {
-		t.Fatalf("methods.go declares %d methods and events, but this test lists %d", declared, len(listed))
+		t.Fatalf("methods.go declares %d methods and events, but operations lists %d", declared, len(listed))
 	}
-	return all
 }
 
 // Gob matches fields by name and skips those that it does not know, so after a rename, shards of different releases would
@@ -131,7 +133,7 @@ func TestLinkFormatIsStable(t *testing.T) {
 	for number, name := range numberedErrors(t) {
 		lines = append(lines, fmt.Sprintf("error %s = %s", name[strings.Index(name, ".")+1:], number))
 	}
-	for name, op := range operations(t) {
+	for name, op := range operations() {
 		lines = append(lines, fmt.Sprintf("%s = %d", name, op))
 		for role, typ := range op.carries() {
 			walk(sample(typ), "", func(path string, v reflect.Value) {
@@ -150,13 +152,13 @@ func TestLinkFormatIsStable(t *testing.T) {
 	golden := goldenFile(t, formatFile, []byte(strings.Join(lines, "\n")+"\n"))
 	if d := difference(strings.Split(strings.TrimSpace(string(golden)), "\n"), lines); d != "" {
 		t.Errorf("the link's format differs from %s:\n%s\nRemoving or changing a line (-) breaks rolling upgrades, and needs a "+
-			"new version in package link. To accept the change, run 'go test -run TestLink . -update'.", formatFile, d)
+			"new version in package link. To accept the change, run 'go test -run TestLink ./cluster/router -update'.", formatFile, d)
 	}
 }
 
 func TestLinkSamplesStillDecode(t *testing.T) {
 	samples := map[string]reflect.Value{}
-	for name, op := range operations(t) {
+	for name, op := range operations() {
 		for role, typ := range op.carries() {
 			samples[name+" "+role] = sample(typ)
 		}
