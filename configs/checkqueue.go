@@ -82,12 +82,15 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's shards, retention period and SQS tags. The rules for these settings are too complex for the
+// queue validates q's shards, retention period, redelivery multiplier and SQS tags. Their rules are too complex for the
 // "min" and "max" struct tags that limit the other settings.
 func (k *checker) queue(c Config, key string, q Queue) {
 	k.shards(c, key, q)
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
+	}
+	if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {
+		k.fail(key+".redelivery.multiplier", "%v cannot shorten the delay: use 1 or more", *m)
 	}
 	if len(q.Tags) > maxTags {
 		k.fail(key+".tags", "%d tags exceed the limit of %d", len(q.Tags), maxTags)

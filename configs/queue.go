@@ -71,7 +71,7 @@ func (q Queue) deadLetterKindDiffers() bool {
 // Redelivery configures the backoff after a failed delivery.
 type Redelivery struct {
 	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection, such as a STOMP NACK (default 0s)."`
-	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant."`
+	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant. Values between 0 and 1 are invalid."`
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
 
 	AfterTimeout *bool `yaml:"after_timeout" doc:"Also apply the delay after an SQS or REST visibility timeout (default false)."`

@@ -10,7 +10,6 @@ package plugins
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -162,18 +161,12 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
-// ErrNotEnforced is returned by a [QueuePolicy] if a queue's attributes ask for a restriction that the broker does not
-// enforce. The attributes are otherwise valid and have been applied, so the caller decides whether to accept them. The
-// admin API and policies reject them. Queues declared in the configuration file may still have them, for backward
-// compatibility.
-var ErrNotEnforced = errors.New("unsupported restriction")
-
 // A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins
 // implement QueuePolicy, an operation needs the approval of every one.
 //
 // The methods must work without Init, because the node calls them even when the plugin is disabled.
 type QueuePolicy interface {
-	// SetAttributes validates the attributes and applies them to the queue's configuration. See [ErrNotEnforced].
+	// SetAttributes validates the attributes and applies them to the queue's configuration.
 	SetAttributes(*core.QueueConfig, map[string]string) error
 	// AllowDeadLetter reports whether the queue named source may use dlq as its dead-letter queue.
 	AllowDeadLetter(dlq *core.QueueConfig, source string) bool

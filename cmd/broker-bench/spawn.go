@@ -4,12 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-
-	"github.com/prometheus/procfs"
 
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
 )
@@ -90,37 +87,22 @@ func startBroker(ctx context.Context, o *options, args []string, portsFile strin
 
 // spawnCluster starts two brokers and a witness. The result has the primary's addresses and the process IDs of all nodes.
 func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.Server, error) {
-	var nodes []struct{ Node, Admin, SQS, STOMP, MQTT string }
+	var nodes []struct {
+		Role, SQS, STOMP, MQTT string
+		PID                    int
+	}
 	s, err := startBroker(ctx, o, []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}, portsFile, &nodes)
 	if err != nil {
 		return nil, err
 	}
-	// The ports file of older brokers has neither roles nor process IDs, so look both up.
-	demo := s.PIDs[0]
-	s.PIDs = nil
-	processes, _ := procfs.AllProcs() // Without /proc, resource usage is not reported.
-	for _, p := range processes {
-		if stat, err := p.Stat(); err == nil && stat.PPID == demo {
-			s.PIDs = append(s.PIDs, p.PID)
+	s.PIDs = nil // omit the demo command itself
+	for _, n := range nodes {
+		s.PIDs = append(s.PIDs, n.PID)
+		if n.Role == "primary" {
+			s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT}
 		}
 	}
-	client := &http.Client{Timeout: requestTimeout}
-	return s, s.Await(ctx, func() bool {
-		response, err := client.Get("http://" + nodes[0].Admin + "/api/v1/cluster")
-		if err != nil {
-			return false
-		}
-		defer response.Body.Close()
-		var status struct{ Primary string }
-		err = json.NewDecoder(response.Body).Decode(&status)
-		for _, n := range nodes {
-			if err == nil && n.Node == status.Primary {
-				s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT}
-				return true
-			}
-		}
-		return false
-	})
+	return s, nil
 }
 
 // benchmarkACL returns an ACL that allows the benchmark's operations. It starts with several unrelated rules, so that

@@ -168,12 +168,8 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "name")
-	collect := addQueueFlags(cmd)
+	settings := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		settings, err := collect()
-		if err != nil {
-			return err
-		}
 		if (settings["dead_letter.queue"] == nil) != (settings["dead_letter.max_receives"] == nil) {
 			return failf(exitUsage, "--dead-letter-queue and --dead-letter-max-receives must be used together")
 		}
@@ -203,13 +199,9 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
-	collect := addQueueFlags(cmd)
+	settings := addQueueFlags(cmd)
 	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		settings, err := collect()
-		if err != nil {
-			return err
-		}
 		if len(*unset) > 0 {
 			settings[queuesettings.UnsetKey] = *unset
 		}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"maps"
 	"strings"
 
@@ -12,22 +11,10 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// formerQueueFlags maps queue settings to their old flag names, which still work but are not shown in the help.
-func formerQueueFlags() map[string]string {
-	return map[string]string{
-		"max_message_size":         "max-message-bytes",
-		"max_size":                 "max-bytes",
-		"dead_letter.max_receives": "max-receives",
-		"dead_letter.expired":      "expired-to-dlq",
-		"tags":                     "tag",
-		"sqs_attributes":           "sqs-attribute",
-	}
-}
-
-// addQueueFlags adds a flag for each queue setting. The returned function returns the settings that the user gave on
-// the command line.
-func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
-	settings, former := queuesettings.Settings{}, queuesettings.Settings{}
+// addQueueFlags adds a flag for each queue setting. Parsing the command line fills the returned map with the
+// settings that the user gave.
+func addQueueFlags(cmd *cobra.Command) queuesettings.Settings {
+	settings := queuesettings.Settings{}
 	hints := map[string]string{
 		"list":   " Repeatable or comma-separated; '' removes all.",
 		"shards": " Separate the numbers with commas, as in 0,2.",
@@ -39,23 +26,8 @@ func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 		if f.Kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}
-		if name, ok := formerQueueFlags()[f.Key]; ok {
-			alias := cmd.Flags().VarPF(queueFlag{f, former}, name, "", "")
-			alias.Hidden, alias.NoOptDefVal = true, flag.NoOptDefVal
-		}
 	}
-	kind := cmd.Flags().String("kind", "", "former name of --fifo and --priority")
-	cmd.Flags().Lookup("kind").Hidden = true
-	return func() (queuesettings.Settings, error) {
-		err := settings.SetKind(*kind)
-		for _, key := range sortedKeys(former) {
-			err = errors.Join(err, settings.SetFormer(key, "--"+formerQueueFlags()[key], former[key]))
-		}
-		if err != nil {
-			return nil, failf(exitUsage, "%v", err)
-		}
-		return settings, nil
-	}
+	return settings
 }
 
 // queueFlag is the command-line flag for one queue setting. When the user gives the flag, its parsed value is stored in

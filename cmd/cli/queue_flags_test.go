@@ -20,18 +20,14 @@ func TestEveryQueueSettingHasAFlag(t *testing.T) {
 			text = f.OneOf[0]
 		}
 		want := strings.Replace(text, "k=v", "{k: v}", 1)
-		for _, name := range []string{strings.NewReplacer(".", "-", "_", "-").Replace(f.Key), formerQueueFlags()[f.Key]} {
-			if name == "" {
-				continue
-			}
-			cmd := new(cobra.Command)
-			collect := addQueueFlags(cmd)
-			if err := cmd.ParseFlags([]string{"--" + name + "=" + text}); err != nil {
-				t.Fatal(err)
-			}
-			if got, err := collect(); err != nil || len(got) != 1 || f.Format(got[f.Key]) != want {
-				t.Errorf("--%s=%s gives %v, %v; want only %s = %s", name, text, got, err, f.Key, want)
-			}
+		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)
+		cmd := new(cobra.Command)
+		got := addQueueFlags(cmd)
+		if err := cmd.ParseFlags([]string{"--" + name + "=" + text}); err != nil {
+			t.Fatal(err)
+		}
+		if len(got) != 1 || f.Format(got[f.Key]) != want {
+			t.Errorf("--%s=%s gives %v, want only %s = %s", name, text, got, f.Key, want)
 		}
 	}
 }

@@ -256,7 +256,7 @@ func TestForgedCursors(t *testing.T) {
 	paths := []string{"/api/v1/queues?", "/api/v1/dead-letters?", bindingsPath + "?", bindingsPath + "?queue=standard", retainedPath + "?", retainedPath + "?filter=a/%23"}
 	for _, kind := range []string{"standard", "priority", "fifo"} {
 		name := strings.Replace(kind, "fifo", "q.fifo", 1)
-		n.create(name, fmt.Sprintf(`"kind":%q,"content_dedup":%t`, kind, kind == "fifo"))
+		n.create(name, fmt.Sprintf(`"priority":%t,"content_dedup":%t`, kind == "priority", kind == "fifo"))
 		n.want(200, "POST", admin.QueuePath(name)+"/messages", `{"messages":[{"body":"a","group":"g"}]}`, nil)
 		n.bind("a/+", name)
 		paths = append(paths, admin.QueuePath(name)+"/messages?")
@@ -326,11 +326,11 @@ func TestQueuePathEscapesNames(t *testing.T) {
 func TestSettingsRoundTrip(t *testing.T) {
 	n := start(t)
 	n.create("dead.fifo", "")
-	formerNames := `"kind":"fifo","visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_bytes":2048,` +
-		`"max_messages":5,"max_bytes":6000,"overflow":"drop-oldest","delivery_records":"sync","content_dedup":true,"dedup_scope":"group",` +
-		`"redelivery":{"dead_letter_queue":"dead.fifo","max_receives":4,"initial_delay":"1s","multiplier":2,"max_delay":"1m"},` +
-		`"expired_to_dlq":true,"attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
-	n.create("q.fifo", formerNames)
+	settings := `"fifo":true,"visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_size":2048,` +
+		`"max_messages":5,"max_size":6000,"overflow":"drop-oldest","delivery_records":"sync","content_dedup":true,"dedup_scope":"group",` +
+		`"dead_letter":{"queue":"dead.fifo","max_receives":4,"expired":true},"redelivery":{"delay":"1s","multiplier":2,"max_delay":"1m"},` +
+		`"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
+	n.create("q.fifo", settings)
 	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"persistent_only":false,"queue":"dead.fifo"},` +
 		`"dedup_scope":"group","delay":"8s","delivery_records":"sync","fifo":true,"idle_expiry":"0s","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
 		`"move_to":"","overflow":"drop-oldest","prefetch":0,"priority":false,"publish_topic":"","receive_wait":"3s",` +
@@ -351,7 +351,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 
 func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n := start(t)
-	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"attributes":{"x":"y"}`)
+	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"sqs_attributes":{"x":"y"}`)
 	var q admin.Queue
 	n.want(200, "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
 	if q.Settings["visibility_timeout"] != 5*time.Second || q.Settings["delay"] != 8*time.Second {
@@ -372,7 +372,7 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	n.create("dead.fifo", "")
 	n.create("plain", "")
 	policy := func(name string) string {
-		return fmt.Sprintf(`"redelivery":{"dead_letter_queue":%q,"max_receives":2}`, name)
+		return fmt.Sprintf(`"dead_letter":{"queue":%q,"max_receives":2}`, name)
 	}
 	for _, name := range []string{"none", "dead.fifo"} {
 		n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy(name)+`}}`)
@@ -385,23 +385,23 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{"redelivery":{"dead_letter_queue":""}}`, nil)
+	n.want(200, "PATCH", admin.QueuePath("plain"), `{"dead_letter":{"queue":""}}`, nil)
 }
 
 func TestValidationMessages(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")
 	for settings, want := range map[string]string{
-		`"visibility_timeot":"30s"`:                 `bad request: unknown queue setting "visibility_timeot"`,
-		`"visibility_timeout":"soon"`:               `bad request: visibility_timeout: "soon" is not a duration such as 100ms or 2s`,
-		`"visibility_timeout":30`:                   `bad request: visibility_timeout: "30" is not a duration such as 100ms or 2s`,
-		`"visibility_timeout":"13h"`:                `queue configuration is not valid: visibility_timeout 13h0m0s is not between 0 and 12h0m0s`,
-		`"kind":{}`:                                 `bad request: kind: expected a string`,
-		`"max_size":"x"`:                            `bad request: max_size: "x" is not a size such as 256KiB`,
-		`"overflow":"explode"`:                      `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest`,
-		`"redelivery":{"max_receives":1001}`:        `queue configuration is not valid: dead_letter.max_receives 1001 is not between 0 and 1000`,
-		`"redelivery":{"dead_letter_queue":"dead"}`: `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
-		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: redelivery.max_delay 13h0m0s is not between 0 and 12h0m0s`,
+		`"visibility_timeot":"30s"`:           `bad request: unknown queue setting "visibility_timeot"`,
+		`"visibility_timeout":"soon"`:         `bad request: visibility_timeout: "soon" is not a duration such as 100ms or 2s`,
+		`"visibility_timeout":30`:             `bad request: visibility_timeout: "30" is not a duration such as 100ms or 2s`,
+		`"visibility_timeout":"13h"`:          `queue configuration is not valid: visibility_timeout 13h0m0s is not between 0 and 12h0m0s`,
+		`"move_to":{}`:                        `bad request: move_to: expected a string`,
+		`"max_size":"x"`:                      `bad request: max_size: "x" is not a size such as 256KiB`,
+		`"overflow":"explode"`:                `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest`,
+		`"dead_letter":{"max_receives":1001}`: `queue configuration is not valid: dead_letter.max_receives 1001 is not between 0 and 1000`,
+		`"dead_letter":{"queue":"dead"}`:      `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
+		`"redelivery":{"max_delay":"13h"}`:    `queue configuration is not valid: redelivery.max_delay 13h0m0s is not between 0 and 12h0m0s`,
 	} {
 		var e admin.ErrorResponse
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":{`+settings+`}}`, &e)
@@ -419,11 +419,10 @@ func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"8s"}}`, &q)
 	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"9s"}}`)
 	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"tags":{"a":"2"}}}`)
-	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"priority"}}`)
-	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"fifo"}}`)
-	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q.fifo","settings":{"kind":"standard"}}`)
+	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"priority":true}}`)
+	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q","settings":{"fifo":true}}`)
+	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q.fifo","settings":{"fifo":false}}`)
 	n.wantError(400, "invalid_name", "POST", "/api/v1/queues", `{"name":""}`)
-	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"x","settings":{"kind":"heap"}}`)
 }
 
 func TestFIFOByName(t *testing.T) {
@@ -632,7 +631,7 @@ func TestHealth(t *testing.T) {
 func TestMetricsIdentifyDeadLetterQueues(t *testing.T) {
 	n := start(t, func(o *admin.Options) { o.MetricQueues = 2 })
 	n.create("dead", "")
-	n.create("orders", `"redelivery":{"dead_letter_queue":"dead","max_receives":2}`)
+	n.create("orders", `"dead_letter":{"queue":"dead","max_receives":2}`)
 	_, body := n.call("GET", "/metrics", "")
 	for _, line := range []string{`broker_queue_is_dead_letter{queue="dead"} 1`, `broker_queue_is_dead_letter{queue="orders"} 0`} {
 		if !strings.Contains(body, line+"\n") {
@@ -721,7 +720,7 @@ func TestLargeBodiesFit(t *testing.T) {
 
 func TestQueueMessageSizeLimit(t *testing.T) {
 	n := start(t)
-	n.create("q", `"max_message_bytes":20`)
+	n.create("q", `"max_message_size":20`)
 	path := admin.QueuePath("q") + "/messages"
 	attribute := `"attributes":[{"name":"name","value":"value"}]` // counts as 15 bytes: the name, the value and the type "String"
 	n.want(200, "POST", path, `{"messages":[{"body":"`+strings.Repeat("a", 20)+`"},{"body":"aaaaa",`+attribute+`}]}`, nil)

@@ -233,7 +233,7 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	standby.expect(401, remove, forged)
 	unsecured.expect(503, remove, forged)
 	unsecured.expect(401, "GET /api/v1/queues", "Connection: Leasemq-Relayed")
-	relay.expect(401, remove, "Leasemq-Relayed: 1") // older broker versions set the header to "1", which identifies no user
+	relay.expect(401, remove, "Leasemq-Relayed: 1") // this value identifies no user
 	relay.expect(200, "GET /api/v1/node")           // a request without Leasemq-Relayed counts as the other node's own request
 	standby.expect(403, remove, bearer("monitor"))
 	unsecured.expect(204, remove, bearer("operator"))

@@ -19,8 +19,7 @@ import (
 //
 // The header's value identifies the original client and is encoded like a URL query string. The primary trusts the
 // value only on connections from other nodes. A client cannot pass a forged value through a standby, because the
-// standby overwrites the header. This also holds for a standby that runs an older broker version, which always sets the
-// header to "1".
+// standby overwrites the header.
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.

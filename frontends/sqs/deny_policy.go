@@ -20,8 +20,8 @@ const (
 	maxDenyWarnings = 100
 )
 
-// checkNoDeny returns an error if an SQS access policy has a Deny statement. Callers ignore the error if no access keys
-// are configured.
+// checkNoDeny returns an error if an SQS access policy has a Deny statement. SQS requests ignore the error if no access
+// keys are configured.
 //
 // The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe
 // that the queue is protected.

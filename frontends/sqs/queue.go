@@ -115,8 +115,8 @@ func createQueue(req *request) error {
 // explicit settings, which take precedence over policies. Without this, adding a policy could break an application that
 // repeats the same CreateQueue call at every start.
 //
-// Only queues created by older broker versions need this. Those versions did not mark a requested attribute as explicit
-// if its value equaled the default, so a later policy can change the attribute.
+// This happens if something else created the queue, such as the configuration file or auto-creation. The application's
+// calls then matched the default values without making them explicit, so a later policy can change them.
 func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)

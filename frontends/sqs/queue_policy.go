@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/plugins"
 )
 
 // AllowDeadLetter reports whether the source queue may use dlq as its dead-letter queue, according to dlq's
@@ -23,8 +22,9 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
 // [core.ErrInvalidConfig].
 //
-// The broker does not enforce the Policy attribute. If access keys are configured and the policy has a Deny statement,
-// SetAttributes still updates cfg, but returns an error that matches [plugins.ErrNotEnforced].
+// The broker does not enforce the Policy attribute, so SetAttributes rejects a policy that has a Deny statement.
+// Unlike the SQS API, it does so even without access keys. Otherwise, a reload that adds keys would invalidate the
+// queues that the configuration declares.
 func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
@@ -53,9 +53,9 @@ func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]stri
 	if err := reconcile(&next, sse); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
-	*cfg = next
-	if err := checkNoDeny(attributes[attrPolicy]); err != nil && p.hasKeys() {
-		return fmt.Errorf("%w: %w: %w", core.ErrInvalidConfig, plugins.ErrNotEnforced, err)
+	if err := checkNoDeny(attributes[attrPolicy]); err != nil {
+		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
+	*cfg = next
 	return nil
 }

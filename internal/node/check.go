@@ -24,7 +24,7 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s, err := newPluginSet(l.Config, list, log)
 	_, virtualErr := virtualTopics(l)
-	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()),
+	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), l.Locate(checkQueues(l.Config, s.policy())),
 		l.Locate(checkPolicies(l.Config, s)))
 }
 

@@ -38,7 +38,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		return nil, err
 	}
 	f, err := openFiles(c, s, slog.Default())
-	return slices.Concat(f.warnings(s), adminWarnings(c), queueWarnings(c)), err
+	return slices.Concat(f.warnings(s), adminWarnings(c)), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error

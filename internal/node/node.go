@@ -82,7 +82,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
 		return nil, err
 	}
-	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), queueWarnings(n.config)) {
+	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config)) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
@@ -226,7 +226,7 @@ func (n *Node) openPlugins() error {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
 				// Apply cannot fail here, because checkQueues validated the auto_create_queue settings at startup.
-				_ = settings.Apply(c, allowUnenforced(n.plugins.policy()))
+				_ = settings.Apply(c, n.plugins.policy().SetAttributes)
 				c.SaveDefaults()
 			}
 		},

@@ -340,7 +340,7 @@ func provokePanic(t *testing.T, n *broker.Node, f *fake) {
 	case "Reload red":
 		wantError(t, n.Reload(n.Config()), "panic in Reload")
 	case "SetAttributes":
-		if status, body := callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"attributes":{"k":"v"}}`); status != 500 {
+		if status, body := callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"sqs_attributes":{"k":"v"}}`); status != 500 {
 			t.Errorf("PATCH = %d %s, want 500", status, body)
 		}
 	case "AllowDeadLetter":

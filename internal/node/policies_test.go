@@ -68,22 +68,40 @@ func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 
 func TestRedeclaredDefaultsOverridePolicies(t *testing.T) {
 	dir := t.TempDir()
-	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{file: {}, api: {}}")).Close())
+	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{file: {}}")).Close())
 	n := run(t, broker.Data(dir), broker.Set("queues", "{file: {delay: 0s, max_messages: 0}}"),
 		broker.Set("policies", `[{match: ">", delay: 5s, max_messages: 1}]`))
 	wantSetting(t, n, "file", "delay", "0s explicit")
 	wantSetting(t, n, "file", "max_messages", "0 explicit")
+}
 
-	create := func(delay string) error {
-		_, err := sqsClient(n).CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("api"), Attributes: map[string]string{"DelaySeconds": delay}})
+// An application that repeats its CreateQueue call at every start must survive a new policy, even if it requests the
+// default values, and even if something else created the queue.
+func TestCreateQueueOfExistingQueueUnderAPolicy(t *testing.T) {
+	n := run(t)
+	create := func(name string, attributes map[string]string) error {
+		_, err := sqsClient(n).CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: &name, Attributes: attributes})
 		return err
 	}
-	wantError(t, create("1"), "different value")
-	noError(t, create("5"))
-	wantSetting(t, n, "api", "delay", "5s policy >")
-	noError(t, create("0"))
-	wantSetting(t, n, "api", "delay", "0s explicit")
-	wantSetting(t, n, "api", "max_messages", "1 policy >")
+	defaults := map[string]string{
+		"DelaySeconds": "0", "VisibilityTimeout": "30", "MessageRetentionPeriod": "345600", "ReceiveMessageWaitTimeSeconds": "0",
+		"MaximumMessageSize": "1048576", "RedrivePolicy": "",
+	}
+	noError(t, create("explicit", defaults))
+	noError(t, create("plain", nil))
+	noError(t, create("plain", map[string]string{"DelaySeconds": "0"}))
+	noError(t, reloadPolicies(t, n, `[{match: ">", delay: 5s, visibility_timeout: 1m, retention: 1h, receive_wait: 1s,
+		max_message_size: 1KiB, dead_letter: {queue: dead, max_receives: 2}}]`))
+	noError(t, create("explicit", defaults))
+	wantSetting(t, n, "explicit", "delay", "0s explicit")
+
+	noError(t, create("plain", nil))
+	noError(t, create("plain", map[string]string{"DelaySeconds": "5"}))
+	wantError(t, create("plain", map[string]string{"DelaySeconds": "1"}), "different value")
+	wantSetting(t, n, "plain", "delay", "5s policy >")
+	noError(t, create("plain", map[string]string{"DelaySeconds": "0"}))
+	wantSetting(t, n, "plain", "delay", "0s explicit")
+	wantSetting(t, n, "plain", "retention", "1h0m0s policy >")
 }
 
 func TestReloadRejectsRouteToQueueThatItCannotCreate(t *testing.T) {
@@ -185,12 +203,13 @@ func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	}
 }
 
-func TestConfiguredDenyStatementDoesNotPreventStartup(t *testing.T) {
+func TestConfiguredDenyStatementIsRejected(t *testing.T) {
 	const deny = `sqs_attributes: {Policy: '{"Statement":{"Effect":"Deny","Principal":"*","Action":"sqs:*"}}'}`
-	n := run(t, broker.Set("sqs.access_keys", "[{id: ann, secret: 0123456789abcdef}]"),
-		broker.Set("queues", "{q: {"+deny+"}}"), broker.Set("auto_create_queue", "{"+deny+"}"))
-	noError(t, n.Reload(n.Config()))
-	wantError(t, reloadPolicies(t, n, "[{match: q, "+deny+"}]"), "Deny statements are not enforced")
+	for key, value := range map[string]string{
+		"queues": "{q: {" + deny + "}}", "auto_create_queue": "{" + deny + "}", "policies": "[{match: q, " + deny + "}]",
+	} {
+		wantError(t, startError(t, broker.Set(key, value)), "Deny statements are not enforced")
+	}
 }
 
 // BenchmarkPolicies measures the CPU overhead of policies. It reports the CPU time of a broker with 100 policies,

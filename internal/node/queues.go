@@ -29,13 +29,6 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	// Plugins warn about unenforced attributes only on queues that exist. The auto_create_queue settings are just a
-	// template for future queues, so check them here.
-	if q := c.AutoCreateQueue; q != nil {
-		if err := p.policy.SetAttributes(&core.QueueConfig{Kind: core.KindFIFO}, q.SQSAttributes); errors.Is(err, plugins.ErrNotEnforced) {
-			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
-		}
-	}
 	for _, queues := range targetsFirst(c.Queues) {
 		if err := concurrently(len(queues), func(i int) error { return p.createQueue(ctx, queues[i]) }); err != nil {
 			return err
@@ -101,18 +94,6 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// allowUnenforced returns an AttributeSetter that treats plugins.ErrNotEnforced as success. That error means that a
-// queue attribute asks for a restriction that the broker does not enforce. Old configuration files may set such
-// attributes, and those files must keep working.
-func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
-	return func(c *core.QueueConfig, attributes map[string]string) error {
-		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {
-			return err
-		}
-		return nil
-	}
-}
-
 // checkQueues validates the parts of c that package configs cannot: queue attributes, routes, topic filters
 // and selectors.
 func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
@@ -122,7 +103,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		// Clear fifo and priority. Package configs validates these two settings, so their errors would be reported
 		// twice.
 		q.FIFO, q.Priority = nil, nil
-		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, allowUnenforced(policy))
+		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
 		}
@@ -140,7 +121,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		template := *q
 		template.FIFO, template.Priority = nil, nil
 		template.Name = "template.fifo" // validate the template as a FIFO queue, which accepts every setting
-		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, allowUnenforced(policy))
+		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
 		}
@@ -178,7 +159,7 @@ func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
 // createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.
 func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	settings := queuesettings.Declared(q)
-	cfg, err := settings.NewConfig(q.Name, allowUnenforced(p.policy))
+	cfg, err := settings.NewConfig(q.Name, p.policy.SetAttributes)
 	if err != nil {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
@@ -215,24 +196,4 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)
 	}
 	return nil
-}
-
-// queueWarnings returns a warning for each queue setting that has no effect. These are warnings rather than errors
-// because older broker versions accepted such settings, and existing configuration files must keep working.
-func queueWarnings(c configs.Config) (warnings []string) {
-	check := func(key string, q *configs.Queue) {
-		if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {
-			warnings = append(warnings, key+".redelivery.multiplier is below 1, so the delay stays constant")
-		}
-	}
-	for _, q := range c.Queues {
-		check("queues."+q.Name, &q)
-	}
-	for i, p := range c.Policies {
-		check(fmt.Sprintf("policies[%d]", i), &p.Queue)
-	}
-	if c.AutoCreateQueue != nil {
-		check("auto_create_queue", c.AutoCreateQueue)
-	}
-	return warnings
 }

@@ -1,11 +1,9 @@
 package queuesettings
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -14,41 +12,6 @@ import (
 
 	"github.com/leasemq/broker/configs"
 )
-
-// formerKeys maps the current name of each renamed setting to its old name. The REST API still accepts the old names.
-func formerKeys() map[string]string {
-	return map[string]string{
-		"max_message_size":         "max_message_bytes",
-		"max_size":                 "max_bytes",
-		"dead_letter.queue":        "redelivery.dead_letter_queue",
-		"dead_letter.max_receives": "redelivery.max_receives",
-		"dead_letter.expired":      "expired_to_dlq",
-		"redelivery.delay":         "redelivery.initial_delay",
-		"sqs_attributes":           "attributes",
-	}
-}
-
-// SetFormer stores a setting that the user specified by its deprecated name. The key argument is the setting's current
-// name, and former is the deprecated name. SetFormer fails if the user also specified the setting by its current name,
-// with a different value.
-func (s Settings) SetFormer(key, former string, value any) error {
-	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
-		return invalid("%s conflicts with its former name %s; set only one of them", key, former)
-	}
-	s[key] = value
-	return nil
-}
-
-// SetKind translates the deprecated "kind" setting to the "fifo" and "priority" settings. An empty kind is ignored.
-func (s Settings) SetKind(kind string) error {
-	switch kind {
-	case "":
-		return nil
-	case "standard", "fifo", "priority":
-		return cmp.Or(s.SetFormer("fifo", "kind", kind == "fifo"), s.SetFormer("priority", "kind", kind == "priority"))
-	}
-	return invalid("invalid kind %q: use one of standard, fifo, priority", kind)
-}
 
 // MarshalJSON encodes s in the same form as the configuration file. For example, "dead_letter.queue" becomes a nested
 // object, and a duration becomes a string such as "30s".
@@ -80,8 +43,8 @@ func (s Settings) MarshalJSON() ([]byte, error) {
 	return json.Marshal(out, json.Deterministic(true))
 }
 
-// UnmarshalJSON reads settings under their current or former names, and treats null as omitted. It ignores
-// unknown keys, so that a client can read the responses of a newer broker.
+// UnmarshalJSON reads settings, and treats null as omitted. It ignores unknown keys, so that a client can
+// read the responses of a newer broker.
 func (s *Settings) UnmarshalJSON(b []byte) error {
 	*s = Settings{}
 	_, err := s.decode(b)
@@ -89,7 +52,7 @@ func (s *Settings) UnmarshalJSON(b []byte) error {
 }
 
 // ParseRequest decodes the queue settings in an API request. Unlike UnmarshalJSON, it rejects unknown keys. It also
-// accepts two extra keys: UnsetKey and the deprecated "kind".
+// accepts UnsetKey.
 func ParseRequest(b []byte) (Settings, error) {
 	s := Settings{}
 	rest, err := s.decode(b)
@@ -102,16 +65,10 @@ func ParseRequest(b []byte) (Settings, error) {
 		}
 		delete(rest, UnsetKey)
 	}
-	var kind string
-	for _, key := range slices.Sorted(maps.Keys(rest)) {
-		if key != "kind" {
-			return nil, fmt.Errorf("unknown queue setting %.100q", key)
-		}
-		if json.Unmarshal(rest[key], &kind) != nil {
-			return nil, errors.New("kind: expected a string")
-		}
+	if len(rest) > 0 {
+		return nil, fmt.Errorf("unknown queue setting %.100q", slices.Min(slices.Collect(maps.Keys(rest))))
 	}
-	return s, cmp.Or(s.SetKind(kind), s.checkEffective())
+	return s, s.checkEffective()
 }
 
 // checkEffective returns an error if s has a value that would have no effect, such as a redelivery multiplier below 1.
@@ -131,25 +88,19 @@ func (s Settings) checkEffective() error {
 
 // decode adds the settings in a JSON object to s. It returns the members of the object that it did not recognize.
 func (s Settings) decode(b []byte) (map[string]jsontext.Value, error) {
-	fields, former := queueFields(), formerKeys()
+	fields := queueFields()
 	members, err := flatten(b, fields)
 	if err != nil {
 		return nil, err
 	}
 	for _, f := range fields {
-		for _, name := range []string{f.Key, cmp.Or(former[f.Key], f.Key)} {
-			raw, ok := members[name]
-			delete(members, name)
-			if !ok || raw.Kind() == 'n' {
-				continue
-			}
-			value, err := decodeValue(f, raw)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
-			}
-			if err := s.SetFormer(f.Key, name, value); err != nil {
-				return nil, err
-			}
+		raw, ok := members[f.Key]
+		delete(members, f.Key)
+		if !ok || raw.Kind() == 'n' {
+			continue
+		}
+		if s[f.Key], err = decodeValue(f, raw); err != nil {
+			return nil, fmt.Errorf("%s: %w", f.Key, err)
 		}
 	}
 	return members, nil

@@ -230,8 +230,8 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 // markDeclared keeps policies from overriding the settings that the configuration file declares for a queue. It marks a
 // setting as explicit if the queue's value equals the value in the file.
 //
-// A declared setting is normally marked as explicit when the queue is created. The mark can be missing if an older
-// broker version created the queue, or if the setting was added to the file later.
+// A declared setting is normally marked as explicit when the queue is created. The mark is missing if the setting was
+// added to the file later.
 func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
 	if declared := s.declared[name]; len(declared) > 0 {
 		for key, value := range Of(*c) {

@@ -55,13 +55,7 @@ func RequestSchema() Schema {
 			s["oneOf"].([]Schema)[0]["nullable"] = true
 		}
 		add(f.Key, s)
-		if former, ok := formerKeys()[f.Key]; ok {
-			s = maps.Clone(s)
-			s["deprecated"], s["description"] = true, "The former name of "+f.Key+"."
-			add(former, s)
-		}
 	}
-	add("kind", Schema{"type": "string", "deprecated": true, "description": "One of standard, fifo and priority. Use the settings fifo and priority instead."})
 	add(UnsetKey, Schema{
 		"type": "array", "items": Schema{"type": "string"},
 		"description": "Names of settings that lose their explicit values, so that a policy or the default applies.",

@@ -162,8 +162,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// Validate the attributes only if this update changes them. Another broker version or frontend may have stored
-	// attributes that fail the current validation, and they must not block an update of unrelated settings.
+	// Validate the attributes only if this update changes them. A frontend may have stored attributes that fail this
+	// validation, and they must not block an update of unrelated settings.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}

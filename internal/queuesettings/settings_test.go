@@ -59,21 +59,6 @@ func TestApplyKeepsInternalFields(t *testing.T) {
 	}
 }
 
-func TestFormerNamesMustAgree(t *testing.T) {
-	for request, conflict := range map[string]bool{
-		`{"max_size":"1KiB","max_bytes":1024}`:                                false,
-		`{"max_size":"1KiB","max_bytes":1000}`:                                true,
-		`{"priority":true,"kind":"priority"}`:                                 false,
-		`{"priority":true,"kind":"standard"}`:                                 true,
-		`{"dead_letter":{"queue":""},"redelivery":{"dead_letter_queue":"d"}}`: true,
-	} {
-		_, err := ParseRequest([]byte(request))
-		if (err != nil) != conflict || conflict && !strings.Contains(err.Error(), "conflicts with its former name") {
-			t.Errorf("ParseRequest(%s) = %v, want conflict: %v", request, err, conflict)
-		}
-	}
-}
-
 func TestShardsInRequests(t *testing.T) {
 	for value, want := range map[string]string{
 		`"all"`: `{"shards":"all"}`, `[2,0]`: `{"shards":[0,2]}`, `"2, 1"`: `{"shards":[1,2]}`, `[]`: `{"shards":[]}`, `null`: `{}`,
