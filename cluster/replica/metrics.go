@@ -47,7 +47,7 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	emit("broker_cluster_relayed_connections", "Client connections currently relayed to the primary.", gauge, float64(c.Open))
 	emit("broker_cluster_relayed_total", "Client connections relayed to the primary.", counter, float64(c.Relayed))
 	emit("broker_cluster_relay_refused_total", "Connections refused at the relay's connection limit.", counter, float64(c.Refused))
-	emit("broker_cluster_relay_unserved_total", "Connections dropped because no primary was reachable.", counter, float64(c.Unserved))
+	emit("broker_cluster_relay_dropped_total", "Connections dropped because no primary was reachable.", counter, float64(c.Unserved))
 }
 
 func oneIf(on bool) float64 {

@@ -112,10 +112,10 @@ func clusterStatus(ctx context.Context, c *client) (status.Cluster, error) {
 
 // handoverResult is the output of "cluster handover".
 type handoverResult struct {
-	Primary string         `json:"primary"`
-	Before  string         `json:"before"`
-	Epoch   uint64         `json:"epoch"`
-	Took    admin.Duration `json:"took"` // time from the request until the new primary was observed
+	Primary  string         `json:"primary"`
+	Previous string         `json:"previous"`
+	Epoch    uint64         `json:"epoch"`
+	Duration admin.Duration `json:"duration"` // time from the request until the new primary was observed
 }
 
 func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
@@ -135,14 +135,14 @@ func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		res := handoverResult{Primary: st.Primary, Before: st.Primary, Epoch: st.Epoch}
+		res := handoverResult{Primary: st.Primary, Previous: st.Primary, Epoch: st.Epoch}
 		if to != "" && to == st.Primary {
 			printEscaped(std.err, "%s is already the primary\n", to)
 		} else if res, err = handOver(ctx, c, st, to); err != nil {
 			return err
 		}
-		t := table{header: []string{"PRIMARY", "BEFORE", "EPOCH", "TOOK"}}
-		t.add(res.Primary, res.Before, decimal(res.Epoch), time.Duration(res.Took).String())
+		t := table{header: []string{"PRIMARY", "PREVIOUS", "EPOCH", "DURATION"}}
+		t.add(res.Primary, res.Previous, decimal(res.Epoch), time.Duration(res.Duration).String())
 		if err := out.show(res, t, res.Primary); err != nil {
 			return err
 		}
@@ -179,7 +179,7 @@ func handOver(ctx context.Context, c *client, st status.Cluster, to string) (han
 		// different primary or epoch than it did before the handover.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
-			return handoverResult{Primary: now.Primary, Before: st.Primary, Epoch: now.Epoch, Took: admin.Duration(took)}, nil
+			return handoverResult{Primary: now.Primary, Previous: st.Primary, Epoch: now.Epoch, Duration: admin.Duration(took)}, nil
 		}
 		select {
 		case <-time.After(failoverPoll):

@@ -161,7 +161,7 @@ func (a *springApplication) verify(t *testing.T, n *harness.Node) {
 		}
 	}
 	for queue, want := range map[string]int{"orders": orders, "ledger": len(sent) - orders} {
-		if got := queueStats(t, n, queue).Arrived; got != want {
+		if got := queueStats(t, n, queue).Enqueued; got != want {
 			t.Errorf("queue %s stored %d messages for %d acknowledged sends", queue, got, want)
 		}
 	}
@@ -171,7 +171,7 @@ func (a *springApplication) verify(t *testing.T, n *harness.Node) {
 
 type storedCounts struct {
 	Messages int // currently in the queue
-	Arrived  int // stored since the queue was created
+	Enqueued int // stored since the queue was created
 }
 
 // queueStats returns the message counts of a queue. They are zero if the queue does not exist.

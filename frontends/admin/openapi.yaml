@@ -1075,7 +1075,7 @@ components:
       description: >-
         The message counts of a queue. The counters published, delivered, redelivered, acknowledged, dead_lettered and
         expired start at zero when a node becomes the primary.
-      required: [messages, ready, in_flight, delayed, bytes, waiters, arrived, published, delivered, redelivered, acknowledged, dead_lettered, expired]
+      required: [messages, ready, in_flight, delayed, bytes, waiters, enqueued, published, delivered, redelivered, acknowledged, dead_lettered, expired]
       properties:
         messages: {type: integer, format: int64, description: "Number of ready, in-flight and delayed messages."}
         ready: {type: integer, format: int64, description: Messages that can be received now.}
@@ -1084,7 +1084,7 @@ components:
         bytes: {type: integer, format: int64, description: Total size of the bodies and attributes in bytes.}
         oldest: {type: string, format: date-time, description: When the oldest message was enqueued.}
         waiters: {type: integer, description: Receive requests that are waiting for a message.}
-        arrived: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
+        enqueued: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
         partial:
           type: boolean
           description: A shard that has a partition of the queue did not respond, so the counts lack that partition.
@@ -1107,11 +1107,11 @@ components:
     Overview:
       type: object
       description: A summary of all queues.
-      required: [queues, messages, arrived, largest, others, dead_letters]
+      required: [queues, messages, enqueued, largest, others, dead_letters]
       properties:
         queues: {type: integer, description: Number of queues.}
         messages: {type: integer, format: int64, description: Messages in all queues.}
-        arrived: {type: integer, format: int64, description: Messages enqueued since the queues were created.}
+        enqueued: {type: integer, format: int64, description: Messages enqueued since the queues were created.}
         largest:
           type: array
           items: {$ref: "#/components/schemas/QueueLoad"}
@@ -1139,7 +1139,7 @@ components:
     DeadLetterQueue:
       type: object
       description: A summary of the contents of a dead-letter queue.
-      required: [name, stats, sources, looked, reasons]
+      required: [name, stats, sources, sampled, reasons]
       properties:
         name: {type: string}
         missing: {type: boolean, description: The queue is configured as a dead-letter queue but does not exist.}
@@ -1150,7 +1150,7 @@ components:
           maxItems: 10
           description: Queues that use this dead-letter queue.
         more_sources: {type: boolean, description: The list of sources is truncated.}
-        looked: {type: integer, maximum: 100, description: Number of messages that were read to compute reasons.}
+        sampled: {type: integer, maximum: 100, description: Number of messages that were read to compute reasons.}
         reasons:
           type: array
           items: {$ref: "#/components/schemas/DeadReason"}

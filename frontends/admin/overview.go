@@ -27,9 +27,9 @@ const (
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`
-	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
-	Largest  []QueueLoad `json:"largest"` // the queues with the most messages; ties are ordered by total messages enqueued
-	Others   int64       `json:"others"`  // messages in queues not listed in Largest
+	Enqueued uint64      `json:"enqueued"` // messages enqueued since the queues were created
+	Largest  []QueueLoad `json:"largest"`  // the queues with the most messages; ties are ordered by total messages enqueued
+	Others   int64       `json:"others"`   // messages in queues not listed in Largest
 	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues
 	// are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
@@ -59,7 +59,7 @@ type DeadLetterQueue struct {
 	// Sampled is how many of the queue's messages were read to compute Reasons. One API request reads at most about 16
 	// MiB of message bodies across all dead-letter queues. Once that limit is reached, Sampled is 0 for the remaining
 	// queues.
-	Sampled int          `json:"looked"`
+	Sampled int          `json:"sampled"`
 	Reasons []DeadReason `json:"reasons"` // the most frequent first
 }
 
@@ -83,9 +83,9 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.Queues, Messages: all.Messages, Arrived: all.Arrived}
+	out := Overview{Queues: all.Queues, Messages: all.Messages, Enqueued: all.Arrived}
 	for _, q := range largest {
-		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Arrived: q.Arrived}})
+		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Arrived}})
 	}
 	if isRepeated(r) {
 		return http.StatusOK, out, nil // the asking shard needs only the totals and the ranking
@@ -111,13 +111,13 @@ func (o *Overview) merge(others []Overview, limit int) (names []string) {
 	loads := o.Largest
 	for _, other := range others {
 		// Every shard has a copy of each queue, and shard 0 also has the internal queues.
-		o.Queues, o.Messages, o.Arrived = max(o.Queues, other.Queues), o.Messages+other.Messages, o.Arrived+other.Arrived
+		o.Queues, o.Messages, o.Enqueued = max(o.Queues, other.Queues), o.Messages+other.Messages, o.Enqueued+other.Enqueued
 		loads = append(loads, other.Largest...)
 	}
 	sums := map[string]QueueLoad{}
 	for _, q := range loads {
 		sum := sums[q.Name].Stats
-		sums[q.Name] = QueueLoad{q.Name, Stats{Messages: sum.Messages + q.Stats.Messages, Arrived: sum.Arrived + q.Stats.Arrived}}
+		sums[q.Name] = QueueLoad{q.Name, Stats{Messages: sum.Messages + q.Stats.Messages, Enqueued: sum.Enqueued + q.Stats.Enqueued}}
 	}
 	o.Others = o.Messages
 	for _, q := range slices.SortedFunc(maps.Values(sums), compareLoads)[:min(limit, len(sums))] {
@@ -128,7 +128,7 @@ func (o *Overview) merge(others []Overview, limit int) (names []string) {
 
 // compareLoads sorts the largest queue first.
 func compareLoads(x, y QueueLoad) int {
-	return cmp.Or(cmp.Compare(y.Stats.Messages, x.Stats.Messages), cmp.Compare(y.Stats.Arrived, x.Stats.Arrived), cmp.Compare(x.Name, y.Name))
+	return cmp.Or(cmp.Compare(y.Stats.Messages, x.Stats.Messages), cmp.Compare(y.Stats.Enqueued, x.Stats.Enqueued), cmp.Compare(x.Name, y.Name))
 }
 
 // loads returns the statistics of the named queues, skipping those that do not exist.

@@ -28,8 +28,8 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	if o.Queues != 4 || o.Messages != 6 || o.Others != 1 || len(o.Largest) != 2 || o.Largest[0].Name != "b" || o.Largest[1].Name != "c" {
 		t.Fatalf("overview = %+v, want 4 queues, 6 messages, b and c as the largest queues, and 1 message in the other queues", o)
 	}
-	if st := o.Largest[0].Stats; st.Ready != 2 || st.Delayed != 1 || st.Arrived != 3 {
-		t.Errorf("stats of queue b = %+v, want 2 ready, 1 delayed and 3 arrived", st)
+	if st := o.Largest[0].Stats; st.Ready != 2 || st.Delayed != 1 || st.Enqueued != 3 {
+		t.Errorf("stats of queue b = %+v, want 2 ready, 1 delayed and 3 enqueued", st)
 	}
 	if len(o.DeadLetters) != 0 {
 		t.Errorf("dead-letter queues = %+v, want none", o.DeadLetters)

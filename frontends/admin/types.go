@@ -72,7 +72,7 @@ type Stats struct {
 	Bytes    int64     `json:"bytes"`
 	Oldest   time.Time `json:"oldest,omitzero"`
 	Waiters  int       `json:"waiters"`
-	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
+	Enqueued uint64    `json:"enqueued"` // messages enqueued since the queue was created
 	// Partial is set if a shard that has a partition of the queue did not respond. The counts then lack that partition.
 	Partial bool `json:"partial,omitzero"`
 

@@ -18,7 +18,7 @@ type Config struct {
 	MaxPacket      int64         `yaml:"max_packet" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a packet from a client. Advertised to MQTT 5 clients."`
 	ReceiveMaximum int           `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client."`
 	SessionExpiry  time.Duration `yaml:"session_expiry" min:"1s" max:"8784h" doc:"Maximum time that an offline session is kept. Persistent MQTT 3 sessions always use this value."`
-	KeepAliveMax   time.Duration `yaml:"keep_alive_max" min:"0s" max:"65535s" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK. 0 accepts the client's value."`
+	MaxKeepAlive   time.Duration `yaml:"max_keep_alive" min:"0s" max:"65535s" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK. 0 accepts the client's value."`
 	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topics to hide from MQTT topic subscriptions, given as filters such as internal/#. A subscription that matches only hidden topics is refused."`
 	QueueMessages  int           `yaml:"queue_messages" min:"1" max:"1000000" doc:"Maximum number of messages queued in memory for a connection. On overflow, the oldest QoS 0 messages are dropped; for QoS 1 and 2, a client without a persistent session is disconnected."`
 	QueueSize      int64         `yaml:"queue_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages queued in memory for a connection. See mqtt.queue_messages."`

@@ -42,7 +42,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 		ReceiveMaximum: uint16(config.ReceiveMaximum), MaximumPacketSize: uint32(config.MaxPacket), TopicAliasMaximum: maxAliases,
 	}}
 	interval := time.Duration(in.KeepAlive) * time.Second
-	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
+	if limit := config.MaxKeepAlive; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
 		// The server overrides the client's keep-alive with a value in whole seconds. Use at least 1, because 0 would
 		// turn the keep-alive off.
 		interval = max(limit, time.Second)

@@ -289,7 +289,7 @@ func (w *testNode) option(text string) error {
 	case "expiry":
 		w.plugin.config.SessionExpiry, _ = time.ParseDuration(value)
 	case "keepalive":
-		w.plugin.config.KeepAliveMax, _ = time.ParseDuration(value)
+		w.plugin.config.MaxKeepAlive, _ = time.ParseDuration(value)
 	case "receive":
 		w.plugin.config.ReceiveMaximum, _ = strconv.Atoi(value)
 	case "queue":

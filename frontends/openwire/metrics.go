@@ -68,7 +68,7 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	gauge("sessions", g.sessions, "OpenWire connections that have logged in.")
 	gauge("subscriptions", g.consumers, "Active OpenWire consumers and browsers.")
 	gauge("unacknowledged_messages", g.unacked, "Messages delivered to OpenWire clients and not yet acknowledged.")
-	gauge("subscriptions_out_of_credit", g.outOfCredit, "OpenWire consumers that have reached their prefetch limit.")
+	gauge("subscriptions_at_prefetch_limit", g.outOfCredit, "OpenWire consumers that have reached their prefetch limit.")
 	counter("connections_refused_total", s.Refused, "OpenWire connections refused because of the connection limit.")
 	counter("received_messages_total", n.received.Load(), "Messages accepted from OpenWire clients, including replays and sends in open transactions.")
 	counter("duplicate_messages_total", n.duplicates.Load(), "Replayed OpenWire sends that were not stored again.")

@@ -15,7 +15,7 @@ type Config struct {
 	push.Config       `yaml:",inline"`
 	destinationConfig `yaml:",inline"`
 
-	HeartBeatMin time.Duration `yaml:"heart_beat_min" min:"100ms" max:"1h" doc:"Shortest heart-beat interval that the broker negotiates."`
+	MinHeartBeat time.Duration `yaml:"min_heart_beat" min:"100ms" max:"1h" doc:"Shortest heart-beat interval that the broker negotiates."`
 	MaxBody      int64         `yaml:"max_body" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a frame body."`
 	Prefetch     int           `yaml:"prefetch" min:"1" max:"120000" doc:"Default limit on the number of unacknowledged messages per subscription."`
 	PrefetchSize int64         `yaml:"prefetch_size" unit:"bytes" min:"1" max:"1TiB" doc:"Default limit on the total size of unacknowledged messages per subscription. At least one message is always delivered."`
@@ -28,7 +28,7 @@ func defaultConfig() Config {
 	return Config{
 		Config:            push.Config{Listen: ":61613", WSListen: ":15674", MaxConnections: 10_000},
 		destinationConfig: dest.DefaultConfig(10_000, 16<<20),
-		HeartBeatMin:      time.Second,
+		MinHeartBeat:      time.Second,
 		MaxBody:           4 << 20,
 		Prefetch:          1000,
 		PrefetchSize:      4 << 20,

@@ -54,7 +54,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if err != nil {
 		return err
 	}
-	minimum := c.server.config.HeartBeatMin
+	minimum := c.server.config.MinHeartBeat
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	client := c.server.broker.Client(principal)

@@ -46,7 +46,7 @@ func TestMetrics(t *testing.T) {
 	do(frame.Nack, "", "id", take())
 	token := take()
 	got := gather(t, plugin)
-	for _, name := range []string{"connections", "sessions", "subscriptions", "unacknowledged_messages", "subscriptions_out_of_credit"} {
+	for _, name := range []string{"connections", "sessions", "subscriptions", "unacknowledged_messages", "subscriptions_at_prefetch_limit"} {
 		if got[name] != 1 {
 			t.Errorf("with one unacknowledged message, %s = %v, want 1", name, got[name])
 		}

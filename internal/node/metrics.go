@@ -79,7 +79,7 @@ func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
 	gauge(ch, "broker_store_read_amplification", "Number of tables that a read may have to search.", m.ReadAmplification)
 	counter(ch, "broker_store_commits_total", "Committed changes.", m.Commits)
 	counter(ch, "broker_store_committed_bytes_total", "Bytes of committed changes.", m.CommittedBytes)
-	counter(ch, "broker_store_log_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
+	counter(ch, "broker_store_wal_written_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
 	counter(ch, "broker_store_wal_discarded_bytes_total", "Bytes of incomplete write-ahead log tail discarded when the store was opened.", m.DiscardedLogBytes)
 	counter(ch, "broker_store_flushed_bytes_total", "Bytes written by flushes.", m.FlushBytesWritten)
 	counter(ch, "broker_store_compacted_bytes_total", "Bytes written by compactions.", m.CompactionBytesWritten)

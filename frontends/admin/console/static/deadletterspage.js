@@ -39,14 +39,14 @@ function queueSummary({ name }) {
     setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages || q.stats.partial ? atLeast(q.stats, plural(q.stats.messages, 'message')) : 'empty');
     set(node, 'class', q.stats.messages ? 'dlq full' : 'dlq');
     redrive.hidden = !q.stats.ready;
-    back = q.looked < q.stats.messages || q.reasons.some((r) => r.source);
+    back = q.sampled < q.stats.messages || q.reasons.some((r) => r.source);
     setText(redrive, back ? 'Redrive' : 'Move');
     const key = q.sources.join('\n');
     if (from.key !== key) {
       from.key = key;
       fill(from, 'Source queues: ', q.sources.flatMap((s, i) => [i ? ', ' : '', queueLink(s)]), q.more_sources && ' and others', '.');
     }
-    const partly = q.looked < q.stats.messages ? ` (of the first ${count(q.looked)} messages)` : '';
+    const partly = q.sampled < q.stats.messages ? ` (of the first ${count(q.sampled)} messages)` : '';
     sync(why, q.reasons, (r) => `${r.reason}/${r.source}`, (r) => {
       const n = el('b');
       const when = el('span');

@@ -31,7 +31,7 @@ export function messagesTab(name, app, queue, query) {
     fill(pages, after && el('a', { href: queueHash(name) }, 'First page'), page.next && el('a', { href: `${queueHash(name)}?${new URLSearchParams({ after: page.next })}` }, 'Next page'));
     fill(stale);
   }
-  const fingerprint = (q) => `${q.stats.arrived} ${q.stats.messages} ${q.stats.in_flight}`;
+  const fingerprint = (q) => `${q.stats.enqueued} ${q.stats.messages} ${q.stats.in_flight}`;
   function refresh() {
     seen = undefined;
     app.refresh();

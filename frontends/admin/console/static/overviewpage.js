@@ -32,7 +32,7 @@ export function overviewPage(_, __, { node }) {
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
   const rest = el('div', { class: 'stack' }, degraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
-  const before = new Map(); // each queue's count of arrived messages at the previous poll, for computing rates
+  const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
     const state = await ready(signal);
@@ -71,10 +71,10 @@ export function overviewPage(_, __, { node }) {
     const time = performance.now();
     for (const q of all.largest) {
       const last = before.get(q.name);
-      q.rate = last ? Math.max(0, (q.stats.arrived - last.arrived) / ((time - last.time) / 1000)) : 0;
+      q.rate = last ? Math.max(0, (q.stats.enqueued - last.enqueued) / ((time - last.time) / 1000)) : 0;
     }
     before.clear();
-    for (const q of all.largest) before.set(q.name, { arrived: q.stats.arrived, time });
+    for (const q of all.largest) before.set(q.name, { enqueued: q.stats.enqueued, time });
     deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
     busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No incoming messages.' : 'Measuring…');
     lists.hidden = !all.queues;
