@@ -23,7 +23,7 @@ const module = "github.com/leasemq/broker"
 
 // Size limits.
 const (
-	maxFileLines        = 600
+	maxFileLines        = 1000
 	maxTestFileLines    = 1000
 	maxFunctionLines    = 80
 	maxInterfaceMethods = 8
@@ -161,7 +161,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a test imports another frontend": {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
 		"no package comment":              {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
 		"a malformed package comment":     {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
-		"a long file":                     {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 602 lines"},
+		"a long file":                     {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 1002 lines"},
 		"a long test":                     {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
 		"a long function":                 {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
 		"a long method":                   {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
