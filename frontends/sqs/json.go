@@ -1,5 +1,15 @@
 package sqs
 
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
 // decodeJSON decodes the parameters of an AWS JSON 1.0 request.
 //   - The body must be valid JSON (RFC 8259) in UTF-8, with no unpaired surrogate escapes.
 //   - Known fields must have the right type. Unknown fields are skipped.
@@ -207,4 +217,326 @@ func (s *scanner) texts(list *[]text) error {
 		}
 		return nil
 	})
+}
+
+// maxJSONDepth limits JSON nesting. The deepest SQS parameter is at depth 6.
+const maxJSONDepth = 64
+
+// scanner parses JSON. A string without escapes is returned as a slice of the input. A string with escapes is decoded
+// into memory from the request's arena.
+type scanner struct {
+	b     []byte
+	i     int
+	depth int
+	arena *arena
+}
+
+// errSyntax is wrapped by all scanner errors.
+var errSyntax = errors.New("malformed JSON")
+
+func (s *scanner) fail(what string) error {
+	return fmt.Errorf("%w: %s (at byte %d)", errSyntax, what, s.i)
+}
+
+func (s *scanner) space() {
+	for s.i < len(s.b) {
+		switch s.b[s.i] {
+		case ' ', '\t', '\n', '\r':
+			s.i++
+		default:
+			return
+		}
+	}
+}
+
+// peek skips whitespace and returns the next byte, or 0 at the end of input.
+func (s *scanner) peek() byte {
+	s.space()
+	if s.i < len(s.b) {
+		return s.b[s.i]
+	}
+	return 0
+}
+
+// object reads a JSON object or null. For each key it calls the member callback, which must consume the
+// value.
+func (s *scanner) object(member func(key text) error) error {
+	if s.peek() != '{' {
+		return s.null("an object")
+	}
+	return s.list('}', func() error {
+		if s.peek() != '"' {
+			return s.fail("a member name is missing")
+		}
+		key, err := s.quoted()
+		if err != nil {
+			return err
+		}
+		if s.peek() != ':' {
+			return s.fail("a colon is missing")
+		}
+		s.i++
+		return member(key)
+	})
+}
+
+// array reads a JSON array or null. For each value it calls the element callback, which must consume the
+// value.
+func (s *scanner) array(element func() error) error {
+	if s.peek() != '[' {
+		return s.null("an array")
+	}
+	return s.list(']', element)
+}
+
+// list reads the comma-separated items of a JSON array or object, calling item for each. The scanner must be at the
+// opening bracket, and end is the expected closing bracket: ']' or '}'.
+func (s *scanner) list(end byte, item func() error) error {
+	if s.depth == maxJSONDepth {
+		return s.fail("the nesting is too deep")
+	}
+	s.depth++
+	s.i++
+	if s.peek() == end {
+		s.i++
+		s.depth--
+		return nil
+	}
+	for {
+		if err := item(); err != nil {
+			return err
+		}
+		switch s.peek() {
+		case ',':
+			s.i++
+		case end:
+			s.i++
+			s.depth--
+			return nil
+		default:
+			return s.fail("a comma or a closing bracket is missing")
+		}
+	}
+}
+
+// str reads a string. It returns nil for null.
+func (s *scanner) str() (text, error) {
+	if s.peek() != '"' {
+		return nil, s.null("a string")
+	}
+	return s.quoted()
+}
+
+// quoted reads the JSON string that starts at the current position.
+func (s *scanner) quoted() (text, error) {
+	start := s.i + 1
+	n, ascii := plainJSON(s.b[start:])
+	end := start + n
+	if end == len(s.b) {
+		s.i = end
+		return nil, s.fail("unterminated string")
+	}
+	if s.b[end] == '\\' {
+		return s.escaped(start)
+	}
+	s.i = end
+	if s.b[end] != '"' {
+		return nil, s.fail("unescaped control character in string")
+	}
+	t := text(s.b[start:end:end])
+	if !ascii && !utf8.Valid(t) {
+		return nil, s.fail("invalid UTF-8 in string")
+	}
+	s.i++
+	return t, nil
+}
+
+// escaped decodes a JSON string that contains escape sequences, starting at s.b[start]. Decoding never makes a string
+// longer, so a buffer of the encoded length is enough.
+func (s *scanner) escaped(start int) (text, error) {
+	dst := s.arena.reserve(stringEnd(s.b[start:]))
+	for i := start; ; {
+		n, _ := plainJSON(s.b[i:])
+		dst = append(dst, s.b[i:i+n]...)
+		i += n
+		s.i = i
+		switch {
+		case i == len(s.b):
+			return nil, s.fail("unterminated string")
+		case s.b[i] == '"':
+			if !utf8.Valid(dst) {
+				return nil, s.fail("invalid UTF-8 in string")
+			}
+			s.i++
+			return s.arena.keep(dst), nil
+		case s.b[i] != '\\':
+			return nil, s.fail("unescaped control character in string")
+		}
+		var used int
+		if dst, used = appendUnescaped(dst, s.b[i:]); used == 0 {
+			return nil, s.fail("invalid escape sequence")
+		}
+		i += used
+	}
+}
+
+// stringEnd returns the index of the first unescaped quote in b, or len(b).
+func stringEnd(b []byte) int {
+	for i := 0; i < len(b); i++ {
+		switch b[i] {
+		case '"':
+			return i
+		case '\\':
+			i++
+		}
+	}
+	return len(b)
+}
+
+// appendUnescaped decodes the escape sequence at the start of b and appends the character to dst. It also returns the
+// number of input bytes consumed, or 0 if the sequence is invalid.
+func appendUnescaped(dst, b []byte) ([]byte, int) {
+	if len(b) < 2 {
+		return dst, 0
+	}
+	switch c := b[1]; c {
+	case '"', '\\', '/':
+		return append(dst, c), 2
+	case 'b':
+		return append(dst, '\b'), 2
+	case 'f':
+		return append(dst, '\f'), 2
+	case 'n':
+		return append(dst, '\n'), 2
+	case 'r':
+		return append(dst, '\r'), 2
+	case 't':
+		return append(dst, '\t'), 2
+	case 'u':
+		r, ok := hex4(b[2:])
+		if !ok {
+			return dst, 0
+		}
+		if !utf16.IsSurrogate(r) {
+			return utf8.AppendRune(dst, r), 6
+		}
+		if len(b) < 12 || b[6] != '\\' || b[7] != 'u' {
+			return dst, 0
+		}
+		low, ok := hex4(b[8:])
+		if r = utf16.DecodeRune(r, low); !ok || r == utf8.RuneError {
+			return dst, 0
+		}
+		return utf8.AppendRune(dst, r), 12
+	}
+	return dst, 0
+}
+
+func hex4(b []byte) (rune, bool) {
+	if len(b) < 4 {
+		return 0, false
+	}
+	var d [2]byte
+	_, err := hex.Decode(d[:], b[:4])
+	return rune(d[0])<<8 | rune(d[1]), err == nil
+}
+
+// integer reads a JSON integer or null. A number with a fraction or an exponent is an error.
+func (s *scanner) integer() (integer, error) {
+	if c := s.peek(); c != '-' && (c < '0' || c > '9') {
+		return integer{}, s.null("a number")
+	}
+	start := s.i
+	whole, err := s.number()
+	if err != nil {
+		return integer{}, err
+	}
+	if !whole {
+		return integer{}, s.fail("expected an integer")
+	}
+	return parseInteger(text(s.b[start:s.i:s.i])), nil
+}
+
+// parseInteger parses t, clamping it to the int64 range. Malformed input yields MinInt64, which fails every
+// range check.
+func parseInteger(t text) integer {
+	n, err := strconv.ParseInt(t.view(), 10, 64)
+	if err != nil && !errors.Is(err, strconv.ErrRange) {
+		return integer{n: math.MinInt64, raw: t}
+	}
+	return integer{n: n, raw: t}
+}
+
+// number skips a JSON number. It reports whether the number is a plain integer, such as 15 but not 1.5 or 1e5.
+func (s *scanner) number() (whole bool, err error) {
+	if s.b[s.i] == '-' {
+		s.i++
+	}
+	first := s.i
+	if !s.digits() || s.b[first] == '0' && s.i > first+1 {
+		return false, s.fail("invalid number")
+	}
+	whole = true
+	if s.i < len(s.b) && s.b[s.i] == '.' {
+		s.i++
+		if whole = false; !s.digits() {
+			return false, s.fail("invalid number")
+		}
+	}
+	if s.i < len(s.b) && (s.b[s.i] == 'e' || s.b[s.i] == 'E') {
+		s.i++
+		if s.i < len(s.b) && (s.b[s.i] == '+' || s.b[s.i] == '-') {
+			s.i++
+		}
+		if whole = false; !s.digits() {
+			return false, s.fail("invalid number")
+		}
+	}
+	return whole, nil
+}
+
+// digits skips digits and reports whether there were any.
+func (s *scanner) digits() bool {
+	start := s.i
+	for s.i < len(s.b) && '0' <= s.b[s.i] && s.b[s.i] <= '9' {
+		s.i++
+	}
+	return s.i > start
+}
+
+// null accepts a JSON null and fails on any other value. Call it when the next value does not have the expected type,
+// because null is allowed in place of any type. The want argument names the expected type for the error message: "an
+// array" gives "expected an array".
+func (s *scanner) null(want string) error {
+	if !s.literal("null") {
+		return s.fail("expected " + want)
+	}
+	return nil
+}
+
+func (s *scanner) literal(word string) bool {
+	if len(s.b)-s.i < len(word) || string(s.b[s.i:s.i+len(word)]) != word {
+		return false
+	}
+	s.i += len(word)
+	return true
+}
+
+// skip validates and discards any value.
+func (s *scanner) skip() error {
+	switch c := s.peek(); {
+	case c == '{':
+		return s.object(func(text) error { return s.skip() })
+	case c == '[':
+		return s.array(s.skip)
+	case c == '"':
+		_, err := s.quoted()
+		return err
+	case c == '-' || '0' <= c && c <= '9':
+		_, err := s.number()
+		return err
+	case s.literal("null") || s.literal("true") || s.literal("false"):
+		return nil
+	}
+	return s.fail("a value is missing")
 }

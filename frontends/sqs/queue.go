@@ -2,9 +2,16 @@ package sqs
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
+	"sync"
+	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 
@@ -372,4 +379,290 @@ func (req *request) configure(action, queue string, edit func(*core.QueueConfig)
 	}
 	req.response.void(action, req.id())
 	return nil
+}
+
+// maxCooldowns limits how many recently purged queues the server remembers. The same limit applies separately to
+// recently deleted queues. A queue that does not fit is not remembered, so it can be purged again or recreated without
+// the usual one-minute wait.
+const maxCooldowns = 10_000
+
+// cooldownMillis is how long clients must wait before purging a queue again or recreating a deleted queue. Earlier
+// attempts fail with PurgeQueueInProgress or QueueDeletedRecently.
+const cooldownMillis = int64(time.Minute / time.Millisecond)
+
+// cooldowns tracks the queues that were purged or deleted in the last minute. During that minute, AWS refuses to purge
+// the queue again or to recreate it.
+//
+// This state is kept only in memory. Losing it in a restart is harmless, because the wait exists only to mimic AWS.
+type cooldowns struct {
+	mu sync.Mutex
+	at map[string]int64 // when each queue was purged or deleted, in Unix milliseconds
+}
+
+// start begins a cooldown for the named queue. It returns false if the queue is already in a cooldown.
+func (r *cooldowns) start(name string, now int64) (fresh bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.activeLocked(name, now) {
+		return false
+	}
+	if r.at == nil {
+		r.at = make(map[string]int64)
+	}
+	if len(r.at) >= maxCooldowns {
+		for n := range r.at {
+			if !r.activeLocked(n, now) {
+				delete(r.at, n)
+			}
+		}
+	}
+	if len(r.at) < maxCooldowns {
+		r.at[name] = now
+	}
+	return true
+}
+
+// active reports whether the named queue is in its cooldown period.
+func (r *cooldowns) active(name string, now int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.activeLocked(name, now)
+}
+
+func (r *cooldowns) activeLocked(name string, now int64) bool {
+	at, ok := r.at[name]
+	return ok && now-at < cooldownMillis
+}
+
+// forget ends the cooldown for the named queue.
+func (r *cooldowns) forget(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.at, name)
+}
+
+// maxList is the maximum number of queues in a response.
+const maxList = 1000
+
+func listQueues(req *request) error {
+	return req.list("ListQueues", "QueueUrls", func(ctx context.Context, after string) ([]string, error) {
+		return req.client.Queues(ctx, string(req.params.prefix), after, maxList)
+	})
+}
+
+func listDeadLetterSourceQueues(req *request) error {
+	q, err := req.queue()
+	if err != nil {
+		return err
+	}
+	return req.list("ListDeadLetterSourceQueues", "queueUrls", func(ctx context.Context, after string) ([]string, error) {
+		return req.client.Sources(ctx, q.Name, after, maxList)
+	})
+}
+
+// list writes one page of queue URLs to the response.
+//
+// The names callback supplies the queue names, in order, starting after the name in its "after" argument. Each call
+// must return maxList names, or all remaining names if there are fewer.
+func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
+	limit, after, err := req.page()
+	if err != nil {
+		return err
+	}
+	// Fetch one extra name to find out whether there is another page.
+	found, err := listNames(after, limit+1, names)
+	if err != nil {
+		return err
+	}
+	w := &req.response
+	w.open(action)
+	if more := len(found) > limit; more {
+		found = found[:limit]
+		// Return NextToken only if the request set MaxResults. A client that did not ask for pagination may fail on a
+		// response that has the token.
+		if req.params.maxResults.isSet() {
+			w.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
+		}
+	}
+	if len(found) > 0 {
+		w.beginList(member)
+		base := req.queueURL("")
+		for _, name := range found {
+			w.element("QueueUrl", bytesOf(base+name))
+		}
+		w.endList()
+	} else {
+		w.emptyList(member)
+	}
+	w.close(action, req.id())
+	return nil
+}
+
+// page parses the pagination parameters. It returns the page size and the last queue name of the previous page.
+func (req *request) page() (limit int, after string, err error) {
+	p := &req.params
+	limit = maxList
+	if p.maxResults.isSet() {
+		if p.maxResults.n < 1 || p.maxResults.n > maxList {
+			return 0, "", invalidParameter("MaxResults", "MaxResults must be an integer between 1 and 1000.")
+		}
+		limit = int(p.maxResults.n)
+	}
+	if len(p.nextToken) > 0 {
+		b, err := base64.RawURLEncoding.DecodeString(p.nextToken.view())
+		if err != nil || !validQueueName(string(b)) {
+			return 0, "", fail(faultInvalidParameter, "Invalid or expired next token.")
+		}
+		after = string(b)
+	}
+	return limit, after, nil
+}
+
+// listNames returns queue names in order, up to the given limit. It skips names that are not valid in SQS. The callback
+// fetches the names one page at a time.
+func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
+	var found []string
+	for {
+		page, err := names(uncancelable(), after)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range page {
+			if after = name; validQueueName(name) {
+				if found = append(found, name); len(found) == limit {
+					return found, nil
+				}
+			}
+		}
+		if len(page) < maxList {
+			return found, nil
+		}
+		// Avoid reading names that contain a slash, such as "mqtt/x". Other protocols can create many such queues, but
+		// SQS never lists them.
+		//
+		// If the page ends with "mqtt/x", skip ahead to "mqtt/" plus the byte 0xFF. This key sorts after every name
+		// that starts with "mqtt/", because 0xFF is greater than any UTF-8 byte.
+		if i := strings.IndexByte(after, '/'); i >= 0 {
+			after = after[:i+1] + "\xff"
+		}
+	}
+}
+
+// Tag limits. Lengths are in characters.
+const (
+	maxTags     = 50
+	maxTagKey   = 128
+	maxTagValue = 256
+)
+
+// reservedTag is the prefix of the tag keys that AWS reserves for itself. It is matched without regard to case.
+const reservedTag = "aws:"
+
+func tagQueue(req *request) error {
+	q, err := req.queue()
+	if err != nil {
+		return err
+	}
+	if req.params.tagCount == 0 {
+		return missing("Tags")
+	}
+	return req.configure("TagQueue", q.Name, func(cfg *core.QueueConfig) error {
+		return req.addTags(cfg, q.Name)
+	})
+}
+
+func untagQueue(req *request) error {
+	q, err := req.queue()
+	if err != nil {
+		return err
+	}
+	if len(req.params.tagKeys) == 0 {
+		return missing("TagKeys")
+	}
+	for _, key := range req.params.tagKeys {
+		if err := checkTagKey(key); err != nil {
+			return err
+		}
+	}
+	return req.configure("UntagQueue", q.Name, func(cfg *core.QueueConfig) error {
+		for _, key := range req.params.tagKeys {
+			delete(cfg.Tags, key.view())
+		}
+		return nil
+	})
+}
+
+func listQueueTags(req *request) error {
+	q, err := req.queue()
+	if err != nil {
+		return err
+	}
+	w := &req.response
+	w.open("ListQueueTags")
+	start := w.beginMap("Tags")
+	for _, key := range slices.Sorted(maps.Keys(q.Config.Tags)) {
+		w.tagMember(key, q.Config.Tags[key])
+	}
+	w.endMap(start)
+	w.close("ListQueueTags", req.id())
+	return nil
+}
+
+// addTags validates the request's tags and adds them to cfg, overwriting existing keys.
+func (req *request) addTags(cfg *core.QueueConfig, name string) error {
+	tooMany := req.params.tagCount > maxTags
+	for _, t := range req.params.tags {
+		if err := checkTag(t); err != nil {
+			return err
+		}
+		if cfg.Tags == nil {
+			cfg.Tags = make(map[string]string, len(req.params.tags))
+		}
+		cfg.Tags[string(t.name)] = string(t.value)
+	}
+	if tooMany || len(cfg.Tags) > maxTags {
+		return fail(faultInvalidParameter, "Too many tags added for queue %s.", name)
+	}
+	return nil
+}
+
+func checkTag(t pair) error {
+	if err := checkTagKey(t.name); err != nil {
+		return err
+	}
+	switch {
+	case utf8.RuneCount(t.value) > maxTagValue:
+		return fail(faultInvalidParameter, "Tag values must be between 0 and 256 characters in length.")
+	case !validTagText(t.value):
+		return fail(faultInvalidParameter, "Tag values can only include letters, digits, white space, and the characters _ . : / = + - @.")
+	}
+	return nil
+}
+
+func checkTagKey(key text) error {
+	switch n := utf8.RuneCount(key); {
+	case n == 0 || n > maxTagKey:
+		return fail(faultInvalidParameter, "Tag keys must be between 1 and 128 characters in length.")
+	case !validTagText(key):
+		return fail(faultInvalidParameter, "Tag keys can only include letters, digits, white space, and the characters _ . : / = + - @.")
+	case hasPrefixFold(key, reservedTag):
+		return fail(faultInvalidParameter, "Caller is an end user and not allowed to mutate system tags")
+	}
+	return nil
+}
+
+// validTagText reports whether t contains only characters that AWS allows in tags.
+func validTagText(t text) bool {
+	if !validText(t) {
+		return false
+	}
+	for _, r := range t.view() {
+		switch {
+		case unicode.IsLetter(r), unicode.IsMark(r), unicode.IsNumber(r), unicode.IsSpace(r):
+		case r == '_', r == '.', r == ':', r == '/', r == '=', r == '+', r == '-', r == '@':
+		default:
+			return false
+		}
+	}
+	return true
 }

@@ -1,9 +1,15 @@
 package sqs
 
 import (
+	"bytes"
 	"encoding/base64"
+	"encoding/binary"
 	"strconv"
 	"strings"
+	"unicode/utf8"
+	"unsafe"
+
+	"github.com/leasemq/broker/core/budget"
 )
 
 // namespace is the XML namespace of all responses.
@@ -446,4 +452,200 @@ func (info faultInfo) side() string {
 		return "Receiver"
 	}
 	return "Sender"
+}
+
+// maxBufferedBytes limits the total size of large responses that are waiting to be written. It protects against clients
+// that request large batches and never read them.
+//
+// At the limit, ReceiveMessage stops adding messages to a large response, but still returns at least one message.
+const maxBufferedBytes = 128 << 20
+
+// grantBytes reports whether a message of n bytes can be added to a ReceiveMessage response without exceeding
+// maxBufferedBytes. If so, it reserves the space. The first message is always allowed, so that consumers make progress.
+//
+// grantBytes must not block, because the core calls it with the queue locked.
+func (req *request) grantBytes(n int64) bool {
+	size, first := req.granted+n, req.granted == 0
+	if size <= maxPooledBufferBytes {
+		req.granted = size // small responses are exempt from the limit
+		return true
+	}
+	if !first && (req.server.buffered.Load()+size-req.held > maxBufferedBytes || req.reservation.Account.OverShare()) {
+		return false
+	}
+	req.granted = size
+	req.hold(size - req.held)
+	return true
+}
+
+// largeResponse is a response body that counts toward maxBufferedBytes until Close is called. The fasthttp server calls
+// Close after writing the body, even if the write failed.
+type largeResponse struct {
+	bytes.Reader
+	buf     []byte // returned to server.buffers by Close
+	server  *server
+	held    int64
+	account *budget.Account
+}
+
+// Close releases the response buffer and subtracts its size from server.buffered.
+func (l *largeResponse) Close() error {
+	l.server.buffered.Add(-l.held)
+	l.account.Add(-int(l.held))
+	l.Reset(nil)
+	l.server.buffers.Put(l.buf)
+	l.buf, l.held = nil, 0
+	return nil
+}
+
+// hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
+func (req *request) hold(n int64) {
+	req.held += n
+	req.reservation.Account.Add(int(n))
+	req.server.buffered.Add(n)
+}
+
+// largeBody returns a reader from which fasthttp can send the response. The response buffer counts toward
+// maxBufferedBytes until fasthttp has finished writing it.
+func (req *request) largeBody() *largeResponse {
+	if size := int64(cap(req.response.b)); size > req.held {
+		req.hold(size - req.held)
+	}
+	l := &largeResponse{buf: req.response.b, server: req.server, held: req.held, account: req.reservation.Account}
+	l.Reset(req.response.b)
+	req.held = 0 // largeResponse.Close will release these bytes
+	return l
+}
+
+// releaseHeld gives back the bytes that this request reserved for its response. They no longer count toward
+// maxBufferedBytes.
+func (req *request) releaseHeld() {
+	req.granted = 0
+	if req.held != 0 {
+		req.hold(-req.held)
+	}
+}
+
+const hexDigits = "0123456789abcdef"
+
+// bytesOf returns the bytes of s without copying. They must not be modified.
+func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
+
+// appendQuoted appends b as a JSON string.
+func appendQuoted(dst, b []byte) []byte {
+	dst = append(dst, '"')
+	dst = appendJSON(dst, b)
+	return append(dst, '"')
+}
+
+// appendJSON appends b escaped for use inside a JSON string. Invalid UTF-8 becomes U+FFFD.
+func appendJSON(dst, b []byte) []byte {
+	for len(b) > 0 {
+		n, ascii := plainJSON(b)
+		if ascii || utf8.Valid(b[:n]) {
+			dst = append(dst, b[:n]...)
+		} else {
+			dst = appendValid(dst, b[:n])
+		}
+		if n == len(b) {
+			return dst
+		}
+		switch c := b[n]; c {
+		case '"', '\\':
+			dst = append(dst, '\\', c)
+		case '\n':
+			dst = append(dst, '\\', 'n')
+		case '\r':
+			dst = append(dst, '\\', 'r')
+		case '\t':
+			dst = append(dst, '\\', 't')
+		default:
+			dst = append(dst, '\\', 'u', '0', '0', hexDigits[c>>4], hexDigits[c&0xF])
+		}
+		b = b[n+1:]
+	}
+	return dst
+}
+
+// appendValid appends b, replacing each invalid UTF-8 byte with U+FFFD.
+func appendValid(dst, b []byte) []byte {
+	for len(b) > 0 {
+		r, n := utf8.DecodeRune(b)
+		dst = utf8.AppendRune(dst, r)
+		b = b[n:]
+	}
+	return dst
+}
+
+// appendXML appends b escaped as XML text. Characters that XML 1.0 forbids become U+FFFD. Carriage returns
+// are escaped because parsers would normalize them to newlines (XML 1.0, section 2.11).
+func appendXML(dst, b []byte) []byte {
+	for len(b) > 0 {
+		n, ascii := plainXML(b)
+		if ascii || utf8.Valid(b[:n]) && !hasNonCharacter(b[:n]) {
+			dst = append(dst, b[:n]...)
+		} else {
+			dst = appendValidXML(dst, b[:n])
+		}
+		if n == len(b) {
+			return dst
+		}
+		switch b[n] {
+		case '&':
+			dst = append(dst, "&amp;"...)
+		case '<':
+			dst = append(dst, "&lt;"...)
+		case '>':
+			dst = append(dst, "&gt;"...)
+		case '"':
+			dst = append(dst, "&quot;"...)
+		case '\r':
+			dst = append(dst, "&#xD;"...)
+		case '\n', '\t':
+			dst = append(dst, b[n])
+		default:
+			dst = utf8.AppendRune(dst, utf8.RuneError)
+		}
+		b = b[n+1:]
+	}
+	return dst
+}
+
+// plainXML returns the length of the longest prefix of b without control characters or XML metacharacters,
+// and whether that prefix is all ASCII.
+func plainXML(b []byte) (n int, ascii bool) {
+	var seen uint64
+	for len(b)-n >= 8 {
+		w := binary.LittleEndian.Uint64(b[n:])
+		stop := zeroByte(w^'&'*ones) | zeroByte(w^'<'*ones) | zeroByte(w^'>'*ones) | zeroByte(w^'"'*ones)
+		if stop|(w-0x20*ones)&^w&highs != 0 {
+			break
+		}
+		seen |= w
+		n += 8
+	}
+	ascii = seen&highs == 0
+	for ; n < len(b); n++ {
+		switch c := b[n]; {
+		case c < 0x20 || c == '&' || c == '<' || c == '>' || c == '"':
+			return n, ascii
+		case c >= utf8.RuneSelf:
+			ascii = false
+		}
+	}
+	return n, ascii
+}
+
+// appendValidXML appends b, replacing each invalid UTF-8 byte with U+FFFD. It also replaces U+FFFE and U+FFFF, which
+// XML forbids.
+func appendValidXML(dst, b []byte) []byte {
+	for len(b) > 0 {
+		r, n := utf8.DecodeRune(b)
+		if r == 0xFFFE || r == 0xFFFF {
+			r = utf8.RuneError
+		}
+		dst = utf8.AppendRune(dst, r)
+		b = b[n:]
+	}
+	return dst
 }

@@ -2,10 +2,14 @@ package sqs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"net"
+	"net/url"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -155,4 +159,120 @@ func (l httpLog) Printf(format string, args ...any) {
 	if l.log.Enabled(context.Background(), slog.LevelDebug) {
 		l.log.Debug("HTTP connection error", "message", fmt.Sprintf(format, args...))
 	}
+}
+
+// tooLargeMark is an internal header that flags oversized requests. Clients cannot forge it, because header
+// names cannot contain a colon.
+const tooLargeMark = "too:large"
+
+// refuseLarge runs when a request's headers have arrived. If the body is too large, it marks the request for rejection
+// by the handler.
+//
+// For such a request, refuseLarge also sets the content length to 0, so that the handler is called at once. Otherwise
+// fasthttp would first wait for 8 KiB of the body.
+func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
+	if h.ContentLength() > s.config.maxBodyBytes {
+		h.Del("Expect") // do not send "100 Continue", which would invite the client to upload the body
+		h.SetContentLength(0)
+		h.SetCanonical([]byte(tooLargeMark), []byte{'1'})
+	}
+	return fasthttp.RequestConfig{}
+}
+
+// maxLinger is how long the server may wait before closing a connection after an error response. The client may still
+// be uploading its request, and the wait gives it time to read the error.
+const maxLinger = 500 * time.Millisecond
+
+// closeAfter closes the connection after the response, without processing the rest of the request.
+func closeAfter(rc *fasthttp.RequestCtx) {
+	rc.SetConnectionClose()
+	if c, ok := rc.Conn().(*conn); ok {
+		c.SetLinger(maxLinger)
+	}
+}
+
+// badHTTP responds to a request that fasthttp could not parse. At this point, it is usually unknown whether the client
+// expects JSON or XML. Like AWS, badHTTP responds with XML.
+func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
+	var f *failure
+	var small *fasthttp.ErrSmallBuffer
+	switch {
+	case errors.As(err, &small):
+		f = fail(faultHeadersTooLarge, "The request header is larger than %d bytes.", readBufferBytes)
+	case isTimeout(err):
+		f = fail(faultTimeout, "Timed out reading the request.")
+	case errors.Is(err, fasthttp.ErrBodyTooLarge):
+		f = fail(faultTooLarge, "The request body is too large.")
+	default:
+		f = fail(faultBadHTTP, "The request is not valid HTTP.")
+	}
+	req := s.requests.Get().(*request)
+	req.http = rc
+	req.beginResponse()
+	req.response.xml = true
+	req.fail(f)
+	closeAfter(rc)
+	req.finish()
+	req.reset()
+	s.requests.Put(req)
+}
+
+func isTimeout(err error) bool {
+	var t net.Error
+	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()
+}
+
+// refusal returns the raw HTTP response that a new client gets when the server has reached its connection limit.
+func refusal() []byte {
+	w := responseWriter{xml: true}
+	f := fail(faultUnavailable, "The server has reached its connection limit.")
+	w.fail(f, "-")
+	return fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\nRetry-After: %d\r\nConnection: close\r\n\r\n%s",
+		contentXML, len(w.b), retrySeconds, w.b)
+}
+
+// validOrigin reports whether s is "*" or a value that a browser could send in the Origin header.
+func validOrigin(s string) bool {
+	u, err := url.Parse(s)
+	if err != nil || u.Host == "" {
+		return s == "*"
+	}
+	defaultPort := u.Scheme == "http" && u.Port() == "80" || u.Scheme == "https" && u.Port() == "443"
+	return strings.EqualFold(s, u.Scheme+"://"+u.Host) && !strings.Contains(s, "*") && !defaultPort
+}
+
+// allowedOrigin returns the request's Origin header if sqs.cors_origins allows it, and nil otherwise.
+func (req *request) allowedOrigin() []byte {
+	for _, allowed := range req.server.config.CORSOrigins {
+		origin := req.http.Request.Header.Peek("Origin")
+		if len(origin) > 0 && (allowed == "*" || strings.EqualFold(allowed, text(origin).view())) {
+			return origin
+		}
+	}
+	return nil
+}
+
+// cors adds the CORS response headers if the request's origin is allowed. It returns true if the request was a CORS
+// preflight and needs no further handling. Preflight requests skip authentication, because browsers never sign them.
+func (req *request) cors() bool {
+	if len(req.server.config.CORSOrigins) == 0 {
+		return false
+	}
+	in, out := &req.http.Request.Header, &req.http.Response.Header
+	out.Set("Vary", "Origin")
+	origin := req.allowedOrigin()
+	if origin == nil {
+		return false
+	}
+	out.SetBytesV("Access-Control-Allow-Origin", origin)
+	// Let browser scripts read these response headers. AWS SDKs need Date to correct for clock skew.
+	out.Set("Access-Control-Expose-Headers", "x-amzn-RequestId, x-amzn-query-error, Date, Retry-After")
+	if !req.http.IsOptions() {
+		return false
+	}
+	out.Set("Access-Control-Allow-Methods", "GET, POST")
+	out.SetBytesV("Access-Control-Allow-Headers", in.Peek("Access-Control-Request-Headers"))
+	out.Set("Access-Control-Max-Age", "600")
+	req.skipBody()
+	return true
 }
