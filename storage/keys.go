@@ -32,7 +32,7 @@ const (
 	keyTerm     = "!t"
 	keyPosition = "!r"
 	keyClean    = "!c"
-	keyHistory  = "!h" // prefix of the keys that record epoch and generation changes; see history.go
+	keyHistory  = "!h" // prefix of the keys that record epoch and generation changes; see recordTransition
 )
 
 const (
