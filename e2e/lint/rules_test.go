@@ -146,6 +146,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"core imports the root":           {"core/a.go", imports(""), "core/a.go: imports ."},
 		"storage imports a frontend":      {"storage/a.go", imports("/frontends/sqs"), "storage/a.go: imports frontends/sqs"},
 		"cluster imports storage":         {"cluster/a.go", imports("/storage"), "cluster/a.go: imports storage"},
+		"the log imports nats-server":     {"cluster/a.go", doc + `import _ "github.com/nats-io/nats-server/v2/server"`, "cluster/a.go: imports nats-server"},
 		"the relay imports frontends":     {"cluster/relay/a.go", imports("/frontends"), "cluster/relay/a.go: imports frontends"},
 		"a frontend imports another":      {"frontends/sqs/a.go", imports("/frontends/stomp"), "frontends/sqs/a.go: imports frontends/stomp"},
 		"a frontend imports storage":      {"frontends/sqs/a.go", imports("/storage"), "frontends/sqs/a.go: imports storage"},
@@ -381,6 +382,9 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 	}
 	for _, spec := range f.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
+		if !test && strings.HasPrefix(imported, "github.com/nats-io/nats-server/") && path.Dir(p) != "cluster/internal/natsserver" {
+			in.reportf("%s: imports nats-server, which only cluster/internal/natsserver may import", p)
+		}
 		if err != nil || imported != module && !strings.HasPrefix(imported, module+"/") {
 			continue
 		}

@@ -353,7 +353,7 @@ func TestUntestedVersionDisablesLinknames(t *testing.T) {
 		MaxBytes: 16 << 20, Logger: slog.New(slog.NewTextHandler(&out, nil)), version: "2.99.0",
 	})
 	noError(t, err)
-	if s.raftNode(metaGroup) != nil || s.peerID("a") != "" {
+	if s.raftNode(metaGroup) != nil {
 		t.Error("an unexported NATS function was called")
 	}
 	s.Close()

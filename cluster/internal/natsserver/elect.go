@@ -41,6 +41,7 @@ func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now ti
 	lastPoll, quiet, rest := time.Now(), time.Time{}, time.Time{}
 	var peers []string // cached for peersInterval, or until the number of peer connections changes
 	routes, peersAt := 0, time.Time{}
+	names := map[string]string{} // server names by Raft ID
 	for {
 		select {
 		case <-ticker.C:
@@ -66,10 +67,14 @@ func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now ti
 			if node == nil || now.Before(quiet) {
 				continue
 			}
-			wasLost := e.leaderLost()
-			view := groupView{
-				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group,
+			leader := node.GroupLeader()
+			if leader != "" && names[leader] == "" {
+				if names[leader] = s.nameOf(s.groups()[name], leader); names[leader] == "" {
+					continue // this server has not learned the group's members yet
+				}
 			}
+			wasLost := e.leaderLost()
+			view := groupView{self: s.Name(), leader: names[leader], peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group}
 			view.deposed = e.led && view.leader == "" && s.groups()[name].Vote == ""
 			campaign := e.shouldCampaign(now, view)
 			if delay, ok := view.campaignDelay(); ok && !wasLost && e.leaderLost() {
@@ -111,7 +116,7 @@ func (waiting startupElections) run(s *Server, groups map[string]server.RaftzGro
 	}
 }
 
-// peers returns the IDs by which Raft knows the connected servers.
+// peers returns the names of the connected servers.
 func (s *Server) peers() []string {
 	routes, err := s.nats().Routez(nil)
 	if err != nil {
@@ -119,11 +124,19 @@ func (s *Server) peers() []string {
 	}
 	var all []string
 	for _, r := range routes.Routes {
-		if id := s.peerID(r.RemoteName); !slices.Contains(all, id) {
-			all = append(all, id)
+		if !slices.Contains(all, r.RemoteName) {
+			all = append(all, r.RemoteName)
 		}
 	}
 	return all
+}
+
+// nameOf returns the name of the server that has the given Raft ID in group g, or "" if it is unknown.
+func (s *Server) nameOf(g server.RaftzGroup, id string) string {
+	if id == g.ID {
+		return s.Name()
+	}
+	return g.Peers[id].Name
 }
 
 // Reaches reports whether the named server is s itself or has a connection to s. This detects a crash sooner than
@@ -134,8 +147,8 @@ func (s *Server) Reaches(name string) bool {
 
 // Electing reports whether this server is known to be waiting for the Raft group to replace the named leader.
 func (s *Server) Electing(group, old string) bool {
-	node := s.raftNode(group)
-	return node != nil && (node.Leaderless() || node.GroupLeader() == s.peerID(old))
+	g, running := s.groups()[group]
+	return running && (g.Leader == "" || s.nameOf(g, g.Leader) == old)
 }
 
 // election tracks whether a Raft group has lost its leader.
@@ -146,7 +159,7 @@ type election struct {
 	next  time.Time // earliest time at which this server may start another election
 }
 
-// groupView is the state of a Raft group as one server sees it.
+// groupView is the state of a Raft group as one server sees it. Servers are identified by name.
 type groupView struct {
 	self    string
 	leader  string   // empty if no leader is known

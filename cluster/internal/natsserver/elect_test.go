@@ -72,11 +72,18 @@ func TestRaftLinknames(t *testing.T) {
 	group := s.group(0)
 	for i, one := range s.running {
 		node := one.raftNode(group)
-		if node == nil || node.Group() != group || node.ID() != one.peerID(one.Name()) {
+		if node == nil || node.Group() != group || node.ID() != one.nats().Node() {
 			t.Fatalf("server %d: raftNode returned %v, want this server's node in group %q", i, node, group)
 		}
-		if peers := one.peers(); len(peers) != replicas-1 || slices.Contains(peers, node.ID()) {
-			t.Errorf("server %d (Raft ID %s) has peers %v, want exactly the other servers", i, node.ID(), peers)
+		if peers := one.peers(); len(peers) != replicas-1 || slices.Contains(peers, one.Name()) {
+			t.Errorf("server %d has peers %v, want exactly the other servers", i, peers)
+		}
+	}
+	for _, one := range s.running {
+		for _, other := range s.running {
+			s.await(one.Name()+" to know the name of "+other.Name(), func() bool {
+				return one.nameOf(one.groups()[group], other.nats().Node()) == other.Name()
+			})
 		}
 	}
 	ctx, first := testContext(t), s.running[0].raftNode(group)

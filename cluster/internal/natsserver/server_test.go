@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // SetRoutes must not make NATS reload all of its options. A full reload rebuilds the NATS accounts, which races with
@@ -54,4 +56,16 @@ func TestOptionsAreChecked(t *testing.T) {
 			t.Errorf("Start accepted invalid options %+v", o)
 		}
 	}
+}
+
+// Server 2 moves to another address and knows no other server, so only SetRoutes can reconnect it.
+func TestSetRoutesConnectsToAMovedServer(t *testing.T) {
+	t.Parallel()
+	s := startServers(t, nil)
+	s.stop(2)
+	moved := clustertest.FreeAddresses(t, 1)
+	s.options[2].Listen, s.options[2].Routes = moved[0], moved
+	s.start(2)
+	noError(t, s.running[0].SetRoutes([]string{s.options[0].Listen, s.options[1].Listen, moved[0]}))
+	s.await("a connection to the moved server", func() bool { return s.running[2].Reaches("s0") })
 }

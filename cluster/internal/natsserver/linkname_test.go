@@ -1,0 +1,110 @@
+package natsserver
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+func TestNATSVersionIsTheTestedOne(t *testing.T) {
+	mod, err := os.ReadFile("../../../go.mod")
+	noError(t, err)
+	const module = "github.com/nats-io/nats-server/v2"
+	lines := regexp.MustCompile(regexp.QuoteMeta(module)+".*").FindAllString(string(mod), -1) // includes replace directives
+	if !slices.Equal(lines, []string{module + " v" + testedVersion}) || server.VERSION != testedVersion {
+		t.Errorf(`go.mod has %q, which is NATS %s, but this package was tested with %s. Compare the two releases:
+  - linkname.go: the signature and locking of each function, and the layout of routesOption. Remove a function if NATS
+    now has a public alternative; BenchmarkElection and BenchmarkReload measure the difference.
+  - check.go, offline.go and restoreTerm: the file formats in filestore.go, raft.go and jetstream_cluster.go.
+  - fence.go: the subject of vote requests, the RAFTZ response, and how route permissions apply to subscriptions.
+  - server.go: the log messages that serverLog filters.
+Then update testedVersion and formatVersion, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
+followed by "make soak PARTS='damage kills-cluster upgrade'".`, lines, server.VERSION, testedVersion)
+	}
+}
+
+// withAndWithoutLinknames runs a benchmark twice. An untested version makes the servers use only the public API.
+func withAndWithoutLinknames(b *testing.B, run func(b *testing.B, tune func(int, *Options))) {
+	b.Run("linkname", func(b *testing.B) { run(b, nil) })
+	b.Run("public", func(b *testing.B) { run(b, func(_ int, o *Options) { o.version = formatVersion + "999" }) })
+}
+
+// BenchmarkElection measures how long the log has no leader after its leader crashes. Run it with -benchtime 10x.
+func BenchmarkElection(b *testing.B) {
+	defer func(a, b, c time.Duration) { minElectionTimeout, maxElectionTimeout, hbInterval = a, b, c }(minElectionTimeout, maxElectionTimeout, hbInterval)
+	minElectionTimeout, maxElectionTimeout, hbInterval = 4*time.Second, 9*time.Second, time.Second // the defaults of NATS
+	withAndWithoutLinknames(b, func(b *testing.B, tune func(int, *Options)) {
+		var gaps []time.Duration
+		for b.Loop() {
+			gaps = append(gaps, measureElection(startServers(b, tune)))
+		}
+		slices.Sort(gaps)
+		b.ReportMetric(0, "ns/op") // would include the time to start the servers
+		b.ReportMetric(float64(gaps[len(gaps)/2].Milliseconds()), "median-ms")
+		b.ReportMetric(float64(gaps[len(gaps)-1].Milliseconds()), "max-ms")
+	})
+}
+
+// measureElection crashes the log's leader, and returns the time until another server leads. It stops the servers.
+func measureElection(s *servers) time.Duration {
+	for i := range replicas {
+		defer s.stop(i)
+		defer s.open(i).Close()
+		s.await("the replica to vote", func() bool { return s.group(i) != "" && s.running[i].Problem() == "" })
+	}
+	group, leader := s.group(0), -1
+	elected := func() bool {
+		leader = slices.IndexFunc(s.running[:], func(one *Server) bool { return one != nil && one.groups()[group].State == server.Leader.String() })
+		return leader >= 0
+	}
+	time.Sleep(peersInterval) // let Elect observe the leader
+	s.await("a leader", elected)
+	crashed := time.Now()
+	for _, name := range []string{group, metaGroup} {
+		lookupRaftNode(s.running[leader].nats(), name).Stop() // otherwise the shutdown would transfer the leadership
+	}
+	s.stop(leader)
+	s.await("a new leader", elected)
+	return time.Since(crashed)
+}
+
+// BenchmarkReload counts the JetStream API requests that fail while a server's routes are reloaded. Run it with
+// -benchtime 200x. Each iteration reloads three servers, and then pauses for 10 ms.
+func BenchmarkReload(b *testing.B) {
+	withAndWithoutLinknames(b, func(b *testing.B, tune func(int, *Options)) {
+		s := startServers(b, tune)
+		log := s.open(0)
+		var sent, failed atomic.Int64
+		var clients sync.WaitGroup
+		running, stop := context.WithCancel(b.Context())
+		for range 8 {
+			clients.Go(func() {
+				for running.Err() == nil {
+					ctx, cancel := context.WithTimeout(b.Context(), 2*time.Second)
+					if _, err := log.Info(ctx); err != nil {
+						failed.Add(1)
+					}
+					sent.Add(1)
+					cancel()
+				}
+			})
+		}
+		for b.Loop() {
+			for _, one := range s.running {
+				noError(b, one.SetRoutes(s.options[0].Routes))
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+		stop()
+		clients.Wait()
+		b.ReportMetric(float64(sent.Load()), "requests")
+		b.ReportMetric(float64(failed.Load()), "failed-requests")
+	})
+}
