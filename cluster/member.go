@@ -233,8 +233,8 @@ func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Durat
 // role, if this node has it, and returns.
 //
 // Run returns early if it cannot continue. The error is then ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer,
-// ErrOlder, or an error from the store or from Options.Lead. After such an error, the caller must stop the node or replace its store
-// with another node's checkpoint.
+// ErrOlder, or an error from the store or from Options.Lead. After such an error, the caller must stop the node or
+// replace its store with another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
 	m.failover.beginEpoch()
 	if err := m.loadCover(); err != nil {
