@@ -79,6 +79,7 @@ func testRollingUpgrade(t *testing.T, next string, witnessFirst bool) {
 	tc := startCluster(t, "--cluster-trim-after", "3s")
 	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs) // tracks messages that stay queued during the whole upgrade
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	defer l.stop() // after a failure, stop the clients before the cleanup kills the restarted nodes, or they keep retrying
 	check := func(event string) {
 		t.Helper()
 		tc.logEvent(event)
