@@ -276,7 +276,7 @@ func (w *coreSim) produce() {
 		id := fmt.Sprint(w.now)
 		w.mu.Unlock()
 		body := fmt.Appendf(nil, "%s %s", id, bytes.Repeat([]byte("."), w.intN(3000)))
-		_, err := f.client.Publish(w.ctx, "q", []core.Message{{Body: body, Delay: -1}}, nil)
+		_, err := f.client.Publish(w.ctx, "q", []core.Message{{Body: body}}, nil)
 		if f.acknowledged(err) {
 			w.mu.Lock()
 			w.sent[id] = true

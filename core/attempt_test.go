@@ -26,7 +26,7 @@ func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 			}
 		}
 		receive := func() int {
-			got, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Visibility: -1, AttemptID: "attempt"}, nil)
+			got, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, AttemptID: "attempt"}, nil)
 			if err != nil {
 				t.Error(err)
 			}

@@ -90,7 +90,7 @@ type authorizationCase struct {
 }
 
 func messageOps(ctx context.Context) []authorizationCase {
-	msgs := []core.Message{{Body: []byte("x"), Delay: -1}}
+	msgs := []core.Message{{Body: []byte("x")}}
 	return []authorizationCase{
 		{"publish", "owner writer", func(c *core.Client) error { _, err := c.Publish(ctx, "q", msgs, nil); return err }},
 		{"publish asynchronously", "owner writer", func(c *core.Client) error {

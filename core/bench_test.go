@@ -79,7 +79,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 		wg.Go(func() {
 			msgs := make([]core.Message, batch)
 			for j := range msgs {
-				msgs[j] = core.Message{Body: body, Delay: -1}
+				msgs[j] = core.Message{Body: body}
 			}
 			var out []core.Published
 			for sent.Add(int64(batch)) <= int64(b.N+batch-1) {
@@ -128,7 +128,7 @@ func BenchmarkPublishPipelined(b *testing.B) {
 		b.Fatal(err)
 	}
 	window := make(chan struct{}, 1000)
-	msgs := []core.Message{{Body: make([]byte, 200), Delay: -1}}
+	msgs := []core.Message{{Body: make([]byte, 200)}}
 	done := func(_ []core.Published, err error) {
 		if err != nil {
 			b.Error(err)
@@ -215,7 +215,7 @@ func (d *deepQueue) fill() {
 	for range deepMessages / batch {
 		for i := range msgs {
 			group := fmt.Sprintf("group-%d", d.sent%d.groups)
-			msgs[i] = core.Message{Body: body, Delay: -1, Group: group, DedupID: fmt.Sprint(d.sent)}
+			msgs[i] = core.Message{Body: body, Group: group, DedupID: fmt.Sprint(d.sent)}
 			d.sent++
 		}
 		var err error

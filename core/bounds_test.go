@@ -48,7 +48,7 @@ func TestGrantBoundsAReceive(t *testing.T) {
 			want     int
 		}{{0, 1}, {250, 2}, {1000, 3}} {
 			left := c.capacity
-			got := take(t, n, core.ReceiveOptions{Max: 10, Visibility: -1, Grant: func(bytes int64) bool {
+			got := take(t, n, core.ReceiveOptions{Max: 10, Grant: func(bytes int64) bool {
 				left -= bytes
 				return left >= 0
 			}})

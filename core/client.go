@@ -16,6 +16,13 @@ type Principal struct {
 	Broker  bool
 	FromJWT bool // the name comes from a JSON Web Token
 
+	// OwnedPrefixes lists the reserved queue name prefixes that the principal may use. The node sets it to the prefixes of
+	// the plugin that asks for the client.
+	OwnedPrefixes []string
+	// Operator lets a Broker principal also read and manage the internal queues of all plugins, as the admin API does. It
+	// does not allow creating such a queue or adding messages to it.
+	Operator bool
+
 	Groups   []string // groups that the authenticator assigned to the user
 	Protocol string   // name of the frontend that the client uses
 	Remote   net.Addr // the client's address, or nil if there is no connection
@@ -46,11 +53,14 @@ type Client struct {
 // Principal returns the identity that the client acts for.
 func (c *Client) Principal() Principal { return c.principal }
 
-// ReceiveOptions controls which messages are received and how they are leased.
+// ReceiveOptions controls which messages are received and how they are leased. The zero value takes one message without
+// waiting, and leases it for the queue's visibility timeout.
 type ReceiveOptions struct {
-	Max        int           // maximum number of messages; at least 1
-	MaxBytes   int64         // limit on total size, or 0 for none; the first message is returned even if it is larger
-	Visibility time.Duration // visibility timeout; negative uses the queue's default
+	Max      int   // maximum number of messages; 0 means 1
+	MaxBytes int64 // limit on total size, or 0 for none; the first message is returned even if it is larger
+	// Visibility is the visibility timeout, up to MaxVisibility. If it is not positive, the queue's timeout applies. With
+	// Immediately, the messages stay available to other receives.
+	Visibility time.Duration
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
 	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls Alive before it
 	// leases any message. If Alive returns false, the receive fails with context.Canceled, and the message goes to the

@@ -308,7 +308,7 @@ func (l *load) recordError(err error) {
 
 // send sends a message and reports whether it succeeded.
 func (l *load) send(id string, fifo bool) bool {
-	queue, m := "std", core.Message{Body: []byte(id + strings.Repeat(" ", 600)), Delay: -1}
+	queue, m := "std", core.Message{Body: []byte(id + strings.Repeat(" ", 600))}
 	if fifo {
 		queue, m.Group, m.DedupID = "fifo", "g", id
 	}
@@ -331,7 +331,7 @@ func (l *load) succeeded(err error) bool {
 }
 
 func (l *load) sendAsync(id string) bool {
-	m := core.Message{Body: []byte(id + strings.Repeat(" ", 300)), Delay: -1}
+	m := core.Message{Body: []byte(id + strings.Repeat(" ", 300))}
 	acked := make(chan error, 1)
 	err := l.client.PublishAsync("std", []core.Message{m}, func(_ []core.Published, err error) {
 		l.mu.Lock()
@@ -395,7 +395,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 	ctx, c := context.Background(), l.client
 	cfg := core.DefaultQueueConfig(core.KindStandard)
-	one := []core.Message{{Body: []byte("late"), Delay: -1}}
+	one := []core.Message{{Body: []byte("late")}}
 	ops := map[string]func() error{
 		"publish":       func() error { _, err := c.Publish(ctx, "std", one, nil); return err },
 		"publish async": func() error { return c.PublishAsync("std", one, func([]core.Published, error) { t.Error("called") }) },

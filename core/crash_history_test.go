@@ -280,7 +280,7 @@ func (p *sentMessage) sameAs(s *core.Stored) error {
 			a.Type != m.Attributes[i].Type || !bytes.Equal(a.Value, m.Attributes[i].Value)
 		i++
 	}
-	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority ||
+	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority.Level() ||
 		s.Origin != m.Origin || string(s.ContentType) != m.ContentType {
 		return fmt.Errorf("message %v differs from the one sent", s.ID)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -78,7 +79,7 @@ func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 	var id core.MessageID
 	binary.BigEndian.PutUint64(id[:], w.rng.Uint64())
 	binary.BigEndian.PutUint64(id[8:], uint64(len(w.history.order)+1))
-	m := core.Message{ID: id, Delay: -1, Priority: uint8(w.rng.IntN(10)), Origin: core.OriginSQS}
+	m := core.Message{ID: id, Priority: message.PriorityOf(uint8(w.rng.IntN(10))), Origin: core.OriginSQS}
 	m.Body = append([]byte(id.String()), make([]byte, pick(w.rng, 0, 10, 100, 400, 1500))...)
 	for i := 36; i < len(m.Body); i++ {
 		m.Body[i] = byte(w.rng.Uint32())
@@ -235,9 +236,9 @@ func (w *crashDriver) churn(y *driverQueue) {
 // owner, the leases end after a visibility timeout.
 func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *core.Owner) {
 	o := core.ReceiveOptions{Max: limit, Owner: owner}
-	o.Visibility = pick(w.rng, -1, -1, 200*time.Millisecond, 5*time.Second, 20*time.Second)
+	o.Visibility = pick(w.rng, 0, 0, 200*time.Millisecond, 5*time.Second, 20*time.Second)
 	if w.chance(3) {
-		o.Visibility = 0
+		o.Visibility = core.Immediately
 	}
 	if w.chance(10) {
 		o.MaxBytes = 1000

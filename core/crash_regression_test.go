@@ -36,7 +36,7 @@ func publish(t *testing.T, n *node, msgs ...core.Message) {
 	}
 }
 
-func text(s string) core.Message { return core.Message{Body: []byte(s), Delay: -1} }
+func text(s string) core.Message { return core.Message{Body: []byte(s)} }
 
 func take(t *testing.T, n *node, o core.ReceiveOptions) []core.Delivery {
 	t.Helper()

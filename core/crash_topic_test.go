@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -88,7 +89,7 @@ func (w *crashDriver) publish(awaited bool) {
 	publishes := make([]*topicMessage, 1+w.rng.IntN(3)/2)
 	w.history.mu.Lock()
 	for i := range publishes {
-		m := core.Message{Delay: -1, Priority: uint8(w.rng.IntN(10)), Topic: p.Topic}
+		m := core.Message{Priority: message.PriorityOf(uint8(w.rng.IntN(10))), Topic: p.Topic}
 		binary.BigEndian.PutUint64(m.ID[:], w.rng.Uint64())
 		binary.BigEndian.PutUint64(m.ID[8:], uint64(len(w.history.publishes)+1)<<32)
 		if !p.Retain || w.chance(80) { // an empty body clears the retained message
@@ -188,7 +189,7 @@ func (w *crashDriver) unbind(y *driverQueue, awaited bool) {
 // take receives messages from a queue that is bound to topics, and deletes some of them.
 func (w *crashDriver) take(y *driverQueue, limit int) (n int) {
 	w.collectTasks()
-	got, err := w.client.Receive(context.Background(), y.name, core.ReceiveOptions{Max: limit, Visibility: -1}, nil)
+	got, err := w.client.Receive(context.Background(), y.name, core.ReceiveOptions{Max: limit}, nil)
 	if err != nil && !errors.Is(err, core.ErrNoQueue) {
 		w.failf("receive from %s: %w", y.name, err)
 	}
@@ -330,7 +331,7 @@ func decodeBinding(name string, v []byte) *storedBinding {
 // selector and Accept option.
 func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 	sel, err := selector.Parse(b.Options.Selector)
-	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority)) &&
+	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority.Level())) &&
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
 }
 

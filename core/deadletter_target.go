@@ -126,7 +126,7 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 	switch q := t.source; {
 	case name == q.name:
 		return errors.New("a queue cannot be its own dead-letter queue")
-	case kind == KindMemory || q.engine.Client(Principal{Broker: true}).ReservedQueue(name):
+	case kind == KindMemory || q.engine.reservedQueue(name):
 		return errors.New("the name is reserved for internal queues")
 	case (kind == KindFIFO) != (q.config().Kind == KindFIFO):
 		return errors.New("wrong kind: a queue and its dead-letter queue must both be FIFO queues, or neither")

@@ -195,7 +195,7 @@ func (q *queue) replaceDefinition(rec queueRecord) error {
 // reports whether the queue is gone.
 func (d Definitions) Remove(name string, condition func(uid QID, messages int64) bool) (bool, error) {
 	e := d.engine
-	_, err := e.resolver.broker.deleteIf(name, func(q *queue) bool { return condition(e.uid(q.rec), q.journal.state.Messages) })
+	_, err := e.broker.deleteIf(name, func(q *queue) bool { return condition(e.uid(q.rec), q.journal.state.Messages) })
 	switch err {
 	case nil, ErrNoQueue:
 		return true, nil

@@ -86,7 +86,7 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 
 func sendDelayed(t *testing.T, n *node, lane, number int) {
 	t.Helper()
-	m := core.Message{Body: []byte(strconv.Itoa(lane) + "/" + strconv.Itoa(number)), Group: strconv.Itoa(lane), Delay: -1}
+	m := core.Message{Body: []byte(strconv.Itoa(lane) + "/" + strconv.Itoa(number)), Group: strconv.Itoa(lane)}
 	if _, err := n.client.Publish(t.Context(), "d", []core.Message{m}, nil); err != nil {
 		t.Fatal(err)
 	}

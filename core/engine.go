@@ -121,6 +121,7 @@ type Engine struct {
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
+	broker *Client // does the engine's own work on this shard, and may use every queue
 	shard  int
 	router atomic.Pointer[Router] // nil unless the broker is sharded
 	home   Placement              // shared by the queues that are only on the home shard
@@ -177,7 +178,8 @@ func Open(o Options) (*Engine, error) {
 	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
 		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
 	}
-	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true}).Local()
+	e.broker = e.Client(Principal{Broker: true, OwnedPrefixes: []string{""}}).Local()
+	e.resolver.defaults, e.resolver.engine = o.QueueDefaults, e
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
 	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)

@@ -68,6 +68,5 @@ var (
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
 // ErrFIFODelay is returned when a message with its own delay is sent to a FIFO queue. The delay is refused because
-// later messages would overtake the delayed one. The error applies only to messages from a protocol frontend. If a
-// message's Origin is OriginCore, the queue accepts the message and ignores its delay.
+// later messages would overtake the delayed one.
 var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)

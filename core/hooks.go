@@ -143,7 +143,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
 		}
 	}
-	m.Origin = original.Origin
+	m.Origin, m.Internal = original.Origin, original.Internal
 	if *to != from {
 		err = c.checkReroute(*to)
 	}
@@ -201,13 +201,7 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 			return fmt.Errorf("queue %q: %w", queue, err)
 		}
 	}
-	check := func(m *Message) error {
-		if cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes {
-			return ErrTooLarge
-		}
-		return checkMessage(m, cfg)
-	}
-	if err := check(edited); err != nil && (rerouted || check(original) == nil) {
+	if err := checkMessage(edited, cfg); err != nil && (rerouted || checkMessage(original, cfg) == nil) {
 		return err
 	}
 	return nil

@@ -55,7 +55,7 @@ type idleExpirer struct {
 
 func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 	return &idleExpirer{
-		client: e.Client(Principal{Broker: true}).Local(), permanent: permanent, startedAt: e.clock.Now(),
+		client: e.broker, permanent: permanent, startedAt: e.clock.Now(),
 		wake: make(chan struct{}, 1), checkAt: make(map[string]int64), stale: true,
 	}
 }

@@ -163,7 +163,7 @@ func TestWaitingWorkersShareGroups(t *testing.T) {
 	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		var msgs []core.Message
 		for i := range 40 {
-			msgs = append(msgs, core.Message{Body: fmt.Append(nil, i), Group: fmt.Sprint(i % 8), DedupID: fmt.Sprint(i), Delay: -1})
+			msgs = append(msgs, core.Message{Body: fmt.Append(nil, i), Group: fmt.Sprint(i % 8), DedupID: fmt.Sprint(i)})
 		}
 		publish(t, c.n, msgs...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {

@@ -16,7 +16,7 @@ const (
 	MaxConfigBytes    = 64 << 10              // total size of a queue's attributes and tags
 	// MaxGroupBytes limits the length of Message.Group. The same limit applies to DedupID and to ContentType.
 	MaxGroupBytes    = 256
-	MaxPriority      = message.MaxPriority // highest priority; the lowest is 0 and the JMS default is 4
+	MaxPriority      = message.MaxPriority // highest priority level; the lowest is 0 and the default is 4
 	MaxInFlight      = 120_000             // in-flight messages per queue
 	MaxVisibility    = 12 * time.Hour
 	DefaultRetention = 4 * 24 * time.Hour
@@ -55,6 +55,8 @@ type (
 	Attribute = message.Attribute
 	// AttributeKind classifies an Attribute.
 	AttributeKind = message.AttributeKind
+	// Priority is the priority that a publisher asks for.
+	Priority = message.Priority
 	// Origin is the protocol that published a message.
 	Origin = message.Origin
 	// DeadLetter records why and from where a message was dead-lettered.
@@ -107,6 +109,8 @@ const (
 	DeadLetterMaxReceives = message.DeadLetterMaxReceives
 	DeadLetterExpired     = message.DeadLetterExpired
 	DeadLetterRejected    = message.DeadLetterRejected
+	PriorityLowest        = message.PriorityLowest
+	Immediately           = message.Immediately
 	ReceiptHandleBytes    = message.ReceiptHandleBytes
 	PlaceTail             = change.PlaceTail
 	PlacePriority         = change.PlacePriority
@@ -119,3 +123,23 @@ func NewMessageID() MessageID { return message.NewID() }
 
 // MakeSeq returns the first sequence number of a term, which is one run of the engine.
 func MakeSeq(term uint32) Seq { return change.MakeSeq(term) }
+
+// Exactly returns the value of Message.Delay or ReceiveOptions.Visibility that stands for d, rather than for the queue's
+// default. It converts a duration of zero or less to Immediately.
+func Exactly(d time.Duration) time.Duration {
+	if d <= 0 {
+		return Immediately
+	}
+	return d
+}
+
+// orDefault is the inverse of Exactly. It returns the duration that d stands for, given the queue's default.
+func orDefault(d, queueDefault time.Duration) time.Duration {
+	switch {
+	case d == Immediately:
+		return 0
+	case d <= 0:
+		return queueDefault
+	}
+	return d
+}

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 )
 
 // actions returns the operations that the test chooses from at random. Some are listed several times ("send 2") so that
@@ -67,7 +68,7 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 		p.MaxReceives = rapid.IntRange(1, 4).Draw(t, "max receives")
 		p.DeadLetterQueue = rapid.SampledFrom([]string{"", "a", "b", "c", "d"}).Draw(t, "dlq")
 		p.ClientTarget = p.DeadLetterQueue
-		p.InitialDelay = rapid.SampledFrom([]time.Duration{0, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
+		p.InitialDelay = rapid.SampledFrom([]time.Duration{core.Immediately, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
 		p.Multiplier = rapid.SampledFrom([]float64{0, 3}).Draw(t, "multiplier")
 		p.AfterTimeout = rapid.Bool().Draw(t, "backoff after timeout")
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")
@@ -164,7 +165,7 @@ func (r *modelRun) wantErr(what string, got, want error) {
 // message generates a random message for q.
 func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 	r.bodies++
-	m := core.Message{Body: fmt.Appendf(nil, "m%d", r.bodies), Delay: -1, Priority: uint8(rapid.IntRange(0, 9).Draw(t, "priority"))}
+	m := core.Message{Body: fmt.Appendf(nil, "m%d", r.bodies), Priority: message.PriorityOf(uint8(rapid.IntRange(0, 9).Draw(t, "priority")))}
 	if q.exists && q.fifo() || rapid.IntRange(0, 3).Draw(t, "grouped") == 0 {
 		m.Group = rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "group")
 	}
@@ -172,7 +173,7 @@ func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 		m.DedupID = rapid.SampledFrom([]string{"1", "2", "3", "4", "5", "6", "7", "8"}).Draw(t, "id")
 	}
 	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 {
-		m.Delay = rapid.SampledFrom([]time.Duration{0, 500 * time.Millisecond, 2500 * time.Millisecond, 7500 * time.Millisecond}).Draw(t, "delay")
+		m.Delay = rapid.SampledFrom([]time.Duration{core.Immediately, 500 * time.Millisecond, 2500 * time.Millisecond, 7500 * time.Millisecond}).Draw(t, "delay")
 	}
 	if r.p.pad > 0 {
 		m.Attributes = []core.Attribute{{Name: "pad", Value: make([]byte, r.p.pad)}}
@@ -299,7 +300,7 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 		r.failf("new message %s got sequence number %d and ID %v, want a higher number than any in the queue and an unused ID", m.Body, p.Seq, p.ID)
 	}
 	mm := &mMessage{
-		id: p.ID, seq: p.Seq, body: string(m.Body), group: m.Group, dedupID: m.DedupID, priority: m.Priority,
+		id: p.ID, seq: p.Seq, body: string(m.Body), group: m.Group, dedupID: m.DedupID, priority: m.Priority.Level(),
 		sentAt: now, status: mReady, size: int64(len(m.Body)),
 	}
 	for _, a := range m.Attributes {
@@ -309,7 +310,7 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 		mm.expires = now + m.TTL.Milliseconds()
 	}
 	delay := m.Delay
-	if delay < 0 {
+	if delay == 0 {
 		delay = q.cfg().Delay
 	}
 	switch {
@@ -329,11 +330,11 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 }
 
 func (r *modelRun) options(t *rapid.T) (core.ReceiveOptions, *mOwner) {
-	o := core.ReceiveOptions{Max: rapid.IntRange(1, 12).Draw(t, "max"), Visibility: -1}
+	o := core.ReceiveOptions{Max: rapid.IntRange(1, 12).Draw(t, "max")}
 	if rapid.Bool().Draw(t, "own visibility") {
 		o.Visibility = halves(t, "visibility", 10)
 		if rapid.IntRange(0, 5).Draw(t, "open") == 0 {
-			o.Visibility = 0
+			o.Visibility = core.Immediately
 		}
 	}
 	if rapid.IntRange(0, 3).Draw(t, "by session") == 0 && len(r.owners) > 0 {
@@ -374,10 +375,10 @@ func (r *modelRun) opWait(t *rapid.T) {
 		return
 	}
 	o, owner := r.options(t)
-	if o.Visibility == 0 {
+	if o.Visibility == core.Immediately {
 		// Use the queue's visibility timeout instead. With a timeout of 0, several waiting receives could get the same
 		// message.
-		o.Visibility = -1
+		o.Visibility = 0
 	}
 	o.Wait = rapid.SampledFrom([]time.Duration{250 * time.Millisecond, 3 * time.Second, 20 * time.Second}).Draw(t, "wait")
 	ctx, cancel := context.WithCancel(context.Background())

@@ -69,8 +69,8 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 	if owner != nil {
 		want.VisibleAt, want.Flags = 0, change.StateSession
 	} else {
-		visibility := o.Visibility
-		if visibility < 0 {
+		visibility := max(o.Visibility, 0)
+		if o.Visibility == 0 {
 			visibility = m.q.cfg().VisibilityTimeout
 		}
 		want.VisibleAt = now + visibility.Milliseconds()

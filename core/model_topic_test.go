@@ -74,7 +74,7 @@ func (r *modelRun) opUnbind(t *rapid.T) {
 // wants reports whether any of q's bindings matches the message.
 func (q *mQueue) wants(topic string, m *core.Message) bool {
 	for filter, sel := range q.bound {
-		if match.Matches(filter, topic) && sel.selects(&mMessage{group: m.Group, priority: m.Priority}) {
+		if match.Matches(filter, topic) && sel.selects(&mMessage{group: m.Group, priority: m.Priority.Level()}) {
 			return true
 		}
 	}

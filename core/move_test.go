@@ -354,7 +354,7 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 		time.Sleep(time.Minute)
 		mustStartMove(t, n, core.MoveOptions{Source: "q", Destination: "to"})
 		synctest.Wait()
-		got, err := n.client.Receive(t.Context(), "to", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+		got, err := n.client.Receive(t.Context(), "to", core.ReceiveOptions{Max: 1}, nil)
 		if err != nil || len(got) != 1 {
 			t.Fatal(got, err)
 		}

@@ -31,7 +31,7 @@ func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 	}
 	reject := func(queue, body string) {
 		send(queue, body)
-		got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+		got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 1}, nil)
 		if err != nil || len(got) != 1 {
 			t.Fatal(got, err)
 		}
@@ -134,7 +134,7 @@ func TestMoveLimitsSkippedMessages(t *testing.T) {
 				}
 			}
 			for range c.letters / 100 {
-				got, err := n.client.Receive(t.Context(), "from", core.ReceiveOptions{Max: 100, Visibility: -1}, nil)
+				got, err := n.client.Receive(t.Context(), "from", core.ReceiveOptions{Max: 100}, nil)
 				if err != nil {
 					t.Fatal(err)
 				}

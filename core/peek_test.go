@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 )
 
 // Peek limits a page to MaxPeekBytes, for both ready and delayed messages.
@@ -65,7 +66,7 @@ func deletePeeked(t *testing.T, n *node, cfg core.QueueConfig, crash bool) {
 	}
 	msgs := numbered(0, total)
 	for i := range msgs {
-		msgs[i].Priority = uint8(i % 5)
+		msgs[i].Priority = message.PriorityOf(uint8(i % 5))
 		if i%7 == 0 {
 			msgs[i].Delay = time.Second
 		}

@@ -77,14 +77,14 @@ type Policies interface {
 type resolver struct {
 	policies atomic.Pointer[Policies]
 	defaults func(*Queue) // Options.QueueDefaults; may be nil
-	broker   *Client
+	engine   *Engine
 }
 
 // current returns the policies, or nil if there are none.
 func (r *resolver) current() Policies { return *r.policies.Load() }
 
 func (r *resolver) target(rec *queueRecord) PolicyTarget {
-	return PolicyTarget{Name: rec.Name, Internal: rec.Config.Kind == KindMemory || r.broker.ReservedQueue(rec.Name)}
+	return PolicyTarget{Name: rec.Name, Internal: rec.Config.Kind == KindMemory || r.engine.reservedQueue(rec.Name)}
 }
 
 // chooseKind lets the policies choose the kind of a new queue.
@@ -110,7 +110,7 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 	if p == nil || rec.Name == scheduleQueue {
 		return rec
 	}
-	if table := &r.broker.engine.bindings; target.Internal && table.awaitLoaded() == nil {
+	if table := &r.engine.bindings; target.Internal && table.awaitLoaded() == nil {
 		table.mu.Lock()
 		target.Filters = policyFilters(table.byQueue[rec.ID])
 		table.mu.Unlock()

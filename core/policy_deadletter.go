@@ -33,7 +33,7 @@ func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 			return true
 		}
 	}
-	return r.broker.engine.sources.hasSources(rec.Name)
+	return r.engine.sources.hasSources(rec.Name)
 }
 
 // sourcesChanged reapplies the policies to the given dead-letter queues after the source queue starts or stops using
@@ -44,7 +44,7 @@ func (r *resolver) sourcesChanged(source string, configured ...string) {
 		if name == "" || r.current() == nil {
 			continue
 		}
-		if q := r.broker.engine.queues.get(DeadLetterName(name, source)); q != nil {
+		if q := r.engine.queues.get(DeadLetterName(name, source)); q != nil {
 			r.refresh(q)
 		}
 	}
@@ -85,13 +85,13 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
 	// First apply the policies to a default configuration with this queue name. That rules out most queues without a
 	// storage read.
-	if !r.broker.ReservedQueue(name) {
+	if !r.engine.reservedQueue(name) {
 		probe := DefaultQueueConfig(KindStandard)
 		if p.Apply(PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
 			return false
 		}
 	}
-	b, readErr := r.broker.engine.store.QueueRecord(qid)
+	b, readErr := r.engine.store.QueueRecord(qid)
 	rec, err := decodeQueueRecord(b)
 	return readErr == nil && err == nil && r.resolve(rec).Config.Redelivery.DeadLetterQueue == configured
 }

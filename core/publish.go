@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -244,10 +245,7 @@ func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byt
 
 // assignLane sets the message's lane, due time and deduplication key.
 func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
-	delay := m.Delay
-	if delay < 0 {
-		delay = cfg.Delay
-	}
+	delay := orDefault(m.Delay, cfg.Delay)
 	switch {
 	case cfg.Kind == KindMemory:
 		return
@@ -258,7 +256,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 			d.dedup = newDedupKeys(cfg.DedupScope, m)
 		}
 	case cfg.Kind == KindPriority:
-		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - m.Priority)}
+		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - m.Priority.Level())}
 	case m.Group != "":
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(m.Group)}
 	}
@@ -297,7 +295,7 @@ func groupHash(group string) uint64 {
 	return siphash.Hash(0x6c656173656d7121, 0x67726f75702d6b31, []byte(group))
 }
 
-// checkMessage validates m for a queue with configuration cfg.
+// checkMessage validates m for a queue with configuration cfg. Every published message passes it, whatever its source.
 func checkMessage(m *Message, cfg *QueueConfig) error {
 	size := 0
 	for i := range m.Attributes {
@@ -307,18 +305,15 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
-	case (m.Origin == OriginSTOMP || m.Origin == OriginOpenWire) && !m.Internal &&
-		cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
-		// The core checks this limit only for STOMP and OpenWire. The SQS and admin frontends measure message size
-		// differently, so they check the limit themselves.
-		return ErrTooLarge
+	case cfg.MaxMessageBytes > 0 && !m.Internal && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
+		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, m.SizeBytes(), cfg.MaxMessageBytes)
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType)) > MaxGroupBytes:
 		return ErrInvalidArgument
-	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
+	case m.Priority < PriorityLowest || m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic
-	case cfg.Kind == KindFIFO && m.Delay > 0 && m.Origin != OriginCore:
+	case cfg.Kind == KindFIFO && m.Delay > 0:
 		return ErrFIFODelay
 	case cfg.Kind == KindFIFO && m.Group == "":
 		return ErrMissingGroup

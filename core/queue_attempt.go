@@ -36,10 +36,7 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 		q.mu.Unlock()
 		return out, false, nil
 	}
-	visibility := o.Visibility
-	if visibility < 0 {
-		visibility = q.rec.Config.VisibilityTimeout
-	}
+	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	var picks []pick
 	for i := range a.leases {
 		index, le := q.leases.find(a.leases[i].seq)

@@ -145,6 +145,7 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 // DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
 // are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
+	cfg.fillDefaults()
 	if r := c.router(); r != nil {
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}

@@ -66,7 +66,10 @@ const (
 	OverflowClose      Overflow = 2 // memory queues only: reject all further messages and notify the owner
 )
 
-// QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
+// QueueConfig holds the settings of a queue. The zero value describes a standard queue that has the default visibility
+// timeout and keeps its messages until they are deleted. DefaultQueueConfig also sets the default retention period.
+//
+// To create a queue with a VisibilityTimeout of 0, list "visibility_timeout" with SetExplicit.
 //
 // InOrder is for a queue that belongs to one session, such as an MQTT session. The session's client remembers which
 // messages it has been sent, and expects them to be resent in the same order. With InOrder, requeued messages are
@@ -87,9 +90,8 @@ type QueueConfig struct {
 	// default.
 	Prefetch    int           `json:"prefetch,omitzero"`
 	ReceiveWait time.Duration `json:"receive_wait,omitzero"`
-	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. The core enforces
-	// it for STOMP and OpenWire messages, for edits by interceptors, and for copies that arrive through a topic or a
-	// route. In all other cases, the frontend must check the size before it publishes.
+	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. See
+	// [message.Message.SizeBytes] for what counts.
 	MaxMessageBytes int64             `json:"max_message_bytes,omitzero"`
 	MaxMessages     int64             `json:"max_messages,omitzero"` // 0 means no limit
 	MaxBytes        int64             `json:"max_bytes,omitzero"`    // 0 means no limit
@@ -143,6 +145,13 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 		c.DeliveryRecords = DeliveryRecordsSync
 	}
 	return c
+}
+
+// fillDefaults gives a new queue the default visibility timeout if nobody has chosen one.
+func (c *QueueConfig) fillDefaults() {
+	if c.VisibilityTimeout == 0 && c.Defaults == nil && !slices.Contains(c.Explicit, "visibility_timeout") {
+		c.VisibilityTimeout = DefaultQueueConfig(c.Kind).VisibilityTimeout
+	}
 }
 
 // Queue describes a queue.

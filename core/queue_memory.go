@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
@@ -187,6 +188,9 @@ func (c *configCache) share(cfg QueueConfig) *QueueConfig {
 // The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is OverflowClose, the
 // first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
+	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
+		return Queue{}, c.auditDenial(err)
+	}
 	if r := c.homeRouter(); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}

@@ -147,10 +147,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 		return p
 	}
 	le.failures++
-	visibility := o.Visibility
-	if visibility < 0 {
-		visibility = q.rec.Config.VisibilityTimeout
-	}
+	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	until := now + visibility.Milliseconds()
 	if visibility > 0 {
 		until += q.rec.Config.Redelivery.afterTimeout(le.failures)

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -30,7 +31,7 @@ type pick struct {
 // available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
 // messages.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.Max < 1 || o.Visibility > MaxVisibility {
+	if o.Max = cmp.Or(o.Max, 1); o.Max < 1 || o.Visibility > MaxVisibility {
 		return out, ErrInvalidArgument
 	}
 	if err := c.authorize(access.Read, name); err != nil {

@@ -26,7 +26,7 @@ func (d Definitions) Report(ctx context.Context, name string) (QueueReport, erro
 	r := QueueReport{Counters: e.Counters(name), Consumers: e.Consumers(name)}
 	q, err := d.Describe(name)
 	if err == nil && slices.Contains(q.Placement.Partitions, e.shard) {
-		r.Stats, err = e.resolver.broker.Stats(ctx, name)
+		r.Stats, err = e.broker.Stats(ctx, name)
 		r.Stats.OldestAt = e.OldestAt(name)
 	}
 	if err == ErrNoQueue {

@@ -10,7 +10,7 @@ import (
 func retain(t *testing.T, n *node, topics ...string) {
 	t.Helper()
 	for _, topic := range topics {
-		p := core.TopicPublish{Topic: topic, Retain: true, Messages: []core.Message{{Body: []byte(topic), Delay: -1}}}
+		p := core.TopicPublish{Topic: topic, Retain: true, Messages: []core.Message{{Body: []byte(topic)}}}
 		if _, err := n.client.PublishTopic(t.Context(), p, nil); err != nil {
 			t.Fatal(err)
 		}

@@ -3,6 +3,7 @@ package core
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -11,7 +12,8 @@ import (
 
 // ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
 //
-// The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
+// Operations on such a queue fail with ErrForbidden unless the client's plugin owns the name; see Principal.OwnedPrefixes.
+// The ACL does not apply to these queues, so their owner must reject any request in which a client names one.
 func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
 
 func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
@@ -74,17 +76,27 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// authorize checks the client's permissions on a queue, and records any denial in the audit log. Internal queues (see
-// ReservedQueue) always pass, because their frontend does its own access checks.
+// authorize checks the client's permissions on a queue, and records any denial in the audit log. For an internal queue
+// (see ReservedQueue), it checks ownership instead, because the queue's frontend does its own access checks.
 func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
 
-// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. Internal queues always pass.
-// A denial is not recorded in the audit log.
+// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial
+// is not recorded in the audit log.
 func (c *Client) check(v access.Verb, name string) error {
-	if c.rights() == nil || c.ReservedQueue(name) {
-		return nil
+	if c.ReservedQueue(name) {
+		return c.checkOwner(v, name)
 	}
 	return c.CheckQueue(v, name)
+}
+
+// checkOwner returns ErrForbidden if name is reserved and the client may not use it in the way that v says. Any Broker
+// principal may see that an internal queue exists.
+func (c *Client) checkOwner(v access.Verb, name string) error {
+	switch p := &c.principal; {
+	case hasAnyPrefix(name, p.OwnedPrefixes), p.Broker && (v == 0 || p.Operator && v&access.Write == 0), !c.ReservedQueue(name):
+		return nil
+	}
+	return fmt.Errorf("%w: the name is reserved for internal queues", &denial{c.principal.Name, "queue", v, name})
 }
 
 // Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
@@ -116,9 +128,6 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 // permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
 // must record that in the audit log.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
-	if c.rights() == nil {
-		return nil
-	}
 	targets := func(cfg *QueueConfig) []string {
 		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
 	}
@@ -164,8 +173,8 @@ func coveringFilter(pattern string) string {
 // permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
 // create it, authorizeDeclare returns that queue and a nil error.
 func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
-	if c.rights() == nil {
-		return Queue{}, nil
+	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
+		return Queue{}, c.auditDenial(err)
 	}
 	err = c.check(access.Manage, name)
 	if err == nil {

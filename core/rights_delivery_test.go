@@ -48,7 +48,9 @@ func (n *aclNode) ok(err error) {
 }
 
 func (n *aclNode) as(user string) *core.Client {
-	return n.engine.Client(core.Principal{Name: user, Broker: user == "operator", Valid: func() bool { return true }})
+	return n.engine.Client(core.Principal{
+		Name: user, Broker: user == "operator", OwnedPrefixes: []string{"session/"}, Valid: func() bool { return true },
+	})
 }
 
 func (n *aclNode) reload(rules string) {
@@ -110,7 +112,7 @@ func TestResumedSubscriptionRecordsItsUserAndGroups(t *testing.T) {
 	n.bindAs("operator", "#", "session/s") // records no user
 	n.ok(n.as("ann").ResumeBindings(t.Context(), "session/s"))
 	n.collects("a")
-	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}})
+	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}, OwnedPrefixes: []string{"session/"}})
 	n.ok(promoted.ResumeBindings(t.Context(), "session/s"))
 	n.collects("ab")
 }

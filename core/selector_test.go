@@ -57,7 +57,7 @@ func colored(n int, color string) []core.Message {
 	msgs := make([]core.Message, n)
 	for i := range msgs {
 		msgs[i] = core.Message{
-			Body: fmt.Appendf(nil, "%s%d", color, i), Delay: -1,
+			Body:       fmt.Appendf(nil, "%s%d", color, i),
 			Attributes: []core.Attribute{{Name: "color", Value: []byte(color)}},
 		}
 	}
@@ -208,7 +208,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			t.Errorf("receive with a selector that is already in use failed: %v", err)
 		}
 		for i := range 100 {
-			sendAll(t, n.client, "q", core.Message{Body: fmt.Append(nil, i), Delay: -1, Attributes: []core.Attribute{{Name: "n", Type: "Number", Value: fmt.Append(nil, i)}}})
+			sendAll(t, n.client, "q", core.Message{Body: fmt.Append(nil, i), Attributes: []core.Attribute{{Name: "n", Type: "Number", Value: fmt.Append(nil, i)}}})
 		}
 		for range 100 {
 			if err := <-ended; err != nil {
@@ -235,7 +235,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 	}
 	id := core.NewMessageID()
 	sendAll(t, n.client, "q", core.Message{
-		ID: id, Body: []byte("m"), Delay: -1, Priority: 7, Group: "g1", ContentType: "text/plain",
+		ID: id, Body: []byte("m"), Priority: 7, Group: "g1", ContentType: "text/plain",
 		Attributes: []core.Attribute{
 			attribute("n", "Number.int", "12"), attribute("s", "String", "12"), attribute("b", "Binary", "12"),
 			attribute("type", "", "order"), attribute("correlation-id", "", "c1"), attribute("persistent", "", "false"),
@@ -410,7 +410,7 @@ func BenchmarkSendDuringSelectorScan(b *testing.B) {
 		}()
 		for n := 0; ; n++ {
 			began := time.Now()
-			m := core.Message{Body: []byte("more"), Delay: -1, Group: "0", DedupID: fmt.Sprint("more", i, n)}
+			m := core.Message{Body: []byte("more"), Group: "0", DedupID: fmt.Sprint("more", i, n)}
 			if _, err := c.Publish(b.Context(), "q", []core.Message{m}, nil); err != nil {
 				b.Fatal(err)
 			}

@@ -57,7 +57,7 @@ func (g *groupFixture) send(bodies ...string) {
 	g.t.Helper()
 	var batch []core.Message
 	for _, b := range bodies {
-		m := core.Message{Body: []byte(b), Delay: -1}
+		m := core.Message{Body: []byte(b)}
 		if group, _, ok := strings.Cut(b, " "); ok {
 			m.Group = group
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -102,7 +103,7 @@ func (s *stress) send(group int) {
 		var batch []core.Message
 		for range min(1+rng.IntN(5), 100-i) {
 			batch = append(batch, core.Message{
-				Body: fmt.Appendf(nil, "%d %d", group, i), Group: fmt.Sprint(group), Priority: uint8(rng.IntN(10)),
+				Body: fmt.Appendf(nil, "%d %d", group, i), Group: fmt.Sprint(group), Priority: message.PriorityOf(uint8(rng.IntN(10))),
 				Delay: time.Duration(rng.IntN(2)) * 20 * time.Millisecond,
 			})
 			i++
@@ -297,7 +298,7 @@ func randomQueueOp(ctx context.Context, c *core.Client, rng *rand.Rand, owner *c
 		msgs := make([]core.Message, 1+rng.IntN(20))
 		for i := range msgs {
 			msgs[i] = core.Message{
-				Body: fmt.Appendf(nil, "%d", rng.Uint64()), Group: fmt.Sprint(rng.IntN(5)), Priority: uint8(rng.IntN(10)),
+				Body: fmt.Appendf(nil, "%d", rng.Uint64()), Group: fmt.Sprint(rng.IntN(5)), Priority: message.PriorityOf(uint8(rng.IntN(10))),
 				Delay: time.Duration(rng.IntN(3)) * 100 * time.Millisecond,
 			}
 		}

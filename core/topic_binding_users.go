@@ -127,6 +127,9 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 // stored subscription. The stored user may be outdated, because the user's groups can change. It may also be missing,
 // because the subscription was created anonymously while there was no ACL.
 func (c *Client) ResumeBindings(ctx context.Context, name string) error {
+	if err := c.checkOwner(access.Write, name); err != nil {
+		return c.auditDenial(err)
+	}
 	if r := c.homeRouter(); r != nil {
 		return r.ResumeBindings(ctx, c, name)
 	}

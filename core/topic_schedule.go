@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 )
 
 const (
@@ -31,7 +32,7 @@ type scheduler struct {
 
 // resume starts the scheduler at startup if a delayed message was published in an earlier run of the engine.
 func (s *scheduler) resume(e *Engine) error {
-	s.client, s.created = e.Client(Principal{Broker: true}).Local(), make(chan struct{}, 1)
+	s.client, s.created = e.broker, make(chan struct{}, 1)
 	qid, err := e.store.QueueID(scheduleQueue)
 	if qid != 0 {
 		s.wake()
@@ -114,9 +115,9 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	e := s.client.engine
 	m := Message{
 		ID: d.ID, Body: d.Body, Group: string(d.Group), DedupID: string(d.DedupID), ContentType: string(d.ContentType),
-		Priority: d.Priority, Origin: d.Origin,
+		Priority: message.PriorityOf(d.Priority), Origin: d.Origin, ExpiresAt: d.ExpiresAt,
+		Delay: Immediately, // the message's own delay replaces that of each queue
 	}
-	m.ExpiresAt = d.ExpiresAt
 	all := slices.Collect(d.Attributes)
 	last := len(all) - 1
 	if last < 0 || all[last].Kind != AttributeSystem || all[last].Name != scheduleAttribute {

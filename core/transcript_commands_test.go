@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -133,10 +134,18 @@ func describe(c *call) string {
 	return fmt.Sprintf("created=%v modified=%v visibility=%v", c.s.since(q.CreatedAt), c.s.since(q.ModifiedAt), q.Config.VisibilityTimeout)
 }
 
+// override returns a duration argument that replaces a default of the queue, or 0 if the argument is absent.
+func (c *call) override(name string) time.Duration {
+	if d := c.duration(name, -1); d >= 0 {
+		return core.Exactly(d)
+	}
+	return 0
+}
+
 // messages builds one message per "body" or "body@group" argument.
 func (c *call) messages(bodies []string) []core.Message {
 	m := core.Message{
-		Delay: c.duration("delay", -1), TTL: c.duration("ttl", 0), Priority: uint8(c.number("priority", 4)),
+		Delay: c.override("delay"), TTL: c.duration("ttl", 0), Priority: message.PriorityOf(uint8(c.number("priority", 4))),
 	}
 	m.Group, _ = c.take("group")
 	m.DedupID, _ = c.take("dedup")
@@ -269,7 +278,7 @@ func sendAsync(c *call) string {
 func receive(c *call) string {
 	o := core.ReceiveOptions{
 		Max: c.number("max", 1), MaxBytes: int64(c.number("max-bytes", 0)),
-		Visibility: c.duration("visibility", -1), Wait: c.duration("wait", 0),
+		Visibility: c.override("visibility"), Wait: c.duration("wait", 0),
 	}
 	o.AttemptID, _ = c.take("attempt")
 	if text, ok := c.take("selector"); ok {

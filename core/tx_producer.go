@@ -74,9 +74,8 @@ func (h *producerHistory) load(e *Engine) (*dedup.Store, error) {
 	if s := h.store.Load(); s != nil {
 		return s, nil
 	}
-	broker := e.Client(Principal{Broker: true}).Local()
 	var records []dedup.Record
-	err := broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
+	err := e.broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
 		records = append(records, dedup.Record{Name: name, Value: value})
 		return true
 	})
@@ -84,7 +83,7 @@ func (h *producerHistory) load(e *Engine) (*dedup.Store, error) {
 		return nil, fmt.Errorf("load producer history: %w", err)
 	}
 	s, err := dedup.Open(records, func(changes []dedup.Record) error {
-		tx := broker.Begin()
+		tx := e.broker.Begin()
 		for _, r := range changes {
 			tx.records = append(tx.records, txRecord{r.Name, r.Value})
 		}

@@ -174,9 +174,33 @@ type QueuePolicy interface {
 
 // A QueueReserver is a plugin that reserves queue names for internal use, for example to store persistent sessions.
 type QueueReserver interface {
-	// ReservedQueuePrefixes returns queue name prefixes, each ending in "/". Clients cannot directly use a queue whose
-	// name has such a prefix. The prefixes remain reserved when the frontend is disabled.
+	// ReservedQueuePrefixes returns queue name prefixes, each ending in "/". The core refuses such names to every plugin
+	// that does not reserve them. The prefixes remain reserved when the frontend is disabled.
+	//
+	// The ACL does not apply to these queues, so the plugin must reject requests in which a client names one; see
+	// [core.Client.ReservedQueue].
 	ReservedQueuePrefixes() []string
+}
+
+// BrokerFor returns the view of b that a node passes to plugin p. If p is a [QueueReserver], the view's clients may use
+// its internal queues. Call BrokerFor only to run a plugin without a node, as in a test.
+func BrokerFor(p any, b Broker) Broker {
+	if r, ok := p.(QueueReserver); ok {
+		return owningBroker{b, r.ReservedQueuePrefixes()}
+	}
+	return b
+}
+
+// owningBroker is a Broker whose clients own some reserved queue name prefixes.
+type owningBroker struct {
+	Broker
+	prefixes []string
+}
+
+// Client implements [Broker].
+func (b owningBroker) Client(p core.Principal) *core.Client {
+	p.OwnedPrefixes = b.prefixes
+	return b.Broker.Client(p)
 }
 
 // A QueueDefaulter is a [QueueReserver] that keeps its existing internal queues up to date when the plugin's settings

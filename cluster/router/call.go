@@ -51,26 +51,38 @@ type response[Out any] struct {
 // principal is the form of core.Principal that crosses a link. The calling node has authenticated it, and the serving
 // shard authorizes it.
 type principal struct {
-	Name, ClientID, Protocol string
-	Remote                   string
-	Groups                   string // separated by groupSeparator, which keeps the struct comparable
-	Expires                  int64
-	Broker, FromJWT          bool
-	Revocable                bool // core.Principal.Valid is set
+	Name, ClientID, Protocol  string
+	Remote                    string
+	Groups, OwnedPrefixes     string // lists; see joinNames
+	Expires                   int64
+	Broker, Operator, FromJWT bool
+	Revocable                 bool // core.Principal.Valid is set
 }
 
-const groupSeparator = "\x00"
+const nameSeparator = "\x00"
+
+// joinNames turns a list into a string, which keeps a principal comparable.
+func joinNames(names []string) (joined string) {
+	for _, name := range names {
+		if !strings.Contains(name, nameSeparator) { // such a name would turn into several
+			joined += name + nameSeparator
+		}
+	}
+	return joined
+}
+
+func splitNames(joined string) []string {
+	if joined == "" {
+		return nil
+	}
+	return strings.Split(strings.TrimSuffix(joined, nameSeparator), nameSeparator)
+}
 
 func principalOf(c *core.Client) principal {
 	p := c.Principal()
 	w := principal{
 		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
-		Revocable: p.Valid != nil,
-	}
-	for _, group := range p.Groups {
-		if !strings.Contains(group, groupSeparator) { // such a name would turn into several groups
-			w.Groups += group + groupSeparator
-		}
+		Operator: p.Operator, Revocable: p.Valid != nil, Groups: joinNames(p.Groups), OwnedPrefixes: joinNames(p.OwnedPrefixes),
 	}
 	if p.Remote != nil {
 		w.Remote = p.Remote.String()
@@ -81,9 +93,7 @@ func principalOf(c *core.Client) principal {
 func (w principal) decode() core.Principal {
 	p := core.Principal{
 		Name: w.Name, ClientID: w.ClientID, Protocol: w.Protocol, Expires: w.Expires, Broker: w.Broker, FromJWT: w.FromJWT,
-	}
-	if w.Groups != "" {
-		p.Groups = strings.Split(strings.TrimSuffix(w.Groups, groupSeparator), groupSeparator)
+		Operator: w.Operator, Groups: splitNames(w.Groups), OwnedPrefixes: splitNames(w.OwnedPrefixes),
 	}
 	if w.Remote != "" {
 		p.Remote = clientAddress(w.Remote)

@@ -298,7 +298,7 @@ func TestDrainUnderLoadLosesNoMessage(t *testing.T) {
 				}
 				// Every message passes through the dead-letter queue, so that messages keep moving between queues.
 				for queue, action := range map[string]core.SettleAction{"q": core.SettleDeadLetter, "dead": core.SettleDelete} {
-					got, _ := c.Receive(t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: -1}, nil)
+					got, _ := c.Receive(t.Context(), queue, core.ReceiveOptions{Max: 10}, nil)
 					for _, err := range f.trySettle(via, queue, action, f.handles(via, got...)...) {
 						if err == nil && action == core.SettleDelete {
 							deleted.Add(1)

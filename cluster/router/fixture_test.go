@@ -100,7 +100,7 @@ func (f *fixture) send(via int, queue string, bodies ...string) {
 // receive waits for at least one message.
 func (f *fixture) receive(via int, queue string, max int) []core.Delivery {
 	f.t.Helper()
-	out, err := f.Client(via).Receive(f.t.Context(), queue, core.ReceiveOptions{Max: max, Visibility: -1, Wait: time.Minute}, nil)
+	out, err := f.Client(via).Receive(f.t.Context(), queue, core.ReceiveOptions{Max: max, Wait: time.Minute}, nil)
 	if err != nil || len(out) == 0 {
 		f.t.Fatalf("receive from %s through shard %d: got %d messages, error %v", queue, via, len(out), err)
 	}

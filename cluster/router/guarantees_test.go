@@ -272,7 +272,7 @@ func TestOnlyTheOwningShardVerifiesAHandle(t *testing.T) {
 func TestReceiveAttemptIsReplayedWhileAnotherPartitionIsDown(t *testing.T) {
 	simulate(t, 4, func(s *simulation) {
 		s.declare("q", fifo())
-		o := core.ReceiveOptions{Max: 1, Visibility: -1, AttemptID: "x"}
+		o := core.ReceiveOptions{Max: 1, AttemptID: "x"}
 		s.must(s.trySend(0, "q", s.groupOn("q", 3), "first"))
 		first, err := s.Client(0).Receive(s.t.Context(), "q", o, nil)
 		s.must(err)

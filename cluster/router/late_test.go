@@ -73,7 +73,7 @@ func TestLateResponseDoesNotReleaseAReplayedAttempt(t *testing.T) {
 	f, silent := newSilenceable(t, 2)
 	f.declare("q", fifo(1))
 	f.must(f.trySend(1, "q", "g", "a"))
-	o := core.ReceiveOptions{Max: 1, Visibility: -1, AttemptID: "x"}
+	o := core.ReceiveOptions{Max: 1, AttemptID: "x"}
 	silent.Lock()
 	ctx, giveUp := context.WithCancel(t.Context())
 	giveUp()

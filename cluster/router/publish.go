@@ -53,7 +53,7 @@ func sendShards(name string, route core.Route, msgs []core.Message) ([]int, erro
 		case fifo && len(route.Sends) > 1 && m.Group != msgs[0].Group:
 			return nil, fmt.Errorf("%w: the FIFO queue %q is partitioned by message group, so an atomic batch can have only one group",
 				core.ErrCrossShard, name)
-		case !fifo && route.Partitioned() && m.Group != "" && (m.Origin == core.OriginSTOMP || m.Origin == core.OriginOpenWire):
+		case !fifo && route.Partitioned() && m.Group != "" && m.StickyGroup:
 			return nil, fmt.Errorf("%w: queue %q is partitioned, so it cannot keep a JMSXGroupID with one consumer; use a FIFO queue or one shard",
 				core.ErrCrossShard, name)
 		}

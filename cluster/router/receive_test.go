@@ -37,7 +37,7 @@ func (f *fixture) poll(via int, queue string, shards ...int) <-chan []core.Deliv
 	var running sync.WaitGroup
 	f.t.Cleanup(running.Wait)
 	running.Go(func() {
-		out, _ := c.Receive(f.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: -1, Wait: time.Hour}, nil)
+		out, _ := c.Receive(f.t.Context(), queue, core.ReceiveOptions{Max: 1, Wait: time.Hour}, nil)
 		result <- out
 	})
 	f.eventually("the poll is waiting", func() bool {
@@ -134,7 +134,7 @@ func TestEveryEighthReceiveStartsAtAnotherShard(t *testing.T) {
 }
 
 func (f *fixture) shortPoll(via int, queue string) ([]core.Delivery, error) {
-	return f.Client(via).Receive(f.t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: -1}, nil)
+	return f.Client(via).Receive(f.t.Context(), queue, core.ReceiveOptions{Max: 10}, nil)
 }
 
 func TestPollIsEmptyOnlyIfEveryReachablePartitionIs(t *testing.T) {
@@ -208,7 +208,7 @@ func TestReceiveAttemptIsReplayedOnAnotherNode(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("q", fifo())
 	receive := func(via int) []core.Delivery {
-		out, err := f.Client(via).Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1, Wait: time.Minute, AttemptID: "x"}, nil)
+		out, err := f.Client(via).Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Wait: time.Minute, AttemptID: "x"}, nil)
 		f.must(err)
 		return out
 	}
@@ -230,7 +230,7 @@ func TestSelectorAppliesOnAnotherShard(t *testing.T) {
 	}
 	blue, err := selector.Parse("color = 'blue'")
 	f.must(err)
-	got, err := f.Client(0).Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: -1, Wait: time.Minute, Selector: blue}, nil)
+	got, err := f.Client(0).Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Wait: time.Minute, Selector: blue}, nil)
 	if err != nil || len(got) != 1 || string(got[0].Body) != "blue" {
 		t.Errorf("got %d messages and error %v, want only the blue one", len(got), err)
 	}
@@ -240,7 +240,7 @@ func TestMessagesWithoutRoomReturnUncounted(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", standard(1))
 	f.send(1, "q", "a", "b", "c")
-	o := core.ReceiveOptions{Max: 10, Visibility: -1, Wait: time.Minute, Grant: func(int64) bool { return false }}
+	o := core.ReceiveOptions{Max: 10, Wait: time.Minute, Grant: func(int64) bool { return false }}
 	if got, err := f.Client(0).Receive(t.Context(), "q", o, nil); err != nil || len(got) != 1 {
 		t.Fatalf("got %d messages and error %v, want only the first", len(got), err)
 	}

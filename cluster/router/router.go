@@ -102,7 +102,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	home := []int{core.HomeShard}
 	r := &Router{
 		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),
-		broker:    o.Engine.Client(core.Principal{Broker: true}).Local(),
+		broker:    o.Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}}).Local(),
 		homeRoute: core.Route{Placement: core.Placement{Sends: home, Partitions: home}, Config: new(core.QueueConfig)},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())

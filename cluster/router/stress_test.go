@@ -173,7 +173,7 @@ func (s *stress) consumeAwhile(ctx context.Context, random *rand.Rand, queue str
 	defer time.Sleep(time.Millisecond)
 	c, ctx, hangUp := s.dial(ctx, random)
 	defer hangUp()
-	o := core.ReceiveOptions{Max: 1 + random.IntN(10), Visibility: -1, Wait: time.Hour}
+	o := core.ReceiveOptions{Max: 1 + random.IntN(10), Wait: time.Hour}
 	if subscribe {
 		var err error
 		if o.Attachment, err = c.Attach(queue, core.AttachOptions{Ranked: true}); err != nil {

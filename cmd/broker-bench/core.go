@@ -89,7 +89,7 @@ func (d *coreDriver) subscribe(ctx context.Context, to *consumer) (func(), error
 		errs        []error
 	)
 	receive := func() (_ int, err error) {
-		o := core.ReceiveOptions{Max: d.o.Batch, Visibility: -1, Wait: time.Second}
+		o := core.ReceiveOptions{Max: d.o.Batch, Wait: time.Second}
 		deliveries, err = d.client.Receive(ctx, queue, o, deliveries[:0])
 		settlements = settlements[:0]
 		for i := range deliveries {
@@ -115,7 +115,7 @@ type coreSender struct {
 func (s *coreSender) send(slot int, batch []message) error {
 	s.messages = s.messages[:0]
 	for _, m := range batch {
-		s.messages = append(s.messages, core.Message{Body: m.body, Group: m.group, DedupID: m.dedupID, Delay: -1})
+		s.messages = append(s.messages, core.Message{Body: m.body, Group: m.group, DedupID: m.dedupID})
 	}
 	return s.client.PublishAsync(s.queue, s.messages, func(_ []core.Published, err error) {
 		if err == nil {

@@ -107,7 +107,7 @@ func FuzzMessageRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte, group, dedup, contentType, name, kind string, value []byte, priority byte, at, expires int64) {
 		priority %= MaxPriority + 1
 		m := Message{
-			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: priority,
+			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: PriorityOf(priority),
 			Attributes: []Attribute{{Name: name, Type: kind, Value: value}, {Kind: AttributeSystem, Name: kind}},
 		}
 		id := NewID()

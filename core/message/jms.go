@@ -78,7 +78,7 @@ func (s *Stored) JMSRole(a *Attribute) JMSRole {
 // typedJMSProperty reports whether a is an application property of an OpenWire message. Such a property always has a
 // type, whereas a header has none. A property named "type" therefore stays distinct from the header JMSType.
 func (s *Stored) typedJMSProperty(a *Attribute) bool {
-	return s.Origin == OriginOpenWire && a.Type != ""
+	return s.Origin.encoding().jms && a.Type != ""
 }
 
 // envelopeAttribute names the system attribute that stores an Envelope.
@@ -108,7 +108,7 @@ func (e *Envelope) Attribute(id ID) Attribute {
 // A redrive gives a message a new ID. The envelope's MessageID is then nil, because JMS clients would discard a message
 // with the old JMSMessageID as a duplicate.
 func (s *Stored) Envelope() (Envelope, bool) {
-	if s.Origin != OriginOpenWire {
+	if !s.Origin.encoding().jms {
 		return Envelope{Timestamp: s.EnqueuedAt}, false
 	}
 	for a := range s.attributeViews {

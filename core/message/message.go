@@ -3,6 +3,7 @@
 package message
 
 import (
+	"math"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -11,7 +12,9 @@ import (
 // Limits of the record format.
 const (
 	MaxAttributes = 256 // per message
-	MaxPriority   = 9   // highest priority; 0 is the lowest
+	MaxPriority   = 9   // highest priority level; 0 is the lowest
+	// DefaultPriority is the priority level of a message whose publisher chose none (JMS 2.0, section 3.4.10).
+	DefaultPriority = 4
 )
 
 // ID is a UUID that identifies a message across protocols, redeliveries and dead-lettering.
@@ -36,7 +39,8 @@ type Attribute struct {
 	Value []byte
 }
 
-// Origin is the protocol that published a message. The values are persisted.
+// Origin is the protocol that published a message. It says how to decode the message's attributes, and has no effect on
+// how the message is admitted, ordered or delivered. The values are persisted.
 type Origin uint8
 
 // Message origins.
@@ -52,25 +56,56 @@ const (
 	OriginPlugin Origin = 15
 )
 
-// Message is a message to publish.
+// Priority is the priority that a publisher asks for: a level from 1 to MaxPriority, or PriorityLowest. The zero value
+// selects DefaultPriority.
+type Priority int8
+
+// PriorityLowest selects priority level 0.
+const PriorityLowest Priority = -1
+
+// PriorityOf returns the Priority that selects a level from 0 to MaxPriority, such as Stored.Priority.
+func PriorityOf(level uint8) Priority {
+	if level == 0 {
+		return PriorityLowest
+	}
+	return Priority(min(level, math.MaxInt8))
+}
+
+// Level returns the priority level that p selects.
+func (p Priority) Level() uint8 {
+	if p == 0 {
+		return DefaultPriority
+	}
+	return uint8(max(p, 0))
+}
+
+// Immediately stands for a duration of zero in the fields where 0 selects the queue's default: Message.Delay and the
+// visibility timeout of a receive.
+const Immediately time.Duration = math.MinInt64
+
+// Message is a message to publish. Every field is optional, except that a FIFO queue requires Group and DedupID.
 type Message struct {
 	ID         ID     // generated if zero
 	Body       []byte // copied by Publish
 	Attributes []Attribute
 	// Group names the message group. A FIFO queue requires it. A standard queue uses it to serve groups fairly.
-	Group       string
+	Group string
+	// StickyGroup means that the publisher expects one consumer to get the whole group, as with JMSXGroupID. A standard
+	// queue with several partitions cannot provide that, and refuses the message. The flag is not stored.
+	StickyGroup bool
 	DedupID     string // deduplication ID for FIFO queues
 	ContentType string
-	Priority    uint8 // 0 to MaxPriority; used by priority queues
-	// Delay postpones delivery, and is rounded up to milliseconds. A negative value selects the queue's default delay.
+	Priority    Priority // used by priority queues; the zero value selects DefaultPriority
+	// Delay postpones delivery, and is rounded up to milliseconds. If it is not positive, the queue's default delay
+	// applies. To bypass that delay, use Immediately.
 	Delay time.Duration
 	TTL   time.Duration // if 0, only the queue's retention applies
 	// ExpiresAt is an optional expiry time in Unix milliseconds. If the message also has a TTL, it expires at whichever
 	// time comes first.
 	ExpiresAt int64
 	Origin    Origin
-	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
-	// copies of messages that were already published.
+	// Internal makes the message bypass interceptors, the publish rate limit and the queue's size limit per message. It
+	// is set on messages that the broker generates itself, and on copies of messages that were already published.
 	Internal bool
 	Topic    string // set by PublishTopic
 }
@@ -99,7 +134,7 @@ type Stored struct {
 	ID            ID
 	EnqueuedAt    int64 // Unix milliseconds
 	ExpiresAt     int64 // Unix milliseconds; 0 if the message has no TTL
-	Priority      uint8
+	Priority      uint8 // level from 0 to MaxPriority
 	Origin        Origin
 	DeadLetter    DeadLetter
 	PriorReceives uint32 // number of times the message was received before it was dead-lettered

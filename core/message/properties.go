@@ -33,8 +33,13 @@ func (s *Stored) UnverifiedIdentity(name string) bool {
 	// Some clients trim header names, so a name padded with spaces or control characters could pass for a trusted
 	// header.
 	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) })
-	verified := s.Origin == OriginSTOMP || s.Origin == OriginOpenWire && bare == HeaderJMSUserID
-	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (!verified || bare != name)
+	switch bare {
+	case HeaderJMSUserID:
+		return bare != name || !s.Origin.encoding().verifiedJMSUserID
+	case HeaderUserID:
+		return bare != name || !s.Origin.encoding().verifiedUserID
+	}
+	return false
 }
 
 // MetadataStyle says how to interpret a message's attributes, for example as JMS-like headers.
@@ -56,16 +61,31 @@ const (
 	StyleProperties
 )
 
-// Style returns the convention that the message's attributes follow.
-func (s *Stored) Style() MetadataStyle {
-	switch s.Origin {
-	case OriginSTOMP, OriginOpenWire, OriginPlugin:
-		return StyleHeaders
-	case OriginMQTT:
-		return StyleProperties
-	}
-	return StyleAttributes
+// encoding describes how the frontend of one Origin stores a message's metadata in attributes.
+type encoding struct {
+	style MetadataStyle
+	jms   bool // properties have types, and the message has an Envelope
+	// These fields say whether the frontend has verified the attributes HeaderJMSUserID and HeaderUserID.
+	verifiedJMSUserID, verifiedUserID bool
 }
+
+// encoding is the only function of the core that distinguishes between origins.
+func (o Origin) encoding() encoding {
+	switch o {
+	case OriginSTOMP:
+		return encoding{style: StyleHeaders, verifiedJMSUserID: true, verifiedUserID: true}
+	case OriginOpenWire:
+		return encoding{style: StyleHeaders, jms: true, verifiedJMSUserID: true}
+	case OriginPlugin:
+		return encoding{style: StyleHeaders}
+	case OriginMQTT:
+		return encoding{style: StyleProperties}
+	}
+	return encoding{style: StyleAttributes}
+}
+
+// Style returns the convention that the message's attributes follow.
+func (s *Stored) Style() MetadataStyle { return s.Origin.encoding().style }
 
 // Normalize converts an attribute to the equivalent standard property, if there is one. A frontend can then translate
 // all attributes in one pass.

@@ -86,11 +86,14 @@ func (m *Message) CountedBytes() int {
 }
 
 // SizeBytes returns the size that is compared with message size limits. It is m.CountedBytes() minus the size of the
-// system attributes. An EncodedProperty attribute does count, because it holds application data.
+// attributes that the broker adds: the system attributes, and the properties that record how and by whom the message
+// was published. An EncodedProperty attribute does count, because it holds application data.
 func (m *Message) SizeBytes() int {
 	n := m.CountedBytes()
 	for i := range m.Attributes {
-		if a := &m.Attributes[i]; a.Kind == AttributeSystem && a.Name != EncodedProperty {
+		switch a := &m.Attributes[i]; {
+		case a.Kind == AttributeSystem && a.Name != EncodedProperty,
+			a.Kind == AttributeProperty && (a.Name == PropertyQoS || a.Name == PropertyRetain || a.Name == PropertyClientID):
 			n -= len(a.Name) + len(a.Type) + len(a.Value)
 		}
 	}
@@ -137,7 +140,7 @@ func (h *recordHead) append(b []byte) []byte {
 // AppendRecord encodes m and appends the result to b.
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
-		priority: m.Priority, origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
+		priority: m.Priority.Level(), origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
 		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType) > 0, recordNames) |
 			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic),
 	}

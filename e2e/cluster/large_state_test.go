@@ -62,7 +62,7 @@ func fillStore(t *testing.T, dir string) {
 	})
 	batch := make([]core.Message, stateBatch)
 	for i := range batch {
-		batch[i] = core.Message{Body: make([]byte, 200), Delay: -1}
+		batch[i] = core.Message{Body: make([]byte, 200)}
 	}
 	var sent sync.WaitGroup
 	window := make(chan struct{}, 200)

@@ -68,7 +68,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 	if engine != nil {
 		next = &backend{
 			engine:        engine,
-			client:        engine.Client(core.Principal{Broker: true}),
+			client:        engine.Client(core.Principal{Broker: true, Operator: true}),
 			history:       history{sampledAt: time.Now()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,

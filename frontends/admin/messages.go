@@ -16,6 +16,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
@@ -50,13 +51,10 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, res, nil
 }
 
-// checkSuitsQueue rejects a message that is too large for the queue. It also rejects a deduplication ID or a delay if
-// the queue would ignore that option. A queue with routes accepts both options, because it may forward the message to a
-// queue that supports them.
+// checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with routes
+// accepts both options, because it may forward the message to a queue that supports them.
 func checkSuitsQueue(m *core.Message, c *core.QueueConfig) error {
-	switch n := messageBytes(m); {
-	case c.MaxMessageBytes > 0 && n > c.MaxMessageBytes:
-		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", core.ErrTooLarge, n, c.MaxMessageBytes)
+	switch {
 	case !c.Routes.Empty():
 	case m.DedupID != "" && c.Kind != core.KindFIFO:
 		return fmt.Errorf("%w: dedup_id requires a FIFO queue", core.ErrInvalidArgument)
@@ -81,16 +79,6 @@ func coreMessages(list []NewMessage) ([]core.Message, error) {
 	return msgs, nil
 }
 
-// messageBytes returns the size that counts toward a queue's limit: the body plus each attribute's name, type
-// and value.
-func messageBytes(m *core.Message) int64 {
-	n := len(m.Body)
-	for _, a := range m.Attributes {
-		n += len(a.Name) + len(a.Type) + len(a.Value)
-	}
-	return int64(n)
-}
-
 // message validates m and converts it to a core message.
 func (m NewMessage) message() (core.Message, error) {
 	out := core.Message{
@@ -98,8 +86,6 @@ func (m NewMessage) message() (core.Message, error) {
 		Group:       m.Group,
 		DedupID:     m.DedupID,
 		ContentType: m.ContentType,
-		Priority:    4, // the JMS default
-		Delay:       -1,
 		TTL:         time.Duration(m.TTL),
 		Origin:      core.OriginAdmin,
 	}
@@ -113,13 +99,13 @@ func (m NewMessage) message() (core.Message, error) {
 		if *m.Priority < 0 || *m.Priority > core.MaxPriority {
 			return out, fmt.Errorf("%w: invalid priority %d: use 0 to %d", core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
 		}
-		out.Priority = uint8(*m.Priority)
+		out.Priority = message.PriorityOf(uint8(*m.Priority))
 	}
 	if m.Delay != nil {
 		if *m.Delay < 0 {
 			return out, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
 		}
-		out.Delay = time.Duration(*m.Delay)
+		out.Delay = core.Exactly(time.Duration(*m.Delay))
 	}
 	for _, a := range m.Attributes {
 		attribute, err := a.attribute()
@@ -217,17 +203,17 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, fmt.Errorf("%w: invalid wait %v: use 0s to %v", core.ErrInvalidArgument, wait, maxReceiveWait)
 	}
 	o := core.ReceiveOptions{
-		Max:        req.Max,
-		MaxBytes:   maxResponseBytes,
-		Visibility: -1,
-		Wait:       time.Duration(req.Wait),
-		AttemptID:  req.AttemptID,
-		Alive:      func() bool { return r.Context().Err() == nil },
+		Max:       req.Max,
+		MaxBytes:  maxResponseBytes,
+		Wait:      time.Duration(req.Wait),
+		AttemptID: req.AttemptID,
+		Alive:     func() bool { return r.Context().Err() == nil },
 	}
 	if req.Visibility != nil {
-		if o.Visibility = time.Duration(*req.Visibility); o.Visibility < 0 {
+		if *req.Visibility < 0 {
 			return 0, nil, fmt.Errorf("%w: visibility must not be negative", core.ErrInvalidArgument)
 		}
+		o.Visibility = core.Exactly(time.Duration(*req.Visibility))
 	}
 	if req.AttemptID != "" {
 		if q, err := a.client.Queue(r.Context(), r.PathValue("queue")); err == nil && q.Config.Kind != core.KindFIFO {

@@ -115,7 +115,7 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	}
 	n.call("DELETE", "/api/v1/topics/bindings?queue=%ff&filter=%ff", "")
 	n.create("q", "")
-	m := core.Message{Body: []byte{0xff}, Delay: -1, Attributes: []core.Attribute{{Name: "Gr\xf6\xdfe", Type: "\xf6", Value: []byte("12")}, {Name: "Gr\xdf\xf6e"}}}
+	m := core.Message{Body: []byte{0xff}, Attributes: []core.Attribute{{Name: "Gr\xf6\xdfe", Type: "\xf6", Value: []byte("12")}, {Name: "Gr\xdf\xf6e"}}}
 	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{m}, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -236,7 +237,7 @@ func (c *Conn) replay(client *core.Client, t topicBinding) error {
 // required message group and deduplication ID if they are missing.
 func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
-		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
+		Body: slices.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {

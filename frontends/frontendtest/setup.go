@@ -82,7 +82,7 @@ func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[st
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := f.Serve(ctx, b, listeners); err != nil {
+		if err := f.Serve(ctx, plugins.BrokerFor(f, b), listeners); err != nil {
 			t.Errorf("the frontend's Serve method failed: %v", err)
 		}
 	})

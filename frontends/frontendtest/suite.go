@@ -8,11 +8,13 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -59,9 +61,10 @@ type Message struct {
 }
 
 const (
-	waitTimeout = time.Minute // generous; only a hung test reaches it
-	queue       = "conformance"
-	keptQueue   = "conformance-kept"
+	waitTimeout   = time.Minute // generous; only a hung test reaches it
+	queue         = "conformance"
+	keptQueue     = "conformance-kept"
+	foreignPrefix = "other-plugin/" // reserved by a plugin that the suite does not run
 )
 
 // Run runs each check as a subtest, with a new plugin and engine.
@@ -69,6 +72,9 @@ func (s Suite) Run(t *testing.T) {
 	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, s.start(t)) })
 	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.startWithVisibility(t, time.Second)) })
 	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
+	t.Run("QueueSizeLimit", func(t *testing.T) { queueSizeLimit(t, s.start(t)) })
+	t.Run("QueueDefaults", func(t *testing.T) { queueDefaults(t, s.start(t)) })
+	t.Run("ReservedQueue", func(t *testing.T) { reservedQueue(t, s.start(t)) })
 	t.Run("Garbage", func(t *testing.T) { garbage(t, s.start(t)) })
 	t.Run("Drain", func(t *testing.T) { drain(t, s.start(t)) })
 	t.Run("DisconnectedWaiterTakesNoLease", func(t *testing.T) { disconnectedWaiter(t, s.start(t)) })
@@ -82,6 +88,7 @@ type fixture struct {
 	Suite
 	t       *testing.T
 	plugin  Plugin
+	entry   *core.Engine // serves the plugin
 	owner   *core.Engine // stores the queues
 	address string
 	stop    func()
@@ -106,7 +113,9 @@ func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixt
 // startTerm opens a new engine and starts the plugin's frontend on it, as a node does each time it becomes the primary.
 func (r *fixture) startTerm() {
 	r.t.Helper()
-	tune := []func(*core.Options){WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) { o.ConfirmLease = r.confirmLease }}
+	tune := []func(*core.Options){WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) {
+		o.ConfirmLease, o.ReservedQueuePrefixes = r.confirmLease, append(o.ReservedQueuePrefixes, foreignPrefix)
+	}}
 	var engine *core.Engine
 	if r.Shards != nil {
 		engine, r.owner = r.Shards(r.t, tune...)
@@ -116,7 +125,7 @@ func (r *fixture) startTerm() {
 	}
 	r.declare(queue)
 	addresses, stop := Serve(r.t, r.plugin, engine)
-	r.address, r.stop = addresses[r.plugin.Listeners()[0].Name], stop
+	r.entry, r.address, r.stop = engine, addresses[r.plugin.Listeners()[0].Name], stop
 }
 
 func (r *fixture) declare(name string) {
@@ -238,6 +247,57 @@ func tooLarge(t *testing.T, r *fixture) {
 	p := r.dial()
 	r.send(p, "small")
 	r.receive(p, "small")
+}
+
+// configure changes the settings of the suite's queue.
+func (r *fixture) configure(edit func(*core.QueueConfig)) {
+	r.t.Helper()
+	_, err := r.entry.Client(core.Principal{}).Configure(r.t.Context(), queue, func(cfg *core.QueueConfig) error {
+		edit(cfg)
+		return nil
+	})
+	if err != nil {
+		r.t.Fatalf("configure queue: %v", err)
+	}
+}
+
+// queueSizeLimit checks that the queue's max_message_size applies, although the plugin's own limit is higher.
+func queueSizeLimit(t *testing.T, r *fixture) {
+	limit := min(1024, r.MaxMessageBytes/4)
+	r.configure(func(cfg *core.QueueConfig) { cfg.MaxMessageBytes = int64(limit) })
+	if err := r.dial().Send(queue, bytes.Repeat([]byte("x"), limit+1)); err == nil {
+		t.Error("a message above the queue's limit was accepted")
+	}
+	if st := r.stats(queue); st.Messages != 0 {
+		t.Errorf("the oversized message was stored: %+v", st)
+	}
+	r.send(r.dial(), strings.Repeat("x", limit/2))
+}
+
+// queueDefaults checks that a message without options gets the default priority and the queue's delay.
+func queueDefaults(t *testing.T, r *fixture) {
+	r.configure(func(cfg *core.QueueConfig) { cfg.Delay = time.Hour })
+	r.send(r.dial(), "plain")
+	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
+	if err != nil || len(got) != 1 {
+		t.Fatalf("Peek returned %d messages and error %v, want one message", len(got), err)
+	}
+	if delayed := got[0].Place.Kind == core.PlaceDelayed; !delayed || got[0].Priority != message.DefaultPriority {
+		t.Errorf("the message has priority %d and delayed=%v, want %d and true", got[0].Priority, delayed, message.DefaultPriority)
+	}
+}
+
+// reservedQueue checks that a client cannot add a message to another plugin's internal queue.
+func reservedQueue(t *testing.T, r *fixture) {
+	const name = foreignPrefix + "session"
+	owner := r.entry.Client(core.Principal{OwnedPrefixes: []string{foreignPrefix}})
+	if _, _, err := owner.Declare(t.Context(), name, core.QueueConfig{}); err != nil {
+		t.Fatalf("declare queue: %v", err)
+	}
+	_ = r.dial().Send(name, []byte("intruder")) // a protocol may take the name for that of a topic, and accept the message
+	if st, err := owner.Stats(t.Context(), name); err != nil || st.Messages != 0 {
+		t.Errorf("the internal queue has %d messages (error %v), want none", st.Messages, err)
+	}
 }
 
 // garbage checks that malformed input closes only the connection that sent it.

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -41,7 +42,7 @@ func serveOn(t testing.TB, name string, ln net.Listener, options ...func(*Plugin
 	for _, option := range options {
 		option(p)
 	}
-	s := newServer(&p.config, p.host, frontendtest.NewEngine(t, frontendtest.WithPlugins(p)))
+	s := newServer(&p.config, p.host, plugins.BrokerFor(p, frontendtest.NewEngine(t, frontendtest.WithPlugins(p))))
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
 	go func() { served <- s.serve(ctx, map[string]net.Listener{name: ln}) }()

@@ -48,7 +48,7 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 // copyMessage returns a deep copy of m, with an extra attribute, for publishing to a session's queue.
 func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Message {
 	out := core.Message{
-		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin, Internal: true,
+		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
 		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if m.Immediate() {

@@ -30,7 +30,6 @@ func (c *conn) targetQueue(topic string) string {
 // because MQTT keeps the messages of each publisher in order. Client IDs that differ only after maxFIFOGroupBytes
 // bytes share a group.
 func (c *conn) addressToQueue(queue string, m *core.Message) {
-	m.Delay = -1 // the queue's own delay applies
 	if strings.HasSuffix(queue, ".fifo") {
 		id := c.decoder.clientID
 		m.Group, m.DedupID = strings.ToValidUTF8(id[:min(len(id), maxFIFOGroupBytes)], ""), core.NewMessageID().String()

@@ -233,7 +233,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		for topic, value := range p.system() {
 			if match.Matches(r.sub.Filter, topic) {
 				m := systemMessage(value)
-				m.Topic, m.Delay, m.Attributes = topic, -1, append(m.Attributes, marker)
+				m.Topic, m.Attributes = topic, append(m.Attributes, marker)
 				r.qos0.messages = append(r.qos0.messages, m)
 			}
 		}

@@ -28,6 +28,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
 )
@@ -192,7 +193,9 @@ func (w *testNode) start() {
 	w.client = w.engine.Client(core.Principal{Broker: true})
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
-	go func() { w.served <- w.plugin.Serve(ctx, w.engine, map[string]net.Listener{"mqtt": w.ln}) }()
+	go func() {
+		w.served <- w.plugin.Serve(ctx, plugins.BrokerFor(w.plugin, w.engine), map[string]net.Listener{"mqtt": w.ln})
+	}()
 }
 
 // stop shuts the node down gracefully.
@@ -337,7 +340,7 @@ func (w *testNode) core(what string, words []string) error {
 		return w.client.Delete(ctx, words[0])
 	case "put":
 		refused := false
-		m := core.Message{Body: []byte(words[1]), Delay: -1, Origin: core.OriginSQS}
+		m := core.Message{Body: []byte(words[1]), Origin: core.OriginSQS}
 		for _, word := range words[2:] {
 			name, value, _ := strings.Cut(word, "=")
 			switch name {

@@ -10,11 +10,12 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 func newTestStore(t *testing.T) *sessionStore {
 	p := New()
-	return newSessionStore(frontendtest.NewEngine(t, frontendtest.WithPlugins(p)), &p.config, discardLogger())
+	return newSessionStore(plugins.BrokerFor(p, frontendtest.NewEngine(t, frontendtest.WithPlugins(p))), &p.config, discardLogger())
 }
 
 func openSession(t *testing.T, store *sessionStore, user string) (s *session, resumed bool) {

@@ -84,7 +84,7 @@ func benchDeliveries(b testing.TB, n int) []core.Delivery {
 	}
 	attributes := []core.Attribute{{Name: "type", Type: "String", Value: []byte("order.created")}, {Name: "n", Type: "Number", Value: []byte("17")}}
 	for range n {
-		if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte(benchBody), Attributes: attributes, Delay: -1}}, nil); err != nil {
+		if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte(benchBody), Attributes: attributes}}, nil); err != nil {
 			b.Fatal(err)
 		}
 	}

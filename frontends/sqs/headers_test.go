@@ -29,7 +29,6 @@ func TestContentTypeAttribute(t *testing.T) {
 		{Body: []byte("none"), Origin: core.OriginSTOMP, Attributes: attributes},
 		{Body: []byte("mqtt"), Origin: core.OriginMQTT, ContentType: "text/plain", Attributes: attributes},
 	} {
-		m.Delay = -1
 		if _, err := e.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{m}, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +60,7 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := core.Message{
-		Body: []byte("x"), Delay: -1, Origin: core.OriginSTOMP,
+		Body: []byte("x"), Origin: core.OriginSTOMP,
 		Attributes: []core.Attribute{{Name: "a\x01\xFF", Value: []byte("v")}},
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{m}, nil); err != nil {

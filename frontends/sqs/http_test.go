@@ -369,12 +369,12 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	} else {
 		_ = conn.Close()
 	}
-	if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte("x"), Delay: -1}}, nil); err != nil {
+	if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte("x")}}, nil); err != nil {
 		t.Fatal(err)
 	}
 	// The client of the waiting long poll has disconnected. The core must detect this and deliver the message to the
 	// receiver below instead.
-	got, err := client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Visibility: -1, Wait: 20 * time.Second}, nil)
+	got, err := client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Wait: 20 * time.Second}, nil)
 	if err != nil || len(got) != 1 {
 		t.Fatalf("the second receiver got %d messages, error %v; want 1 message", len(got), err)
 	}
@@ -406,7 +406,7 @@ func TestPipeliningIsNotADisconnect(t *testing.T) {
 	if _, err := io.WriteString(conn, jsonRequest("ListQueues", "{}")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("x"), Delay: -1}}, nil); err != nil {
+	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("x")}}, nil); err != nil {
 		t.Fatal(err)
 	}
 	br := bufio.NewReader(conn)
@@ -614,7 +614,7 @@ func TestMessagesFromOtherProtocols(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{
-		Body: []byte{0, 0xFF}, Delay: -1, Origin: core.OriginSTOMP,
+		Body: []byte{0, 0xFF}, Origin: core.OriginSTOMP,
 		Attributes: []core.Attribute{
 			{Name: "twice", Value: []byte("first")},
 			{Name: "binary", Value: []byte{0xFF}},

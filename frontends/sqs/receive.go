@@ -93,7 +93,7 @@ func (req *request) growResponse() {
 
 func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 	p := &req.params
-	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Visibility: -1, Wait: -1, Alive: req.alive, Grant: req.grant}
+	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Wait: -1, Alive: req.alive, Grant: req.grant}
 	if p.max.isSet() {
 		if p.max.n < 1 || p.max.n > maxReceive {
 			return o, invalid(p.max.raw, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
@@ -110,7 +110,7 @@ func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 		if v.n < 0 || v.n > maxVisibility {
 			return o, invalidVisibility(v)
 		}
-		o.Visibility = time.Duration(v.n) * time.Second
+		o.Visibility = core.Exactly(time.Duration(v.n) * time.Second)
 	}
 	if p.attemptID != nil {
 		if !validGroup(p.attemptID) {

@@ -194,7 +194,7 @@ func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 	for i := 0; i < backlog; i += batch {
 		var msgs []core.Message
 		for j := range batch {
-			msgs = append(msgs, core.Message{Body: []byte("x"), Group: "g", DedupID: fmt.Sprint(i + j), Delay: -1})
+			msgs = append(msgs, core.Message{Body: []byte("x"), Group: "g", DedupID: fmt.Sprint(i + j)})
 		}
 		if _, err := client.Publish(t.Context(), "q.fifo", msgs, nil); err != nil {
 			t.Fatal(err)
@@ -386,7 +386,7 @@ func TestInFlightLimit(t *testing.T) {
 	}
 	msgs := make([]core.Message, batch)
 	for i := range msgs {
-		msgs[i] = core.Message{Body: []byte("x"), Delay: -1}
+		msgs[i] = core.Message{Body: []byte("x")}
 	}
 	for n := 0; n <= core.MaxInFlight; n += batch {
 		if _, err := client.Publish(t.Context(), "q", msgs, nil); err != nil {

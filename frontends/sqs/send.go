@@ -181,7 +181,8 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 	return nil
 }
 
-// messageLimit returns the maximum message size for q in bytes.
+// messageLimit returns the maximum message size for q in bytes. The core enforces the queue's limit too, but would fail
+// a whole batch instead of one entry.
 func messageLimit(q *core.Queue) int {
 	if n := q.Config.MaxMessageBytes; n > 0 && n < maxMessageBytes {
 		return int(n)
@@ -249,21 +250,21 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	return d, nil
 }
 
+// checkDelay returns the entry's core.Message.Delay.
 func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
-	const queueDelay = -1
 	if !e.delay.isSet() {
-		return queueDelay, nil
+		return 0, nil
 	}
 	if e.delay.n < 0 || e.delay.n > maxDelay {
 		return 0, invalid(e.delay.raw, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
 	}
 	if q.Config.Kind != core.KindFIFO {
-		return time.Duration(e.delay.n) * time.Second, nil
+		return core.Exactly(time.Duration(e.delay.n) * time.Second), nil
 	}
 	if e.delay.n != 0 {
 		return 0, invalid(e.delay.raw, "DelaySeconds", textQueueType)
 	}
-	return queueDelay, nil
+	return 0, nil
 }
 
 func checkGroup(q *core.Queue, e *entry) error {

@@ -192,7 +192,7 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 
 // publish publishes a message as the MQTT frontend would. Go string escapes such as \xNN are decoded.
 func (w *fixture) publish(d *datadriven.TestData) string {
-	m := core.Message{Body: unquote(w.t, d.Input), Origin: core.OriginMQTT, Delay: -1}
+	m := core.Message{Body: unquote(w.t, d.Input), Origin: core.OriginMQTT}
 	for _, a := range d.CmdArgs[2:] {
 		value := unquote(w.t, strings.Join(a.Vals, ","))
 		switch name, isProperty := strings.CutPrefix(a.Key, "+"); {

@@ -127,7 +127,7 @@ func TestRejectionStorm(t *testing.T) {
 	const count = 500
 	var msgs []core.Message
 	for i := range count {
-		msgs = append(msgs, core.Message{Body: []byte(strconv.Itoa(i)), Delay: -1, Group: []string{"", "a", "b"}[i%3]})
+		msgs = append(msgs, core.Message{Body: []byte(strconv.Itoa(i)), Group: []string{"", "a", "b"}[i%3]})
 	}
 	for i := 0; i < count; i += 100 {
 		if _, err := client.Publish(t.Context(), "q", msgs[i:i+100], nil); err != nil {
@@ -284,7 +284,7 @@ func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 	for i := 0; i < count; i += 50 {
 		msgs := make([]core.Message, 50)
 		for j := range msgs {
-			msgs[j] = core.Message{Body: make([]byte, size), Delay: -1, Group: strconv.Itoa(i + j)}
+			msgs[j] = core.Message{Body: make([]byte, size), Group: strconv.Itoa(i + j)}
 		}
 		if _, err := client.Publish(t.Context(), "q", msgs, nil); err != nil {
 			t.Fatal(err)

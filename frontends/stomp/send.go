@@ -158,12 +158,9 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 	return tx.Publish(o.to.queue, o.msg)
 }
 
-// defaultPriority applies to messages without a priority header, as in JMS.
-const defaultPriority = 4
-
 // outgoing converts a SEND frame to a message. The message points into the frame's buffer.
 func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
-	o := outgoing{to: d, msg: core.Message{Body: f.Body, Origin: core.OriginSTOMP, Delay: -1, Priority: defaultPriority}}
+	o := outgoing{to: d, msg: core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}}
 	c.attrs = appendSentDestination(c.attrs[:0], d)
 	for i := range f.Headers {
 		h := &f.Headers[i]
@@ -280,7 +277,7 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	if err != nil || n < 0 {
 		return invalidHeader(h.Name, h.Value, "a number from 0 to 9")
 	}
-	m.Priority = uint8(min(n, core.MaxPriority)) // cap instead of failing: RabbitMQ clients may send up to 255
+	m.Priority = message.PriorityOf(uint8(min(n, core.MaxPriority))) // cap instead of failing: RabbitMQ clients may send up to 255
 	return nil
 }
 
@@ -311,7 +308,7 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")
 	}
-	m.Delay = max(m.Delay, milliseconds(ms))
+	m.Delay = core.Exactly(max(m.Delay, milliseconds(ms)))
 	return nil
 }
 

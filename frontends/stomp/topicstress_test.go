@@ -86,7 +86,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	churn.Wait()
 	// Eventually only the durable subscriptions remain bound.
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		matched, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/x", Messages: []core.Message{{Body: []byte("x"), Delay: -1}}}, nil)
+		matched, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/x", Messages: []core.Message{{Body: []byte("x")}}}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -103,7 +103,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 // The next SUBSCRIBE must deliver those messages, and removing the subscription must still delete the queue.
 func TestDurableSubscriptionIsCompleted(t *testing.T) {
 	address, client := listenAndServe(t)
-	retained := core.TopicPublish{Topic: "t", Retain: true, Messages: []core.Message{{Body: []byte("kept"), Delay: -1}}}
+	retained := core.TopicPublish{Topic: "t", Retain: true, Messages: []core.Message{{Body: []byte("kept")}}}
 	if _, err := client.PublishTopic(t.Context(), retained, nil); err != nil {
 		t.Fatal(err)
 	}

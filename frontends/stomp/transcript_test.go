@@ -106,7 +106,9 @@ func (w *fixture) start(tune ...func(*Plugin)) {
 	p := newPlugin(w.t, tune...)
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
-	go func() { w.served <- p.Serve(ctx, w.engine, map[string]net.Listener{"stomp": w.ln}) }()
+	go func() {
+		w.served <- p.Serve(ctx, plugins.BrokerFor(p, w.engine), map[string]net.Listener{"stomp": w.ln})
+	}()
 }
 
 // stop drains the server and returns how long that took.
@@ -293,7 +295,7 @@ func (w *fixture) declare(d *datadriven.TestData) string {
 }
 
 func (w *fixture) put(d *datadriven.TestData) string {
-	m := core.Message{Body: []byte(d.Input), Delay: -1, Origin: core.OriginSQS}
+	m := core.Message{Body: []byte(d.Input), Origin: core.OriginSQS}
 	for _, a := range d.CmdArgs[1:] {
 		switch a.Key {
 		case "group":
@@ -312,7 +314,7 @@ func (w *fixture) put(d *datadriven.TestData) string {
 }
 
 func (w *fixture) publish(d *datadriven.TestData) string {
-	m := core.Message{Body: []byte(d.Input), Delay: -1, Origin: core.OriginMQTT}
+	m := core.Message{Body: []byte(d.Input), Origin: core.OriginMQTT}
 	for _, a := range d.CmdArgs[1:] {
 		value, err := strconv.Unquote(`"` + a.Vals[0] + `"`)
 		if err != nil {
@@ -338,7 +340,7 @@ func (w *fixture) publish(d *datadriven.TestData) string {
 }
 
 func (w *fixture) take(queue string) string {
-	got, err := w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	got, err := w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1}, nil)
 	if err != nil || len(got) == 0 {
 		return fmt.Sprintf("nothing (%v)\n", err)
 	}

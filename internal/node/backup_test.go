@@ -93,7 +93,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 	c := startCluster(t)
 	c.awaitStandby()
 	c.send(0, "one")
-	got, err := c.nodes[c.primary()].Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	got, err := c.nodes[c.primary()].Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1}, nil)
 	if err != nil || len(got) != 1 {
 		t.Fatalf("received %d messages (error %v), want 1", len(got), err)
 	}

@@ -30,7 +30,7 @@ func bindingsOf(t *testing.T, node *broker.Node) (all []string) {
 func TestConfiguredBindingsAreCreated(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	node := run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "x/+", Queue: "b"})...)
-	res, err := node.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "x/1", Messages: []core.Message{{Body: []byte("hello"), Delay: -1}}}, nil)
+	res, err := node.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "x/1", Messages: []core.Message{{Body: []byte("hello")}}}, nil)
 	if err != nil || res[0].Matched != 2 {
 		t.Fatalf("PublishTopic = %+v, %v; want two matched queues", res, err)
 	}
@@ -47,7 +47,7 @@ func TestConfiguredBindingsAreCreated(t *testing.T) {
 func TestBindingSelectors(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	color := func(value string) core.TopicPublish {
-		m := core.Message{Body: []byte(value), Delay: -1}
+		m := core.Message{Body: []byte(value)}
 		m.Attributes = []core.Attribute{{Kind: core.AttributeUser, Name: "color", Value: []byte(value)}}
 		return core.TopicPublish{Topic: "x", Messages: []core.Message{m}}
 	}

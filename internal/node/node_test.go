@@ -142,7 +142,7 @@ func TestDataSurvivesRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	second := run(t, broker.Data(dir))
-	got, err := second.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	got, err := second.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1}, nil)
 	if err != nil || len(got) != 1 || string(got[0].Body) != "a" {
 		t.Errorf("received %v, %v; want the message that was sent before the restart", got, err)
 	}
@@ -336,7 +336,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	if !errors.Is(err, core.ErrDiskFull) {
 		t.Errorf("sending on a full disk returned %v, want %v", err, core.ErrDiskFull)
 	}
-	got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 2, Visibility: -1}, nil)
+	got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 2}, nil)
 	if err != nil || len(got) != 1 {
 		t.Errorf("Receive: %d messages, %v; want the stored message", len(got), err)
 	}
@@ -353,7 +353,7 @@ func TestFullLogRefusesProducers(t *testing.T) {
 		if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); !errors.Is(err, want) {
 			t.Errorf("sending returned %v, want %v", err, want)
 		}
-		if _, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil); err != nil {
+		if _, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1}, nil); err != nil {
 			t.Errorf("Receive failed: %v", err)
 		}
 	}

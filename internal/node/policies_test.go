@@ -181,7 +181,7 @@ func TestQueueMadeFIFOByPolicyGetsFIFODeadLetterQueue(t *testing.T) {
 		QueueUrl: new("q"), MessageBody: new("m"), MessageGroupId: new("g"), MessageDeduplicationId: new("d"),
 	})
 	noError(t, err)
-	got, err := n.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	got, err := n.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1}, nil)
 	noError(t, err)
 	_, err = n.Client().Settle(t.Context(), "q", []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettleReject}}, nil)
 	noError(t, err)
@@ -262,7 +262,7 @@ func BenchmarkPolicies(b *testing.B) {
 				if _, err := c.Publish(ctx, queue, []core.Message{{Body: make([]byte, 256)}}, nil); err != nil {
 					return err
 				}
-				got, err := c.Receive(ctx, queue, core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+				got, err := c.Receive(ctx, queue, core.ReceiveOptions{Max: 1}, nil)
 				if err != nil {
 					return err
 				}

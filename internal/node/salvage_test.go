@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	internal "github.com/leasemq/broker/internal/node"
 )
 
@@ -50,7 +51,7 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 			for j := range 30 {
 				m := next()
 				if kind != core.KindFIFO {
-					m[0] = core.Message{Body: m[0].Body, Priority: uint8(j % 3), Delay: time.Duration(j%2) * time.Millisecond}
+					m[0] = core.Message{Body: m[0].Body, Priority: message.PriorityOf(uint8(j % 3)), Delay: time.Duration(j%2) * time.Millisecond}
 				}
 				_, err := c.Publish(ctx, name, m, nil)
 				noError(t, err)

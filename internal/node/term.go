@@ -94,7 +94,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 			continue
 		}
 		t.running.Go(func() {
-			err := p.run("Serve", func() error { return frontend.Serve(ctx, t.engine, byName) })
+			err := p.run("Serve", func() error { return frontend.Serve(ctx, plugins.BrokerFor(frontend, t.engine), byName) })
 			if ctx.Err() == nil {
 				t.failed <- cmp.Or(err, fmt.Errorf("plugin %s: Serve returned before the term ended", p.name))
 			}
@@ -102,7 +102,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 	}
 	for p, runner := range implementing[plugins.Runner](n.plugins.enabled) {
 		t.running.Go(func() {
-			if err := p.call("Run", func() error { return runner.Run(ctx, t.engine) }); err != nil && ctx.Err() == nil {
+			if err := p.call("Run", func() error { return runner.Run(ctx, plugins.BrokerFor(runner, t.engine)) }); err != nil && ctx.Err() == nil {
 				n.log.Error("plugin runner failed", "plugin", p.name, "error", err)
 			}
 		})

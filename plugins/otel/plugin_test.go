@@ -113,7 +113,7 @@ func roundTrip(t testing.TB, c *core.Client, msgs []core.Message) []core.Deliver
 	ctx := context.Background()
 	_, err := c.Publish(ctx, "orders", msgs, nil)
 	must(t, err)
-	got, err := c.Receive(ctx, "orders", core.ReceiveOptions{Max: len(msgs), Visibility: -1}, nil)
+	got, err := c.Receive(ctx, "orders", core.ReceiveOptions{Max: len(msgs)}, nil)
 	must(t, err)
 	settlements := make([]core.Settlement, len(got))
 	for i := range got {

@@ -61,9 +61,9 @@ func New(t testing.TB, n int, tune ...func(*core.Options)) *Cluster {
 // Shard returns a shard that has been started.
 func (c *Cluster) Shard(shard int) *Shard { return c.shards[shard] }
 
-// Client returns a client that is connected to the shard and bypasses the ACL.
+// Client returns a client that is connected to the shard, bypasses the ACL and may use every internal queue.
 func (c *Cluster) Client(shard int) *core.Client {
-	return c.shards[shard].Engine.Client(core.Principal{Broker: true})
+	return c.shards[shard].Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}})
 }
 
 // Add adds a running shard to the cluster, and waits until all running shards can reach it.

@@ -69,8 +69,6 @@ func (c *conn) execute(ctx context.Context, line string) (string, error) {
 		return "OK", c.login(ctx, name, arg)
 	case c.client == nil:
 		return "", errors.New("send LOGIN first")
-	case c.client.ReservedQueue(name): // a frontend's internal queue; reject it here, because the ACL does not apply
-		return "", core.ErrForbidden
 	case command == "PUB":
 		return c.publish(context.WithoutCancel(ctx), name, arg)
 	case command == "GET":
@@ -101,7 +99,7 @@ func (c *conn) publish(ctx context.Context, queue, quoted string) (string, error
 	if err != nil {
 		return "", errors.New("the body must be a quoted string")
 	}
-	m := core.Message{Body: []byte(body), Origin: core.OriginPlugin, Delay: -1} // -1: use the queue's delay
+	m := core.Message{Body: []byte(body), Origin: core.OriginPlugin}
 	published, err := c.client.Publish(ctx, queue, []core.Message{m}, nil)
 	if err != nil {
 		return "", err
@@ -115,7 +113,7 @@ func (c *conn) receive(ctx context.Context, queue, timeout string) (string, erro
 		return "", err
 	}
 	deliveries, err := c.client.Receive(ctx, queue, core.ReceiveOptions{
-		Max: 1, Wait: min(wait, time.Minute), Visibility: -1, // -1: use the queue's visibility timeout
+		Max: 1, Wait: min(wait, time.Minute),
 		Alive: func() bool { return frontends.PeerAlive(c.socket) },
 	}, nil)
 	if err != nil || len(deliveries) == 0 {

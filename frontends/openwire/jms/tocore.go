@@ -47,8 +47,8 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		return core.Message{}, fmt.Errorf("%w: properties: %w", core.ErrInvalidArgument, err)
 	}
 	out := core.Message{
-		ID: core.NewMessageID(), Body: body, Origin: core.OriginOpenWire, Delay: -1, Group: m.GroupID,
-		Priority: uint8(min(max(m.Priority, 0), core.MaxPriority)), ContentType: opaqueContentType(m.Kind),
+		ID: core.NewMessageID(), Body: body, Origin: core.OriginOpenWire, Group: m.GroupID, StickyGroup: true,
+		Priority: message.PriorityOf(uint8(min(max(m.Priority, 0), core.MaxPriority))), ContentType: opaqueContentType(m.Kind),
 	}
 	if m.Timestamp > 0 && m.Expiration > m.Timestamp {
 		out.TTL = milliseconds(m.Expiration - m.Timestamp) // independent of the difference between the two clocks
@@ -139,7 +139,7 @@ func setDelay(out *core.Message, p wire.Property, now int64) error {
 	if !ok || ms < 0 || milliseconds(ms) > core.MaxDelay {
 		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, p.Name)
 	}
-	out.Delay = max(out.Delay, milliseconds(ms))
+	out.Delay = core.Exactly(max(out.Delay, milliseconds(ms)))
 	return nil
 }
 
