@@ -73,11 +73,11 @@ func (a *Attachment) attachLocked(q *queue) error {
 		q.use.forwarded.Add(1)
 	}
 	q.use.touch(q, nil)
-	if dp := &q.dispatch; a.options.Ranked {
-		if dp.ranking == nil {
-			dp.ranking = new(ranking)
+	if a.options.Ranked {
+		if q.ranking == nil {
+			q.ranking = new(ranking)
 		}
-		dp.ranking.add(a, dp)
+		q.ranking.add(a, &q.dispatch)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func (a *Attachment) Pause() {
 	if q := a.q; q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if r := q.dispatch.ranking; !a.paused && r.preferential > 0 {
+		if r := q.ranking; !a.paused && r.preferential > 0 {
 			defer r.wake()
 		}
 		a.paused = true
@@ -171,7 +171,7 @@ func (a *Attachment) detach(q *queue) (last bool) {
 		q.use.touch(q, nil)
 	}
 	// A deleted queue has no last subscriber. The caller might otherwise auto-delete a new queue with the same name.
-	return a.options.Ranked && q.dispatch.ranking.remove(a) && !q.deleted
+	return a.options.Ranked && q.ranking.remove(a) && !q.deleted
 }
 
 // admitLocked reports whether a receive from q may take messages now. If another subscriber has precedence, the
@@ -189,7 +189,7 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 	a.paused, a.standby = false, nil
 	// A shard without a partition can hold stranded messages (see Placer), but does not know all subscribers. It must
 	// not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
-	if r := q.dispatch.ranking; !a.closed.Load() &&
+	if r := q.ranking; !a.closed.Load() &&
 		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {
 		return true, nil
 	}
@@ -218,7 +218,7 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if r := q.dispatch.ranking; r != nil {
+	if r := q.ranking; r != nil {
 		n.Ranked = len(r.all)
 	}
 	n.All, n.Forwarded = int(q.use.consumers), int(q.use.forwarded.Load())
@@ -255,17 +255,9 @@ type ranking struct {
 
 func (r *ranking) add(a *Attachment, dp *dispatcher) {
 	r.all = append(r.all, a)
-	if !a.options.preferential() {
-		return
-	}
-	r.preferential++
-	if g := dp.sticky; g != nil {
-		for c := range g.consumers {
-			c.mu.Lock()
-			c.q = nil // makes the consumer join again once sticky groups resume
-			c.mu.Unlock()
-			dp.leaveGroups(c)
-		}
+	if a.options.preferential() {
+		r.preferential++
+		dp.dismissHolders() // they join again once sticky groups resume
 	}
 }
 

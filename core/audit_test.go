@@ -89,17 +89,17 @@ func (q *queue) audit() (errs []error) {
 		check(le.lane == q.lanes.get(le.place), "lease %d points to an unknown lane", s)
 		check(!le.decided, "lease %d still has its decided flag set", s)
 		check(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
-		check(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
+		check(le.recorded || le.session != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
 		switch le.status {
 		case leaseInFlight:
 			inFlight++
-			check((le.owner == nil) == (le.bucket != nil), "lease %d has owner %v and deadline %d, want exactly one of the two", s, le.owner, le.deadline)
+			check((le.session == nil) == (le.bucket != nil), "lease %d has owner %v and deadline %d, want exactly one of the two", s, le.session, le.deadline)
 		case leaseHidden:
 			hidden++
 			check(le.bucket != nil, "lease %d is hidden without a deadline", s)
 		case leaseReturned:
 			returned[le.lane]++
-			check(le.bucket == nil && le.owner == nil, "returned lease %d still has a deadline or owner", s)
+			check(le.bucket == nil && le.session == nil, "returned lease %d still has a deadline or owner", s)
 			if le.lane != nil {
 				check(slices.Contains(le.lane.returned, s), "lease %d is missing from the returned heap", s)
 			} else {

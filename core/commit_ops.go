@@ -196,7 +196,7 @@ func (p *queueOps) checkSends() error {
 	fresh, groups, size := 0, 0, int64(0)
 	for i := range p.pending {
 		if d := &p.pending[i]; !d.copy && d.original == nil && d.sameAs == nil {
-			if err := q.lanes.admitGroup(d, &groups); err != nil {
+			if err := q.lanes.admitGroup(d.lane, &groups); err != nil {
 				return err
 			}
 			fresh++
@@ -215,7 +215,7 @@ func (p *queueOps) checkSends() error {
 		switch {
 		case d.tooLarge(q.rec.Config):
 			d.skip = skipTooLarge
-		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.admitGroup(d, &groups) != nil:
+		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.admitGroup(d.lane, &groups) != nil:
 			d.skip = skipFull
 		default:
 			fresh++
@@ -282,7 +282,7 @@ func (p *queueOps) rollback() {
 	for i := range p.decisions {
 		le := &q.leases.slab[p.decisions[i].index]
 		le.decided = false
-		if !le.recorded && le.owner == nil && le.status == leaseReturned {
+		if !le.recorded && le.session == nil && le.status == leaseReturned {
 			unrecorded = append(unrecorded, p.decisions[i].index)
 		}
 	}

@@ -19,7 +19,7 @@ func newTestSequencer() *sequencer {
 }
 
 func parkWaiter(wq *waitQueue, list *waiterList, want int) *waiter {
-	w := &waiter{ready: func() {}, want: want, options: new(ReceiveOptions)}
+	w := &waiter{ready: func() {}, want: want}
 	wq.park(list, w)
 	return w
 }

@@ -158,7 +158,7 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 		by = Principal{Name: *creator}
 	}
 	c := e.Client(by)
-	if err := e.queueUsage.loadFor(c, cfg.Charge.resource()); err != nil {
+	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
 		return nil, err
 	}
 	e.queueUsage.changing.RLock()

@@ -186,7 +186,7 @@ func Open(o Options) (*Engine, error) {
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)
-	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
+	e.budget.pool, e.bindings.maxBytes = o.Memory, o.BindingBytes
 	e.budget.groups.Capacity, e.budget.leases.Capacity = int(o.GroupBytes/groupBytes), int(o.LeaseBytes/timedLeaseBytes)
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors

@@ -43,28 +43,29 @@ func (t *bindingTable) charge(b *binding, sign int) {
 // admitStored returns an error if the given bindings do not fit in the memory budget for stored bindings. A stricter
 // limit applies to a binding larger than largeBindingBytes: half of the budget must still be free after adding it. This
 // keeps large bindings from crowding out ordinary ones.
-func (m *memoryBudget) admitStored(t *bindingTable, bindings ...*binding) error {
-	used := t.storedBytes.Load()
+func (e *Engine) admitStored(bindings ...*binding) error {
+	used := e.bindings.storedBytes.Load()
 	for _, b := range bindings {
-		size, limit := int64(b.memoryBytes()), m.bindingMax
+		size, limit := int64(b.memoryBytes()), e.bindings.maxBytes
 		if size > largeBindingBytes {
 			limit /= 2
 		}
 		if used += size; limit > 0 && used > limit {
-			return m.refuse()
+			return e.budget.refuse()
 		}
 	}
 	return nil
 }
 
 // admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
-func (m *memoryBudget) admitTransient(session *budget.Account, b *binding) error {
+func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
 	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
-		return m.refuse()
+		return e.budget.refuse()
 	}
 	return nil
 }
 
+// refuse counts a request that is refused for lack of memory, and returns the error for it.
 func (m *memoryBudget) refuse() error { return fmt.Errorf("%w: %w", ErrQuota, m.pool.Refuse()) }
 
 // pageBytes returns the size of a page, that is, how many bytes of messages to read from storage at once. Every lane
@@ -99,11 +100,11 @@ func (ls *laneSet) countGroups(n int) {
 	ls.budget.groups.Set(&ls.share.groups, ls.share.owner, n)
 }
 
-// admitGroup returns an error if message d would start a new message group and there is no memory for another group.
+// admitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for another group.
 // One publish can start several groups, so the caller passes the same counter, started, for all of its messages.
 // admitGroup increments the counter for each new group.
-func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
-	if d.lane.Kind != PlaceGroup || d.original != nil || d.sameAs != nil || ls.byPlace[d.lane] != nil {
+func (ls *laneSet) admitGroup(p Place, started *int) error {
+	if p.Kind != PlaceGroup || ls.byPlace[p] != nil {
 		return nil
 	}
 	if *started++; ls.budget.groups.Allows(&ls.share.groups, ls.share.owner, len(ls.byPlace)+*started) {

@@ -18,7 +18,7 @@ type Owner struct {
 	queued atomic.Int64 // total size of the messages in the session's memory queues
 
 	mu       sync.Mutex
-	leases   map[*queue]map[Seq]struct{}
+	leases   map[*queue]*sessionLeases
 	queues   []*queue // memory queues that are deleted when the session ends
 	released bool
 }
@@ -44,36 +44,30 @@ func (o *Owner) Released() bool {
 	return o.released
 }
 
-// add records a lease. The caller holds o.mu.
-func (o *Owner) add(q *queue, s Seq) {
-	if o.leases == nil {
-		o.leases = make(map[*queue]map[Seq]struct{})
-	}
-	m := o.leases[q]
-	if m == nil {
-		m = make(map[Seq]struct{})
-		o.leases[q] = m
-	}
-	m[s] = struct{}{}
-	o.Account.Add(leaseBytes)
-}
-
-func (o *Owner) drop(q *queue, s Seq) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
+// leasesIn returns the session's leases in q. The caller holds o.mu.
+func (o *Owner) leasesIn(q *queue) *sessionLeases {
 	held := o.leases[q]
-	before := len(held)
-	delete(held, s)
-	o.Account.Add((len(held) - before) * leaseBytes)
+	if held == nil {
+		if o.leases == nil {
+			o.leases = make(map[*queue]*sessionLeases)
+		}
+		held = newSessionLeases(o.Account)
+		o.leases[q] = held
+	}
+	return held
 }
 
 // forget removes the owner's references to a memory queue that Client.Delete has deleted.
 func (o *Owner) forget(q *queue) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.queues = slices.DeleteFunc(o.queues, func(have *queue) bool { return have == q })
-	o.Account.Add(-len(o.leases[q]) * leaseBytes)
-	delete(o.leases, q)
+	if held := o.leases[q]; held != nil {
+		held.forget()
+		delete(o.leases, q)
+	}
 }
 
 // ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes the
@@ -93,30 +87,23 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(MessageKey) bool) error {
 		q.deleteMemory()
 	}
 	for q, held := range leases {
-		if len(held) == 0 {
-			// The session has no leases to release in q. The engine may even have evicted q from memory.
-			continue
-		}
-		seqs := make([]Seq, 0, len(held))
-		for s := range held {
-			seqs = append(seqs, s)
-		}
-		slices.Sort(seqs)
-		if err := q.release(o, seqs, failed); err != nil {
+		if err := q.release(held, failed); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (q *queue) release(o *Owner, seqs []Seq, failed func(MessageKey) bool) error {
+// release requeues the leases of a session that has ended.
+func (q *queue) release(held *sessionLeases, failed func(MessageKey) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.deleted || q.evicted {
+	seqs := held.sorted()
+	if len(seqs) == 0 || q.deleted || q.evicted {
 		return nil
 	}
 	return q.requeueLocked(seqs, func(le *lease) bool {
-		if le.owner != o {
+		if le.session != held {
 			return false
 		}
 		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.seq}) {
@@ -140,7 +127,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked, because stateAt reads le.owner
+		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked, because stateAt reads le.session
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -160,8 +147,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 // delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
-	le.owner = o
-	o.add(q, le.seq)
+	o.leasesIn(q).add(le)
 	p.state = le.stateAt(0)
 	if q.memory != nil {
 		return

@@ -94,7 +94,7 @@ func (r *queueRecord) partitionLimit(limit int64) int64 {
 }
 
 // checkBindable returns an error if a topic cannot copy messages to the queue. Topics exist only on the home shard.
-func (r *queueRecord) checkBindable() error {
+func checkBindable(r *queueRecord) error {
 	switch p := r.Placement; {
 	case p == nil:
 		return nil

@@ -343,8 +343,10 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	}
 	groups := 0
 	for i := range pending {
-		if err := q.lanes.admitGroup(&pending[i], &groups); err != nil {
-			return nil, err
+		if d := &pending[i]; d.original == nil && d.sameAs == nil {
+			if err := q.lanes.admitGroup(d.lane, &groups); err != nil {
+				return nil, err
+			}
 		}
 	}
 	if fresh == 0 && async == nil {
@@ -448,7 +450,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
 			q.journal.touchLane(batch, l)
 			w := q.dispatch.waiters.plain.first
-			if w != nil && w.options.Owner != nil && q.journal.state.Messages <= maxEarlyWatermarkMessages {
+			if w != nil && w.demand.session && q.journal.state.Messages <= maxEarlyWatermarkMessages {
 				// A session is waiting, and a delivery to a session needs a durable watermark. Raise the watermark in
 				// the same commit as the message, so that the delivery does not have to wait for a second commit.
 				q.journal.cover(batch, d.seq)

@@ -15,6 +15,7 @@ type queue struct {
 	id     QID                         // permanent ID of the queue, unchanged by purges
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
+	owner  *Owner                      // session that owns a memory queue
 	meter  *meter
 
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
@@ -36,7 +37,8 @@ type queue struct {
 	leases   leaseTable
 	lanes    laneSet
 	dispatch dispatcher
-	pager    *pager // nil until first needed; use pagerLocked
+	ranking  *ranking // nil until the first ranked subscriber attaches
+	pager    *pager   // nil until first needed; use pagerLocked
 	journal  journal
 	ages     ageTracker
 	dedup    dedupOverlay
@@ -227,4 +229,12 @@ func (q *queue) degradeLocked(err error) {
 // logUnreadable logs a message that could not be read from storage.
 func (q *queue) logUnreadable(r Ref, err error) {
 	q.engine.life.logError("failed to read message", err, "queue", q.name, "message", r)
+}
+
+// wakeAllLocked wakes every waiting receive, including those of subscribers that do not have precedence.
+func (q *queue) wakeAllLocked() {
+	if q.ranking != nil {
+		q.ranking.wakeFollowers(nil)
+	}
+	q.dispatch.wakeAll()
 }

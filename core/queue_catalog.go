@@ -173,7 +173,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := e.life.checkServing(); err != nil {
 		return Queue{}, false, err
 	}
-	if err := e.queueUsage.loadFor(c, cfg.Charge.resource()); err != nil {
+	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
 		return Queue{}, false, err
 	}
 	e.queueUsage.changing.RLock()
@@ -210,7 +210,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 
 // create stores and registers a new queue. The caller holds e.loadMu.
 func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
-	if err := e.budget.admitStored(&e.bindings, bound...); err != nil {
+	if err := e.admitStored(bound...); err != nil {
 		return Queue{}, nil, err
 	}
 	now := e.clock.Now()
@@ -222,7 +222,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	}
 	err := e.place(rec, nil)
 	if err == nil && len(bound) > 0 {
-		err = rec.checkBindable()
+		err = checkBindable(rec)
 	}
 	if err == nil {
 		err = e.queueUsage.take(rec)
@@ -375,7 +375,7 @@ func (q *queue) storeRecordLocked(rec *queueRecord) (*commit, error) {
 	q.applyRecordLocked(rec)
 	e.definitionChanged(rec)
 	if !e.placement(rec).equal(e.placement(old)) {
-		q.dispatch.wakeAll() // waiting receives must also watch the new partitions
+		q.wakeAllLocked() // waiting receives must also watch the new partitions
 	}
 	return done, nil
 }
@@ -508,7 +508,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		e.meters.remove(name, q.meter)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
-		q.dispatch.wakeAll()
+		q.wakeAllLocked()
 		return nil
 	})
 	switch {
@@ -516,7 +516,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		return nil, err
 	case memory != nil:
 		memory.deleteMemory()
-		memory.memory.owner.forget(memory)
+		memory.owner.forget(memory)
 		return nil, nil
 	}
 	c.auditChange("queue.delete", name)

@@ -25,7 +25,7 @@ func popFirst[T any](ring []*T) []*T {
 // A message that keeps being redelivered (a poison message) could starve the messages behind it. To prevent starvation,
 // deliveries alternate between the poison message and the others. Sticky groups are exempt, because their messages must
 // stay in order.
-func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, findResult) {
+func (dp *dispatcher) next(now int64, to *groupHolder, left fairShare) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
 		return c, f
@@ -43,7 +43,7 @@ func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, 
 //
 // On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
 // therefore alternates between the delayed lane and the other lanes.
-func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (candidate, findResult) {
+func (dp *dispatcher) nextInOrder(now int64, to *groupHolder, left fairShare) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
 			return dp.nextInRings(now, to, left)
@@ -70,7 +70,7 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (cand
 
 // nextBehind returns another message to deliver when lane l starts with a poison message (a message that keeps being
 // redelivered). A nil l means the delayed lane.
-func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left fairShare) (candidate, findResult) {
+func (dp *dispatcher) nextBehind(l *lane, now int64, to *groupHolder, left fairShare) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
 	}
@@ -87,7 +87,7 @@ func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left fairShar
 	return dp.lanes.nextInWindow(dp.lanes.tail)
 }
 
-func (dp *dispatcher) nextInRings(now int64, to *Consumer, left fairShare) (candidate, findResult) {
+func (dp *dispatcher) nextInRings(now int64, to *groupHolder, left fairShare) (candidate, findResult) {
 	if to != nil {
 		return dp.sticky.next(to, left)
 	}
@@ -119,7 +119,7 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 // priority lane is an exception: it keeps the turn as long as it has ready messages.
 //
 // The result is true if this delivery assigned the message's group to the receiving consumer.
-func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
+func (dp *dispatcher) rotate(c *candidate, to *groupHolder, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():
 		dp.selectors.rotate(c.cl)

@@ -19,7 +19,6 @@ type dispatcher struct {
 	waiters   waitQueue
 	selectors selectorSet
 	sticky    *stickyGroups // nil unless the queue has a sticky Consumer
-	ranking   *ranking      // nil until the first ranked subscriber attaches
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See dispatcher.next.
 	skipPoison bool
@@ -263,21 +262,6 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups stops further deliveries from the FIFO groups of the picked messages.
-//
-// It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
-func (dp *dispatcher) blockGroups(picks []pick) {
-	if !dp.lanes.fifo() {
-		return
-	}
-	for i := range picks {
-		if le := &dp.lanes.leases.slab[picks[i].index]; le.status == leaseInFlight && le.lane != nil {
-			le.lane.block(le.seq)
-		}
-	}
-	dp.skipBlocked()
-}
-
 // nextDueAt returns the time at which the queue's timer must fire because a message's delay ends. It returns 0 if no
 // delayed message needs the timer.
 func (dp *dispatcher) nextDueAt() int64 {
@@ -316,7 +300,7 @@ func (dp *dispatcher) resume(now int64) (n int) {
 func (dp *dispatcher) recheckDelays() { dp.wake(dp.resume(math.MaxInt64)) }
 
 // joinGroups registers a consumer for sticky message groups. It creates dp.sticky for the first such consumer.
-func (dp *dispatcher) joinGroups(c *Consumer) {
+func (dp *dispatcher) joinGroups(c *groupHolder) {
 	if dp.sticky == nil {
 		dp.sticky = newStickyGroups(dp.lanes, &dp.waiters, dp.dropIfEmpty)
 	}
@@ -325,7 +309,7 @@ func (dp *dispatcher) joinGroups(c *Consumer) {
 
 // leaveGroups unregisters a consumer of sticky message groups. dp.sticky is discarded when the last such consumer
 // leaves.
-func (dp *dispatcher) leaveGroups(c *Consumer) {
+func (dp *dispatcher) leaveGroups(c *groupHolder) {
 	g := dp.sticky
 	if g == nil || !g.leave(c) {
 		return
@@ -339,4 +323,13 @@ func (dp *dispatcher) leaveGroups(c *Consumer) {
 		dp.dropIfEmpty(l)
 	}
 	dp.sweepRing()
+}
+
+// dismissHolders unregisters every consumer of sticky message groups.
+func (dp *dispatcher) dismissHolders() {
+	if g := dp.sticky; g != nil {
+		for c := range g.consumers {
+			dp.leaveGroups(c)
+		}
+	}
 }

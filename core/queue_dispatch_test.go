@@ -47,7 +47,7 @@ func addDurable(dp *dispatcher, groups ...string) {
 
 // wantTaken takes every message available to the consumer and compares the sequence numbers with want. The groups
 // argument limits how many unassigned message groups the consumer may claim.
-func wantTaken(t *testing.T, dp *dispatcher, to *Consumer, groups int, want ...Seq) {
+func wantTaken(t *testing.T, dp *dispatcher, to *groupHolder, groups int, want ...Seq) {
 	t.Helper()
 	var got []Seq
 	for {
@@ -99,7 +99,7 @@ func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
 
 func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
 	dp := newTestDispatcher(KindStandard)
-	first, second := new(Consumer), new(Consumer)
+	first, second := new(groupHolder), new(groupHolder)
 	dp.joinGroups(first)
 	dp.joinGroups(second)
 	addDurable(dp, "a", "b")

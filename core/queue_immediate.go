@@ -38,20 +38,6 @@ func (dp *dispatcher) expireUnattended() {
 	}
 }
 
-// setReturning records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
-// so that TTLImmediate messages do not expire between the two receives. Pass nil to stop counting the consumer.
-func (w *Watch) setReturning(q *queue) {
-	if w.returning == q {
-		return
-	}
-	if w.returning != nil {
-		w.returning.dispatch.returning.Add(-1)
-	}
-	if w.returning = q; q != nil {
-		q.dispatch.returning.Add(1)
-	}
-}
-
 // attended reports whether a consumer is ready to take messages.
 func (dp *dispatcher) attended() bool {
 	return dp.returning.Load() != 0 || dp.waiters.wakeups.waiters != 0 || dp.parked() != 0

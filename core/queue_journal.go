@@ -229,7 +229,7 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 		}
 		n++
 		_, le := j.lanes.leases.find(m.seq)
-		if le != nil && le.nonce == m.nonce && le.status != leaseDeleting && (le.owner != nil || !le.recorded) {
+		if le != nil && le.nonce == m.nonce && le.status != leaseDeleting && (le.session != nil || !le.recorded) {
 			late = append(late, le)
 		}
 	}

@@ -65,9 +65,9 @@ type lane struct {
 	paging       bool  // a page read is in progress
 	deleted      []Seq // messages deleted during that read; the read may still return them
 	inRing       bool
-	inStickyRing bool      // the lane is listed in stickyGroups.free or in Consumer.ring
-	holder       *Consumer // sticky consumer assigned to this group
-	asleep       bool      // waiting in laneSet.sleeping for the FIFO queue's delay to end
+	inStickyRing bool         // the lane is listed in stickyGroups.free or in groupHolder.ring
+	holder       *groupHolder // sticky consumer assigned to this group
+	asleep       bool         // waiting in laneSet.sleeping for the FIFO queue's delay to end
 
 	deltaBatch uint64
 	deltaIndex int

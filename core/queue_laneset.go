@@ -44,7 +44,6 @@ type queueTimer interface {
 type memoryBudget struct {
 	windowMax   int64
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
-	bindingMax  int64        // see Options.BindingBytes
 	pool        *budget.Pool // may be nil
 	// returnedMax limits how many requeued messages per lane keep their leases in memory. Further leases are spilled:
 	// they exist only in storage.

@@ -2,8 +2,10 @@ package core
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 )
@@ -24,10 +26,10 @@ const (
 type lease struct {
 	seq      Seq
 	place    Place
-	lane     *lane  // nil if the message is in the delayed lane
-	owner    *Owner // session that holds the lease; nil if the lease has a visibility timeout
-	deadline int64  // Unix milliseconds; 0 if none
-	batch    uint64 // batch that last changed the delivery record
+	lane     *lane          // nil if the message is in the delayed lane
+	session  *sessionLeases // nil if the lease has a visibility timeout
+	deadline int64          // Unix milliseconds; 0 if none
+	batch    uint64         // batch that last changed the delivery record
 
 	firstReceived int64
 	receivedAt    int64 // time of the latest receive; 0 if the lease was restored from storage
@@ -53,6 +55,42 @@ type lease struct {
 	bucket     *bucket
 }
 
+// sessionLeases lists the leases that one session holds in a queue, and charges them to the session's memory account. It
+// is guarded by the queue's lock.
+type sessionLeases struct {
+	account *budget.Account
+	seqs    map[Seq]struct{}
+}
+
+// newSessionLeases returns an empty list. The account may be nil.
+func newSessionLeases(account *budget.Account) *sessionLeases {
+	return &sessionLeases{account: account, seqs: make(map[Seq]struct{})}
+}
+
+// add gives le to the session.
+func (s *sessionLeases) add(le *lease) {
+	le.session, s.seqs[le.seq] = s, struct{}{}
+	s.account.Add(leaseBytes)
+}
+
+// sorted returns the sequence numbers of the leased messages in ascending order.
+func (s *sessionLeases) sorted() []Seq { return slices.Sorted(maps.Keys(s.seqs)) }
+
+// forget drops all leases at once, after the queue has been deleted.
+func (s *sessionLeases) forget() {
+	s.account.Add(-len(s.seqs) * leaseBytes)
+	clear(s.seqs)
+}
+
+// leaveSession takes the lease away from its session, if it has one.
+func (l *lease) leaveSession() {
+	if s := l.session; s != nil {
+		delete(s.seqs, l.seq)
+		s.account.Add(-leaseBytes)
+		l.session = nil
+	}
+}
+
 // setsMany is the value of lease.sets for a delivery record that may have been written more than once. Such a record
 // needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const setsMany = 2
@@ -70,15 +108,15 @@ func (l *lease) stateAt(visibleAt int64) MessageState {
 		VisibleAt: visibleAt, FirstReceived: l.firstReceived,
 		Receives: l.receives, Failures: l.failures, Nonce: l.nonce,
 	}
-	if l.owner != nil {
+	if l.session != nil {
 		st.Flags = change.StateSession
 	}
 	return st
 }
 
-// undoReceive restores the counters that the latest receive changed. Call it before removing the lease from its owner.
+// undoReceive restores the counters that the latest receive changed. Call it before removing the lease from its session.
 func (l *lease) undoReceive() {
-	if l.owner == nil && l.failures > 0 {
+	if l.session == nil && l.failures > 0 {
 		l.failures-- // a receive with a visibility timeout counts its failure in advance
 	}
 	if l.receives > 0 {

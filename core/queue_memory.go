@@ -6,6 +6,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
@@ -29,12 +30,18 @@ const (
 // Messages that have never been received are kept in lane.win instead.
 type memoryBuffer struct {
 	pool       *budget.Pool
-	owner      *Owner
-	onOverflow func()         // called once when OverflowClose closes the queue
-	closed     bool           // the queue overflowed and accepts no more messages
-	leased     map[Seq][]byte // records of messages that have a lease
-	prefetch   int            // see Attachment.SetPrefetch
-	takenAt    int64          // when the subscriber last took a message, in Unix milliseconds
+	account    *budget.Account // of the session that owns the queue
+	queued     *atomic.Int64   // total size of the messages in that session's memory queues
+	onOverflow func()          // called once when OverflowClose closes the queue
+	closed     bool            // the queue overflowed and accepts no more messages
+	leased     map[Seq][]byte  // records of messages that have a lease
+	prefetch   int             // see Attachment.SetPrefetch
+	takenAt    int64           // when the subscriber last took a message, in Unix milliseconds
+}
+
+// newMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of memoryBuffer.
+func newMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func()) *memoryBuffer {
+	return &memoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow, prefetch: DefaultMemoryMessages}
 }
 
 // readyGraceMS is how long a subscriber counts as ready after it took a message. The grace period is needed because
@@ -67,7 +74,7 @@ func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64)
 // mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
 func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
 	return tail.win.len() > 1 && tail.win.bytes > guaranteedMemoryBytes && cfg.Overflow == OverflowDropOldest &&
-		m.owner.Account.OverShare()
+		m.account.OverShare()
 }
 
 // hold counts a new message toward the memory of the session that owns the queue.
@@ -75,17 +82,17 @@ func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
 // The session is evicted if the total size of its memory queues exceeds maxSessionBytes or three times this queue's
 // MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
 func (m *memoryBuffer) hold(cfg *QueueConfig, rec []byte) {
-	m.owner.Account.Hold(rec, queuedBytes)
-	if total := m.owner.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
-		m.owner.Account.Evict()
+	m.account.Hold(rec, queuedBytes)
+	if total := m.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
+		m.account.Evict()
 	}
 }
 
 // release undoes hold. It ignores a nil record.
 func (m *memoryBuffer) release(rec []byte) {
 	if rec != nil {
-		m.owner.Account.Release(rec, queuedBytes)
-		m.owner.queued.Add(-message.CountedBytes(rec))
+		m.account.Release(rec, queuedBytes)
+		m.queued.Add(-message.CountedBytes(rec))
 	}
 }
 
@@ -144,6 +151,16 @@ func (m *memoryBuffer) addLeased(e *entry) {
 func (m *memoryBuffer) dropLeased(s Seq) {
 	m.release(m.leased[s])
 	delete(m.leased, s)
+}
+
+// clear releases all messages of the queue, whose only lane is tail.
+func (m *memoryBuffer) clear(tail *lane) {
+	for s := range m.leased {
+		m.dropLeased(s)
+	}
+	for tail.win.len() > 0 {
+		m.release(tail.win.pop().rec)
+	}
 }
 
 // peek visits the messages of a memory queue, in two passes:
@@ -231,7 +248,7 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 			e.life.background(closed)
 		}
 	}
-	q.memory = &memoryBuffer{pool: e.budget.pool, owner: o, onOverflow: notify, prefetch: DefaultMemoryMessages}
+	q.owner, q.memory = o, newMemoryBuffer(e.budget.pool, o.Account, &o.queued, notify)
 	info := q.infoLocked()
 	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)
@@ -254,21 +271,16 @@ func (q *queue) deleteMemory() {
 	q.engine.bindings.removeQueue(nil, q.id)
 	q.clearMemoryLocked(discard.SubscriptionEnded)
 	q.deleted, q.lanes.closed = true, true
-	q.dispatch.wakeAll()
+	q.wakeAllLocked()
 	q.engine.meters.remove(q.name, q.meter)
 	q.engine.queues.remove(q)
-	q.memory.owner.Account.Add(-memoryQueueBytes)
+	q.owner.Account.Add(-memoryQueueBytes)
 }
 
 // clearMemoryLocked discards all messages.
 func (q *queue) clearMemoryLocked(reason discard.Reason) {
 	q.engine.discards.Add(reason, q.name, q.journal.state.Messages)
-	for s := range q.memory.leased {
-		q.memory.dropLeased(s)
-	}
-	for w := &q.lanes.tail.win; w.len() > 0; {
-		q.memory.release(w.pop().rec)
-	}
+	q.memory.clear(q.lanes.tail)
 	q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
 	q.resetLocked()
 }

@@ -83,7 +83,7 @@ func (pg *pager) readMore(c *candidate) error {
 //
 // A receive stops reading storage as soon as it has one message, so any further messages must already be in memory.
 // readAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages.
-func (pg *pager) readAhead(limit int, to *Consumer) error {
+func (pg *pager) readAhead(limit int, to *groupHolder) error {
 	ring := func() []*lane {
 		switch {
 		case to == nil:
@@ -275,8 +275,9 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 // leaseOf returns the index of the lease that a receipt refers to, or -1 if the message no longer exists.
 //
 // The message may still exist although its lease was dropped to save memory or was lost in a crash. In that case,
-// leaseOf rebuilds the lease.
-func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
+// leaseOf rebuilds the lease. If needsLease is set, it does so only from a delivery record, and otherwise returns
+// ErrNotInFlight.
+func (pg *pager) leaseOf(r *Receipt, needsLease bool) (int32, error) {
 	if r.Ref.QID != pg.qid {
 		return -1, nil // the queue was purged
 	}
@@ -311,9 +312,7 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt
-	// from Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
-	case action > SettleExtend, action == SettleExtend && r.Receives == 0:
+	case needsLease:
 		return -1, ErrNotInFlight
 	}
 	return pg.dispatch.adopt(r, l, rec, st, recorded), nil

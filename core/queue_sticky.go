@@ -3,99 +3,39 @@ package core
 import (
 	"container/list"
 	"slices"
-	"sync"
-	"sync/atomic"
 )
 
 // maxIdleGroups limits how many empty message groups of a queue stay assigned to their consumers. When there are more,
 // the group that has been empty longest is unassigned.
 const maxIdleGroups = 4096
 
-// Consumer identifies a receiver for sticky message groups on a standard queue. Once a Consumer receives a message of a
-// group, no other Consumer gets that group's messages. This rule does not apply to:
-//   - receives with a selector
-//   - receives without a Consumer
-//   - delayed messages
-//   - queues that have an exclusive or priority subscriber; see AttachOptions
-//
-// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
-// is safe to call concurrently.
-type Consumer struct {
-	mu     sync.Mutex // must be taken after all other engine locks
-	q      *queue     // queue that the consumer last joined
-	closed bool
-
-	router atomic.Pointer[Router] // set once the consumer has received through a router
-
-	// Guarded by q.mu.
-	held map[*lane]struct{}
-	ring []*lane // this consumer's message groups that may have a ready message, in round-robin order
+// groupHolder is the state of a sticky consumer within one queue. It is guarded by the queue's lock.
+type groupHolder struct {
+	held map[*lane]struct{} // nil unless the consumer is registered
+	ring []*lane            // this consumer's message groups that may have a ready message, in round-robin order
 	// turn decides where the next receive looks first. It cycles through this consumer's groups, the unassigned groups
 	// and the messages without a group.
 	turn   int
 	waiter *waiter // the consumer's waiting receive, or nil
 }
 
-// NewConsumer returns a consumer with no message groups assigned to it.
-func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
-
-// Close makes the consumer's message groups available to other consumers. To keep each group in order, settle the
-// consumer's in-flight messages, or release the Owner that holds them, before calling Close.
-func (c *Consumer) Close() {
-	c.mu.Lock()
-	q := c.q
-	c.q, c.closed = nil, true
-	c.mu.Unlock()
-	if r := c.router.Load(); r != nil {
-		(*r).CloseConsumer(c)
-	}
-	if q != nil {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.dispatch.leaveGroups(c)
-	}
-}
-
-// Closed reports whether Close has been called.
-func (c *Consumer) Closed() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.closed
-}
-
-// CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
-// The receipt r identifies a delivery from that group.
-func (c *Consumer) CloseGroup(r Receipt) {
-	if router := c.router.Load(); router != nil {
-		(*router).CloseGroup(c, r)
-	}
-	c.mu.Lock()
-	q := c.q
-	c.mu.Unlock()
-	if q == nil || int(r.Shard) != q.engine.shard {
-		return
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if g := q.dispatch.sticky; g != nil && q.journal.qid == r.Ref.QID && g.unassign(c, r.Ref.Place) {
-		q.dispatch.schedule(q.lanes.get(r.Ref.Place))
-	}
-}
+// joined reports whether the consumer is registered; see dispatcher.joinGroups.
+func (c *groupHolder) joined() bool { return c.held != nil }
 
 // stickyGroups assigns the message groups of a queue to consumers. Each group is a lane.
 //
 // Lanes with a ready message are kept in round-robin lists (rings), so a receive never has to search for one:
-//   - Consumer.ring holds the lanes assigned to that consumer.
+//   - groupHolder.ring holds the lanes assigned to that consumer.
 //   - stickyGroups.free holds the unassigned lanes.
-//   - laneSet.ring holds both kinds, for receives that have no Consumer.
+//   - laneSet.ring holds both kinds, for receives that have no sticky consumer.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
-	onIdle  func(*lane) // frees a lane if it is empty; called when the lane leaves g.free or a Consumer.ring
+	onIdle  func(*lane) // frees a lane if it is empty; called when the lane leaves g.free or a groupHolder.ring
 
-	consumers map[*Consumer]struct{}
+	consumers map[*groupHolder]struct{}
 	free      []*lane
-	scheduled int // total number of lanes in stickyGroups.free and in every Consumer.ring
+	scheduled int // total number of lanes in stickyGroups.free and in every groupHolder.ring
 
 	// idle remembers the consumer of each message group that is currently empty. Its values are elements of g.order.
 	idle  map[Place]*list.Element
@@ -104,13 +44,13 @@ type stickyGroups struct {
 
 type idleGroup struct {
 	place Place
-	by    *Consumer
+	by    *groupHolder
 }
 
 func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *stickyGroups {
 	g := &stickyGroups{
 		lanes: lanes, waiters: wq, onIdle: onIdle,
-		consumers: make(map[*Consumer]struct{}), idle: make(map[Place]*list.Element),
+		consumers: make(map[*groupHolder]struct{}), idle: make(map[Place]*list.Element),
 	}
 	for _, l := range lanes.ring {
 		g.schedule(l)
@@ -119,7 +59,7 @@ func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *stickyG
 }
 
 // join registers a consumer. A consumer that is already registered keeps its message groups.
-func (g *stickyGroups) join(c *Consumer) {
+func (g *stickyGroups) join(c *groupHolder) {
 	if _, in := g.consumers[c]; !in {
 		c.held, c.ring, c.waiter = make(map[*lane]struct{}), nil, nil
 		g.consumers[c] = struct{}{}
@@ -127,7 +67,7 @@ func (g *stickyGroups) join(c *Consumer) {
 }
 
 // leave removes a consumer and unassigns its message groups. It returns true if that was the last consumer.
-func (g *stickyGroups) leave(c *Consumer) (last bool) {
+func (g *stickyGroups) leave(c *groupHolder) (last bool) {
 	if _, in := g.consumers[c]; !in {
 		return false
 	}
@@ -155,25 +95,6 @@ func (g *stickyGroups) forget(k *list.Element) {
 	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// stickyConsumerLocked makes o.Consumer eligible for the queue's message groups, and returns o.Consumer. It returns nil
-// if this receive does not use sticky groups.
-func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
-	c := o.Consumer
-	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard || q.dispatch.ranking.suspendsStickyGroups() {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil
-	}
-	if c.q != q || q.dispatch.sticky == nil {
-		c.q = q
-		q.dispatch.joinGroups(c)
-	}
-	return c
-}
-
 // share returns how many unassigned message groups one receive may claim. The limit spreads the groups evenly across
 // consumers.
 func (g *stickyGroups) share() int {
@@ -182,12 +103,12 @@ func (g *stickyGroups) share() int {
 
 // available reports whether c may have a message to receive. If c is nil, it considers only unassigned groups and
 // ungrouped messages.
-func (g *stickyGroups) available(c *Consumer) bool {
+func (g *stickyGroups) available(c *groupHolder) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
 
 // unassign takes a message group away from consumer c and reports whether the group's lane must be rescheduled.
-func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
+func (g *stickyGroups) unassign(c *groupHolder, p Place) bool {
 	if k := g.idle[p]; k != nil && k.Value.(idleGroup).by == c {
 		g.forget(k)
 	}
@@ -253,7 +174,7 @@ func (g *stickyGroups) unschedule(ring *[]*lane) {
 
 // next returns the next message for consumer c. Three sources take turns: the groups assigned to c, unassigned groups,
 // and messages without a group.
-func (g *stickyGroups) next(c *Consumer, left fairShare) (candidate, findResult) {
+func (g *stickyGroups) next(c *groupHolder, left fairShare) (candidate, findResult) {
 	const sources = 3
 	for i := range sources {
 		ring := &c.ring
@@ -283,7 +204,7 @@ func (g *stickyGroups) next(c *Consumer, left fairShare) (candidate, findResult)
 
 // rotate ends lane l's turn in the round-robin order. The delivered argument says whether consumer c got a message from
 // l. If it did and l's message group had no consumer yet, rotate assigns the group to c and returns true.
-func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool) {
+func (g *stickyGroups) rotate(c *groupHolder, l *lane, delivered bool) (first bool) {
 	if delivered {
 		c.turn++
 	}

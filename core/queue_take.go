@@ -13,7 +13,7 @@ import (
 //   - the messages to dead-letter
 //   - the reason it stopped
 //   - the lane to read next, if that reason is needPage
-func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, deadLetters bool, picks []pick) ([]pick, []Seq, findResult, candidate) {
+func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *groupHolder, deadLetters bool, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
 	now := q.engine.clock.Now()
@@ -247,4 +247,19 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		done = nil
 	}
 	return done, nil
+}
+
+// blockGroupsLocked stops further deliveries from the FIFO groups of the picked messages.
+//
+// It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
+func (q *queue) blockGroupsLocked(picks []pick) {
+	if !q.lanes.fifo() {
+		return
+	}
+	for i := range picks {
+		if le := &q.leases.slab[picks[i].index]; le.status == leaseInFlight {
+			q.lanes.blockGroup(le)
+		}
+	}
+	q.dispatch.skipBlocked()
 }

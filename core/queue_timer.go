@@ -62,7 +62,7 @@ func (q *queue) tick() {
 // lease is dropped from memory (spilled) and later restored from its delivery record.
 func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
-	le.owner = nil
+	le.session = nil
 	l := le.lane
 	// If the lane has too many returned messages, drop this lease from memory and read it back from storage later. That
 	// is safe only if all of these hold:

@@ -1,5 +1,7 @@
 package core
 
+import "github.com/leasemq/broker/core/selector"
+
 // maxExpected caps wakeups.expected, the estimate of how many receivers will soon ask for messages.
 const maxExpected = 16
 
@@ -39,7 +41,7 @@ type waiter struct {
 	ch         chan struct{} // receives one signal per wakeup
 	ready      func()        // Watch callback, used instead of ch
 	want       int           // maximum number of messages
-	options    *ReceiveOptions
+	demand     demand
 	parked     bool        // in its list
 	woken      bool        // signaled and removed from its list
 	last       bool        // the wait has timed out; try to receive once more, but do not wait again
@@ -47,6 +49,13 @@ type waiter struct {
 	parkedAt   uint64      // arrival order
 	list       *waiterList // current or most recent list
 	prev, next *waiter
+}
+
+// demand says which messages a waiting receive can take, and how it leases them.
+type demand struct {
+	selector *selector.Selector // nil if any message will do
+	holder   *groupHolder       // nil unless the receive has a sticky consumer
+	session  bool               // the leases belong to a session
 }
 
 // waiterList is a linked list of waiting receives that compete for the same messages, oldest first.
@@ -74,10 +83,10 @@ func (w *waiterList) remove(x *waiter) {
 	w.n--
 }
 
-// setConsumerWaiter lets the dispatcher find a Consumer's waiting receive in order to wake it. Pass w when w starts
-// waiting, and nil when w stops. It does nothing for a receive without a Consumer.
+// setConsumerWaiter lets the dispatcher find a sticky consumer's waiting receive in order to wake it. Pass w when w starts
+// waiting, and nil when w stops. It does nothing for a receive without such a consumer.
 func (w *waiter) setConsumerWaiter(parked *waiter) {
-	if c := w.options.Consumer; c != nil {
+	if c := w.demand.holder; c != nil {
 		c.waiter = parked
 	}
 }
@@ -148,7 +157,7 @@ func (wq *waitQueue) signalOne(x *waiter, n int) {
 	x.woken, x.reserved = true, n
 	wq.wakeups.waiters++
 	wq.wakeups.reserved += n
-	if x.options.Selector != nil {
+	if x.demand.selector != nil {
 		wq.wakeups.withSelector++
 	}
 	if x.ready != nil {
@@ -223,19 +232,19 @@ func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCurs
 	}
 }
 
-// waitersOf returns the list on which a receive with the given options should wait. It also reports whether a message
-// may already be available for that receive.
+// waitersOf returns the list on which a receive should wait, given its selector and its sticky consumer, which may both
+// be nil. It also reports whether a message may already be available for that receive.
 //
 // If the receive uses a selector, the list belongs to that selector's cursor. The list is nil if the cursor has been
 // discarded.
-func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterList, available bool) {
+func (dp *dispatcher) waitersOf(sel *selector.Selector, to *groupHolder) (list *waiterList, available bool) {
 	if to != nil {
 		return &dp.waiters.sticky, dp.sticky.available(to)
 	}
-	if o.Selector == nil {
+	if sel == nil {
 		return &dp.waiters.plain, dp.lanes.available()
 	}
-	v := dp.selectors.cursors[o.Selector.Text()]
+	v := dp.selectors.cursors[sel.Text()]
 	if v == nil {
 		return nil, true
 	}
@@ -316,8 +325,8 @@ func (dp *dispatcher) wakeSkipped() {
 }
 
 // wakeNext is called after a successful receive. If the queue may have more ready messages, it wakes another waiter.
-func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
-	list, available := dp.waitersOf(o, to)
+func (dp *dispatcher) wakeNext(sel *selector.Selector, to *groupHolder, w *waiter) {
+	list, available := dp.waitersOf(sel, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
 		// Ignore the groups that are assigned to a consumer, because no other waiter could take their messages.
 		available = g.available(nil)
@@ -334,9 +343,6 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 
 // wakeAll wakes every waiter, so that each sees that the queue was deleted or the ACL has changed.
 func (dp *dispatcher) wakeAll() {
-	if dp.ranking != nil {
-		dp.ranking.wakeFollowers(nil)
-	}
 	dp.waiters.signalAll(&dp.waiters.plain)
 	dp.waiters.signalAll(&dp.waiters.sticky)
 	for _, v := range dp.selectors.cursors {
@@ -347,7 +353,7 @@ func (dp *dispatcher) wakeAll() {
 // forwardIfMoved prevents a lost wakeup when waiter w changes waiter lists. The list argument is the list to which w
 // belongs now.
 //
-// After w is woken for a message, Consumer.Close or a change of the queue's ranking can move w to a different waiter
+// After w is woken for a message, the departure of its sticky consumer or a change of the queue's ranking can move w to a different waiter
 // list. Then w might not take the message, and no other waiter would know about it. So if w has changed lists,
 // forwardIfMoved wakes another waiter from the old list.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
@@ -361,10 +367,10 @@ func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
-	if w.options.Selector != nil {
+	if w.demand.selector != nil {
 		// The waiter list belongs to the selector's cursor. That cursor may have been replaced since w began waiting,
 		// so look the list up again.
-		list, _ = dp.waitersOf(w.options, nil)
+		list, _ = dp.waitersOf(w.demand.selector, nil)
 	}
 	// Waiters in other lists may also be able to take the messages. Set the flag that makes wakeSkipped consider them.
 	dp.waiters.wakeups.skipped = true
@@ -384,7 +390,7 @@ func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	c := &dp.waiters.wakeups
 	c.waiters--
 	c.reserved -= reserved
-	if x.options.Selector == nil {
+	if x.demand.selector == nil {
 		return reserved
 	}
 	if c.withSelector--; c.withSelector == 0 {
@@ -401,16 +407,16 @@ func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 }
 
 // fairShare returns how many messages a receive may take: the messages reserved for it, plus an equal share
-// of the unreserved messages.
-func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
+// of the unreserved messages, up to limit. A receive that never waits (poll is true) is not restricted.
+func (dp *dispatcher) fairShare(limit int, poll bool, w *waiter) int {
 	own := dp.consumeWakeup(w)
 	c := &dp.waiters.wakeups
 	sharing := max(c.waiters+1, c.expected)
 	if own == 0 && c.expected > 0 {
 		c.expected--
 	}
-	if sharing == 1 || o.Wait == 0 && o.Watch == nil {
-		return o.Max
+	if sharing == 1 || poll {
+		return limit
 	}
 	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
@@ -419,7 +425,7 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 		// one.
 		share = max(share, 1)
 	}
-	return min(share, o.Max)
+	return min(share, limit)
 }
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.

@@ -26,8 +26,9 @@ const (
 	ChargeNone Charge = 2
 )
 
-func (c Charge) resource() quota.Resource {
-	if c == ChargeSubscription {
+// chargedResource returns the quota that a queue with the given settings counts toward.
+func chargedResource(cfg *QueueConfig) quota.Resource {
+	if cfg.Charge == ChargeSubscription {
 		return quota.Subscriptions
 	}
 	return quota.Queues
@@ -143,7 +144,7 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 		// Skip a damaged queue record, so that it does not prevent the creation of other queues. The error is reported
 		// when that queue is used.
 		if rec, err := decodeQueueRecord(b); err == nil && rec.charged() {
-			counts[key{*rec.Creator, rec.Config.Charge.resource()}]++
+			counts[key{*rec.Creator, chargedResource(rec.Config)}]++
 		}
 		return readErr == nil && !e.life.stopped()
 	})
@@ -164,12 +165,12 @@ func (u *queueUsage) take(rec *queueRecord) error {
 	if !u.loaded.Load() || !rec.charged() {
 		return nil
 	}
-	return u.ledger.Take(*rec.Creator, rec.Config.Charge.resource())
+	return u.ledger.Take(*rec.Creator, chargedResource(rec.Config))
 }
 
 // add adds n to the quota usage of a queue's creator, without checking the limit. The caller holds the u.changing lock.
 func (u *queueUsage) add(rec *queueRecord, n int64) {
 	if u.loaded.Load() && rec.charged() {
-		u.ledger.Add(*rec.Creator, rec.Config.Charge.resource(), n)
+		u.ledger.Add(*rec.Creator, chargedResource(rec.Config), n)
 	}
 }

@@ -27,6 +27,15 @@ type pick struct {
 	first          bool           // see Delivery.FirstOfGroup
 }
 
+// demand returns what the dispatcher needs to know about a waiting receive.
+func (o *ReceiveOptions) demand() demand {
+	d := demand{selector: o.Selector, session: o.Owner != nil}
+	if o.Consumer != nil {
+		d.holder = &o.Consumer.groups
+	}
+	return d
+}
+
 // Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is
 // available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
 // messages.
@@ -115,8 +124,8 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	defer q.longPolls.Add(-1)
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
-	w := &waiter{ch: make(chan struct{}, 1), want: o.Max, options: o}
-	woken := !q.park(w)
+	w := &waiter{ch: make(chan struct{}, 1), want: o.Max, demand: o.demand()}
+	woken := !q.park(o, w)
 	n := len(out)
 	for {
 		var over bool
@@ -125,7 +134,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 			if o.client.routerFor(q.name) != nil {
 				// The queue gained a partition on another shard before w was parked, so w has missed that wakeup.
 				q.mu.Lock()
-				q.dispatch.wakeAll()
+				q.wakeAllLocked()
 				q.mu.Unlock()
 			}
 			over, err = q.await(ctx, w, timeout.C)
@@ -167,18 +176,18 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 	case <-w.ch:
 		return false, nil
 	case <-timeout:
-		q.unpark(w)
+		q.unpark(w, nil)
 		return true, nil
 	case <-ctx.Done():
-		if q.unpark(w) {
+		if q.unpark(w, nil) {
 			q.forwardWakeup(w)
 		}
 		return true, ctx.Err()
 	case <-q.engine.life.failed:
-		q.unpark(w)
+		q.unpark(w, nil)
 		return true, q.engine.life.failure
 	case <-q.engine.life.draining:
-		if q.unpark(w) {
+		if q.unpark(w, nil) {
 			q.forwardWakeup(w)
 			w.woken = false
 		}
@@ -187,13 +196,13 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 }
 
 // park adds w to its waiter list. It returns false if the caller should retry the receive instead.
-func (q *queue) park(w *waiter) bool {
+func (q *queue) park(o *ReceiveOptions, w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.deleted || q.evicted {
 		return false
 	}
-	list, available := q.dispatch.waitersOf(w.options, q.stickyConsumerLocked(w.options))
+	list, available := q.dispatch.waitersOf(o.Selector, q.stickyConsumerLocked(o))
 	if list == nil || available {
 		return false
 	}
@@ -201,8 +210,9 @@ func (q *queue) park(w *waiter) bool {
 	return true
 }
 
-// unpark removes w from its waiter list and reports whether w had already been woken.
-func (q *queue) unpark(w *waiter) bool {
+// unpark removes w from its waiter list and reports whether w had already been woken. The subscriber a, which may be
+// nil, is the one that w receives for.
+func (q *queue) unpark(w *waiter, a *Attachment) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.use.touch(q, nil)
@@ -211,7 +221,7 @@ func (q *queue) unpark(w *waiter) bool {
 	}
 	if w.parked {
 		w.list.remove(w)
-	} else if a := w.options.Attachment; a != nil {
+	} else if a != nil {
 		a.standby = nil
 	}
 	return false
@@ -249,7 +259,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 		if w.parked { // the caller did not wait for the Watch to fire
 			w.list.remove(w)
 		}
-		w.want, w.options = o.Max, o
+		w.want, w.demand = o.Max, o.demand()
 	}
 	if ok, err := o.Attachment.admitLocked(q, o.Watch); !ok {
 		q.mu.Unlock()
@@ -266,7 +276,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 			_ = e.budget.pool.Refuse() // increments the memory pool's Stats.Refused counter
 			return out, false, ErrOverLimit
 		}
-		if list, _ := q.dispatch.waitersOf(o, q.stickyConsumerLocked(o)); w != nil && !w.last {
+		if list, _ := q.dispatch.waitersOf(o.Selector, q.stickyConsumerLocked(o)); w != nil && !w.last {
 			q.dispatch.forwardIfMoved(w, list)
 			q.dispatch.waiters.parkAgain(list, w)
 		}
@@ -275,7 +285,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	commit, err := q.writePicksLocked(picks, o.Owner)
 	if err == nil {
-		q.dispatch.wakeNext(o, q.stickyConsumerLocked(o), w)
+		q.dispatch.wakeNext(o.Selector, q.stickyConsumerLocked(o), w)
 		q.dispatch.wakeSkipped()
 	}
 	q.mu.Unlock()
@@ -315,7 +325,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 		}
 		to := q.stickyConsumerLocked(o)
 		if limit == 0 {
-			limit = q.dispatch.fairShare(o, w)
+			limit = q.dispatch.fairShare(o.Max, o.Wait == 0 && o.Watch == nil, w)
 		}
 		picks, dead, need, page := q.chooseLocked(o, limit, v, to, deadLetters, picks)
 		if o.Owner != nil {
@@ -329,7 +339,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 				v.waiters.skipped = true
 			}
 		}
-		q.dispatch.blockGroups(picks)
+		q.blockGroupsLocked(picks)
 		if len(picks) > 0 || len(dead) > 0 || need != needPage {
 			if len(picks)+len(dead) == 0 && need == noCredit {
 				return picks, dead, context.Canceled

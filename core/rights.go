@@ -147,26 +147,9 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.CheckTopic(access.Write, coveringFilter(topic))
+		err = c.CheckTopic(access.Write, to.Routes.TopicFilter())
 	}
 	return err
-}
-
-// coveringFilter converts a Routes.PublishTopic template to a topic filter. The filter matches every topic that the
-// template can produce.
-func coveringFilter(pattern string) string {
-	const any = "\x00"
-	levels, err := expand(pattern, func(string) (string, error) { return any, nil })
-	if err != nil {
-		return "#"
-	}
-	all := strings.Split(levels, "/")
-	for i := range all {
-		if strings.Contains(all[i], any) {
-			all[i] = "+"
-		}
-	}
-	return strings.Join(all, "/")
 }
 
 // authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less

@@ -34,7 +34,7 @@ func (e *Engine) Reauthorize() {
 		// Wake the waiting receives, so that they check their permissions again. Skip queues that belong to a single
 		// session: there can be very many, and their messages are checked against the ACL on delivery anyway.
 		if q.memory == nil && !q.rec.Config.InOrder {
-			q.dispatch.wakeAll()
+			q.wakeAllLocked()
 		}
 		q.mu.Unlock()
 	}

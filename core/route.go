@@ -50,14 +50,17 @@ const (
 	AttributeRetain = message.PropertyRetain // true, false, 1 or 0
 )
 
-// Topic returns PublishTopic with its placeholders replaced by m's attribute values. Errors wrap ErrRoute.
-func (r *Routes) Topic(m *Message) (string, error) {
-	p, err := r.publish(m)
-	return p.Topic, err
+// A TopicMessage is a message on its way to the topic in Routes.PublishTopic.
+type TopicMessage struct {
+	Topic   string
+	Message Message
+	// Retain and Unreliable come from the attributes AttributeRetain and AttributeQoS. Unreliable stands for QoS 0.
+	Retain, Unreliable bool
 }
 
-// publish builds the request that forwards m to the topic named by r.PublishTopic.
-func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
+// ToTopic prepares m for the topic r.PublishTopic, whose placeholders it replaces with m's attribute values. Errors wrap
+// ErrRoute.
+func (r *Routes) ToTopic(m *Message) (p TopicMessage, err error) {
 	p.Topic, err = expand(r.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
 	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(r.PublishTopic, "$")) {
 		err = fmt.Errorf("%w: %.100q is not a topic", ErrRoute, p.Topic)
@@ -92,7 +95,7 @@ func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
 			out.Attributes = append(slices.Clip(out.Attributes), Attribute{Kind: AttributeProperty, Name: a.Name, Value: []byte(value)})
 		}
 	}
-	p.Messages = []Message{out}
+	p.Message = out
 	return p, nil
 }
 
@@ -261,10 +264,11 @@ func (r *router) next(name string, isCopy bool) (*queue, error) {
 
 // publish adds a copy of the message for each queue that is bound to the topic in Routes.PublishTopic.
 func (r *router) publish(routes *Routes) error {
-	p, err := routes.publish(&r.fan.msgs[0])
+	to, err := routes.ToTopic(&r.fan.msgs[0])
 	if err != nil {
 		return err
 	}
+	p := TopicPublish{Topic: to.Topic, Messages: []Message{to.Message}, Retain: to.Retain, Unreliable: to.Unreliable}
 	if r.engine.events.reserved(p.Topic) {
 		return fmt.Errorf("%w: the topic %.100q is reserved", ErrRoute, p.Topic)
 	}
@@ -357,4 +361,20 @@ func skipDuplicateCopies(parts []queueOps) {
 			d.skip = skipDuplicate
 		}
 	})
+}
+
+// TopicFilter returns a topic filter that matches every topic that the template r.PublishTopic can produce.
+func (r *Routes) TopicFilter() string {
+	const any = "\x00"
+	levels, err := expand(r.PublishTopic, func(string) (string, error) { return any, nil })
+	if err != nil {
+		return "#"
+	}
+	all := strings.Split(levels, "/")
+	for i := range all {
+		if strings.Contains(all[i], any) {
+			all[i] = "+"
+		}
+	}
+	return strings.Join(all, "/")
 }

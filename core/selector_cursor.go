@@ -21,7 +21,7 @@ const (
 	// cursorActiveMS is how long after its last use a cursor keeps testing new messages as they arrive.
 	cursorActiveMS = 10 * 1000
 	maxLeases      = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
-	cursorIdleMS   = minuteMS        // an unused cursor is dropped after this time
+	cursorIdleMS   = 60 * 1000       // an unused cursor is dropped after this time
 )
 
 // selectorSet holds the selector cursors of one queue and the matches they have found.

@@ -182,7 +182,10 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	if !s.valid() {
 		return none, ErrInvalidArgument
 	}
-	i, err := q.pagerLocked().leaseOf(&r, s.Action)
+	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt from
+	// Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
+	needsLease := s.Action > SettleExtend || s.Action == SettleExtend && r.Receives == 0
+	i, err := q.pagerLocked().leaseOf(&r, needsLease)
 	if err != nil {
 		return none, err
 	}
@@ -263,7 +266,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		d.until += policy.afterTimeout(le.failures)
 	case SettleReject:
 		failures := le.failures
-		if le.owner != nil {
+		if le.session != nil {
 			failures++
 		}
 		if policy.exhausted(failures) {
@@ -336,17 +339,14 @@ func (q *queue) markDeletingLocked(i int32) {
 }
 
 // detachLocked prepares lease i for a change of status. It stops tracking the lease's deadline, stops counting the
-// lease under its old status, and removes it from its owner. The caller must set the new status.
+// lease under its old status, and removes it from its session. The caller must set the new status.
 func (q *queue) detachLocked(i int32) {
 	le := &q.leases.slab[i]
 	q.leases.unschedule(i)
 	if !q.leases.unhold(le) && le.status == leaseReturned {
 		q.lanes.unreturn(le.lane)
 	}
-	if le.owner != nil {
-		le.owner.drop(q, le.seq)
-		le.owner = nil
-	}
+	le.leaveSession()
 }
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.
@@ -381,7 +381,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 // or requeues the message, possibly after a delay.
 func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
 	now := q.engine.clock.Now()
-	session := le.owner != nil
+	session := le.session != nil
 	if d.action == SettleReject && session {
 		le.failures++
 	}

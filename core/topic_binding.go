@@ -106,6 +106,7 @@ type bindingTable struct {
 	err error
 
 	storedBytes atomic.Int64 // estimated memory of the stored bindings
+	maxBytes    int64        // see Options.BindingBytes
 
 	mu      sync.Mutex
 	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
@@ -372,20 +373,20 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
-	if err := q.rec.checkBindable(); err != nil {
+	if err := checkBindable(q.rec); err != nil {
 		return nil, err
 	}
 	defer e.resolver.bindingsChangedLocked(q)
 	if q.memory != nil {
-		b.id, b.session = q.id, q.memory.owner
-		err := e.budget.admitTransient(b.session.Account, b)
+		b.id, b.session = q.id, q.owner
+		err := e.admitTransient(b.session.Account, b)
 		if err == nil {
 			e.bindings.put(b)
 		}
 		return nil, err
 	}
 	if old == nil || b.memoryBytes() > old.memoryBytes() {
-		if err := e.budget.admitStored(&e.bindings, b); err != nil {
+		if err := e.admitStored(b); err != nil {
 			return nil, err
 		}
 	}

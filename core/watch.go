@@ -5,8 +5,9 @@ type Watch struct {
 	w waiter
 	q *queue // queue on which the watch is waiting, or on which it last fired
 
-	returning *queue // see setReturning
-	router    Router // set while the watch may be waiting on other shards
+	attachment *Attachment // subscriber of the latest receive, or nil
+	returning  *queue      // see setReturning
+	router     Router      // set while the watch may be waiting on other shards
 }
 
 // NewWatch returns a Watch to pass in ReceiveOptions.
@@ -36,7 +37,7 @@ func (w *Watch) cancelLocal() {
 	w.setReturning(nil)
 	if q := w.q; q != nil {
 		w.q = nil
-		if q.unpark(&w.w) {
+		if q.unpark(&w.w, w.attachment) {
 			q.forwardWakeup(&w.w)
 		}
 		w.w.woken = false
@@ -51,7 +52,7 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 		// evicted from memory.
 		w.cancelLocal()
 	}
-	w.q = q
+	w.q, w.attachment = q, o.Attachment
 	out, err := q.receive(o, &w.w, out)
 	if got := len(out) - n; err != nil || got == 0 || got == o.Max && !o.MoreCredit {
 		w.setReturning(nil)
@@ -64,4 +65,18 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 		w.q, w.w.woken = nil, false
 	}
 	return out, err
+}
+
+// setReturning records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
+// so that TTLImmediate messages do not expire between the two receives. Pass nil to stop counting the consumer.
+func (w *Watch) setReturning(q *queue) {
+	if w.returning == q {
+		return
+	}
+	if w.returning != nil {
+		w.returning.dispatch.returning.Add(-1)
+	}
+	if w.returning = q; q != nil {
+		q.dispatch.returning.Add(1)
+	}
 }

@@ -242,7 +242,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		// This queue forwards messages to a topic, and the topic's name can depend on each message's attributes.
 		// Validate the topic name now, so that an invalid name fails only this entry. If Publish found the problem
 		// later, the whole batch would fail.
-		if _, err := r.Topic(&m); err != nil {
+		if _, err := r.ToTopic(&m); err != nil {
 			return d, err
 		}
 	}
