@@ -12,14 +12,15 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestEveryPublishObeysTheQueueSizeLimit(t *testing.T) {
 	n := newACLNode(t, "user *; queue all *")
 	c, ctx := n.as("ann"), t.Context()
-	_, _, err := c.Declare(ctx, "small", core.QueueConfig{MaxMessageBytes: 10})
+	_, _, err := c.Declare(ctx, "small", settings.QueueConfig{MaxMessageBytes: 10})
 	n.ok(err)
-	_, _, err = n.as("operator").Declare(ctx, "forwards", core.QueueConfig{Routes: core.Routes{MoveTo: "small"}})
+	_, _, err = n.as("operator").Declare(ctx, "forwards", settings.QueueConfig{Routes: settings.Routes{MoveTo: "small"}})
 	n.ok(err)
 	paths := map[string]func(queue string, m core.Message) error{
 		"Publish": func(queue string, m core.Message) error {
@@ -68,7 +69,7 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 		}
 		return bodies
 	}
-	for name, cfg := range map[string]core.QueueConfig{"ranked": {Kind: core.KindPriority}, "delayed": {Delay: time.Hour}} {
+	for name, cfg := range map[string]settings.QueueConfig{"ranked": {Kind: settings.KindPriority}, "delayed": {Delay: time.Hour}} {
 		_, _, err := c.Declare(ctx, name, cfg)
 		n.ok(err)
 	}
@@ -91,7 +92,7 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 		}
 	}
 
-	var explicit core.QueueConfig
+	var explicit settings.QueueConfig
 	explicit.SetExplicit("visibility_timeout")
 	if q, _, err := c.Declare(ctx, "explicit", explicit); err != nil || q.Config.VisibilityTimeout != 0 {
 		t.Errorf("an explicit visibility timeout of 0 became %v, error %v", q.Config.VisibilityTimeout, err)
@@ -102,9 +103,9 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 // with "add" create such a queue or add messages to it.
 func reservedOperations(ctx context.Context, c *core.Client) map[string]func() error {
 	const name = "session/s"
-	configure := func(queue string, edit func(*core.QueueConfig)) func() error {
+	configure := func(queue string, edit func(*settings.QueueConfig)) func() error {
 		return func() error {
-			_, err := c.Configure(ctx, queue, func(cfg *core.QueueConfig) error { edit(cfg); return nil })
+			_, err := c.Configure(ctx, queue, func(cfg *settings.QueueConfig) error { edit(cfg); return nil })
 			return err
 		}
 	}
@@ -113,15 +114,17 @@ func reservedOperations(ctx context.Context, c *core.Client) map[string]func() e
 		"add by transaction": func() error { return c.Begin().Publish(name, core.Message{}) },
 		"add by binding":     func() error { return c.Bind(ctx, core.Binding{Filter: "#", Queue: name}) },
 		"add by move":        func() error { _, err := c.StartMove(ctx, core.MoveOptions{Source: "q", Destination: name}); return err },
-		"add by forwarding":  configure("q", func(cfg *core.QueueConfig) { cfg.Routes.CopyTo = []string{name} }),
-		"add as dead letter": configure("q", func(cfg *core.QueueConfig) { cfg.Redelivery = core.Redelivery{DeadLetterQueue: name, MaxReceives: 1} }),
-		"add a queue":        func() error { _, _, err := c.Declare(ctx, "session/new", core.QueueConfig{}); return err },
+		"add by forwarding":  configure("q", func(cfg *settings.QueueConfig) { cfg.Routes.CopyTo = []string{name} }),
+		"add as dead letter": configure("q", func(cfg *settings.QueueConfig) {
+			cfg.Redelivery = settings.Redelivery{DeadLetterQueue: name, MaxReceives: 1}
+		}),
+		"add a queue": func() error { _, _, err := c.Declare(ctx, "session/new", settings.QueueConfig{}); return err },
 		"add a memory queue": func() error {
-			_, err := c.DeclareMemory("session/memory", core.QueueConfig{Kind: core.KindMemory}, c.NewOwner(), nil)
+			_, err := c.DeclareMemory("session/memory", settings.QueueConfig{Kind: settings.KindMemory}, c.NewOwner(), nil)
 			return err
 		},
 		"add a user": func() error { return c.ResumeBindings(ctx, name) },
-		"configure":  configure(name, func(*core.QueueConfig) {}),
+		"configure":  configure(name, func(*settings.QueueConfig) {}),
 		"receive":    func() error { _, err := c.Receive(ctx, name, core.ReceiveOptions{}, nil); return err },
 		"peek":       func() error { _, _, err := c.Peek(ctx, name, core.PeekPos{}, 1); return err },
 		"settle":     func() error { _, err := c.Settle(ctx, name, nil, nil); return err },

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Asynchronous settlements and transactions complete in commit order, and only once they are durable.
@@ -15,7 +16,7 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 	n.open()
 	defer n.close()
 	ctx := t.Context()
-	if _, _, err := n.client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	msgs := []core.Message{{Body: []byte("a")}, {Body: []byte("b")}}

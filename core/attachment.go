@@ -96,7 +96,7 @@ func (a *Attachment) Options() AttachOptions { return a.options }
 // Closed reports whether Close has been called. The Attachment must not be nil.
 func (a *Attachment) Closed() bool { return a.closed.Load() }
 
-// Prefetch returns the queue's current QueueConfig.Prefetch. It takes no locks. For an internal queue on another shard,
+// Prefetch returns the queue's current settings.QueueConfig.Prefetch. It takes no locks. For an internal queue on another shard,
 // it returns the value at the time of Attach.
 func (a *Attachment) Prefetch() int {
 	switch {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func (n *node) attach(queue string, o core.AttachOptions) *core.Attachment {
@@ -111,7 +112,7 @@ func TestRankedSubscriberDoesNotOutliveItsQueue(t *testing.T) {
 		if err := g.n.client.Delete(g.t.Context(), "q"); err != nil {
 			g.t.Fatal(err)
 		}
-		if _, _, err := g.n.client.Declare(g.t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := g.n.client.Declare(g.t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			g.t.Fatal(err)
 		}
 		if _, err := old.receive(); !errors.Is(err, core.ErrNoQueue) {

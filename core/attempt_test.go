@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Retrying a receive with the same attempt ID normally returns the same messages. A purge must discard the ID, even
@@ -17,7 +18,7 @@ func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 		n.open()
 		defer n.close()
 		ctx := t.Context()
-		if _, _, err := n.client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {
+		if _, _, err := n.client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindFIFO)); err != nil {
 			t.Fatal(err)
 		}
 		send := func(id string) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // TestClientAuthorization checks which users may perform each Client operation.
@@ -40,7 +41,7 @@ topic read t/a
 	defer n.close()
 	ctx := t.Context()
 	broker := n.engine.Client(core.Principal{Broker: true})
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	for _, name := range []string{"q", "dlq", "other"} {
 		if _, _, err := broker.Declare(ctx, name, cfg); err != nil {
 			t.Fatal(err)
@@ -57,7 +58,7 @@ topic read t/a
 			t.Errorf("%s: allowed users = %q, want %q", op.name, got, op.allowed)
 		}
 	}
-	cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3}
+	cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3}
 	for _, name := range []string{"q", "secret"} {
 		if _, _, err := broker.Declare(ctx, name, cfg); err != nil {
 			t.Fatal(err)
@@ -126,9 +127,9 @@ func messageOps(ctx context.Context) []authorizationCase {
 }
 
 func queueOps(ctx context.Context) []authorizationCase {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	configure := func(c *core.Client, edit func(*core.QueueConfig)) error {
-		_, err := c.Configure(ctx, "q", func(cfg *core.QueueConfig) error {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	configure := func(c *core.Client, edit func(*settings.QueueConfig)) error {
+		_, err := c.Configure(ctx, "q", func(cfg *settings.QueueConfig) error {
 			edit(cfg)
 			return nil
 		})
@@ -150,20 +151,22 @@ func queueOps(ctx context.Context) []authorizationCase {
 		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		{"bind an unreadable filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "u/#", Queue: "q"}) }},
 		{"bind a partly readable filter", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
-		{"configure", "manager owner", func(c *core.Client) error { return configure(c, func(cfg *core.QueueConfig) { cfg.MaxMessages++ }) }},
+		{"configure", "manager owner", func(c *core.Client) error { return configure(c, func(cfg *settings.QueueConfig) { cfg.MaxMessages++ }) }},
 		{"dead-letter to a writable queue", "owner", func(c *core.Client) error {
-			return configure(c, func(cfg *core.QueueConfig) { cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3} })
+			return configure(c, func(cfg *settings.QueueConfig) {
+				cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3}
+			})
 		}},
 		{"dead-letter elsewhere", "", func(c *core.Client) error {
-			return configure(c, func(cfg *core.QueueConfig) {
-				cfg.Redelivery = core.Redelivery{DeadLetterQueue: "other", MaxReceives: 3}
+			return configure(c, func(cfg *settings.QueueConfig) {
+				cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "other", MaxReceives: 3}
 			})
 		}},
 		{"copy elsewhere", "", func(c *core.Client) error {
-			return configure(c, func(cfg *core.QueueConfig) { cfg.Routes.CopyTo = []string{"other"} })
+			return configure(c, func(cfg *settings.QueueConfig) { cfg.Routes.CopyTo = []string{"other"} })
 		}},
 		{"publish elsewhere", "", func(c *core.Client) error {
-			return configure(c, func(cfg *core.QueueConfig) { cfg.Routes.PublishTopic = "t/{name}" })
+			return configure(c, func(cfg *settings.QueueConfig) { cfg.Routes.PublishTopic = "t/{name}" })
 		}},
 		{"move", "owner", func(c *core.Client) error {
 			_, err := c.StartMove(ctx, core.MoveOptions{Source: "q", Destination: "dlq"})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -66,7 +67,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 	names := make([]string, queues)
 	for i := range names {
 		names[i] = fmt.Sprint("q", i)
-		if _, _, err := c.Declare(ctx, names[i], core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := c.Declare(ctx, names[i], settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -124,7 +125,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 // BenchmarkPublishPipelined measures one producer with up to 1,000 unacknowledged sends. One operation is one message.
 func BenchmarkPublishPipelined(b *testing.B) {
 	c := openBench(b, storage.Options{})
-	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := c.Declare(b.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		b.Fatal(err)
 	}
 	window := make(chan struct{}, 1000)
@@ -166,7 +167,7 @@ func BenchmarkFIFODeep(b *testing.B) {
 			d.b, d.dir = b, b.TempDir()
 			d.open()
 			defer func() { d.stop() }()
-			if _, _, err := d.client.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {
+			if _, _, err := d.client.Declare(b.Context(), "q", settings.DefaultQueueConfig(settings.KindFIFO)); err != nil {
 				b.Fatal(err)
 			}
 			b.ReportAllocs()

@@ -6,6 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // slowBindings is a Store that blocks a scan of all bindings until the test closes the gate channel.
@@ -29,7 +30,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 	n.open()
 	ctx := t.Context()
 	for _, name := range []string{"s", "s2"} {
-		if _, _, err := n.client.Declare(ctx, name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(ctx, name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -55,7 +56,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 		t.Errorf("Bindings after filter a/# (the next page) = %v, %v; want only b", got, err)
 	}
 	owner := n.client.NewOwner()
-	if _, err := n.client.DeclareMemory("m", core.QueueConfig{Kind: core.KindMemory}, owner, nil); err != nil {
+	if _, err := n.client.DeclareMemory("m", settings.QueueConfig{Kind: settings.KindMemory}, owner, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := n.client.Bind(ctx, core.Binding{Filter: "a/+", Queue: "m"}); err != nil {

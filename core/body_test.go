@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // largeBody returns a body so large that a publish to several queues stores it once instead of once per queue.
@@ -159,14 +160,14 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	n := &node{t: t}
 	openFanOut(t, n, "q0", "q1", "q2", "full")
 	defer n.close()
-	if _, err := n.client.Configure(t.Context(), "full", func(c *core.QueueConfig) error {
-		c.MaxMessages, c.Overflow = 1, core.OverflowReject
+	if _, err := n.client.Configure(t.Context(), "full", func(c *settings.QueueConfig) error {
+		c.MaxMessages, c.Overflow = 1, settings.OverflowReject
 		return nil
 	}); err != nil {
 		t.Fatal(err)
 	}
 	owner := n.client.NewOwner()
-	if _, err := n.client.DeclareMemory("memory", core.DefaultQueueConfig(core.KindMemory), owner, nil); err != nil {
+	if _, err := n.client.DeclareMemory("memory", settings.DefaultQueueConfig(settings.KindMemory), owner, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := n.client.Bind(t.Context(), core.Binding{Filter: "a/#", Queue: "memory"}); err != nil {
@@ -206,8 +207,8 @@ func TestMovesPreserveSharedBodies(t *testing.T) {
 		openFanOut(t, n, "q0", "q1", "q2", "q3")
 		defer func() { n.close() }()
 		declareAll(t, n, "dead", "other")
-		if _, err := n.client.Configure(t.Context(), "q0", func(c *core.QueueConfig) error {
-			c.Redelivery = core.Redelivery{DeadLetterQueue: "dead", MaxReceives: 10}
+		if _, err := n.client.Configure(t.Context(), "q0", func(c *settings.QueueConfig) error {
+			c.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 10}
 			return nil
 		}); err != nil {
 			t.Fatal(err)
@@ -264,7 +265,7 @@ func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 	openFanOut(t, n, "q0", "q1", "q2")
 	defer func() { n.close() }()
 	for _, name := range []string{"a.fifo", "b.fifo"} {
-		if _, _, err := n.client.DeclareBound(t.Context(), name, core.DefaultQueueConfig(core.KindFIFO), core.Binding{Filter: "a/#"}); err != nil {
+		if _, _, err := n.client.DeclareBound(t.Context(), name, settings.DefaultQueueConfig(settings.KindFIFO), core.Binding{Filter: "a/#"}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -6,18 +6,19 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Declare and Configure accept tags and attributes of exactly MaxConfigBytes and reject one byte more.
 func TestConfigurationsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
-		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		cfg.Tags = map[string]string{"t": ""}
 		cfg.Attributes = map[string]string{"a": strings.Repeat("x", core.MaxConfigBytes-2)}
 		if _, _, err := n.client.Declare(t.Context(), "r", cfg); err != nil {
 			t.Errorf("Declare with a queue configuration of exactly the maximum size (%d bytes) failed: %v", core.MaxConfigBytes, err)
 		}
-		_, err := n.client.Configure(t.Context(), "r", func(c *core.QueueConfig) error { c.Tags["t"] = "y"; return nil })
+		_, err := n.client.Configure(t.Context(), "r", func(c *settings.QueueConfig) error { c.Tags["t"] = "y"; return nil })
 		if !errors.Is(err, core.ErrInvalidConfig) {
 			t.Errorf("Configure with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
@@ -28,8 +29,8 @@ func TestConfigurationsAreBounded(t *testing.T) {
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
 			t.Errorf("Declare with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
-		cfg = core.DefaultQueueConfig(core.KindStandard)
-		cfg.Redelivery = core.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
+		cfg = settings.DefaultQueueConfig(settings.KindStandard)
+		cfg.Redelivery = settings.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
 			t.Errorf("declare with an overlong dead-letter queue name: %v, want ErrInvalidConfig", err)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A large message must reach every bound queue, however many there are. This relies on two rules:
@@ -30,7 +31,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	}
 	for i := range stored {
 		name := fmt.Sprint("stored", i)
-		_, _, err := n.client.Declare(ctx, name, core.DefaultQueueConfig(core.KindStandard))
+		_, _, err := n.client.Declare(ctx, name, settings.DefaultQueueConfig(settings.KindStandard))
 		bind(name, err)
 	}
 	owner := n.client.NewOwner()
@@ -38,7 +39,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	owner.Account = pool.Open(0, func() {})
 	for i := range inMemory {
 		name := fmt.Sprint("memory", i)
-		_, err := n.client.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, MaxBytes: 1 << 30}, owner, nil)
+		_, err := n.client.DeclareMemory(name, settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: 1, MaxBytes: 1 << 30}, owner, nil)
 		bind(name, err)
 	}
 	p := core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
@@ -49,7 +50,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	if used := pool.Stats().Used; used < 1<<20 || used > 2<<20 {
 		t.Errorf("the memory budget counts %d bytes, want the size of one copy of the message", used)
 	}
-	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose, MaxBytes: 1 << 30}, owner, nil)
+	_, err = n.client.DeclareMemory("reader", settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowClose, MaxBytes: 1 << 30}, owner, nil)
 	bind("reader", err)
 	for range 10 {
 		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: []byte("small")}}}, nil)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Principal identifies a connected client.
@@ -114,7 +115,7 @@ const (
 	SettleReject                         // count a failure and apply the queue's redelivery policy
 	SettleDeadLetter                     // move to the dead-letter queue, or drop if none is configured
 	// SettlePoison moves a message that the consumer cannot process to the queue's dead-letter queue. If none is
-	// configured, the message moves to Settlement.Fallback. Only Redelivery.PersistentOnly can discard the message.
+	// configured, the message moves to Settlement.Fallback. Only settings.Redelivery.PersistentOnly can discard the message.
 	//
 	// In these cases, the message stays in its queue and is ready again after 10 seconds:
 	//   - The destination is unusable, or is the message's own queue.
@@ -161,7 +162,7 @@ type Settlement struct {
 // valid reports whether the settlement's action and arguments are in range.
 func (s *Settlement) valid() bool {
 	return s.Delay >= 0 && s.Delay <= MaxVisibility && s.Action < numSettleActions &&
-		(s.Action != SettlePoison || validQueueName(s.Fallback+".fifo") && s.Fallback != "")
+		(s.Action != SettlePoison || settings.ValidQueueName(s.Fallback+".fifo") && s.Fallback != "")
 }
 
 // PeekPos is a pagination cursor for Peek. The zero value starts at the oldest message.

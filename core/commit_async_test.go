@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // slowCommitter is a Committer that a test can pause. While paused, it accepts Changes without blocking but does not
@@ -51,7 +52,7 @@ func TestAsyncCommitAcknowledgesBeforeCommit(t *testing.T) {
 	n.open()
 	defer n.close()
 	ctx := t.Context()
-	if _, _, err := n.client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	slow.hold(true)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // latencyCommitter simulates a slow disk by delaying each commit. It also records how many messages each commit stores.
@@ -40,7 +41,7 @@ func openSlowNode(t *testing.T) (slow *latencyCommitter, send func()) {
 	}}
 	n.open()
 	t.Cleanup(n.close)
-	if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	return slow, func() {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // queueOps is one queue's part of an atomic multi-queue operation.
@@ -121,11 +123,11 @@ func checkOps(parts []queueOps) error {
 }
 
 // checkSkipped decides whether a copy that did not fit in the queue must fail the whole publish. It returns an error if
-// the copy is not optional and the queue uses OverflowReject.
+// the copy is not optional and the queue uses settings.OverflowReject.
 func (p *queueOps) checkSkipped() error {
 	q := p.q
 	for i := range p.pending {
-		if d := &p.pending[i]; d.skip == skipFull && !d.optional && q.rec.Config.Overflow == OverflowReject {
+		if d := &p.pending[i]; d.skip == skipFull && !d.optional && q.rec.Config.Overflow == settings.OverflowReject {
 			q.engine.refused[refusedFull].Add(1)
 			q.engine.discards.WarnFull(q.name)
 			if q.memory == nil {
@@ -271,9 +273,9 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes the effects of p.check after a failure, with one exception.
+// rollback undoes the effects of p.Validate after a failure, with one exception.
 //
-// To validate a settlement, p.check may have rebuilt a lease from the client's receipt. That lease stays in memory, and
+// To validate a settlement, p.Validate may have rebuilt a lease from the client's receipt. That lease stays in memory, and
 // rollback stores a delivery record for it. Without the record, the lane's cursor could move past the message, and the
 // broker would not find the message after a restart.
 func (p *queueOps) rollback() {

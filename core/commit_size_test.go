@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // largestChange is a Committer that records the size of the largest Change.
@@ -41,7 +42,7 @@ func TestConcurrentLargeMessagesAreSplitAcrossChanges(t *testing.T) {
 		}}
 		n.open()
 		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		held.hold()

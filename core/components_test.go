@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // newTestSequencer returns a sequencer that is not running, so edits accumulate in its open batch.
@@ -78,7 +79,7 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay := dedupOverlay{{1}: {batch: 7}}
 	overlay.durable(6, []dedupKey{{1}}) // the entry was written by batch 7, so it must outlive the commit of batch 6
-	key := func(b byte) dedupKeys { return dedupKeys{byScope: [2]dedupKey{DedupQueue: {b}}} }
+	key := func(b byte) dedupKeys { return dedupKeys{byScope: [2]dedupKey{settings.DedupQueue: {b}}} }
 	pending := []pendingMessage{{dedup: key(1)}, {dedup: key(2)}, {dedup: key(2)}}
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
 	if fresh != 1 || batch != 7 || err != nil {
@@ -89,7 +90,7 @@ func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
 	notified := 0
 	m := memoryBuffer{onOverflow: func() { notified++ }}
-	cfg := &QueueConfig{MaxMessages: 2, Overflow: OverflowClose}
+	cfg := &settings.QueueConfig{MaxMessages: 2, Overflow: settings.OverflowClose}
 	for i, n := range []int{2, 3, 1} {
 		if got := m.rejects(cfg, &QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
 			t.Errorf("publish %d: rejected = %v with %d onOverflow calls, want %v with %d", i, got, notified, i > 0, min(i, 1))

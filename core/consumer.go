@@ -3,6 +3,8 @@ package core
 import (
 	"sync"
 	"sync/atomic"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Consumer identifies a receiver for sticky message groups on a standard queue. Once a Consumer receives a message of a
@@ -74,7 +76,7 @@ func (c *Consumer) CloseGroup(r Receipt) {
 // groups. It returns nil if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *groupHolder {
 	c := o.Consumer
-	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard || q.ranking.suspendsStickyGroups() {
+	if c == nil || o.Selector != nil || q.rec.Config.Kind != settings.KindStandard || q.ranking.suspendsStickyGroups() {
 		return nil
 	}
 	c.mu.Lock()

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -64,7 +65,7 @@ type crashDriver struct {
 // driverQueue is the driver's record of a queue.
 type driverQueue struct {
 	name     string
-	cfg      core.QueueConfig
+	cfg      settings.QueueConfig
 	exists   bool
 	parked   int // pending receives
 	received int // receives launched
@@ -129,24 +130,24 @@ func (w *crashDriver) chance(percent int) bool { return w.rng.IntN(100) < percen
 
 // newDriverQueues returns queues of every kind, followed by two dead-letter queues.
 func newDriverQueues(rng *rand.Rand) []*driverQueue {
-	base := func(kind core.QueueKind) core.QueueConfig {
-		c := core.DefaultQueueConfig(kind)
+	base := func(kind settings.QueueKind) settings.QueueConfig {
+		c := settings.DefaultQueueConfig(kind)
 		c.VisibilityTimeout = pick(rng, time.Second, 5*time.Second, 30*time.Second)
 		return c
 	}
-	dead := func(c core.QueueConfig, dlq string) core.QueueConfig {
-		c.Redelivery = core.Redelivery{DeadLetterQueue: dlq, ClientTarget: dlq, MaxReceives: 1 + rng.IntN(4), InitialDelay: pick(rng, 0, 2*time.Second), Multiplier: 2}
+	dead := func(c settings.QueueConfig, dlq string) settings.QueueConfig {
+		c.Redelivery = settings.Redelivery{DeadLetterQueue: dlq, ClientTarget: dlq, MaxReceives: 1 + rng.IntN(4), InitialDelay: pick(rng, 0, 2*time.Second), Multiplier: 2}
 		c.Redelivery.AfterTimeout = pick(rng, false, true)
 		c.ExpiredToDLQ = rng.IntN(2) == 0
 		return c
 	}
-	std, fifo, priority := base(core.KindStandard), base(core.KindFIFO), base(core.KindPriority)
+	std, fifo, priority := base(settings.KindStandard), base(settings.KindFIFO), base(settings.KindPriority)
 	strict, small, short := std, std, std
-	strict.DeliveryRecords = core.DeliveryRecordsSync
-	small.MaxMessages, small.Overflow = 20, pick(rng, core.OverflowDropOldest, core.OverflowReject)
+	strict.DeliveryRecords = settings.DeliveryRecordsSync
+	small.MaxMessages, small.Overflow = 20, pick(rng, settings.OverflowDropOldest, settings.OverflowReject)
 	short.Retention = 3 * time.Minute
 	grouped := fifo
-	grouped.DedupScope, grouped.Delay = core.DedupGroup, pick(rng, 0, 0, 2*time.Second)
+	grouped.DedupScope, grouped.Delay = settings.DedupGroup, pick(rng, 0, 0, 2*time.Second)
 	fifo.ContentDedup = true
 	return []*driverQueue{
 		{name: "std", cfg: dead(std, "dead")},
@@ -156,8 +157,8 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 		{name: "grouped", cfg: grouped},
 		{name: "small", cfg: small},
 		{name: "short", cfg: dead(short, "dead")},
-		{name: "dead", cfg: base(core.KindStandard)},
-		{name: "dead.fifo", cfg: base(core.KindFIFO)},
+		{name: "dead", cfg: base(settings.KindStandard)},
+		{name: "dead.fifo", cfg: base(settings.KindFIFO)},
 	}
 }
 

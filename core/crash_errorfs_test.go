@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -177,9 +178,9 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 		t.Fatal(err)
 	}
 	l := &load{client: e.Client(core.Principal{}), failed: e.Failed(), sent: map[string]bool{}, deleted: map[string]bool{}}
-	fifo := core.DefaultQueueConfig(core.KindFIFO)
-	for name, cfg := range map[string]core.QueueConfig{
-		"std": core.DefaultQueueConfig(core.KindStandard), "fifo": fifo, "idle": core.DefaultQueueConfig(core.KindStandard),
+	fifo := settings.DefaultQueueConfig(settings.KindFIFO)
+	for name, cfg := range map[string]settings.QueueConfig{
+		"std": settings.DefaultQueueConfig(settings.KindStandard), "fifo": fifo, "idle": settings.DefaultQueueConfig(settings.KindStandard),
 	} {
 		if _, _, err := l.client.Declare(context.Background(), name, cfg); err != nil {
 			t.Fatal(err)
@@ -394,7 +395,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 // checkStopped checks that every operation on a failed node returns ErrStopped.
 func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 	ctx, c := context.Background(), l.client
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	one := []core.Message{{Body: []byte("late")}}
 	ops := map[string]func() error{
 		"publish":       func() error { _, err := c.Publish(ctx, "std", one, nil); return err },
@@ -407,7 +408,7 @@ func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 		"declare":       func() error { _, _, err := c.Declare(ctx, "new", cfg); return err },
 		"declare again": func() error { _, _, err := c.Declare(ctx, "std", cfg); return err },
 		"configure": func() error {
-			_, err := c.Configure(ctx, "std", func(*core.QueueConfig) error { return nil })
+			_, err := c.Configure(ctx, "std", func(*settings.QueueConfig) error { return nil })
 			return err
 		},
 		"purge":  func() error { return c.Purge(ctx, "std") },

@@ -1,5 +1,7 @@
 package core
 
+import "github.com/leasemq/broker/core/settings"
+
 // This file exports stored-value decoders to the crash model in package core_test.
 
 // DecodeStoredDedup reads a deduplication entry.
@@ -9,10 +11,10 @@ func DecodeStoredDedup(b []byte) (MessageID, error) {
 }
 
 // DecodeStoredQueue reads a queue record.
-func DecodeStoredQueue(b []byte) (name string, id QID, cfg QueueConfig, err error) {
+func DecodeStoredQueue(b []byte) (name string, id QID, cfg settings.QueueConfig, err error) {
 	r, err := decodeQueueRecord(b)
 	if err != nil {
-		return "", 0, QueueConfig{}, err
+		return "", 0, settings.QueueConfig{}, err
 	}
 	return r.Name, r.ID, *r.Config, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // history records the operations that the crash test has requested. The engine must not write anything that these
@@ -233,7 +234,7 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	case b.messages[m.id].dropOK:
 	case m.expires != 0 && m.expires <= c.Time:
 	case keep > 0 && m.at+keep <= c.Time:
-	case s.cfg.Overflow == core.OverflowDropOldest && (s.cfg.MaxMessages > 0 || s.cfg.MaxBytes > 0):
+	case s.cfg.Overflow == settings.OverflowDropOldest && (s.cfg.MaxMessages > 0 || s.cfg.MaxBytes > 0):
 	default:
 		return fmt.Errorf("message %v was removed, but no client request, expiry or queue limit explains the removal", m.id)
 	}

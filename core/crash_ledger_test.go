@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // ledger holds the data that the crash test expects storage to contain. It builds that data by applying the edits of
@@ -30,7 +31,7 @@ type ledgerQueue struct {
 	record []byte // the encoded queue record; nil once the queue is purged or deleted
 	name   string
 	id     core.QID
-	cfg    core.QueueConfig
+	cfg    settings.QueueConfig
 	state  []byte
 	lanes  map[core.Place][]byte
 	bodies map[core.Ref]*ledgerMessage
@@ -400,7 +401,7 @@ func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 	delivered := map[core.Ref]bool{}
 	for i := range c.Edits {
 		e := &c.Edits[i]
-		if e.Kind != change.EditPutState || l.queue(e.QID).cfg.Kind != core.KindFIFO {
+		if e.Kind != change.EditPutState || l.queue(e.QID).cfg.Kind != settings.KindFIFO {
 			continue
 		}
 		if e.State.Flags&change.StateSession == 0 && e.State.Receives > l.queue(e.QID).states[e.Ref].Receives {

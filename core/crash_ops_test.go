@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // step performs one random action.
@@ -87,16 +88,16 @@ func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 	for i := range w.rng.IntN(3) {
 		m.Attributes = append(m.Attributes, core.Attribute{Name: fmt.Sprint("a", i), Type: "String", Value: []byte(id.String())})
 	}
-	if y.cfg.Kind == core.KindFIFO || w.chance(20) {
+	if y.cfg.Kind == settings.KindFIFO || w.chance(20) {
 		m.Group = fmt.Sprint("g", w.rng.IntN(4))
 	}
-	if y.cfg.Kind != core.KindFIFO && w.chance(12) {
+	if y.cfg.Kind != settings.KindFIFO && w.chance(12) {
 		m.Delay = pick(w.rng, 50*time.Millisecond, 2*time.Second, time.Minute)
 	}
 	if w.chance(5) {
 		m.TTL = pick(w.rng, time.Second, 30*time.Second)
 	}
-	if y.cfg.Kind == core.KindFIFO && !(y.cfg.ContentDedup && w.chance(30)) {
+	if y.cfg.Kind == settings.KindFIFO && !(y.cfg.ContentDedup && w.chance(30)) {
 		m.DedupID = fmt.Sprint("d", w.rng.IntN(60))
 		switch n := w.rng.IntN(10); {
 		case n < 4:
@@ -111,14 +112,14 @@ func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 
 // dedupKey returns the deduplication key of m, or "" if the queue does not deduplicate.
 func (y *driverQueue) dedupKey(m *core.Message) string {
-	if y.cfg.Kind != core.KindFIFO {
+	if y.cfg.Kind != settings.KindFIFO {
 		return ""
 	}
 	key := "id " + m.DedupID
 	if m.DedupID == "" {
 		key = "body " + string(m.Body)
 	}
-	if y.cfg.DedupScope == core.DedupGroup {
+	if y.cfg.DedupScope == settings.DedupGroup {
 		key += " of " + m.Group
 	}
 	return key
@@ -131,7 +132,7 @@ func (w *crashDriver) send(y *driverQueue, n int, awaited bool) {
 		ps[i] = w.newMessage(y)
 		msgs[i] = ps[i].msg
 	}
-	if y.cfg.Kind != core.KindFIFO {
+	if y.cfg.Kind != settings.KindFIFO {
 		w.expectAtomic(ps, nil)
 	}
 	at, c := w.engine.Now(), w.client
@@ -365,7 +366,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 		if s.bodies[ref] == nil || s.state == nil {
 			return // deleted since the delivery
 		}
-		if st := s.states[ref]; r.o.Owner == nil && (cfg.DeliveryRecords == core.DeliveryRecordsSync || cfg.Kind == core.KindFIFO) && st.Receives < d.State.Receives {
+		if st := s.states[ref]; r.o.Owner == nil && (cfg.DeliveryRecords == settings.DeliveryRecordsSync || cfg.Kind == settings.KindFIFO) && st.Receives < d.State.Receives {
 			err = fmt.Errorf("message was delivered (receive count %d) before its delivery record was durable", d.State.Receives)
 		}
 		st, bad := core.DecodeQueueState(s.state)
@@ -384,7 +385,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 		if other == p && h.receipt.Ref == ref && d.State.Receives > h.receipt.Receives {
 			return fmt.Errorf("message was redelivered while a live session still holds an earlier delivery (receive count %d)", h.receipt.Receives)
 		}
-		if cfg.Kind == core.KindFIFO && other.msg.Group == p.msg.Group && h.receipt.Ref.QID == ref.QID &&
+		if cfg.Kind == settings.KindFIFO && other.msg.Group == p.msg.Group && h.receipt.Ref.QID == ref.QID &&
 			h.batch != r && h.receipt.Ref.Seq < ref.Seq && !r.racy {
 			return fmt.Errorf("delivered although a live session holds message %v of the same group", h.receipt.Ref)
 		}
@@ -478,7 +479,7 @@ func (w *crashDriver) configure(y *driverQueue, awaited bool) {
 	var err error
 	w.note("configure %s awaited=%t", y.name, awaited)
 	w.launch(awaited, func() {
-		q, err = c.Configure(context.Background(), y.name, func(cfg *core.QueueConfig) error {
+		q, err = c.Configure(context.Background(), y.name, func(cfg *settings.QueueConfig) error {
 			cfg.VisibilityTimeout = visibility
 			if cfg.Redelivery.MaxReceives > 0 {
 				cfg.Redelivery.MaxReceives = limit

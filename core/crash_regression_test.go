@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // This file holds regression tests for bugs found by the crash model.
@@ -21,7 +22,7 @@ func onNode(t *testing.T, n *node, f func(t *testing.T, n *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		n.t, n.fs = t, vfs.NewCrashableMem()
 		n.open()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		f(t, n)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // settling is a request to settle a message, such as a delete or release, that has not completed yet.
@@ -129,7 +130,7 @@ func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) 
 				break
 			}
 			err = nil
-		case y.cfg.Kind != core.KindFIFO && s.action == core.SettleDelete && y.exists:
+		case y.cfg.Kind != settings.KindFIFO && s.action == core.SettleDelete && y.exists:
 			err = fmt.Errorf("a delete with an old receipt handle must succeed on a non-FIFO queue, but returned %w", err)
 		case errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNotInFlight):
 			err = nil
@@ -193,7 +194,7 @@ func (w *crashDriver) transact(awaited bool) {
 	for range 1 + w.rng.IntN(4) {
 		y := w.anyQueue()
 		p := w.newMessage(y)
-		if y.cfg.Kind == core.KindFIFO {
+		if y.cfg.Kind == settings.KindFIFO {
 			p.msg.DedupID = p.msg.ID.String()
 		}
 		sure = sure && y.exists && y.cfg.MaxMessages == 0
@@ -336,7 +337,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 		}
 		bytes += m.counted
 		delivery, received := s.states[r]
-		if hold := s.cfg.Delay.Milliseconds(); !received && hold > 0 && s.cfg.Kind == core.KindFIFO {
+		if hold := s.cfg.Delay.Milliseconds(); !received && hold > 0 && s.cfg.Kind == settings.KindFIFO {
 			if m.at+hold > now {
 				delayed++
 				maxDelayed++

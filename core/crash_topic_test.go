@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // This file adds topics to the crash model. A publish to a topic stores a copy of the message in each bound queue, and
@@ -42,22 +43,22 @@ type topicMessage struct {
 
 // newSubs returns the queues that subscribe to topics.
 func newSubs() []*driverQueue {
-	config := func(kind core.QueueKind) core.QueueConfig {
-		c := core.DefaultQueueConfig(kind)
+	config := func(kind settings.QueueKind) settings.QueueConfig {
+		c := settings.DefaultQueueConfig(kind)
 		c.VisibilityTimeout = 5 * time.Second
 		return c
 	}
-	withDLQ := func(c core.QueueConfig) core.QueueConfig {
-		c.Redelivery = core.Redelivery{DeadLetterQueue: "sub.dead", ClientTarget: "sub.dead", MaxReceives: 2}
+	withDLQ := func(c settings.QueueConfig) settings.QueueConfig {
+		c.Redelivery = settings.Redelivery{DeadLetterQueue: "sub.dead", ClientTarget: "sub.dead", MaxReceives: 2}
 		return c
 	}
 	return []*driverQueue{
-		{name: "sub", cfg: withDLQ(config(core.KindStandard))},
-		{name: "sub2", cfg: config(core.KindStandard)},
-		{name: "sub3", cfg: withDLQ(config(core.KindStandard))},
-		{name: "sub.fifo", cfg: config(core.KindFIFO)},
-		{name: "sub.priority", cfg: config(core.KindPriority)},
-		{name: "sub.dead", cfg: config(core.KindStandard)},
+		{name: "sub", cfg: withDLQ(config(settings.KindStandard))},
+		{name: "sub2", cfg: config(settings.KindStandard)},
+		{name: "sub3", cfg: withDLQ(config(settings.KindStandard))},
+		{name: "sub.fifo", cfg: config(settings.KindFIFO)},
+		{name: "sub.priority", cfg: config(settings.KindPriority)},
+		{name: "sub.dead", cfg: config(settings.KindStandard)},
 	}
 }
 

@@ -2,13 +2,11 @@ package core
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"time"
-)
 
-// QueuePlaceholder stands for the name of the source queue in Redelivery.DeadLetterQueue.
-const QueuePlaceholder = "{queue}"
+	"github.com/leasemq/broker/core/settings"
+)
 
 // These delays apply while a dead-letter queue is unusable.
 const (
@@ -16,37 +14,13 @@ const (
 	keptRejectDelay = time.Second      // minimum delay before a rejected message is redelivered
 )
 
-// DeadLetterName returns the name of a queue's dead-letter queue. It replaces QueuePlaceholder in the configured name
-// with the name of the source, adjusted as follows:
-//   - The suffix ".fifo" moves to the end of the result.
-//   - Slashes become dots, so that the dead letters of an internal queue are in a queue that clients can read.
-//   - A result that is too long is shortened and ends in a hash.
-func DeadLetterName(configured, source string) string {
-	if !strings.Contains(configured, QueuePlaceholder) {
-		return configured
-	}
-	base := strings.TrimSuffix(source, ".fifo")
-	suffix := source[len(base):]
-	name := strings.ReplaceAll(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder, strings.ReplaceAll(base, "/", "."))
-	if len(name)+len(suffix) > MaxQueueNameBytes {
-		suffix = fmt.Sprintf("-%016x%s", groupHash(source), suffix)
-		name = strings.ToValidUTF8(name[:MaxQueueNameBytes-len(suffix)], "")
-	}
-	return name + suffix
-}
-
-// onDemand reports whether the broker creates the dead-letter queue when a message needs it.
-func (r *Redelivery) onDemand() bool {
-	return r.DeadLetterQueue != "" && r.DeadLetterQueue != r.ClientTarget
-}
-
 // deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
 type deadLetterTarget struct{ source *queue }
 
 // expected reports whether the source's dead-letter queue exists or would be created on demand. Unlike resolve, it
 // never creates the queue.
 func (t deadLetterTarget) expected() bool {
-	return t.source.config().Redelivery.onDemand() || t.resolve() != nil
+	return t.source.config().Redelivery.OnDemand() || t.resolve() != nil
 }
 
 // takesExpired reports whether expired messages are dead-lettered instead of dropped.
@@ -61,7 +35,7 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 		return nil
 	case s.Action == SettlePoison && cfg.Redelivery.DeadLetterQueue == "":
 		name := s.Fallback
-		if cfg.Kind == KindFIFO {
+		if cfg.Kind == settings.KindFIFO {
 			name += ".fifo"
 		}
 		if name == q.name {
@@ -69,12 +43,12 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 		}
 		return t.ensure(name, false)
 	}
-	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
+	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.OnDemand() {
 		r, err := q.receiptOf(s)
 		// Avoid creating the dead-letter queue before it is needed. A rejected message is dead-lettered only after
 		// MaxReceives failures, and each receive can fail at most once. A message that has been received fewer than
 		// MaxReceives times therefore cannot be dead-lettered yet.
-		if err != nil || !policy.exhausted(r.Receives) {
+		if err != nil || !policy.Exhausted(r.Receives) {
 			return nil
 		}
 	}
@@ -88,8 +62,8 @@ func (t deadLetterTarget) resolve() *queue {
 	if policy.DeadLetterQueue == "" {
 		return nil
 	}
-	name := DeadLetterName(policy.DeadLetterQueue, q.name)
-	if policy.onDemand() {
+	name := settings.DeadLetterName(policy.DeadLetterQueue, q.name)
+	if policy.OnDemand() {
 		return t.ensure(name, name != policy.DeadLetterQueue)
 	}
 	dlq, err := e.queue(name)
@@ -122,13 +96,13 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 }
 
 // check returns an error if a queue of the given name and kind cannot hold the source's dead letters.
-func (t deadLetterTarget) check(name string, kind QueueKind) error {
+func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 	switch q := t.source; {
 	case name == q.name:
 		return errors.New("a queue cannot be its own dead-letter queue")
-	case kind == KindMemory || q.engine.reservedQueue(name):
+	case kind == settings.KindMemory || q.engine.reservedQueue(name):
 		return errors.New("the name is reserved for internal queues")
-	case (kind == KindFIFO) != (q.config().Kind == KindFIFO):
+	case (kind == settings.KindFIFO) != (q.config().Kind == settings.KindFIFO):
 		return errors.New("wrong kind: a queue and its dead-letter queue must both be FIFO queues, or neither")
 	}
 	return nil
@@ -142,13 +116,13 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 // creating and deleting source queues, leaving a dead-letter queue behind each time.
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e := t.source.engine
-	cfg := DefaultQueueConfig(KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	// The name normally decides the kind of queue. However, a policy can make the source a FIFO queue even though its
 	// name lacks ".fifo". Its dedicated dead-letter queue must then be a FIFO queue too.
-	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO {
-		cfg = DefaultQueueConfig(KindFIFO)
+	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == settings.KindFIFO {
+		cfg = settings.DefaultQueueConfig(settings.KindFIFO)
 	}
-	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, RetentionFromArrival
+	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, settings.RetentionFromArrival
 	cfg.SaveDefaults()
 	if err := t.check(name, cfg.Kind); err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A receive that dead-letters a message returns only after the message is in the dead-letter queue.
@@ -18,11 +19,11 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 	n.open()
 	defer n.close()
 	ctx := t.Context()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	if _, _, err := n.client.Declare(ctx, "dead", cfg); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Redelivery = core.Redelivery{MaxReceives: 1, DeadLetterQueue: "dead"}
+	cfg.Redelivery = settings.Redelivery{MaxReceives: 1, DeadLetterQueue: "dead"}
 	if _, _, err := n.client.Declare(ctx, "q", cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -43,11 +44,11 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 }
 
 func TestDeadLetterName(t *testing.T) {
-	if got, want := core.DeadLetterName("{queue}.dead", "dsub/app/news"), "dsub.app.news.dead"; got != want {
+	if got, want := settings.DeadLetterName("{queue}.dead", "dsub/app/news"), "dsub.app.news.dead"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	long := strings.Repeat("é", 125)
-	a, b := core.DeadLetterName("DLQ{queue}", long+"a.fifo"), core.DeadLetterName("DLQ{queue}", long+"b.fifo")
+	a, b := settings.DeadLetterName("DLQ{queue}", long+"a.fifo"), settings.DeadLetterName("DLQ{queue}", long+"b.fifo")
 	if a == b || len(a) > core.MaxQueueNameBytes || !utf8.ValidString(a) || !strings.HasSuffix(a, ".fifo") {
 		t.Errorf("got %q and %q, want two valid FIFO queue names", a, b)
 	}
@@ -57,8 +58,8 @@ func TestPersistentOnlyDiscardsNonPersistentMessages(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewMem()}
 	n.open()
 	defer n.close()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Redelivery = core.Redelivery{MaxReceives: 1, DeadLetterQueue: "dead", PersistentOnly: true}
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg.Redelivery = settings.Redelivery{MaxReceives: 1, DeadLetterQueue: "dead", PersistentOnly: true}
 	if _, _, err := n.client.Declare(t.Context(), "q", cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +85,7 @@ func TestImmediateMessageSurvivesSlowCommit(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()
 		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		publish := func(body string) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -60,7 +61,7 @@ func TestDeclareBound(t *testing.T) {
 		}
 	}
 	c, tap, end := open()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	b := core.Binding{Filter: "a/+", Options: core.BindingOptions{Data: []byte("x")}}
 	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); !created || err != nil {
 		t.Fatalf("DeclareBound returned created=%v, error %v; want a new queue", created, err)

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Definition is a queue's entry in the catalog of a sharded broker. The home shard owns the definitions. Every other
@@ -14,8 +16,8 @@ type Definition struct {
 	// UID is the queue's ID on the home shard. It is 0 for a dead-letter queue that another shard has created on
 	// demand and that the home shard has not defined yet.
 	UID       QID
-	Kind      QueueKind
-	Placement Placement
+	Kind      settings.QueueKind
+	Placement settings.Placement
 	// Encoded holds the whole definition, without the settings from policies. It is the same on every shard whose copy
 	// is current.
 	Encoded []byte
@@ -24,8 +26,8 @@ type Definition struct {
 // Route holds the facts that a Router needs to direct an operation on a queue.
 type Route struct {
 	UID QID // see Definition.UID
-	Placement
-	Config *QueueConfig // the settings in effect; must not be modified
+	settings.Placement
+	Config *settings.QueueConfig // the settings in effect; must not be modified
 }
 
 // Definitions gives a Router access to the definitions on one shard. Internal queues and memory queues have none.
@@ -242,7 +244,7 @@ func (d Definitions) Adopt(encoded []byte) error {
 // Place runs on the home shard. It asks the router for the queue's placement again, adds a partition on each of the
 // given shards, and stores the result if it has changed.
 func (d Definitions) Place(name string, partitions ...int) error {
-	return d.Reassign(name, func(q Queue) (Placement, error) {
+	return d.Reassign(name, func(q Queue) (settings.Placement, error) {
 		p, err := d.engine.currentRouter().Place(q, &q)
 		if len(partitions) > 0 {
 			if err != nil {
@@ -256,14 +258,14 @@ func (d Definitions) Place(name string, partitions ...int) error {
 
 // Reassign runs on the home shard. It stores the placement that next returns for the queue, if that placement differs.
 // The function may be called twice, and is subject to the same restrictions as Router.Place.
-func (d Definitions) Reassign(name string, next func(Queue) (Placement, error)) error {
+func (d Definitions) Reassign(name string, next func(Queue) (settings.Placement, error)) error {
 	e := d.engine
 	// Most placements stay the same, so check before loading the queue.
 	described, err := d.Describe(name)
 	if err != nil {
 		return err
 	}
-	if p, err := next(described); err != nil || p.equal(described.Placement) {
+	if p, err := next(described); err != nil || p.Equal(described.Placement) {
 		return err
 	}
 	return e.withQueue(name, func(q *queue) error {

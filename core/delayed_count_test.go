@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // watchedStore is a Store that counts the message records read from lanes.
@@ -40,9 +41,9 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		o.Store = store
 	}}
 	onNode(t, n, func(t *testing.T, n *node) {
-		cfg := core.DefaultQueueConfig(core.KindFIFO)
+		cfg := settings.DefaultQueueConfig(settings.KindFIFO)
 		cfg.Delay, cfg.ContentDedup = time.Minute, true
-		cfg.MaxMessages, cfg.Overflow = lanes*(old+young)-1, core.OverflowDropOldest
+		cfg.MaxMessages, cfg.Overflow = lanes*(old+young)-1, settings.OverflowDropOldest
 		if _, _, err := n.client.Declare(t.Context(), "d", cfg); err != nil {
 			t.Fatal(err)
 		}

@@ -6,12 +6,13 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestUndeliverableMessagesAreCounted(t *testing.T) {
 	onNode(t, &node{}, func(t *testing.T, n *node) {
-		limited := core.QueueConfig{Redelivery: core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 1, PersistentOnly: true}}
-		for name, cfg := range map[string]core.QueueConfig{"plain": {}, "limited": limited, "small": {MaxMessageBytes: 1024}} {
+		limited := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 1, PersistentOnly: true}}
+		for name, cfg := range map[string]settings.QueueConfig{"plain": {}, "limited": limited, "small": {MaxMessageBytes: 1024}} {
 			if _, _, err := n.client.DeclareBound(t.Context(), name, cfg, core.Binding{Filter: "t"}); err != nil {
 				t.Fatal(err)
 			}
@@ -44,7 +45,7 @@ func (s truncating) Message(ref core.Ref) ([]byte, error) {
 
 func TestCorruptDeadLetterIsCounted(t *testing.T) {
 	onNode(t, &node{tune: func(o *core.Options) { o.Store = truncating{o.Store} }}, func(t *testing.T, n *node) {
-		cfg := core.QueueConfig{Redelivery: core.Redelivery{DeadLetterQueue: "q", MaxReceives: 1}}
+		cfg := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "q", MaxReceives: 1}}
 		if _, _, err := n.client.DeclareBound(t.Context(), "source", cfg, core.Binding{Filter: "t"}); err != nil {
 			t.Fatal(err)
 		}

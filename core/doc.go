@@ -21,10 +21,10 @@
 // A [Client] passes an operation to the router if another shard may be involved (router.go). The router then performs
 // the operation with [Client.Local] on the chosen shard. An engine without a router is the home shard.
 //
-//   - A partition is the part of a queue that one shard stores. A queue's [Placement] lists its partitions.
+//   - A partition is the part of a queue that one shard stores. A queue's [settings.Placement] lists its partitions.
 //   - A [Definition] holds a queue's settings and placement. The definitions on the home shard are the catalog, which
 //     every other shard copies. The unexported type catalog is unrelated: it holds one engine's loaded queues.
-//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [Routes] setting.
+//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [settings.Routes] setting.
 //   - A [Claim] is a name that only one session in the cluster can hold, such as a client ID.
 //
 // # Terms

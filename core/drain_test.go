@@ -6,6 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // While the engine drains for shutdown, a message that one session releases must not be delivered to another session.
@@ -15,7 +16,7 @@ func TestDrainStopsSessionDeliveries(t *testing.T) {
 	n.open()
 	defer n.close()
 	ctx := t.Context()
-	if _, _, err := n.client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.client.Publish(ctx, "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -51,7 +52,7 @@ type Options struct {
 	// dead-letter queue's configuration and the source queue's name. A nil function allows every pair.
 	//
 	// It runs without queue locks and must not call the engine.
-	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
+	AllowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
 	// HasUser, if set, reports whether a user exists. If a user is removed, the bindings that the user created stop
@@ -93,7 +94,7 @@ type Options struct {
 	// PermanentQueues holds the names of queues that are not deleted when idle, even if a policy sets IdleExpiry.
 	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
-	Policies Policies
+	Policies settings.Policies
 	// QueueDefaults, if set, lets a frontend apply its current default settings to its stored internal queues, such as
 	// the queues of MQTT sessions. The function does so by modifying the queue's Config. The engine calls it with
 	// engine locks held, before applying policies to the queue.
@@ -119,12 +120,12 @@ type Engine struct {
 	receipts        message.ReceiptKey
 	uncleanTerm     uint32 // last term (run of the engine) that ended in a crash
 	refused         [refusedReasons]atomic.Int64
-	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
+	allowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool
 
 	broker *Client // does the engine's own work on this shard, and may use every queue
 	shard  int
 	router atomic.Pointer[Router] // nil unless the broker is sharded
-	home   Placement              // shared by the queues that are only on the home shard
+	home   settings.Placement     // shared by the queues that are only on the home shard
 
 	reservedPrefixes    []string
 	virtualTopics       []match.VirtualTopic
@@ -173,7 +174,7 @@ func Open(o Options) (*Engine, error) {
 		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
-	e.shard, e.home = o.Shard, homePlacement()
+	e.shard, e.home = o.Shard, settings.HomePlacement()
 	e.hasUser, e.life.confirmLease = o.HasUser, o.ConfirmLease
 	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
 		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}

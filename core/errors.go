@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Errors returned by the engine. Frontends translate them into their protocol's errors.
@@ -20,7 +21,7 @@ var (
 	ErrNotInFlight     = errors.New("message is not in flight")
 	ErrNotHeld         = errors.New("delivery is no longer held")   // see Tx.SettleHeld
 	ErrOverLimit       = errors.New("too many messages in flight")  // also returned for too many selectors
-	ErrQueueFull       = errors.New("queue is full")                // see OverflowReject
+	ErrQueueFull       = errors.New("queue is full")                // see settings.OverflowReject
 	ErrMissingGroup    = errors.New("message group is required")    // FIFO queues only
 	ErrMissingDedupID  = errors.New("deduplication id is required") // FIFO queues without ContentDedup
 	ErrDiskFull        = change.ErrDiskFull
@@ -30,7 +31,7 @@ var (
 	ErrCorrupt         = change.ErrCorrupt
 	ErrTooLarge        = change.ErrTooLarge
 	ErrInvalidName     = errors.New("queue name is not valid") // empty, over 256 bytes, or not UTF-8
-	ErrInvalidConfig   = errors.New("queue configuration is not valid")
+	ErrInvalidConfig   = settings.ErrInvalidConfig
 	ErrInvalidArgument = change.ErrInvalidArgument
 	ErrMoveActive      = errors.New("queue already has an active move task")
 	ErrTooManyMoves    = errors.New("too many move tasks are active")
@@ -39,8 +40,8 @@ var (
 	ErrInvalidTopic    = errors.New("topic or filter is not valid")
 	ErrNoBinding       = errors.New("binding does not exist")
 	ErrTooManyBindings = errors.New("queue has too many bindings")
-	ErrRoute           = errors.New("message cannot be routed") // see Routes.PublishTopic
-	ErrForbidden       = errors.New("access is denied")         // see Options.Access
+	ErrRoute           = settings.ErrRoute
+	ErrForbidden       = errors.New("access is denied") // see Options.Access
 	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No message
 	// was stored or settled there. A change to a queue's definition may have been recorded, and is then applied when the
 	// shard returns.

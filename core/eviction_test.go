@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // An idle queue is evicted from memory and reloaded when it is next used. A queue stays in memory while it has a
@@ -18,7 +19,7 @@ func TestIdleQueuesAreEvicted(t *testing.T) {
 	ctx := t.Context()
 	for i := range 20 {
 		name := fmt.Sprint("q", i)
-		if _, _, err := n.client.Declare(ctx, name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(ctx, name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		if err := n.client.Bind(ctx, core.Binding{Filter: "t/#", Queue: name}); err != nil {

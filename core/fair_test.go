@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -109,7 +110,7 @@ func BenchmarkFairQueue(b *testing.B) {
 	for _, noisy := range []int{0, 100_000} {
 		b.Run(fmt.Sprint("noisy=", noisy), func(b *testing.B) {
 			c := openBench(b, storage.Options{})
-			if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+			if _, _, err := c.Declare(b.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 				b.Fatal(err)
 			}
 			floodTenant(b, c, "noisy", noisy, -1)

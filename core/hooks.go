@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 )
 
 var (
@@ -193,7 +194,7 @@ func (c *Client) checkReroute(to Target) error {
 // The interceptors are not blamed for a message that was already invalid, unless they rerouted it. For such a message,
 // checkEdit returns nil, and the publish later fails with the usual validation error.
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
-	cfg := new(QueueConfig)
+	cfg := new(settings.QueueConfig)
 	if queue != "" {
 		if q, err := e.queue(queue); err == nil {
 			cfg = q.config()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // scriptedInterceptor is an interceptor that does what the message body says, such as "reject" or "queue:NAME".
@@ -61,7 +62,7 @@ func openHookNode(t *testing.T, observers ...core.Observer) *node {
 	n.open()
 	t.Cleanup(n.close)
 	for _, name := range []string{"a", "b", "secret", "own/q", "tiny"} {
-		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		if name == "tiny" {
 			cfg.MaxMessageBytes = 1
 		}
@@ -232,9 +233,9 @@ func TestObserverSeesCommittedEvents(t *testing.T) {
 			return err
 		}
 		take()
-		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "b"
-		cfg.MaxMessages, cfg.Overflow = 1, core.OverflowDropOldest
+		cfg.MaxMessages, cfg.Overflow = 1, settings.OverflowDropOldest
 		_, _, err := c.Declare(ctx, "q", cfg)
 		expect(err, "queue-created q ann 0")
 		n.gate.hold()

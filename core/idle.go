@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Idle expiry deletes unused queues. It has two parts:
@@ -63,7 +65,7 @@ func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 // rule returns the idle expiry settings that apply to a queue. It takes no locks.
 func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 	switch c := rec.Config; {
-	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == KindMemory:
+	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == settings.KindMemory:
 		return idleRule{}
 	case rec.Placement != nil || x.client.engine.shard != HomeShard:
 		return idleRule{} // this shard does not see every use of the queue

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // idleNode is a node that runs in fake time.
@@ -39,7 +40,7 @@ func (n idleNode) must(_ any, err error) {
 	}
 }
 
-func (n idleNode) declare(cfg core.QueueConfig, names ...string) {
+func (n idleNode) declare(cfg settings.QueueConfig, names ...string) {
 	n.t.Helper()
 	for _, name := range names {
 		q, _, err := n.client.Declare(n.t.Context(), name, cfg)
@@ -65,8 +66,8 @@ func (n idleNode) expectAfter(d time.Duration, want ...string) {
 
 func TestIdleExpirySparesDeadLetterQueueInUse(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{IdleExpiry: time.Minute}, "dead")
-		n.declare(core.QueueConfig{Redelivery: core.Redelivery{DeadLetterQueue: "dead", ClientTarget: "dead", MaxReceives: 1}}, "q")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Minute}, "dead")
+		n.declare(settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "dead", ClientTarget: "dead", MaxReceives: 1}}, "q")
 		n.expectAfter(5*time.Minute, "dead", "q")
 		n.must(nil, n.client.Delete(n.t.Context(), "q"))
 		n.expectAfter(2 * time.Minute)
@@ -77,8 +78,8 @@ func TestIdleExpiryDeletesOnlyEmptyUnusedQueues(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
 		ctx := n.t.Context()
 		n.engine.SetPolicies(idlePolicy(time.Hour))
-		n.declare(core.QueueConfig{}, "attached", "full", "inspected", "permanent", "polled")
-		n.declare(core.QueueConfig{IdleExpiry: time.Hour, Routes: core.Routes{MoveTo: "permanent"}}, "router")
+		n.declare(settings.QueueConfig{}, "attached", "full", "inspected", "permanent", "polled")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Hour, Routes: settings.Routes{MoveTo: "permanent"}}, "router")
 		n.send("full")
 		subscriber := n.attach("attached", core.AttachOptions{})
 		n.expectAfter(59*time.Minute, "attached", "full", "inspected", "permanent", "polled", "router")
@@ -95,7 +96,7 @@ func TestIdleExpiryDeletesOnlyEmptyUnusedQueues(t *testing.T) {
 
 func TestIdlePeriodStartsWhenRetentionEmptiesQueue(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{IdleExpiry: 10 * time.Minute, Retention: time.Hour}, "q")
+		n.declare(settings.QueueConfig{IdleExpiry: 10 * time.Minute, Retention: time.Hour}, "q")
 		n.send("q")
 		n.expectAfter(69*time.Minute, "q")
 		n.expectAfter(4 * time.Minute)
@@ -104,8 +105,8 @@ func TestIdlePeriodStartsWhenRetentionEmptiesQueue(t *testing.T) {
 
 func TestOfflineSubscriptionExpiresWithItsMessages(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{IdleExpiry: time.Minute, DiscardIdle: true}, "expires")
-		n.declare(core.QueueConfig{IdleExpiry: time.Minute}, "sub/a")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Minute, DiscardIdle: true}, "expires")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Minute}, "sub/a")
 		time.Sleep(59 * time.Second)
 		n.send("expires", "sub/a")
 		n.expectAfter(8 * time.Second)
@@ -117,8 +118,8 @@ func TestOfflineSubscriptionExpiresWithItsMessages(t *testing.T) {
 
 func TestIdlePeriodSurvivesCrashes(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{IdleExpiry: time.Hour}, "attached", "unused")
-		n.declare(core.QueueConfig{OrphanExpiry: time.Minute}, "orphan")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Hour}, "attached", "unused")
+		n.declare(settings.QueueConfig{OrphanExpiry: time.Minute}, "orphan")
 		n.send("orphan")
 		n.attach("attached", core.AttachOptions{})
 		n.expectAfter(30*time.Minute, "attached", "orphan", "unused")
@@ -134,24 +135,24 @@ func TestIdlePeriodSurvivesCrashes(t *testing.T) {
 // idlePolicy is a policy that deletes any queue once it has been unused for this duration.
 type idlePolicy time.Duration
 
-func (idlePolicy) ChooseKind(core.PolicyTarget, *core.QueueConfig) {}
+func (idlePolicy) ChooseKind(settings.PolicyTarget, *settings.QueueConfig) {}
 
 func (idlePolicy) DeadLetterQueues() []string { return nil }
 
-func (p idlePolicy) Apply(_ core.PolicyTarget, cfg *core.QueueConfig) {
-	cfg.IdleExpiry, cfg.Inherited = time.Duration(p), []core.InheritedSetting{{Key: "idle_expiry", Policy: ">"}}
+func (p idlePolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
+	cfg.IdleExpiry, cfg.Inherited = time.Duration(p), []settings.InheritedSetting{{Key: "idle_expiry", Policy: ">"}}
 }
 
 func TestIdleExpiryFollowsPolicyChanges(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{}, "q")
+		n.declare(settings.QueueConfig{}, "q")
 		time.Sleep(time.Hour)
 		n.engine.SetPolicies(idlePolicy(10 * time.Minute))
 		n.expectAfter(9*time.Minute, "q")
 		n.engine.SetPolicies(nil)
 		n.expectAfter(9*time.Minute, "q")
 		n.engine.SetPolicies(idlePolicy(24 * time.Hour))
-		n.declare(core.QueueConfig{}, "new")
+		n.declare(settings.QueueConfig{}, "new")
 		n.expectAfter(time.Second, "new", "q")
 		n.engine.SetPolicies(idlePolicy(time.Second))
 		n.expectAfter(2 * time.Second)
@@ -163,7 +164,7 @@ func TestIdleExpiryNeverDeletesAcknowledgedPublish(t *testing.T) {
 		var senders sync.WaitGroup
 		for i := range 100 {
 			name := fmt.Sprint("q", i)
-			n.declare(core.QueueConfig{IdleExpiry: 10 * time.Second}, name)
+			n.declare(settings.QueueConfig{IdleExpiry: 10 * time.Second}, name)
 			senders.Go(func() {
 				time.Sleep(11 * time.Second) // publish just when the idle queue is due to be deleted
 				_, sent := n.client.Publish(n.t.Context(), name, []core.Message{{}}, nil)
@@ -179,8 +180,8 @@ func TestIdleExpiryNeverDeletesAcknowledgedPublish(t *testing.T) {
 
 func TestIdleExpiryLeavesQueuesUnloaded(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
-		n.declare(core.QueueConfig{IdleExpiry: time.Hour}, "empty")
-		n.declare(core.QueueConfig{IdleExpiry: time.Second}, "full")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Hour}, "empty")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Second}, "full")
 		n.send("full")
 		time.Sleep(5 * time.Minute)
 		for i := range 50 {
@@ -208,7 +209,7 @@ func BenchmarkIdleScan(b *testing.B) {
 	for w := range 100 {
 		workers.Go(func() {
 			for i := range perWorker {
-				if _, _, err := n.client.Declare(b.Context(), fmt.Sprint(w, ".", i), core.QueueConfig{IdleExpiry: time.Hour}); err != nil {
+				if _, _, err := n.client.Declare(b.Context(), fmt.Sprint(w, ".", i), settings.QueueConfig{IdleExpiry: time.Hour}); err != nil {
 					b.Error(err)
 				}
 			}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // workerPool runs workers that receive in a loop and records their messages.
@@ -30,13 +31,13 @@ type workerPool struct {
 //   - "push" receives up to 64 with sticky groups, like STOMP.
 //   - "watch" receives up to 64 through a Watch, like MQTT.
 //   - Any other string is the selector that the worker receives with.
-func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t *testing.T, c *workerPool)) {
+func withWorkers(t *testing.T, kind settings.QueueKind, workers []string, do func(t *testing.T, c *workerPool)) {
 	t.Helper()
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		if err := n.client.Delete(t.Context(), "q"); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(kind)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(kind)); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -134,7 +135,7 @@ func TestWaitingWorkersShareMessages(t *testing.T) {
 	} {
 		for _, batch := range []int{1, 2, 40} {
 			t.Run(fmt.Sprint(workers, batch), func(t *testing.T) {
-				withWorkers(t, core.KindStandard, workers, func(t *testing.T, c *workerPool) {
+				withWorkers(t, settings.KindStandard, workers, func(t *testing.T, c *workerPool) {
 					for range 40 / batch {
 						publish(t, c.n, colored(batch, "red")...)
 						synctest.Wait()
@@ -150,7 +151,7 @@ func TestWaitingWorkersShareMessages(t *testing.T) {
 
 // When several workers are waiting on a priority queue, each must receive the same number of messages.
 func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
-	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
+	withWorkers(t, settings.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		publish(t, c.n, colored(40, "red")...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
 			t.Errorf("messages per worker = %v, want 10 each", got)
@@ -160,7 +161,7 @@ func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
 
 // A FIFO queue gives each waiting worker the same number of message groups and never splits a group.
 func TestWaitingWorkersShareGroups(t *testing.T) {
-	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
+	withWorkers(t, settings.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		var msgs []core.Message
 		for i := range 40 {
 			msgs = append(msgs, core.Message{Body: fmt.Append(nil, i), Group: fmt.Sprint(i % 8), DedupID: fmt.Sprint(i)})
@@ -178,7 +179,7 @@ func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 	for _, kind := range []string{"push", "watch", "poll"} {
 		for _, batch := range []int{1, 2, 20} {
 			t.Run(fmt.Sprint(kind, batch), func(t *testing.T) {
-				withWorkers(t, core.KindStandard, []string{"color = 'red'", kind}, func(t *testing.T, c *workerPool) {
+				withWorkers(t, settings.KindStandard, []string{"color = 'red'", kind}, func(t *testing.T, c *workerPool) {
 					for range 40 / batch {
 						publish(t, c.n, colored(batch, "red")...)
 						synctest.Wait()
@@ -196,7 +197,7 @@ func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 
 // Workers with and without a selector also take turns receiving the messages of a single FIFO group.
 func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
-	withWorkers(t, core.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workerPool) {
+	withWorkers(t, settings.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workerPool) {
 		c.done = func(*core.Delivery) core.SettleAction { return core.SettleDelete }
 		for i := range 60 {
 			m := colored(1, "red")
@@ -220,7 +221,7 @@ func TestWorkerWakeupsAreNotLost(t *testing.T) {
 		for range rng.IntN(6) {
 			workers = append(workers, kinds[rng.IntN(len(kinds))])
 		}
-		kind := []core.QueueKind{core.KindStandard, core.KindFIFO, core.KindPriority}[rng.IntN(3)]
+		kind := []settings.QueueKind{settings.KindStandard, settings.KindFIFO, settings.KindPriority}[rng.IntN(3)]
 		t.Run(fmt.Sprint(seed, kind, workers), func(t *testing.T) {
 			withWorkers(t, kind, workers, func(t *testing.T, c *workerPool) {
 				c.done = func(d *core.Delivery) core.SettleAction {
@@ -237,7 +238,7 @@ func TestWorkerWakeupsAreNotLost(t *testing.T) {
 							msgs := colored(1+rng.IntN(5), []string{"red", "blue", "green"}[rng.IntN(3)])
 							for k := range msgs {
 								msgs[k].DedupID = fmt.Sprint(i, j, k)
-								if kind == core.KindFIFO || rng.IntN(3) == 0 {
+								if kind == settings.KindFIFO || rng.IntN(3) == 0 {
 									msgs[k].Group = fmt.Sprint(rng.IntN(5))
 								}
 							}

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // testShares runs a test on a node that has enough memory for 1,024 message groups and 1,024 leases. The user "ann" has
 // created the queues "ann1" and "ann2". The user "bob" has created the queue "bob1".
-func testShares(t *testing.T, cfg core.QueueConfig, test func(*testing.T, *quotaNode)) {
+func testShares(t *testing.T, cfg settings.QueueConfig, test func(*testing.T, *quotaNode)) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		n.tune = func(o *core.Options) { o.GroupBytes, o.LeaseBytes = 512<<10, 160<<10 }
 		n.crash()
@@ -34,7 +35,7 @@ func (n *quotaNode) sendGroups(queue string, from, to int) error {
 }
 
 func TestOneUsersGroupsLeaveMemoryForOthers(t *testing.T) {
-	testShares(t, core.DefaultQueueConfig(core.KindStandard), func(t *testing.T, n *quotaNode) {
+	testShares(t, settings.DefaultQueueConfig(settings.KindStandard), func(t *testing.T, n *quotaNode) {
 		n.expect(n.sendGroups("ann1", 0, 800), nil)
 		n.crash()
 		n.expect(n.sendGroups("ann1", 800, 1000), core.ErrQuota)
@@ -47,8 +48,8 @@ func TestOneUsersGroupsLeaveMemoryForOthers(t *testing.T) {
 }
 
 func TestGroupsOfDroppedMessagesAreFreed(t *testing.T) {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.MaxMessages, cfg.Overflow = 10, core.OverflowDropOldest
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg.MaxMessages, cfg.Overflow = 10, settings.OverflowDropOldest
 	testShares(t, cfg, func(_ *testing.T, n *quotaNode) {
 		for i := 0; i < 1500; i += 100 {
 			n.expect(n.sendGroups("ann1", i, i+100), nil)
@@ -59,7 +60,7 @@ func TestGroupsOfDroppedMessagesAreFreed(t *testing.T) {
 }
 
 func TestOneUsersLeasesLeaveMemoryForOthers(t *testing.T) {
-	testShares(t, core.DefaultQueueConfig(core.KindStandard), func(t *testing.T, n *quotaNode) {
+	testShares(t, settings.DefaultQueueConfig(settings.KindStandard), func(t *testing.T, n *quotaNode) {
 		c := n.as("operator")
 		expectLeases := func(queue string, want int) {
 			t.Helper()

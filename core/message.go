@@ -5,23 +5,24 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Message and queue limits.
 const (
-	MaxBodyBytes      = 16 << 20              // frontends may set lower limits
-	MaxAttributes     = message.MaxAttributes // per message
-	MaxAttributeBytes = 1 << 20               // total size of a message's attribute names, types and values
-	MaxQueueNameBytes = 256                   // names must be valid UTF-8
-	MaxConfigBytes    = 64 << 10              // total size of a queue's attributes and tags
+	MaxBodyBytes      = 16 << 20                   // frontends may set lower limits
+	MaxAttributes     = message.MaxAttributes      // per message
+	MaxAttributeBytes = 1 << 20                    // total size of a message's attribute names, types and values
+	MaxQueueNameBytes = settings.MaxQueueNameBytes // names must be valid UTF-8
+	MaxConfigBytes    = settings.MaxConfigBytes
 	// MaxGroupBytes limits the length of Message.Group. The same limit applies to DedupID and to ContentType.
 	MaxGroupBytes    = 256
 	MaxPriority      = message.MaxPriority // highest priority level; the lowest is 0 and the default is 4
 	MaxInFlight      = 120_000             // in-flight messages per queue
-	MaxVisibility    = 12 * time.Hour
-	DefaultRetention = 4 * 24 * time.Hour
+	MaxVisibility    = settings.MaxVisibility
+	DefaultRetention = settings.DefaultRetention
 	dedupWindow      = 5 * time.Minute
-	MaxDelay         = 365 * 24 * time.Hour
+	MaxDelay         = settings.MaxDelay
 )
 
 // Published is the result of publishing one message.

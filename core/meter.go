@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Counters counts operations on messages since the engine was opened. Operations are counted before they are committed.
@@ -163,7 +165,7 @@ func (t *meterTable) load(rec *queueRecord, st *QueueState, isNew bool) *meter {
 			t.rest.addQueue(-1, st.Messages, st.Ordinal)
 		}
 	}
-	m.id, m.memory = rec.ID, rec.Config.Kind == KindMemory
+	m.id, m.memory = rec.ID, rec.Config.Kind == settings.KindMemory
 	m.setBacklog(st)
 	return m
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // survey returns the totals and the activity of each visited queue.
@@ -46,7 +47,7 @@ func awaitEviction(t *testing.T, n *node) {
 
 func TestCountersSurviveEvictionAndPurge(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
-		if _, err := n.client.Configure(t.Context(), "q", func(c *core.QueueConfig) error {
+		if _, err := n.client.Configure(t.Context(), "q", func(c *settings.QueueConfig) error {
 			c.Redelivery.DeadLetterQueue, c.Redelivery.MaxReceives = "dead", 5
 			return nil
 		}); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // actions returns the operations that the test chooses from at random. Some are listed several times ("send 2") so that
@@ -43,12 +44,12 @@ func halves(t *rapid.T, label string, limit int) time.Duration {
 }
 
 // config generates a random queue configuration.
-func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
-	cfg := core.DefaultQueueConfig(kind)
+func (r *modelRun) config(t *rapid.T, kind settings.QueueKind) settings.QueueConfig {
+	cfg := settings.DefaultQueueConfig(kind)
 	cfg.VisibilityTimeout = halves(t, "visibility", 8)
 	cfg.ContentDedup = rapid.Bool().Draw(t, "content dedup")
 	if rapid.IntRange(0, 3).Draw(t, "group scope") == 0 {
-		cfg.DedupScope = core.DedupGroup
+		cfg.DedupScope = settings.DedupGroup
 	}
 	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 {
 		cfg.Delay = halves(t, "delay", 4)
@@ -60,7 +61,7 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 	if rapid.IntRange(0, 5).Draw(t, "bounded") == 0 {
 		cfg.MaxMessages = int64(rapid.IntRange(1, 20).Draw(t, "max messages"))
 		if r.p.pad == 0 {
-			cfg.Overflow = core.Overflow(rapid.IntRange(0, 1).Draw(t, "overflow"))
+			cfg.Overflow = settings.Overflow(rapid.IntRange(0, 1).Draw(t, "overflow"))
 		}
 	}
 	if r.p.pad == 0 && rapid.Bool().Draw(t, "redelivery") {
@@ -74,7 +75,7 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")
 	}
 	if rapid.IntRange(0, 3).Draw(t, "delivery_records") == 0 {
-		cfg.DeliveryRecords = core.DeliveryRecordsSync
+		cfg.DeliveryRecords = settings.DeliveryRecordsSync
 	}
 	return cfg
 }
@@ -83,7 +84,7 @@ func (r *modelRun) queue(t *rapid.T) *mQueue { return rapid.SampledFrom(r.queues
 
 func (r *modelRun) opDeclare(t *rapid.T) {
 	q := r.queue(t)
-	kind := rapid.SampledFrom([]core.QueueKind{core.KindStandard, core.KindStandard, core.KindFIFO, core.KindPriority}).Draw(t, "kind")
+	kind := rapid.SampledFrom([]settings.QueueKind{settings.KindStandard, settings.KindStandard, settings.KindFIFO, settings.KindPriority}).Draw(t, "kind")
 	cfg := r.config(t, kind)
 	info, created, err := r.n.client.Declare(r.t.Context(), q.name, cfg)
 	if err != nil || created == q.exists {
@@ -106,7 +107,7 @@ func (r *modelRun) opConfigure(t *rapid.T) {
 	}
 	r.verify()
 	cfg := r.config(t, q.cfg().Kind)
-	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *core.QueueConfig) error {
+	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *settings.QueueConfig) error {
 		*c = cfg
 		return nil
 	})
@@ -216,13 +217,13 @@ func (r *modelRun) opSend(t *rapid.T) {
 }
 
 // dedupKeyOf returns the deduplication key of m in the given scope.
-func dedupKeyOf(scope core.DedupScope, m *core.Message) string {
+func dedupKeyOf(scope settings.DedupScope, m *core.Message) string {
 	id := m.DedupID
 	if id == "" {
 		sum := sha256.Sum256(m.Body)
 		id = hex.EncodeToString(sum[:])
 	}
-	if scope == core.DedupGroup {
+	if scope == settings.DedupGroup {
 		return "group " + m.Group + " " + id
 	}
 	return "queue " + id
@@ -230,9 +231,9 @@ func dedupKeyOf(scope core.DedupScope, m *core.Message) string {
 
 // original returns the earlier send that m duplicates. Within one message group, a retry is a duplicate even if the
 // queue's deduplication scope has changed in between. Across groups, a message is a duplicate only if the scope was
-// DedupQueue for both sends.
+// settings.DedupQueue for both sends.
 func (q *mQueue) original(m *core.Message, now int64) (mDedup, bool) {
-	for _, scope := range []core.DedupScope{core.DedupGroup, q.cfg().DedupScope} {
+	for _, scope := range []settings.DedupScope{settings.DedupGroup, q.cfg().DedupScope} {
 		if d, ok := q.dedup[dedupKeyOf(scope, m)]; ok && now-d.sentAt < (5*time.Minute).Milliseconds() {
 			return d, true
 		}
@@ -264,7 +265,7 @@ func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err
 			n++
 		}
 	}
-	if limit := q.cfg().MaxMessages; limit > 0 && n > 0 && q.cfg().Overflow == core.OverflowReject {
+	if limit := q.cfg().MaxMessages; limit > 0 && n > 0 && q.cfg().Overflow == settings.OverflowReject {
 		// An expired message counts toward the limit until the engine removes it. Find out which ones it has removed.
 		r.verify()
 		if int64(len(q.msgs)+n) > limit {
@@ -320,7 +321,7 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 			mm.dedupID = hex.EncodeToString(sum[:])
 		}
 		d := mDedup{id: p.ID, seq: p.Seq, sentAt: now}
-		q.dedup[dedupKeyOf(core.DedupGroup, m)], q.dedup[dedupKeyOf(q.cfg().DedupScope, m)] = d, d
+		q.dedup[dedupKeyOf(settings.DedupGroup, m)], q.dedup[dedupKeyOf(q.cfg().DedupScope, m)] = d, d
 	case delay > 0:
 		mm.due = now + delay.Milliseconds()
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // mQueue models a queue as a list of messages in sequence order.
@@ -20,8 +21,8 @@ type mQueue struct {
 	cold   bool                  // the queue may have been reloaded from storage, so a receive may return a partial batch
 }
 
-func (q *mQueue) cfg() *core.QueueConfig { return &q.info.Config }
-func (q *mQueue) fifo() bool             { return q.info.Config.Kind == core.KindFIFO }
+func (q *mQueue) cfg() *settings.QueueConfig { return &q.info.Config }
+func (q *mQueue) fifo() bool                 { return q.info.Config.Kind == settings.KindFIFO }
 
 // mDedup records the first message that was sent with a particular deduplication ID.
 type mDedup struct {
@@ -116,7 +117,7 @@ func (m *mMessage) lane() string {
 	switch {
 	case m.due != 0:
 		return "due"
-	case m.q.cfg().Kind == core.KindPriority:
+	case m.q.cfg().Kind == settings.KindPriority:
 		return "p" + string('0'+rune(m.priority))
 	case m.group != "":
 		return "g" + m.group
@@ -197,7 +198,7 @@ func (m *mMessage) blocked(delivered []*mMessage, now int64) bool {
 // overflows reports whether q is a drop-oldest queue that exceeds its limits.
 func (q *mQueue) overflows() bool {
 	c := q.cfg()
-	if !q.exists || c.Overflow != core.OverflowDropOldest {
+	if !q.exists || c.Overflow != settings.OverflowDropOldest {
 		return false
 	}
 	var size int64

@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // received checks the result of a receive and applies it to the model. Two arguments describe concurrency:
@@ -135,10 +136,10 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 			r.failf("%s delivered %s before %s of the same group", q.name, m.body, n.body)
 		}
 	}
-	if !q.lanes && q.cfg().Kind == core.KindStandard {
+	if !q.lanes && q.cfg().Kind == settings.KindStandard {
 		r.checkRank(q, sel, m, ready, delivered, now)
 	}
-	if q.cfg().Kind == core.KindPriority && m.due == 0 {
+	if q.cfg().Kind == settings.KindPriority && m.due == 0 {
 		for _, n := range ready {
 			if n.due == 0 && n.priority > m.priority {
 				r.failf("queue %s delivered %s (priority %d) before %s (priority %d)", q.name, m.body, m.priority, n.body, n.priority)
@@ -155,7 +156,7 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 //
 // Redeliveries normally go first. In a starved lane, a standard queue alternates between redeliveries and new messages.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
-	if q.cfg().Kind != core.KindStandard {
+	if q.cfg().Kind != settings.KindStandard {
 		return false
 	}
 	for _, n := range q.msgs {

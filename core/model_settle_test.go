@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // receipt picks a random receipt. Its message may already have been removed.
@@ -212,7 +213,7 @@ func (r *modelRun) rejected(m *mMessage, now int64) {
 }
 
 // backoff returns the redelivery delay in milliseconds.
-func backoff(p *core.Redelivery, failures uint32) int64 {
+func backoff(p *settings.Redelivery, failures uint32) int64 {
 	if p.MaxReceives > 0 && int(failures) >= p.MaxReceives {
 		return 0
 	}
@@ -443,8 +444,8 @@ func (r *modelRun) drainAll() {
 
 // disablePolicies turns off a queue's delay, retention, redelivery policy and limits.
 func (r *modelRun) disablePolicies(q *mQueue) {
-	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *core.QueueConfig) error {
-		c.Delay, c.Retention, c.Redelivery = 0, 0, core.Redelivery{}
+	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *settings.QueueConfig) error {
+		c.Delay, c.Retention, c.Redelivery = 0, 0, settings.Redelivery{}
 		c.MaxMessages, c.MaxBytes = 0, 0
 		return nil
 	})

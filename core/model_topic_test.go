@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // mRetained models a retained message.
@@ -107,7 +108,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 		if !q.exists {
 			continue
 		}
-		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == core.OverflowDropOldest {
+		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == settings.OverflowDropOldest {
 			// Skip this publish. The model learns a copy's deduplication ID by peeking at the copy, but q could drop
 			// the copy before that.
 			return
@@ -151,7 +152,7 @@ func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicRes
 			}
 			seen[key] = true
 		}
-		if c := q.cfg(); c.Overflow == core.OverflowReject && c.MaxMessages > 0 && int64(len(q.msgs)+len(stored)) >= c.MaxMessages {
+		if c := q.cfg(); c.Overflow == settings.OverflowReject && c.MaxMessages > 0 && int64(len(q.msgs)+len(stored)) >= c.MaxMessages {
 			count[i].Full++
 			continue
 		}
@@ -179,7 +180,7 @@ func (r *modelRun) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now
 		switch {
 		case seq != 0:
 			r.add(q, m, core.Published{ID: m.ID, Seq: seq}, now)
-		case q.cfg().Overflow != core.OverflowDropOldest && q.cfg().Retention == 0:
+		case q.cfg().Overflow != settings.OverflowDropOldest && q.cfg().Retention == 0:
 			r.failf("queue %s is bound to the topic but did not get a copy of message %s", q.name, m.Body)
 		}
 	}

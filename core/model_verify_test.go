@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // verify peeks at every queue and compares its messages with the model. It allows for messages that have expired or
@@ -67,7 +68,7 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 func (r *modelRun) missing(m *mMessage, now int64) {
 	q := m.q
 	switch {
-	case q.cfg().Overflow == core.OverflowDropOldest && m.mayBeReady(now):
+	case q.cfg().Overflow == settings.OverflowDropOldest && m.mayBeReady(now):
 	case r.exhausted(m, r.verifiedAt) && m.mayBeReady(now) && r.mayBeDroppedFrom(r.dlqOf(q), m, now):
 	case m.expired(now):
 		if d := r.dlqOf(q); d != nil && q.cfg().ExpiredToDLQ && m.seq != 0 {
@@ -86,7 +87,7 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 // two calls to r.verify, a message can arrive in d and then expire or be dropped to make room.
 func (r *modelRun) mayBeDroppedFrom(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
-	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)
+	return d.cfg().Overflow == settings.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)
 }
 
 // sameState compares a peeked message's delivery state with the model.
@@ -134,7 +135,7 @@ func (r *modelRun) checkStats() {
 		least, loose := int64(0), false
 		for _, m := range q.msgs {
 			switch {
-			case m.expired(now), m.seq == 0, q.cfg().Overflow == core.OverflowDropOldest, r.exhausted(m, now):
+			case m.expired(now), m.seq == 0, q.cfg().Overflow == settings.OverflowDropOldest, r.exhausted(m, now):
 				// The engine may already have removed this message, so the model cannot predict the exact counts.
 				loose = true
 				continue

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // moveTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
@@ -105,7 +106,7 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 
 // sameOrder reports whether both queues are FIFO or neither is. Moves cannot mix the two.
 func sameOrder(a, b *queue) bool {
-	return (a.config().Kind == KindFIFO) == (b.config().Kind == KindFIFO)
+	return (a.config().Kind == settings.KindFIFO) == (b.config().Kind == settings.KindFIFO)
 }
 
 // startMoveLocked stores and starts a new task, and assigns it an ID unless it has one. It returns a copy, because the

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Limits of a running move task.
@@ -178,7 +179,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 			}
 			source = q
 			rec, err := q.recordOfLocked(&c)
-			if err == nil && !q.config().expired(rec, now) {
+			if err == nil && !q.config().Expired(rec, now) {
 				to, s, err = r.target(rec)
 			}
 			return err
@@ -260,7 +261,7 @@ type moveTarget struct {
 
 // hasCapacity reports whether the queue accepts another message of the given size.
 func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
-	return t.q == source || t.q.rec.Config.Overflow != OverflowReject || !t.q.wouldExceedLocked(t.n+1, t.bytes+size)
+	return t.q == source || t.q.rec.Config.Overflow != settings.OverflowReject || !t.q.wouldExceedLocked(t.n+1, t.bytes+size)
 }
 
 // movePick is a message taken from the source queue.
@@ -339,7 +340,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			return picks, records, dead, MoveFailureUnreadable
 		}
 		p := movePick{stored: s, rec: rec, size: message.CountedBytes(rec)}
-		expired := q.config().expired(rec, now)
+		expired := q.config().Expired(rec, now)
 		if !expired {
 			name := r.Destination
 			if name == "" {

@@ -17,13 +17,14 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // declareAll creates standard queues.
 func declareAll(t *testing.T, n *node, names ...string) {
 	t.Helper()
 	for _, name := range names {
-		if _, _, err := n.client.Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // deadLetters puts four messages in queue "dead":
 //   - "a" and "c" are dead-lettered from queue "from".
 //   - "b" is dead-lettered from a queue that is then deleted.
 //   - "stray" is sent directly.
-func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
+func deadLetters(t *testing.T, n *node, kind settings.QueueKind) {
 	t.Helper()
 	send := func(queue, body string) {
 		m := core.Message{Body: []byte(body), Group: "of " + body, DedupID: body}
@@ -22,12 +23,12 @@ func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 			t.Fatal(err)
 		}
 	}
-	cfg := core.DefaultQueueConfig(kind)
+	cfg := settings.DefaultQueueConfig(kind)
 	for _, name := range []string{"dead", "from", "gone"} {
 		if _, _, err := n.client.Declare(t.Context(), name, cfg); err != nil {
 			t.Fatal(err)
 		}
-		cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dead", MaxReceives: 1}
+		cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 1}
 	}
 	reject := func(queue, body string) {
 		send(queue, body)
@@ -77,7 +78,7 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 // With SkipUnroutable, the task leaves unroutable messages in place. Consumers must be able to receive them once the
 // task ends, even after a crash.
 func TestMoveSkipsUnroutableMessages(t *testing.T) {
-	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
+	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindFIFO} {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("kind=%d/crash=%t", kind, crash), func(t *testing.T) {
 				onNode(t, new(node), func(t *testing.T, n *node) {
@@ -105,7 +106,7 @@ func TestMoveSkipsUnroutableMessages(t *testing.T) {
 // Without SkipUnroutable, a move task fails at the first message that has no queue to return to.
 func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
-		deadLetters(t, n, core.KindStandard)
+		deadLetters(t, n, settings.KindStandard)
 		mustStartMove(t, n, core.MoveOptions{Source: "dead"})
 		synctest.Wait()
 		if task := newestMove(t, n, "dead"); task.State != core.MoveFailed || task.Failure != core.MoveFailureNoOrigin || task.Moved != 1 {
@@ -122,7 +123,7 @@ func TestMoveLimitsSkippedMessages(t *testing.T) {
 		want                      core.MoveState
 	}{{10_001, 0, 0, core.MoveFailed}, {1000, 400, 1, core.MoveCompleted}} {
 		onNode(t, new(node), func(t *testing.T, n *node) {
-			deadLetters(t, n, core.KindStandard)
+			deadLetters(t, n, settings.KindStandard)
 			for _, queue := range []struct {
 				name string
 				n    int

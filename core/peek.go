@@ -113,7 +113,7 @@ func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []P
 	if found, err := q.engine.readBody(&v.Stored); err != nil || !found {
 		return out // deleted concurrently
 	}
-	v.Expired = q.config().expired(rec, q.engine.clock.Now())
+	v.Expired = q.config().Expired(rec, q.engine.clock.Now())
 	if _, le := q.leases.find(s); le != nil {
 		if le.status == leaseDeleting {
 			return out

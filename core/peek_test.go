@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Peek limits a page to MaxPeekBytes, for both ready and delayed messages.
@@ -48,18 +49,18 @@ func TestPeekLimitsPageBytes(t *testing.T) {
 // A receipt returned by Peek can be used to delete its message, whatever the message's state or position in the queue.
 // All other messages must remain, even after a crash.
 func TestPeekedMessagesCanBeDeleted(t *testing.T) {
-	for _, kind := range []core.QueueKind{core.KindStandard, core.KindPriority} {
+	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority} {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("kind=%d/crash=%t", kind, crash), func(t *testing.T) {
 				onNode(t, new(node), func(t *testing.T, n *node) {
-					deletePeeked(t, n, core.DefaultQueueConfig(kind), crash)
+					deletePeeked(t, n, settings.DefaultQueueConfig(kind), crash)
 				})
 			})
 		}
 	}
 }
 
-func deletePeeked(t *testing.T, n *node, cfg core.QueueConfig, crash bool) {
+func deletePeeked(t *testing.T, n *node, cfg settings.QueueConfig, crash bool) {
 	const total = 3000
 	if _, _, err := n.client.Declare(t.Context(), "many", cfg); err != nil {
 		t.Fatal(err)

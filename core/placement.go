@@ -2,76 +2,21 @@ package core
 
 import (
 	"fmt"
-	"math"
 	"slices"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 const (
 	// HomeShard is the shard that holds the queue catalog, topics, internal queues and records. A broker without
 	// sharding is the home shard.
-	HomeShard = 0
+	HomeShard = settings.HomeShard
 	// MaxShard is the highest shard number.
-	MaxShard = math.MaxUint16
+	MaxShard = settings.MaxShard
 )
 
-// ShardSet is the "shards" setting of a queue: every shard, or the listed ones. The zero value selects the home shard.
-type ShardSet struct {
-	All  bool  `json:"all,omitzero"`
-	List []int `json:"list,omitzero"` // ascending, without repeats; empty if All is set
-}
-
-// IsZero reports whether the setting is absent.
-func (s ShardSet) IsZero() bool { return !s.All && len(s.List) == 0 }
-
-// Equal reports whether s and other are the same setting.
-func (s ShardSet) Equal(other ShardSet) bool {
-	return s.All == other.All && slices.Equal(s.List, other.List)
-}
-
-func (s ShardSet) check() error {
-	for i, shard := range s.List {
-		if s.All || shard < 0 || shard > MaxShard || i > 0 && shard <= s.List[i-1] {
-			return fmt.Errorf(`%w: shards must be "all" or distinct ascending numbers from 0 to %d, got %v`, ErrInvalidConfig, MaxShard, s.List)
-		}
-	}
-	return nil
-}
-
-// Placement lists the shards that hold a queue's messages. The part of a queue on one shard is called a partition.
-// Both lists are ascending and must not be modified.
-type Placement struct {
-	// Sends lists the shards that take new messages. For a FIFO queue, the list never changes.
-	Sends []int `json:"sends"`
-	// Partitions lists the shards that consumers receive from. It includes Sends, and also the shards that may hold
-	// earlier messages or dead letters.
-	Partitions []int `json:"partitions"`
-	// ChangedAt is the time at which Sends last changed, in Unix milliseconds. It is 0 if Sends has never changed, or if
-	// the queue is only on the home shard.
-	ChangedAt int64 `json:"changed_at,omitzero"`
-}
-
-// homePlacement returns the placement of a queue whose record has none.
-func homePlacement() Placement {
-	return Placement{Sends: []int{HomeShard}, Partitions: []int{HomeShard}}
-}
-
-// HomeOnly reports whether the home shard has the only partition.
-func (p Placement) HomeOnly() bool { return len(p.Partitions) == 1 && p.Partitions[0] == HomeShard }
-
-// Partitioned reports whether the queue has more than one partition.
-func (p Placement) Partitioned() bool { return len(p.Partitions) > 1 }
-
-// ShardOf returns the shard that stores a message group of a FIFO queue.
-func (p Placement) ShardOf(group string) int { return p.shardOfHash(groupHash(group)) }
-
-func (p Placement) shardOfHash(hash uint64) int { return p.Sends[hash%uint64(len(p.Sends))] }
-
-func (p Placement) equal(other Placement) bool {
-	return slices.Equal(p.Sends, other.Sends) && slices.Equal(p.Partitions, other.Partitions)
-}
-
 // placement returns the placement of the queue. The result does not allocate.
-func (e *Engine) placement(rec *queueRecord) Placement {
+func (e *Engine) placement(rec *queueRecord) settings.Placement {
 	if rec.Placement == nil {
 		return e.home
 	}
@@ -79,7 +24,7 @@ func (e *Engine) placement(rec *queueRecord) Placement {
 }
 
 // setPlacement records p. Nothing is stored for a queue that is only on the home shard.
-func (r *queueRecord) setPlacement(p Placement) {
+func (r *queueRecord) setPlacement(p settings.Placement) {
 	if r.Placement = nil; !p.HomeOnly() {
 		r.Placement = &p
 	}
@@ -100,7 +45,7 @@ func checkBindable(r *queueRecord) error {
 		return nil
 	case p.Partitions[0] != HomeShard:
 		return fmt.Errorf("%w: queue %q cannot be bound to a topic, because it has no partition on shard 0", ErrCrossShard, r.Name)
-	case r.Config.Kind == KindFIFO && !slices.Equal(p.Sends, []int{HomeShard}):
+	case r.Config.Kind == settings.KindFIFO && !slices.Equal(p.Sends, []int{HomeShard}):
 		return fmt.Errorf("%w: the partitioned FIFO queue %q cannot be bound to a topic", ErrCrossShard, r.Name)
 	}
 	return nil
@@ -119,7 +64,7 @@ func wrongShard(q *queue, shard, needed int) error {
 func (e *Engine) place(rec, old *queueRecord) error {
 	setting := rec.Config.Shards
 	switch r := e.currentRouter(); {
-	case old != nil && rec.Config.Kind == KindFIFO && !setting.Equal(old.withoutPolicies().Config.Shards):
+	case old != nil && rec.Config.Kind == settings.KindFIFO && !setting.Equal(old.withoutPolicies().Config.Shards):
 		return fmt.Errorf("%w: the shards of a FIFO queue cannot be changed; create a new queue", ErrInvalidConfig)
 	case r != nil && e.shard == HomeShard && e.cataloged(rec):
 		var before *Queue
@@ -139,7 +84,7 @@ func (e *Engine) place(rec, old *queueRecord) error {
 
 // cataloged reports whether every shard has a copy of the queue's definition.
 func (e *Engine) cataloged(rec *queueRecord) bool {
-	return rec.Config.Kind != KindMemory && !e.reservedQueue(rec.Name)
+	return rec.Config.Kind != settings.KindMemory && !e.reservedQueue(rec.Name)
 }
 
 // definitionChanged tells the router that a queue was created, configured or deleted on the home shard.

@@ -4,32 +4,18 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // If a queue names its dead-letter queue in its own configuration, a stored record links the two (see
 // queue_sources.go). There is no such record if a policy names the dead-letter queue. The functions in this file work
 // out those links from the policies.
 
-// sourceInName is the inverse of DeadLetterName. It reports whether a queue name fits the configured name of a
-// dead-letter queue. If so, it also returns the text that replaced the placeholder. For example, "orders-dead" fits
-// "{queue}-dead", and the source is "orders".
-func sourceInName(configured, name string) (source string, ok bool) {
-	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder)
-	if !perQueue {
-		return "", configured == name
-	}
-	base := strings.TrimSuffix(name, ".fifo")
-	source, hasPrefix := strings.CutPrefix(base, prefix)
-	if source, ok = strings.CutSuffix(source, suffix); !ok || !hasPrefix || source == "" {
-		return "", false
-	}
-	return source + name[len(base):], true
-}
-
 // holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
-func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
+func (r *resolver) holdsDeadLetters(p settings.Policies, rec *queueRecord) bool {
 	for _, configured := range p.DeadLetterQueues() {
-		if _, ok := sourceInName(configured, rec.Name); ok {
+		if _, ok := settings.SourceInName(configured, rec.Name); ok {
 			return true
 		}
 	}
@@ -44,7 +30,7 @@ func (r *resolver) sourcesChanged(source string, configured ...string) {
 		if name == "" || r.current() == nil {
 			continue
 		}
-		if q := r.engine.queues.get(DeadLetterName(name, source)); q != nil {
+		if q := r.engine.queues.get(settings.DeadLetterName(name, source)); q != nil {
 			r.refresh(q)
 		}
 	}
@@ -58,7 +44,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 		return nil, nil
 	}
 	for _, configured := range p.DeadLetterQueues() {
-		prefix, ok := sourceInName(configured, name)
+		prefix, ok := settings.SourceInName(configured, name)
 		if !ok {
 			continue
 		}
@@ -70,7 +56,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 		}
 		limit := len(names) + max
 		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
-			if DeadLetterName(configured, source) == name && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
+			if settings.DeadLetterName(configured, source) == name && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
 				names = append(names, source)
 			}
 			return len(names) < limit
@@ -82,12 +68,12 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 // inherits reports whether the named queue gets a particular dead-letter queue from a policy. The "configured" argument
 // is that dead-letter queue's name as written in the policy, with any placeholder unexpanded. inherits does not load
 // the queue into memory.
-func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
+func (r *resolver) inherits(p settings.Policies, name string, qid QID, configured string) bool {
 	// First apply the policies to a default configuration with this queue name. That rules out most queues without a
 	// storage read.
 	if !r.engine.reservedQueue(name) {
-		probe := DefaultQueueConfig(KindStandard)
-		if p.Apply(PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
+		probe := settings.DefaultQueueConfig(settings.KindStandard)
+		if p.Apply(settings.PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
 			return false
 		}
 	}
@@ -105,10 +91,10 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 	}
 	order := func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) }
 	for _, configured := range p.DeadLetterQueues() {
-		prefix, _, perQueue := strings.Cut(configured, QueuePlaceholder)
+		prefix, _, perQueue := strings.Cut(configured, settings.QueuePlaceholder)
 		err = cmp.Or(err, c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 			i, listed := slices.BinarySearchFunc(names, name, order)
-			if _, ok := sourceInName(configured, name); ok && !listed && order(name, after) > 0 && c.check(0, name) == nil {
+			if _, ok := settings.SourceInName(configured, name); ok && !listed && order(name, after) > 0 && c.check(0, name) == nil {
 				names = slices.Insert(names, i, name)
 				names = names[:min(len(names), max)]
 			}

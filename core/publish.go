@@ -9,12 +9,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dchest/siphash"
-
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // pendingMessage is a message being published to one queue. It is encoded before any lock is taken.
@@ -34,7 +33,7 @@ type pendingMessage struct {
 	// sourceOp links a copy made by a route to the original message. It is the original's op plus 1, so that 0 can mean
 	// that the message is not such a copy.
 	sourceOp int32
-	size     int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
+	size     int64 // for a copy, the size checked against settings.QueueConfig.MaxMessageBytes
 	seq      Seq
 	share    *sharedBody     // set if the body is large enough to share between copies
 	shared   bool            // rec references the shared body
@@ -48,13 +47,13 @@ type skipReason uint8
 const (
 	skipNone      skipReason = iota
 	skipFull                 // the queue is full
-	skipTooLarge             // the message exceeds QueueConfig.MaxMessageBytes
+	skipTooLarge             // the message exceeds settings.QueueConfig.MaxMessageBytes
 	skipGone                 // the queue has been deleted
 	skipDuplicate            // the message is a duplicate
 )
 
 // tooLarge reports whether the message exceeds the queue's size limit.
-func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
+func (d *pendingMessage) tooLarge(cfg *settings.QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
 }
 
@@ -211,7 +210,7 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 			continue
 		}
 		total += m.MaxRecordBytes(int(pending[i].counted))
-		if cfg.Kind == KindFIFO && m.DedupID == "" && cfg.ContentDedup {
+		if cfg.Kind == settings.KindFIFO && m.DedupID == "" && cfg.ContentDedup {
 			total += 2 * sha256.Size
 		}
 	}
@@ -227,13 +226,13 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 }
 
 // init fills in d from m and appends the encoded message to the buffer mem. The caller must have set d.counted.
-func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
+func (d *pendingMessage) init(m *Message, cfg *settings.QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
 		d.id = NewMessageID()
 	}
 	var named Message
-	if cfg.Kind == KindFIFO && m.DedupID == "" && cfg.ContentDedup {
+	if cfg.Kind == settings.KindFIFO && m.DedupID == "" && cfg.ContentDedup {
 		sum := sha256.Sum256(m.Body)
 		named = *m
 		named.DedupID = hex.EncodeToString(sum[:])
@@ -244,23 +243,23 @@ func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byt
 }
 
 // assignLane sets the message's lane, due time and deduplication key.
-func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
+func (d *pendingMessage) assignLane(m *Message, cfg *settings.QueueConfig) {
 	delay := orDefault(m.Delay, cfg.Delay)
 	switch {
-	case cfg.Kind == KindMemory:
+	case cfg.Kind == settings.KindMemory:
 		return
-	case cfg.Kind == KindFIFO:
-		d.lane = Place{Kind: PlaceGroup, N: groupHash(m.Group)}
+	case cfg.Kind == settings.KindFIFO:
+		d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(m.Group)}
 		d.hasID = m.DedupID != ""
 		if d.hasID {
 			d.dedup = newDedupKeys(cfg.DedupScope, m)
 		}
-	case cfg.Kind == KindPriority:
+	case cfg.Kind == settings.KindPriority:
 		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - m.Priority.Level())}
 	case m.Group != "":
-		d.lane = Place{Kind: PlaceGroup, N: groupHash(m.Group)}
+		d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(m.Group)}
 	}
-	if delay > 0 && cfg.Kind != KindFIFO {
+	if delay > 0 && cfg.Kind != settings.KindFIFO {
 		d.due = d.at + ceilMS(delay)
 		d.lane = Place{Kind: PlaceDelayed, N: uint64(d.due)}
 	}
@@ -287,16 +286,8 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 
 func ceilMS(d time.Duration) int64 { return int64((d + time.Millisecond - 1) / time.Millisecond) }
 
-// groupHash returns the number of the lane that holds a message group. Two groups with the same hash share a lane, and
-// each group still stays in order.
-//
-// The result is written to storage, so the SipHash key must never change.
-func groupHash(group string) uint64 {
-	return siphash.Hash(0x6c656173656d7121, 0x67726f75702d6b31, []byte(group))
-}
-
 // checkMessage validates m for a queue with configuration cfg. Every published message passes it, whatever its source.
-func checkMessage(m *Message, cfg *QueueConfig) error {
+func checkMessage(m *Message, cfg *settings.QueueConfig) error {
 	size := 0
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
@@ -313,11 +304,11 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic
-	case cfg.Kind == KindFIFO && m.Delay > 0:
+	case cfg.Kind == settings.KindFIFO && m.Delay > 0:
 		return ErrFIFODelay
-	case cfg.Kind == KindFIFO && m.Group == "":
+	case cfg.Kind == settings.KindFIFO && m.Group == "":
 		return ErrMissingGroup
-	case cfg.Kind == KindFIFO && m.DedupID == "" && !cfg.ContentDedup:
+	case cfg.Kind == settings.KindFIFO && m.DedupID == "" && !cfg.ContentDedup:
 		return ErrMissingDedupID
 	}
 	return nil
@@ -368,7 +359,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 }
 
 // checkCapacityLocked returns ErrQueueFull if the queue has no room for n more messages of the given total size. A
-// queue with OverflowDropOldest always accepts them and drops its oldest messages later.
+// queue with settings.OverflowDropOldest always accepts them and drops its oldest messages later.
 func (q *queue) checkCapacityLocked(n int, size int64) error {
 	if n == 0 {
 		return nil
@@ -380,7 +371,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	c := q.rec.Config
-	if c.Overflow != OverflowReject {
+	if c.Overflow != settings.OverflowReject {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
@@ -442,7 +433,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)
 			delta.dedup = append(delta.dedup, d.dedup.current())
 		}
-		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.deadLetterAt(d.rec))
+		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.DeadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {
 			q.lanes.addDelayed(batch.n, d.lane.N)
 			delta.hasDelayed = true

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // PublishEach is like Publish for a batch that need not be atomic. It appends one entry per message to both out and
@@ -105,7 +106,7 @@ func (e *Engine) splitsGroups(name string) bool {
 		return e.shard != HomeShard // the definition may not have reached this shard yet
 	}
 	rec := q.shared.Load()
-	return rec.Config.Kind == KindFIFO && len(e.placement(rec).Sends) > 1
+	return rec.Config.Kind == settings.KindFIFO && len(e.placement(rec).Sends) > 1
 }
 
 // publishPart atomically publishes the messages at the given positions, and records their results.

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // queue is a queue that is loaded in memory. Its components, such as the dispatcher and journal, have no locks of their
@@ -198,7 +200,7 @@ func (q *queue) usableLocked() error {
 }
 
 // config returns the current configuration, which must not be modified. It needs no lock.
-func (q *queue) config() *QueueConfig { return q.shared.Load().Config }
+func (q *queue) config() *settings.QueueConfig { return q.shared.Load().Config }
 
 // isDeleted reports whether the queue has been deleted, even if the deletion is not durable yet.
 func (q *queue) isDeleted() bool {

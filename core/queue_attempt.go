@@ -40,7 +40,7 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 	var picks []pick
 	for i := range a.leases {
 		index, le := q.leases.find(a.leases[i].seq)
-		q.leases.schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.afterTimeout(le.failures))
+		q.leases.schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.DelayAfterTimeout(le.failures))
 		a.leases[i].deadline = le.deadline
 		picks = append(picks, pick{
 			ref: le.ref(q.journal.qid), index: index, state: le.state(), setState: true,

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
@@ -138,25 +139,25 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 // Declare creates a queue if it does not exist and reports whether it was created. An existing queue is
 // returned unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the configured
 // dead-letter queue does not allow this queue as a source.
-func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Queue, bool, error) {
+func (c *Client) Declare(ctx context.Context, name string, cfg settings.QueueConfig) (Queue, bool, error) {
 	return c.DeclareBound(ctx, name, cfg)
 }
 
 // DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
 // are ignored.
-func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
-	cfg.fillDefaults()
+func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding) (Queue, bool, error) {
+	cfg.FillDefaults()
 	if r := c.router(); r != nil {
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	e := c.engine
-	if !validQueueName(name) {
+	if !settings.ValidQueueName(name) {
 		return Queue{}, false, ErrInvalidName
 	}
-	if cfg.Kind == KindMemory {
+	if cfg.Kind == settings.KindMemory {
 		return Queue{}, false, fmt.Errorf("%w: a memory queue needs an owner", ErrInvalidConfig)
 	}
-	if err := cfg.check(name); err != nil {
+	if err := cfg.Validate(name); err != nil {
 		return Queue{}, false, err
 	}
 	bindings = c.appendVirtualBindings(bindings, name)
@@ -209,12 +210,12 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 }
 
 // create stores and registers a new queue. The caller holds e.loadMu.
-func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bound []*binding) (Queue, *commit, error) {
 	if err := e.admitStored(bound...); err != nil {
 		return Queue{}, nil, err
 	}
 	now := e.clock.Now()
-	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.clone())}
+	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.Clone())}
 	rec.Config.Inherited = nil
 	e.resolver.chooseKind(rec, bound)
 	if !by.Broker {
@@ -272,7 +273,7 @@ func (e *Engine) storeNew(user string, rec *queueRecord, bound []*binding) (Queu
 // The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
 //
 // Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
-func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
+func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
 	if r := c.router(); r != nil {
 		return r.Configure(ctx, c, name, edit)
 	}
@@ -292,7 +293,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
 			own := q.rec.withoutPolicies().Config
-			cfg := own.clone()
+			cfg := own.Clone()
 			err := edit(&cfg)
 			if err == nil {
 				err = c.authorizeConfigure(name, own, &cfg)
@@ -330,7 +331,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 }
 
 // configureLocked validates, stores and applies cfg.
-func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
+func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
@@ -339,7 +340,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		// queue, so that dead-lettering keeps working if the policy is removed.
 		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives
 	}
-	if err := cfg.check(q.name); err != nil {
+	if err := cfg.Validate(q.name); err != nil {
 		return Queue{}, nil, err
 	}
 	rec := *q.rec.withoutPolicies()
@@ -374,7 +375,7 @@ func (q *queue) storeRecordLocked(rec *queueRecord) (*commit, error) {
 	e.seq.end()
 	q.applyRecordLocked(rec)
 	e.definitionChanged(rec)
-	if !e.placement(rec).equal(e.placement(old)) {
+	if !e.placement(rec).Equal(e.placement(old)) {
 		q.wakeAllLocked() // waiting receives must also watch the new partitions
 	}
 	return done, nil
@@ -585,4 +586,22 @@ func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, er
 	}
 	c.auditChange("queue.purge", name)
 	return wait(ctx, done)
+}
+
+// Queue describes a queue.
+type Queue struct {
+	Name string
+	// ID identifies the queue permanently. It is the QID that the queue was created with.
+	ID QID
+	// QID is the storage ID under which the messages are currently kept. Every purge assigns a new one.
+	QID        QID
+	CreatedAt  int64 // Unix milliseconds
+	ModifiedAt int64 // Unix milliseconds
+	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
+	Config settings.QueueConfig
+	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
+	// broker or its operator created the queue.
+	Creator *string
+	// Placement lists the shards that hold the queue's messages.
+	Placement settings.Placement
 }

@@ -1,5 +1,7 @@
 package core
 
+import "github.com/leasemq/broker/core/settings"
+
 // fairShare limits one receive to its fair share of the ready messages. Message groups that are already assigned
 // to the receiving consumer do not count toward the share.
 type fairShare struct {
@@ -49,7 +51,7 @@ func (dp *dispatcher) nextInOrder(now int64, to *groupHolder, left fairShare) (c
 			return dp.nextInRings(now, to, left)
 		}
 		due, f := dp.lanes.nextDue()
-		lanesFirst := f == foundOne && dp.lanes.lastWasDelayed && dp.lanes.cfg.Kind == KindStandard
+		lanesFirst := f == foundOne && dp.lanes.lastWasDelayed && dp.lanes.cfg.Kind == settings.KindStandard
 		if f != foundNone && !lanesFirst {
 			return due, f
 		}
@@ -98,7 +100,7 @@ func (dp *dispatcher) nextInRings(now int64, to *groupHolder, left fairShare) (c
 // nothing to deliver, nextInRing removes it from the ring and tries the next lane.
 func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	for len(dp.lanes.ring) > 0 {
-		if dp.lanes.cfg.Kind == KindPriority {
+		if dp.lanes.cfg.Kind == settings.KindPriority {
 			dp.lanes.firstByPriority()
 		}
 		l := dp.lanes.ring[0]
@@ -132,7 +134,7 @@ func (dp *dispatcher) rotate(c *candidate, to *groupHolder, delivered bool) (fir
 		return false
 	}
 	if dp.lanes.ready(l) {
-		if dp.lanes.fifo() || !delivered || dp.lanes.cfg.Kind == KindPriority {
+		if dp.lanes.fifo() || !delivered || dp.lanes.cfg.Kind == settings.KindPriority {
 			return false
 		}
 		dp.lanes.ring = append(popFirst(dp.lanes.ring), l)

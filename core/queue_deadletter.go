@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
@@ -14,7 +15,7 @@ func (e *Engine) checkDeadLetter(source, name string) error {
 	if e.allowDeadLetter == nil || name == "" || name == source {
 		return nil
 	}
-	name = DeadLetterName(name, source)
+	name = settings.DeadLetterName(name, source)
 	dlq, err := e.loadQueue(name)
 	switch {
 	case errors.Is(err, ErrNoQueue):
@@ -101,7 +102,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 		if rec := recs[s]; rec != nil {
 			_, le := q.leases.find(s)
 			to, reason := dlq, DeadLetterMaxReceives
-			if q.config().expired(rec, now) {
+			if q.config().Expired(rec, now) {
 				reason = DeadLetterExpired
 				if !q.rec.Config.ExpiredToDLQ || expiredBefore(rec) {
 					to = nil
@@ -122,7 +123,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 // number is limited. At the limit, keepLocked returns false, and the caller drops the message.
 func (q *queue) keepLocked(i int32) bool {
 	le, now := &q.leases.slab[i], q.engine.clock.Now()
-	if rec, err := q.readLocked(le); err != nil || !q.config().expired(rec, now) {
+	if rec, err := q.readLocked(le); err != nil || !q.config().Expired(rec, now) {
 		q.returnLeaseLocked(i)
 	} else if q.leases.hidden < MaxInFlight && q.config().ExpiredToDLQ {
 		q.leases.hold(le, leaseHidden)
@@ -182,7 +183,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	if cause != "" {
 		s.SetFailureCause(cause)
 	}
-	if dlq.lanes.fifo() || dlq.rec.Config.RetentionFrom == RetentionFromArrival {
+	if dlq.lanes.fifo() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {
 		s.EnqueuedAt = now
 	}
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
@@ -195,16 +196,16 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {
-	case KindFIFO:
-		d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
+	case settings.KindFIFO:
+		d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(string(s.Group))}
 		s.DedupID = []byte(s.ID.String())
-	case KindMemory: // has only the tail lane
+	case settings.KindMemory: // has only the tail lane
 		delay = 0
-	case KindPriority:
+	case settings.KindPriority:
 		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - min(s.Priority, MaxPriority))}
 	default:
 		if len(s.Group) > 0 {
-			d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
+			d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(string(s.Group))}
 		}
 	}
 	if delay > 0 && !q.lanes.fifo() {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // dedupKey is the hash of a deduplication ID within its scope.
@@ -30,20 +31,20 @@ const (
 // dedupKeys holds a message's two possible deduplication keys: one for queue-wide deduplication and one for
 // deduplication within its group.
 //
-// The message is recorded under only one of the keys, chosen by the queue's current DedupScope. Lookups try both keys,
-// because DedupScope may have changed since the original message was sent.
+// The message is recorded under only one of the keys, chosen by the queue's current settings.DedupScope. Lookups try both keys,
+// because settings.DedupScope may have changed since the original message was sent.
 type dedupKeys struct {
 	byScope [2]dedupKey
-	scope   DedupScope
+	scope   settings.DedupScope
 }
 
 // newDedupKeys computes two hashes of the message's deduplication ID: one that includes the message group and one that
 // does not. Neither includes the queue, because the queue's ID is already part of the storage key.
-func newDedupKeys(scope DedupScope, m *Message) dedupKeys {
+func newDedupKeys(scope settings.DedupScope, m *Message) dedupKeys {
 	b := append(make([]byte, 0, 260), m.Group...) // the constant capacity keeps the buffer on the stack
 	b = append(append(b, 0), m.DedupID...)
 	inQueue, inGroup := sha256.Sum256(b[len(m.Group):]), sha256.Sum256(b)
-	return dedupKeys{[2]dedupKey{DedupQueue: dedupKey(inQueue[:16]), DedupGroup: dedupKey(inGroup[:16])}, scope}
+	return dedupKeys{[2]dedupKey{settings.DedupQueue: dedupKey(inQueue[:16]), settings.DedupGroup: dedupKey(inGroup[:16])}, scope}
 }
 
 func (k *dedupKeys) current() dedupKey { return k.byScope[k.scope] }
@@ -101,7 +102,7 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 // findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an
 // entry that is not durable yet, the second result is the number of the commit batch that will store the entry.
 func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *dedupEntry, batch uint64, err error) {
-	for _, scope := range [...]DedupScope{DedupGroup, DedupQueue} {
+	for _, scope := range [...]settings.DedupScope{settings.DedupGroup, settings.DedupQueue} {
 		key := d.dedup.byScope[scope]
 		p, ok := o[key]
 		if ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
@@ -109,7 +110,7 @@ func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, no
 		} else if e, err = x.find(qid, scope, key, now); err != nil {
 			return nil, 0, err
 		}
-		if e != nil && (d.dedup.scope == DedupQueue || e.group == d.lane.N) {
+		if e != nil && (d.dedup.scope == settings.DedupQueue || e.group == d.lane.N) {
 			return e, p.batch, nil
 		}
 	}
@@ -173,7 +174,7 @@ func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
 	return true
 }
 
-func (f *dedupFilter) add(minute uint32, q QID, scope DedupScope, k dedupKey) {
+func (f *dedupFilter) add(minute uint32, q QID, scope settings.DedupScope, k dedupKey) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.minutes[minute] == nil {
@@ -190,7 +191,7 @@ func (f *dedupFilter) add(minute uint32, q QID, scope DedupScope, k dedupKey) {
 
 // candidates reports which one-minute buckets may have a deduplication entry for key k. It starts at the minute given
 // by the "last" argument and goes back in time: found[0] is for that minute, found[1] for the minute before, and so on.
-func (f *dedupFilter) candidates(last uint32, q QID, scope DedupScope, k dedupKey) (found [dedupMinutes]bool) {
+func (f *dedupFilter) candidates(last uint32, q QID, scope settings.DedupScope, k dedupKey) (found [dedupMinutes]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range min(last, uint32(dedupMinutes)) {
@@ -199,7 +200,7 @@ func (f *dedupFilter) candidates(last uint32, q QID, scope DedupScope, k dedupKe
 	return found
 }
 
-func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope DedupScope, k dedupKey) bool {
+func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope settings.DedupScope, k dedupKey) bool {
 	if minute < f.from {
 		return true
 	}
@@ -250,7 +251,7 @@ func (x *dedupIndex) start() error {
 
 // find returns the stored deduplication entry for k, or nil if it is missing or expired. It checks a Bloom filter
 // first, so looking up a new key rarely reads storage.
-func (x *dedupIndex) find(qid QID, scope DedupScope, k dedupKey, now int64) (*dedupEntry, error) {
+func (x *dedupIndex) find(qid QID, scope settings.DedupScope, k dedupKey, now int64) (*dedupEntry, error) {
 	last := uint32(now / minuteMS)
 	for age, maybe := range x.filter.candidates(last, qid, scope, k) {
 		if !maybe {

@@ -3,13 +3,15 @@ package core
 import (
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // The delays of many message groups can end at once, in any order. The queue holds its lock while it wakes these
 // groups, and must finish quickly. Otherwise, commits would block on the lock and stall all other queues.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
-	dp := newTestDispatcher(KindFIFO)
+	dp := newTestDispatcher(settings.KindFIFO)
 	awake := make(chan struct{})
 	go func() {
 		defer close(awake)

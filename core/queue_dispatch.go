@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // dispatcher decides which message is delivered next and which receiver is woken for it. It works only in memory.
@@ -183,7 +184,7 @@ func (dp *dispatcher) forget(s Seq) bool {
 // schedule gives a lane a turn in the round robin if it has a ready message. The tail lane (ungrouped messages) needs a
 // turn only when it competes with message groups on a standard queue.
 func (dp *dispatcher) schedule(l *lane) {
-	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != KindStandard) {
+	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != settings.KindStandard) {
 		return
 	}
 	if !l.inRing && dp.lanes.ready(l) {

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 type noTimer struct{}
@@ -18,8 +19,8 @@ func (noTimer) armLocked()               {}
 func (noTimer) scheduleExpiryNowLocked() {}
 
 // newTestDispatcher returns an empty dispatcher without a queue, an engine or storage.
-func newTestDispatcher(kind QueueKind) *dispatcher {
-	lanes := &laneSet{cfg: &QueueConfig{Kind: kind}, leases: new(leaseTable), budget: new(memoryBudget), timer: noTimer{}}
+func newTestDispatcher(kind settings.QueueKind) *dispatcher {
+	lanes := &laneSet{cfg: &settings.QueueConfig{Kind: kind}, leases: new(leaseTable), budget: new(memoryBudget), timer: noTimer{}}
 	dp := new(dispatcher)
 	dp.init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
 	dp.reset(&QueueState{})
@@ -67,7 +68,7 @@ func wantTaken(t *testing.T, dp *dispatcher, to *groupHolder, groups int, want .
 }
 
 func TestDispatcherGroupOrder(t *testing.T) {
-	for kind, want := range map[QueueKind][]Seq{KindStandard: {1, 4, 2, 3}, KindFIFO: {1, 2, 3, 4}} {
+	for kind, want := range map[settings.QueueKind][]Seq{settings.KindStandard: {1, 4, 2, 3}, settings.KindFIFO: {1, 2, 3, 4}} {
 		dp := newTestDispatcher(kind)
 		addDurable(dp, "a", "a", "a", "b")
 		wantTaken(t, dp, nil, 0, want...)
@@ -75,7 +76,7 @@ func TestDispatcherGroupOrder(t *testing.T) {
 }
 
 func TestDispatcherHidesUncommittedMessages(t *testing.T) {
-	dp := newTestDispatcher(KindStandard)
+	dp := newTestDispatcher(settings.KindStandard)
 	addDurable(dp, "")
 	addMessage(dp, 2, "")
 	wantTaken(t, dp, nil, 0, 1)
@@ -84,7 +85,7 @@ func TestDispatcherHidesUncommittedMessages(t *testing.T) {
 }
 
 func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
-	dp := newTestDispatcher(KindFIFO)
+	dp := newTestDispatcher(settings.KindFIFO)
 	addDurable(dp, "a")
 	place := dp.lanes.ring[0].place
 	wantTaken(t, dp, nil, 0, 1)
@@ -98,7 +99,7 @@ func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
 }
 
 func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
-	dp := newTestDispatcher(KindStandard)
+	dp := newTestDispatcher(settings.KindStandard)
 	first, second := new(groupHolder), new(groupHolder)
 	dp.joinGroups(first)
 	dp.joinGroups(second)
@@ -134,7 +135,7 @@ func newTestPager(dp *dispatcher, store Store) *pager {
 }
 
 func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
-	dp := newTestDispatcher(KindStandard)
+	dp := newTestDispatcher(settings.KindStandard)
 	dp.lanes.durableTail = 3
 	dp.reset(&QueueState{})
 	_, le := dp.lanes.leases.restore(Ref{Seq: 2}, dp.lanes.tail, MessageState{})
@@ -150,7 +151,7 @@ func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
 }
 
 func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
-	dp := newTestDispatcher(KindStandard)
+	dp := newTestDispatcher(settings.KindStandard)
 	sel, err := selector.Parse("JMSXGroupID = 'b'")
 	if err != nil {
 		t.Fatal(err)
@@ -175,7 +176,7 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 }
 
 func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
-	dp := newTestDispatcher(KindStandard)
+	dp := newTestDispatcher(settings.KindStandard)
 	addDurable(dp, "")
 	wantTaken(t, dp, nil, 0, 1)
 	_, le := dp.lanes.leases.add(1)
@@ -193,7 +194,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 
 func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 	for writes := 1; writes <= 3; writes++ {
-		j := journal{lanes: newTestDispatcher(KindStandard).lanes, ages: new(ageTracker), meter: new(meter)}
+		j := journal{lanes: newTestDispatcher(settings.KindStandard).lanes, ages: new(ageTracker), meter: new(meter)}
 		batch, le := &commitBatch{n: 1}, &lease{seq: 1}
 		for range writes {
 			j.putState(batch, le, MessageState{})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // sweepInterval is how often the engine looks for expired messages to remove and idle queues to unload.
@@ -102,7 +103,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	}
 	q.mu.Lock()
 	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 &&
-		(q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
+		(q.rec.Config.DeadLettersExpired() || q.rec.Config.PastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
 	st := q.journal.state
 	q.mu.Unlock()
 	if over || q.memory == nil && headExpired(e.store, qid, &st, q.config(), e.clock.Now()) {
@@ -125,20 +126,20 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	if err == nil {
 		rec = e.resolver.resolve(rec)
 	}
-	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()) ||
+	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.PastRetention(max(st.OldestAt, head), e.clock.Now()) ||
 		headExpired(e.store, qid, &st, rec.Config, e.clock.Now()))
 }
 
 // headExpired reports whether the first stored message in one of a queue's lanes has expired. The check does not load
 // the queue, so the sweep can use it on queues that have no consumer. Read errors are ignored, because a later receive
 // will report them.
-func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
+func headExpired(store Store, qid QID, st *QueueState, cfg *settings.QueueConfig, now int64) (found bool) {
 	// An InOrder queue is skipped, because it must redeliver a message even after the message has expired.
 	if st.Messages == 0 || cfg.InOrder {
 		return false
 	}
 	visitHeads(store, qid, st, uint64(now)+1, func(rec []byte) bool {
-		found = cfg.expired(rec, now)
+		found = cfg.Expired(rec, now)
 		return !found
 	})
 	return found
@@ -213,7 +214,7 @@ func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.exp
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
 func (q *queue) scheduleExpiryNowLocked() {
-	if q.rec.Config.deadLettersExpired() && q.journal.state.Messages > 0 {
+	if q.rec.Config.DeadLettersExpired() && q.journal.state.Messages > 0 {
 		q.scheduleExpiryLocked(q.engine.clock.Now())
 	}
 }
@@ -287,8 +288,8 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			if err != nil {
 				return 0, err
 			}
-			if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
-				q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
+			if !q.config().Expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
+				q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
 			*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
@@ -328,8 +329,8 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		if err != nil {
 			return err
 		}
-		if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
-			q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
+		if !q.config().Expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
+			q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
 			return nil
 		}
 		*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
@@ -341,7 +342,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 func (q *queue) dropExpired(seqs []Seq) {
 	// The caller is about to retry its receive. In a FIFO queue, an expired message blocks its group until its deletion
 	// is committed, so wait for that commit before returning.
-	if q.config().Kind == KindFIFO {
+	if q.config().Kind == settings.KindFIFO {
 		defer q.engine.seq.flush()
 	}
 	keep := deadLetterTarget{q}.takesExpired()
@@ -386,7 +387,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 }
 
 // startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
-// OverflowDropOldest.
+// settings.OverflowDropOldest.
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
 		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(q.rec.Config, &q.dispatch) > len(m.leased) {
@@ -395,7 +396,7 @@ func (q *queue) startTrimLocked() {
 		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
 		q.armLocked()
 	}
-	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.needsTrimLocked(0, 0) {
+	if q.trimming || q.rec.Config.Overflow != settings.OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
 	}
 	q.trimming = true
@@ -412,7 +413,7 @@ func (q *queue) startTrimLocked() {
 func (q *queue) startExpiryLocked() {
 	now := q.engine.clock.Now()
 	if q.trimming || now < q.expiryPausedUntil {
-		if q.rec.Config.deadLettersExpired() {
+		if q.rec.Config.DeadLettersExpired() {
 			q.scheduleExpiryLocked(max(q.expiryPausedUntil, now+expirePause.Milliseconds()))
 		}
 		return
@@ -461,7 +462,7 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether a queue with OverflowDropOldest must drop a message, assuming that n more messages
+// needsTrimLocked reports whether a queue with settings.OverflowDropOldest must drop a message, assuming that n more messages
 // with the given total size are added.
 //
 // In-flight messages cannot be dropped, so a queue filled with them would drop every new message on arrival. Each limit

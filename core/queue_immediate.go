@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // TTLImmediate is the value of Message.TTL for a message that a client sent with a time to live of zero. The message is
@@ -11,22 +12,19 @@ import (
 // equal to its enqueue time.
 const TTLImmediate = time.Nanosecond
 
-// RetentionImmediate is the QueueConfig.Retention that treats every message as if it had TTLImmediate.
-const RetentionImmediate = time.Millisecond
-
 // maxImmediateWait is how long a TTLImmediate message waits for a consumer that is ready but slow.
 const maxImmediateWait = 5 * time.Second
 
 // expired reports whether a message has expired while waiting for its first delivery.
 //
-// It differs from QueueConfig.expired only for a message with TTLImmediate. Such a message stays deliverable for up to
+// It differs from settings.QueueConfig.Expired only for a message with TTLImmediate. Such a message stays deliverable for up to
 // maxImmediateWait, provided that a consumer has been ready ever since the message arrived.
 func (ls *laneSet) expired(e *entry, now int64) bool {
-	if !ls.cfg.expired(e.rec, now) {
+	if !ls.cfg.Expired(e.rec, now) {
 		return false
 	}
 	sent, expires := message.EnqueuedAt(e.rec), message.ExpiresAt(e.rec)
-	immediate := expires == sent || ls.cfg.Retention == RetentionImmediate && (expires == 0 || expires > now)
+	immediate := expires == sent || ls.cfg.Retention == settings.RetentionImmediate && (expires == 0 || expires > now)
 	return !immediate || e.seq <= ls.unattended || now >= sent+maxImmediateWait.Milliseconds()
 }
 

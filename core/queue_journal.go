@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // journal turns the operations on one queue into storage edits. It also updates the stored counters and cursors to
@@ -38,7 +39,7 @@ type journal struct {
 }
 
 // stored reports whether the queue is written to storage.
-func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
+func (j *journal) stored() bool { return j.lanes.cfg.Kind != settings.KindMemory }
 
 // recordDeferMS is how long the write of a delivery record is postponed. Most messages are settled sooner, so
 // their record is never written.
@@ -201,7 +202,7 @@ func (j *journal) advanceOldState() {
 // dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
 // outdated receive count.
 func (j *journal) canDefer(le *lease) bool {
-	return j.lanes.cfg.DeliveryRecords == DeliveryRecordsAsync && j.stored() && le.lane != nil && !le.recorded
+	return j.lanes.cfg.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() && le.lane != nil && !le.recorded
 }
 
 // deferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored

@@ -8,12 +8,13 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // laneSet holds the lanes of one queue and finds the next deliverable message in each. It does no I/O: when
 // the message is not in memory, it returns needPage.
 type laneSet struct {
-	cfg    *QueueConfig
+	cfg    *settings.QueueConfig
 	leases *leaseTable
 	budget *memoryBudget
 	share  queueShare
@@ -66,7 +67,7 @@ func (ls *laneSet) reset(st *QueueState) {
 	*ls.leases = newLeaseTable()
 	ls.tail = ls.newLane(Place{}, laneState{Cursor: st.Cursor})
 	ls.due = &ls.budget.noDelays
-	if ls.cfg.Kind != KindMemory {
+	if ls.cfg.Kind != settings.KindMemory {
 		ls.due = ls.newDelayedLane(st)
 	}
 	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
@@ -130,7 +131,7 @@ func (ls *laneSet) all() []*lane { return slices.AppendSeq([]*lane{ls.tail}, map
 // multiLane reports whether the queue has group or priority lanes.
 func (ls *laneSet) multiLane() bool { return len(ls.byPlace) > 0 }
 
-func (ls *laneSet) fifo() bool { return ls.cfg.Kind == KindFIFO }
+func (ls *laneSet) fifo() bool { return ls.cfg.Kind == settings.KindFIFO }
 
 // get returns the lane at p, or nil if there is none. It also returns nil for the delayed lane, which is kept in
 // ls.due.
@@ -151,12 +152,12 @@ func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place)
 // newLane returns a lane that has no cached messages and starts reading at st.Cursor.
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
-	if ls.cfg.Kind == KindMemory {
+	if ls.cfg.Kind == settings.KindMemory {
 		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.
 		w.budget = nil
 	}
 	return &lane{
-		unbounded: ls.cfg.Kind == KindMemory,
+		unbounded: ls.cfg.Kind == settings.KindMemory,
 		place:     p, pos: st.Cursor, next: st.Cursor, count: st.Count,
 		newest: ls.durableTail, gapEnd: ls.durableTail, win: w, recent: w,
 	}
@@ -288,7 +289,7 @@ func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 
 // isPoison reports whether a message has been redelivered so often that later messages may overtake it.
 func (ls *laneSet) isPoison(c *candidate) bool {
-	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
+	return c.index >= 0 && ls.cfg.Kind == settings.KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
 }
 
 // firstByPriority moves the highest-priority lane to the front of the ring. A linear search is enough, because there

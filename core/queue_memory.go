@@ -12,12 +12,13 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Memory queue limits.
 const (
-	DefaultMemoryMessages = 10_000   // default QueueConfig.MaxMessages
-	DefaultMemoryBytes    = 16 << 20 // default QueueConfig.MaxBytes
+	DefaultMemoryMessages = 10_000   // default settings.QueueConfig.MaxMessages
+	DefaultMemoryBytes    = 16 << 20 // default settings.QueueConfig.MaxBytes
 	// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
 	// limit; see memoryBuffer.hold.
 	maxSessionBytes       = 48 << 20
@@ -32,7 +33,7 @@ type memoryBuffer struct {
 	pool       *budget.Pool
 	account    *budget.Account // of the session that owns the queue
 	queued     *atomic.Int64   // total size of the messages in that session's memory queues
-	onOverflow func()          // called once when OverflowClose closes the queue
+	onOverflow func()          // called once when settings.OverflowClose closes the queue
 	closed     bool            // the queue overflowed and accepts no more messages
 	leased     map[Seq][]byte  // records of messages that have a lease
 	prefetch   int             // see Attachment.SetPrefetch
@@ -49,15 +50,15 @@ func newMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.
 const readyGraceMS = 250
 
 // uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
-// subscriber from losing messages in a burst. It is 0 unless the queue uses OverflowDropOldest and its MaxMessages
+// subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its MaxMessages
 // comes from a policy.
 //
 // The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with a very large or
 // unlimited prefetch, which could otherwise build up a large backlog. While that subscriber is not ready to receive,
 // its allowance is only the number of leased messages.
-func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
+func (m *memoryBuffer) uncounted(cfg *settings.QueueConfig, dp *dispatcher) int {
 	switch {
-	case cfg.Overflow != OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
+	case cfg.Overflow != settings.OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
 		return 0
 	case m.prefetch < DefaultMemoryMessages || dp.attended() || dp.clock.Now() < m.takenAt+readyGraceMS:
 		return max(len(m.leased), m.prefetch)
@@ -67,13 +68,13 @@ func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
 
 // full reports whether n more messages of the given total size would exceed the queue's MaxMessages or MaxBytes. A
 // queue that was closed by an overflow is always full.
-func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
-	return m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size)
+func (m *memoryBuffer) full(cfg *settings.QueueConfig, st *QueueState, n int, size int64) bool {
+	return m.closed || cfg.Exceeded(st.Messages+int64(n), st.Bytes+size)
 }
 
 // mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
-func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
-	return tail.win.len() > 1 && tail.win.bytes > guaranteedMemoryBytes && cfg.Overflow == OverflowDropOldest &&
+func (m *memoryBuffer) mustShrink(cfg *settings.QueueConfig, tail *lane) bool {
+	return tail.win.len() > 1 && tail.win.bytes > guaranteedMemoryBytes && cfg.Overflow == settings.OverflowDropOldest &&
 		m.account.OverShare()
 }
 
@@ -81,7 +82,7 @@ func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
 //
 // The session is evicted if the total size of its memory queues exceeds maxSessionBytes or three times this queue's
 // MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
-func (m *memoryBuffer) hold(cfg *QueueConfig, rec []byte) {
+func (m *memoryBuffer) hold(cfg *settings.QueueConfig, rec []byte) {
 	m.account.Hold(rec, queuedBytes)
 	if total := m.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
 		m.account.Evict()
@@ -97,12 +98,12 @@ func (m *memoryBuffer) release(rec []byte) {
 }
 
 // rejects reports whether the queue must reject n more messages because it is full. If the overflow policy is
-// OverflowClose, a rejection also closes the queue.
-func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
-	if cfg.Overflow == OverflowDropOldest || !m.full(cfg, st, n, size) {
+// settings.OverflowClose, a rejection also closes the queue.
+func (m *memoryBuffer) rejects(cfg *settings.QueueConfig, st *QueueState, n int, size int64) bool {
+	if cfg.Overflow == settings.OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
 	}
-	if cfg.Overflow == OverflowClose && !m.closed {
+	if cfg.Overflow == settings.OverflowClose && !m.closed {
 		m.closed = true
 		m.onOverflow()
 	}
@@ -110,10 +111,10 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 }
 
 // makeRoom reports whether another message of the given size fits in the queue. If the overflow policy is
-// OverflowDropOldest, makeRoom first drops the oldest ready messages as needed.
-func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, dp *dispatcher, size int64) bool {
+// settings.OverflowDropOldest, makeRoom first drops the oldest ready messages as needed.
+func (m *memoryBuffer) makeRoom(cfg *settings.QueueConfig, st *QueueState, dp *dispatcher, size int64) bool {
 	tail := dp.lanes.tail
-	if cfg.exceeded(1, size) {
+	if cfg.Exceeded(1, size) {
 		return false // the message would not even fit in an empty queue
 	}
 	if m.mustShrink(cfg, tail) {
@@ -121,7 +122,7 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, dp *dispatcher
 		m.dropOldest(st, tail)
 	}
 	for m.full(cfg, st, 1, size) && m.full(cfg, st, 1-m.uncounted(cfg, dp), size) {
-		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
+		if cfg.Overflow != settings.OverflowDropOldest || tail.win.len() == 0 {
 			return false
 		}
 		m.dropOldest(st, tail)
@@ -179,15 +180,15 @@ func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []b
 	}
 }
 
-// configCache lets memory queues share one QueueConfig. A frontend declares thousands of memory queues with the same
+// configCache lets memory queues share one settings.QueueConfig. A frontend declares thousands of memory queues with the same
 // settings.
 type configCache struct {
-	recent [8]*QueueConfig // newest first
-	wanted QueueConfig     // copy of the argument of share; passing the argument itself to reflect would allocate
+	recent [8]*settings.QueueConfig // newest first
+	wanted settings.QueueConfig     // copy of the argument of share; passing the argument itself to reflect would allocate
 }
 
 // share returns a copy of cfg that other queues may also use. The copy must not be modified.
-func (c *configCache) share(cfg QueueConfig) *QueueConfig {
+func (c *configCache) share(cfg settings.QueueConfig) *settings.QueueConfig {
 	c.wanted = cfg
 	for _, cached := range c.recent {
 		if reflect.DeepEqual(cached, &c.wanted) {
@@ -195,16 +196,16 @@ func (c *configCache) share(cfg QueueConfig) *QueueConfig {
 		}
 	}
 	copy(c.recent[1:], c.recent[:])
-	c.recent[0] = new(cfg.clone())
+	c.recent[0] = new(cfg.Clone())
 	return c.recent[0]
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
 // returns ErrQueueExists if the name is taken.
 //
-// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is OverflowClose, the
+// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is settings.OverflowClose, the
 // first overflow calls closed() in a new goroutine.
-func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
+func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
@@ -212,7 +213,7 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}
 	e := c.engine
-	if !validQueueName(name) {
+	if !settings.ValidQueueName(name) {
 		return Queue{}, ErrInvalidName
 	}
 	if cfg.MaxMessages == 0 {
@@ -221,10 +222,10 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	if cfg.MaxBytes == 0 {
 		cfg.MaxBytes = DefaultMemoryBytes
 	}
-	if cfg.Kind != KindMemory {
+	if cfg.Kind != settings.KindMemory {
 		return Queue{}, fmt.Errorf("%w: kind %v is not a memory queue", ErrInvalidConfig, cfg.Kind)
 	}
-	if err := cfg.check(name); err != nil {
+	if err := cfg.Validate(name); err != nil {
 		return Queue{}, err
 	}
 	e.loadMu.Lock()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Every stored value starts with a version byte.
@@ -25,14 +26,14 @@ type queueRecord struct {
 	CreatedAt  int64  `json:"created_at"`
 	ModifiedAt int64  `json:"modified_at"`
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
-	Config  *QueueConfig `json:"config"`
-	Creator *string      `json:"creator,omitzero"` // see Queue.Creator
+	Config  *settings.QueueConfig `json:"config"`
+	Creator *string               `json:"creator,omitzero"` // see Queue.Creator
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 	// Placement is nil if the queue is only on the home shard. It is never modified.
-	Placement *Placement `json:"placement,omitzero"`
-	HomeID    QID        `json:"home_id,omitzero"` // on any other shard, the queue's ID on the home shard
+	Placement *settings.Placement `json:"placement,omitzero"`
+	HomeID    QID                 `json:"home_id,omitzero"` // on any other shard, the queue's ID on the home shard
 
 	// own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A source record states that one queue (the source) uses another as its dead-letter queue. These records let the
@@ -81,7 +82,7 @@ func (x *sourceIndex) load() {
 // put records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
 // new dead-letter queue. An empty name means none.
 func (x *sourceIndex) put(batch *commitBatch, name, before, now string) {
-	if before, now = DeadLetterName(before, name), DeadLetterName(now, name); before == now {
+	if before, now = settings.DeadLetterName(before, name), settings.DeadLetterName(now, name); before == now {
 		return
 	}
 	if before != "" {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // chooseLocked leases messages for a receive without reading storage. The selector cursor and the Consumer may each be
@@ -53,7 +54,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 			var record []pick // passing &picks instead would move the caller's buffer to the heap in every receive
 			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &record))
 			picks = append(picks, record...)
-			if c.index >= 0 && q.rec.Config.Redelivery.onDemand() {
+			if c.index >= 0 && q.rec.Config.Redelivery.OnDemand() {
 				// Block the rest of the message's FIFO group. If dead-lettering fails, the message is requeued, and
 				// later messages must not have overtaken it.
 				q.lanes.blockGroup(&q.leases.slab[c.index])
@@ -95,7 +96,7 @@ func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	if c.index < 0 {
 		return cfg.ExpiredToDLQ && q.lanes.expired(&c.e, now)
 	}
-	return cfg.Redelivery.exhausted(q.leases.slab[c.index].failures) && now >= q.deadLetterRetryAt.Load()
+	return cfg.Redelivery.Exhausted(q.leases.slab[c.index].failures) && now >= q.deadLetterRetryAt.Load()
 }
 
 // takeLocked marks message c as no longer ready and returns the index of c's lease, creating a lease if needed. The
@@ -150,7 +151,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	until := now + visibility.Milliseconds()
 	if visibility > 0 {
-		until += q.rec.Config.Redelivery.afterTimeout(le.failures)
+		until += q.rec.Config.Redelivery.DelayAfterTimeout(le.failures)
 	}
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
@@ -226,7 +227,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 				q.meter.expired.Add(1)
 			}
 			q.engine.discards.Add(p.dropReason, q.name, 1)
-			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
+			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().Expired(p.rec, q.engine.Now())), q.name, p.rec)
 			q.journal.putDrop(batch, le)
 		case p.setState:
 			q.journal.putState(batch, le, p.state)
@@ -237,7 +238,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 			q.returnLeaseLocked(p.index)
 		}
 	}
-	wait := q.rec.Config.DeliveryRecords == DeliveryRecordsSync && owner == nil ||
+	wait := q.rec.Config.DeliveryRecords == settings.DeliveryRecordsSync && owner == nil ||
 		q.journal.raiseWatermark(batch, picks, owner != nil, q.engine.seq.durableBatch())
 	q.journal.snapshot(batch)
 	done := batch.done

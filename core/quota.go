@@ -7,28 +7,12 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/quota"
-)
-
-// Charge selects the quota that a stored queue counts toward. The quota belongs to the user who created the queue. The
-// values are persisted.
-type Charge uint8
-
-// The values of Charge.
-const (
-	ChargeQueue Charge = 0
-	// ChargeSubscription marks the queue of a durable subscription.
-	//
-	// Although internal queues normally bypass the ACL, a client needs the Manage permission to make such a queue FIFO
-	// or give it OverflowReject. Either setting can make other clients' publishes fail.
-	ChargeSubscription Charge = 1
-	// ChargeNone means that the queue itself counts toward no quota. It is used for the queue of a persistent MQTT
-	// session, because the MQTT frontend counts the session's subscriptions toward the quota instead.
-	ChargeNone Charge = 2
+	"github.com/leasemq/broker/core/settings"
 )
 
 // chargedResource returns the quota that a queue with the given settings counts toward.
-func chargedResource(cfg *QueueConfig) quota.Resource {
-	if cfg.Charge == ChargeSubscription {
+func chargedResource(cfg *settings.QueueConfig) quota.Resource {
+	if cfg.Charge == settings.ChargeSubscription {
 		return quota.Subscriptions
 	}
 	return quota.Queues
@@ -158,7 +142,9 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 	return nil
 }
 
-func (r *queueRecord) charged() bool { return r.Creator != nil && r.Config.Charge != ChargeNone }
+func (r *queueRecord) charged() bool {
+	return r.Creator != nil && r.Config.Charge != settings.ChargeNone
+}
 
 // take counts a new queue toward its creator's quota, or returns ErrQuota. The caller holds the u.changing lock.
 func (u *queueUsage) take(rec *queueRecord) error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // quotaNode is a node whose quotas can be changed while it runs.
@@ -47,7 +48,7 @@ func (n *quotaNode) expect(got, want error) {
 func TestQueueQuotaSurvivesConcurrencyAndCrashes(t *testing.T) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		declare := func(user, name string) error {
-			_, _, err := n.as(user).Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard))
+			_, _, err := n.as(user).Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard))
 			return err
 		}
 		n.expect(declare("ann", "early"), nil)
@@ -124,7 +125,7 @@ func TestPublishRateCountsEveryMessage(t *testing.T) {
 			return err
 		}
 		n.expect(publish("ann", 3), core.ErrNoQueue)
-		_, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard))
+		_, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard))
 		n.expect(err, nil)
 		n.expect(publish("ann", 2), nil)
 		tx := n.as("ann").Begin()
@@ -148,7 +149,7 @@ func TestPublishRateCountsEveryMessage(t *testing.T) {
 func TestStalledSubscriberIsNotReportedToPublishers(t *testing.T) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		c, owner := n.client, n.client.NewOwner()
-		_, err := c.DeclareMemory("sub", core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, Overflow: core.OverflowDropOldest}, owner, nil)
+		_, err := c.DeclareMemory("sub", settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: 1, Overflow: settings.OverflowDropOldest}, owner, nil)
 		n.expect(err, nil)
 		n.expect(c.Bind(t.Context(), core.Binding{Filter: "t", Queue: "sub"}), nil)
 		for range 2 {
@@ -166,12 +167,12 @@ func TestMemoryQueuesWithEqualSettingsStayIndependent(t *testing.T) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		c, owner := n.client, n.client.NewOwner()
 		declare := func(name string, limit int64) {
-			_, err := c.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory, MaxMessages: limit}, owner, nil)
+			_, err := c.DeclareMemory(name, settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: limit}, owner, nil)
 			n.expect(err, nil)
 		}
 		declare("changed", 1)
 		declare("before", 1)
-		_, err := c.Configure(t.Context(), "changed", func(cfg *core.QueueConfig) error { cfg.MaxMessages = 2; return nil })
+		_, err := c.Configure(t.Context(), "changed", func(cfg *settings.QueueConfig) error { cfg.MaxMessages = 2; return nil })
 		n.expect(err, nil)
 		declare("after", 1)
 		declare("different", 3)

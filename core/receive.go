@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // pick is a message that a receive has chosen.
@@ -83,7 +84,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 }
 
 func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.AttemptID == "" || q.config().Kind != KindFIFO {
+	if o.AttemptID == "" || q.config().Kind != settings.KindFIFO {
 		return q.receiveOrWait(ctx, o, out)
 	}
 	out, repeated, err := q.replayAttempt(o, out)
@@ -272,7 +273,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == KindStandard && q.lanes.available() && !q.lanes.admitLease() {
+		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == settings.KindStandard && q.lanes.available() && !q.lanes.admitLease() {
 			_ = e.budget.pool.Refuse() // increments the memory pool's Stats.Refused counter
 			return out, false, ErrOverLimit
 		}
@@ -392,7 +393,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			out = out[:len(out)-1]
 			continue
 		}
-		if returned && !q.config().InOrder && q.config().expired(p.rec, q.engine.clock.Now()) {
+		if returned && !q.config().InOrder && q.config().Expired(p.rec, q.engine.clock.Now()) {
 			old = append(old, p.ref.Seq)
 			out = out[:len(out)-1]
 			continue

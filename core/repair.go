@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // repairBatchEdits is the number of edits that Repair commits at a time.
@@ -49,7 +50,7 @@ type queueRepair struct {
 	name string
 	rec  *queueRecord // the queue's configuration record; nil if it was lost
 	// kind is the queue's kind as inferred from its messages. It is used if the configuration record was lost.
-	kind    QueueKind
+	kind    settings.QueueKind
 	removed bool // this QID belongs to a deleted queue or was replaced by a purge
 	state   QueueState
 	lanes   map[Place]laneState
@@ -178,9 +179,9 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 	q.state.Bytes += message.CountedBytes(rec)
 	q.state.OldestAt = min(cmp.Or(q.state.OldestAt, m.EnqueuedAt), m.EnqueuedAt)
 	if r.Place.Kind == PlacePriority {
-		q.kind = KindPriority
+		q.kind = settings.KindPriority
 	} else if r.Place.Kind == PlaceGroup && len(m.DedupID) > 0 {
-		q.kind = KindFIFO
+		q.kind = settings.KindFIFO
 	}
 	return err
 }
@@ -213,16 +214,16 @@ func (q *queueRepair) add(r Ref, received bool) {
 // writeQueue writes the record, indexes, lanes and counts of a queue.
 func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	if q.name == "" {
-		if q.name = fmt.Sprintf("salvaged-%x", uint64(qid)); q.kind == KindFIFO {
+		if q.name = fmt.Sprintf("salvaged-%x", uint64(qid)); q.kind == settings.KindFIFO {
 			q.name += ".fifo" // SQS requires this suffix
 		}
 	}
 	result := RepairedQueue{Name: q.name, Messages: q.state.Messages, SettingsLost: q.rec == nil}
 	if q.rec == nil {
 		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
-			q.kind = KindFIFO
+			q.kind = settings.KindFIFO
 		}
-		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(DefaultQueueConfig(q.kind))}
+		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(settings.DefaultQueueConfig(q.kind))}
 		q.rec.Config.Retention = 0
 	}
 	old, err := readQueueState(rp.store, qid)
@@ -237,7 +238,7 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(q.rec)})
 	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
 	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.append(nil)})
-	if deadLetter := DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
+	if deadLetter := settings.DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
 		rp.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(deadLetter) + q.name), Value: []byte{sourceVersion}})
 	}
 	return result

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
@@ -127,9 +128,9 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 // authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
 // permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
 // must record that in the audit log.
-func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
-	targets := func(cfg *QueueConfig) []string {
-		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
+func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig) error {
+	targets := func(cfg *settings.QueueConfig) []string {
+		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
 	}
 	had := targets(from)
 	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })
@@ -155,20 +156,20 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 // authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
 // permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
 // create it, authorizeDeclare returns that queue and a nil error.
-func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
+func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
 	err = c.check(access.Manage, name)
 	if err == nil {
-		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
+		err = c.authorizeConfigure(name, new(settings.QueueConfig), cfg)
 	}
 	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
 	// fail. There are two such cases:
-	//   - Its queue uses OverflowReject, so publishes fail once the queue is full.
+	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.
 	//   - Its queue is FIFO. FIFO queues do not share message bodies, so a publish to many such queues can exceed
 	//     maxFanoutBytes.
-	if err == nil && cfg.Charge == ChargeSubscription && (cfg.Overflow == OverflowReject || cfg.Kind == KindFIFO) {
+	if err == nil && cfg.Charge == settings.ChargeSubscription && (cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO) {
 		err = c.AuthorizeQueue(access.Manage, name)
 	}
 	for i := range bindings {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -34,7 +35,7 @@ func newACLNode(t *testing.T, rules string) *aclNode {
 	t.Cleanup(n.close)
 	n.reload(rules)
 	for _, name := range []string{"q", "session/s"} {
-		_, _, err := n.as("operator").Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard))
+		_, _, err := n.as("operator").Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard))
 		n.ok(err)
 	}
 	return n

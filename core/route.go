@@ -1,188 +1,15 @@
 package core
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
-	"strings"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/discard"
-	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
-// Route limits.
-const (
-	MaxCopyTo            = 16   // entries in Routes.CopyTo
-	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
-	// maxRouteQueues limits how many queues one message may pass through. Routes to further queues are skipped.
-	maxRouteQueues = 64
-)
-
-// Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are
-// followed too. Messages that arrive by dead-lettering, a move task or a topic binding are not forwarded.
-//
-// A route is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
-// through that queue. If the skipped route is MoveTo, the message stays in this queue.
-//
-// A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
-// If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
-// [Client.PublishTopic].
-type Routes struct {
-	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
-	// fails if a destination is full and uses OverflowReject.
-	CopyTo []string `json:"copy_to,omitzero"`
-	// MoveTo redirects each message to the named queue. The publish fails if the destination is full.
-	MoveTo string `json:"move_to,omitzero"`
-	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
-	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
-	// ErrRoute. See also AttributeQoS.
-	PublishTopic string `json:"publish_topic,omitzero"`
-}
-
-// Empty reports whether there are no routes.
-func (r *Routes) Empty() bool { return len(r.CopyTo) == 0 && r.MoveTo == "" && r.PublishTopic == "" }
-
-// Message attributes that control Routes.PublishTopic.
-const (
-	AttributeQoS    = message.PropertyQoS    // 0, 1 (default) or 2
-	AttributeRetain = message.PropertyRetain // true, false, 1 or 0
-)
-
-// A TopicMessage is a message on its way to the topic in Routes.PublishTopic.
-type TopicMessage struct {
-	Topic   string
-	Message Message
-	// Retain and Unreliable come from the attributes AttributeRetain and AttributeQoS. Unreliable stands for QoS 0.
-	Retain, Unreliable bool
-}
-
-// ToTopic prepares m for the topic r.PublishTopic, whose placeholders it replaces with m's attribute values. Errors wrap
-// ErrRoute.
-func (r *Routes) ToTopic(m *Message) (p TopicMessage, err error) {
-	p.Topic, err = expand(r.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
-	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(r.PublishTopic, "$")) {
-		err = fmt.Errorf("%w: %.100q is not a topic", ErrRoute, p.Topic)
-	}
-	if err != nil {
-		return p, err
-	}
-	out := *m
-	for i := range m.Attributes {
-		a := &m.Attributes[i]
-		if a.Kind != AttributeUser || a.Name != AttributeQoS && a.Name != AttributeRetain {
-			continue
-		}
-		value := string(a.Value)
-		switch {
-		case strings.HasPrefix(a.Type, "Binary"):
-			value = ""
-		case a.Name == AttributeRetain && value == "1":
-			value = "true"
-		case a.Name == AttributeRetain && value == "0":
-			value = "false"
-		}
-		switch {
-		case a.Name == AttributeQoS && (value == "0" || value == "1" || value == "2"):
-			p.Unreliable = value == "0"
-		case a.Name == AttributeRetain && (value == "true" || value == "false"):
-			p.Retain = value == "true"
-		default:
-			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s", ErrRoute, a.Name, a.Value, attributeValues(a.Name))
-		}
-		if value != "false" {
-			out.Attributes = append(slices.Clip(out.Attributes), Attribute{Kind: AttributeProperty, Name: a.Name, Value: []byte(value)})
-		}
-	}
-	p.Message = out
-	return p, nil
-}
-
-func attributeValues(name string) string {
-	if name == AttributeQoS {
-		return "0, 1 or 2"
-	}
-	return "true, false, 1 or 0"
-}
-
-// expand replaces each placeholder in a topic template, such as {region} in "orders/{region}". The callback returns the
-// text for a placeholder's name.
-func expand(pattern string, value func(name string) (string, error)) (string, error) {
-	var out strings.Builder
-	for {
-		before, rest, more := strings.Cut(pattern, "{")
-		out.WriteString(before)
-		if !more {
-			return out.String(), nil
-		}
-		name, after, closed := strings.Cut(rest, "}")
-		if !closed || name == "" {
-			return "", fmt.Errorf("%w: topic template %.100q has an empty or unclosed placeholder", ErrRoute, pattern)
-		}
-		v, err := value(name)
-		if err != nil {
-			return "", err
-		}
-		out.WriteString(v)
-		pattern = after
-	}
-}
-
-// attributeLevel returns an attribute's value for insertion into a topic name. The value must be non-empty UTF-8 text
-// that contains no '/', wildcard or NUL.
-func attributeLevel(m *Message, name string) (string, error) {
-	for i := range m.Attributes {
-		a := &m.Attributes[i]
-		switch {
-		case a.Kind == AttributeSystem || a.Name != name:
-			continue
-		case strings.HasPrefix(a.Type, "Binary") || len(a.Value) == 0 || bytes.ContainsAny(a.Value, "/+#\x00") || !utf8.Valid(a.Value):
-			return "", fmt.Errorf("%w: the attribute %.100q cannot be part of a topic", ErrRoute, name)
-		}
-		return string(a.Value), nil
-	}
-	return "", fmt.Errorf("%w: the message has no attribute %.100q, which the topic needs", ErrRoute, name)
-}
-
-// Check validates the routes of the named queue. Errors wrap ErrInvalidConfig.
-func (r *Routes) Check(name string) error {
-	bad := func(format string, args ...any) error {
-		return fmt.Errorf("%w: %s", ErrInvalidConfig, fmt.Sprintf(format, args...))
-	}
-	switch {
-	case r.Empty():
-		return nil
-	case len(r.CopyTo) > MaxCopyTo:
-		return bad("too many copy destinations: %d, the maximum is %d", len(r.CopyTo), MaxCopyTo)
-	case r.MoveTo != "" && r.PublishTopic != "":
-		return bad("messages are moved to a queue or published to a topic, not both")
-	case len(r.PublishTopic) > MaxPublishTopicBytes:
-		return bad("the topic is %d bytes long, the maximum is %d", len(r.PublishTopic), MaxPublishTopicBytes)
-	}
-	targets := slices.Clone(r.CopyTo)
-	if r.MoveTo != "" {
-		targets = append(targets, r.MoveTo)
-	}
-	for i, to := range targets {
-		switch {
-		case to == name:
-			return bad("queue %.100q cannot route to itself", name)
-		case !validQueueName(to):
-			return bad("route destination %.100q is not a valid queue name", to)
-		case slices.Contains(targets[:i], to):
-			return bad("duplicate route to %.100q", to)
-		}
-	}
-	if r.PublishTopic == "" {
-		return nil
-	}
-	topic, err := expand(r.PublishTopic, func(string) (string, error) { return "x", nil })
-	if err != nil || match.CheckTopic(topic) != nil {
-		return bad("%.100q is not a valid topic or {attribute} template", r.PublishTopic)
-	}
-	return nil
-}
+// maxRouteQueues limits how many queues one message may pass through. Routes to further queues are skipped.
+const maxRouteQueues = 64
 
 // router follows the routes for one message.
 type router struct {
@@ -262,8 +89,8 @@ func (r *router) next(name string, isCopy bool) (*queue, error) {
 	return nil, nil
 }
 
-// publish adds a copy of the message for each queue that is bound to the topic in Routes.PublishTopic.
-func (r *router) publish(routes *Routes) error {
+// publish adds a copy of the message for each queue that is bound to the topic in settings.Routes.PublishTopic.
+func (r *router) publish(routes *settings.Routes) error {
 	to, err := routes.ToTopic(&r.fan.msgs[0])
 	if err != nil {
 		return err
@@ -284,10 +111,10 @@ func (r *router) publish(routes *Routes) error {
 const noOp = -1 << 20
 
 // put adds the message to q.
-func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
+func (r *router) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 	d := r.fan.copyFor(0, cfg)
-	if e := r.engine; cfg.Kind == KindFIFO && e.currentRouter() != nil {
-		if owner := e.placement(q.shared.Load()).shardOfHash(d.lane.N); owner != e.shard {
+	if e := r.engine; cfg.Kind == settings.KindFIFO && e.currentRouter() != nil {
+		if owner := e.placement(q.shared.Load()).ShardOfHash(d.lane.N); owner != e.shard {
 			return wrongShard(q, e.shard, owner) // the message group would have consumers on two shards
 		}
 	}
@@ -361,20 +188,4 @@ func skipDuplicateCopies(parts []queueOps) {
 			d.skip = skipDuplicate
 		}
 	})
-}
-
-// TopicFilter returns a topic filter that matches every topic that the template r.PublishTopic can produce.
-func (r *Routes) TopicFilter() string {
-	const any = "\x00"
-	levels, err := expand(r.PublishTopic, func(string) (string, error) { return any, nil })
-	if err != nil {
-		return "#"
-	}
-	all := strings.Split(levels, "/")
-	for i := range all {
-		if strings.Contains(all[i], any) {
-			all[i] = "+"
-		}
-	}
-	return strings.Join(all, "/")
 }

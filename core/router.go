@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A Router directs operations to the shards of a sharded broker. See [Engine.SetRouter].
@@ -45,7 +46,7 @@ type MessageRouter interface {
 // SessionRouter is the part of a [Router] that maintains a session's state on other shards. The engine takes care of
 // the state on its own shard.
 type SessionRouter interface {
-	DeclareMemory(c *Client, name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error)
+	DeclareMemory(c *Client, name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error)
 	ReleaseOwner(o *Owner, failed func(MessageKey) bool)
 	CancelWatch(w *Watch)
 	CloseConsumer(k *Consumer)
@@ -68,8 +69,8 @@ type SubscriberRouter interface {
 
 // QueueRouter is the part of a [Router] that manages queues.
 type QueueRouter interface {
-	DeclareBound(ctx context.Context, c *Client, name string, cfg QueueConfig, bindings []Binding) (Queue, bool, error)
-	Configure(ctx context.Context, c *Client, name string, edit func(*QueueConfig) error) (Queue, error)
+	DeclareBound(ctx context.Context, c *Client, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error)
+	Configure(ctx context.Context, c *Client, name string, edit func(*settings.QueueConfig) error) (Queue, error)
 	Delete(ctx context.Context, c *Client, name string) error
 	Queue(ctx context.Context, c *Client, name string) (Queue, error)
 	Touch(ctx context.Context, c *Client, name string) (Queue, error)
@@ -103,7 +104,7 @@ type HomeRouter interface {
 type Placer interface {
 	// Place runs on the home shard. It returns the placement of q, or refuses q's settings. The argument "before"
 	// describes the queue as it is now, and is nil for a new queue.
-	Place(q Queue, before *Queue) (Placement, error)
+	Place(q Queue, before *Queue) (settings.Placement, error)
 	// Changed reports that a queue was created, configured or deleted on the home shard.
 	Changed(name string)
 	// PoliciesChanged reports that the settings of any queue may have changed.

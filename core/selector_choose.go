@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // firstByPriority finds the lane with the highest priority in v.ring[i:] and swaps it into v.ring[i].
@@ -50,7 +51,7 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
-		lanesFirst := f == foundOne && ss.lanes.lastWasDelayed && ss.lanes.cfg.Kind == KindStandard
+		lanesFirst := f == foundOne && ss.lanes.lastWasDelayed && ss.lanes.cfg.Kind == settings.KindStandard
 		if f != foundNone && !lanesFirst {
 			return due, f
 		}
@@ -74,7 +75,7 @@ func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, fi
 // with no matching message from the ring.
 func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, findResult) {
 	for i := 0; i < len(v.ring); {
-		if ss.lanes.cfg.Kind == KindPriority {
+		if ss.lanes.cfg.Kind == settings.KindPriority {
 			v.firstByPriority(i)
 		}
 		cl := v.ring[i]
@@ -188,7 +189,7 @@ func (ss *selectorSet) take(c *candidate) {
 // rotate moves a lane to the back of its selector cursor's round-robin ring.
 func (ss *selectorSet) rotate(cl *cursorLane) {
 	v := cl.cursor
-	if cl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
+	if cl.l == nil || ss.lanes.cfg.Kind != settings.KindStandard || len(v.ring) < 2 {
 		return
 	}
 	for i := range v.ring {
@@ -321,7 +322,7 @@ func (pg *pager) evaluateHead(cl *cursorLane) error {
 		return err
 	}
 	ok, err := cl.cursor.env.MatchRecord(cl.cursor.sel, rec)
-	cl.headSeq, cl.headMatches = le.seq, ok || pg.lanes.cfg.expired(rec, pg.dispatch.clock.Now())
+	cl.headSeq, cl.headMatches = le.seq, ok || pg.lanes.cfg.Expired(rec, pg.dispatch.clock.Now())
 	return err
 }
 

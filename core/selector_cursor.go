@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Selector limits.
@@ -269,7 +270,7 @@ func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 }
 
 func (ss *selectorSet) pushMatch(cl *cursorLane, p position, le *lease) {
-	if le != nil && ss.lanes.cfg.Kind == KindStandard && !ss.lanes.cfg.InOrder && le.receives > poisonThreshold {
+	if le != nil && ss.lanes.cfg.Kind == settings.KindStandard && !ss.lanes.cfg.InOrder && le.receives > poisonThreshold {
 		cl.poison.push(p, position.before)
 	} else {
 		cl.ready.push(p, position.before)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -80,7 +81,7 @@ func openCounted(t *testing.T) (*node, *countingStore) {
 	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { s.Store, o.Store = o.Store, s }}
 	n.open()
 	t.Cleanup(n.close)
-	if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	return n, s
@@ -143,7 +144,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()
 		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		woken := 0
@@ -177,7 +178,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()
 		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -322,7 +323,7 @@ func TestMessageWakesMatchingSelector(t *testing.T) {
 // BenchmarkManySelectors publishes to a queue with 500 waiting receives whose selectors never match.
 func BenchmarkManySelectors(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
-	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := c.Declare(b.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		b.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(b.Context())
@@ -359,7 +360,7 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 	for name, text := range map[string]string{"selective": "color = 'blue'", "plain": ""} {
 		b.Run(name, func(b *testing.B) {
 			c := openBench(b, storage.Options{Memory: true})
-			cfg := core.DefaultQueueConfig(core.KindStandard)
+			cfg := settings.DefaultQueueConfig(settings.KindStandard)
 			if _, _, err := c.Declare(b.Context(), "q", cfg); err != nil {
 				b.Fatal(err)
 			}
@@ -388,7 +389,7 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 // the first message of each of 100,000 groups, and none of them match.
 func BenchmarkSendDuringSelectorScan(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
-	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {
+	if _, _, err := c.Declare(b.Context(), "q", settings.DefaultQueueConfig(settings.KindFIFO)); err != nil {
 		b.Fatal(err)
 	}
 	msgs := colored(100_000, "red")

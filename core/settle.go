@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // errEvicted means that an operation holds an outdated reference to a queue and must look the queue up again. It is
@@ -263,16 +264,16 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}
-		d.until += policy.afterTimeout(le.failures)
+		d.until += policy.DelayAfterTimeout(le.failures)
 	case SettleReject:
 		failures := le.failures
 		if le.session != nil {
 			failures++
 		}
-		if policy.exhausted(failures) {
+		if policy.Exhausted(failures) {
 			d.dead = DeadLetterMaxReceives
 		} else {
-			d.until = now + policy.backoff(int(failures), s.Delay).Milliseconds()
+			d.until = now + policy.Backoff(int(failures), s.Delay).Milliseconds()
 		}
 	case SettleDeadLetter, SettlePoison:
 		d.dead = DeadLetterRejected
@@ -289,7 +290,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 // chooseDestination completes a decision to dead-letter a message. The message moves to dlq, is discarded, or stays in
 // its queue because the dead-letter queue is unusable. If cfg names no dead-letter queue, dlq is either nil or the
 // fallback of a SettlePoison in the same call.
-func (d *decision) chooseDestination(cfg *QueueConfig, dlq *queue, now int64) {
+func (d *decision) chooseDestination(cfg *settings.QueueConfig, dlq *queue, now int64) {
 	configured := cfg.Redelivery.DeadLetterQueue != ""
 	switch {
 	case !configured && d.action != SettlePoison, d.action == SettleExpired && (!cfg.ExpiredToDLQ || expiredBefore(d.rec)):
@@ -300,7 +301,7 @@ func (d *decision) chooseDestination(cfg *QueueConfig, dlq *queue, now int64) {
 	case d.action == SettlePoison, d.action == SettleExpired:
 		// The consumer will probably refuse the message again at once, so a short delay would cause a busy loop.
 		d.until = max(d.until, now+deadLetterRetry.Milliseconds())
-	case cfg.Redelivery.onDemand():
+	case cfg.Redelivery.OnDemand():
 		d.until = max(d.until, now+keptRejectDelay.Milliseconds())
 	}
 	d.dead = DeadLetterNone

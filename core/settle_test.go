@@ -11,27 +11,28 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // settleCase is a session that consumes from a queue named "src".
 type settleCase struct {
 	*testing.T
 	n     *node
-	kind  core.QueueKind
+	kind  settings.QueueKind
 	inTx  bool // settle with Tx.SettleHeld instead of Client.Settle
 	owner *core.Owner
 }
 
 // forEachSettleCase runs f for each kind of queue, with and without transactions.
-func forEachSettleCase(t *testing.T, cfg core.QueueConfig, f func(c *settleCase)) {
+func forEachSettleCase(t *testing.T, cfg settings.QueueConfig, f func(c *settleCase)) {
 	for kind, name := range []string{"standard", "fifo", "priority", "memory"} {
 		for _, inTx := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/tx=%v", name, inTx), func(t *testing.T) {
 				onNode(t, &node{}, func(t *testing.T, n *node) {
-					c := &settleCase{T: t, n: n, kind: core.QueueKind(kind), inTx: inTx, owner: n.client.NewOwner()}
+					c := &settleCase{T: t, n: n, kind: settings.QueueKind(kind), inTx: inTx, owner: n.client.NewOwner()}
 					cfg.Kind = c.kind
 					var err error
-					if c.kind == core.KindMemory {
+					if c.kind == settings.KindMemory {
 						_, err = n.client.DeclareMemory("src", cfg, c.owner, nil)
 					} else {
 						_, _, err = n.client.Declare(t.Context(), "src", cfg)
@@ -106,7 +107,7 @@ func (c *settleCase) restart(crash bool) {
 
 // named returns the name of a dead-letter queue for the kind of "src".
 func (c *settleCase) named(base string) string {
-	if c.kind == core.KindFIFO {
+	if c.kind == settings.KindFIFO {
 		return base + ".fifo"
 	}
 	return base
@@ -144,7 +145,7 @@ func failureCauses(d *core.Delivery) (causes string) {
 }
 
 func TestUnseenUndoesDelivery(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
+	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
 		c.send(text("a"))
 		c.send(text("b"))
 		for _, pause := range []time.Duration{0, time.Second, 0} { // the pause lets the delivery record be written
@@ -156,7 +157,7 @@ func TestUnseenUndoesDelivery(t *testing.T) {
 			time.Sleep(pause)
 			c.settle("src", got, core.SettleUnseen, core.SettleUnseen)
 		}
-		if c.kind != core.KindMemory {
+		if c.kind != settings.KindMemory {
 			c.restart(false)
 		}
 		c.settle("src", c.receive("src", 2), core.SettleRelease, core.SettleUnseen)
@@ -170,8 +171,8 @@ func TestUnseenUndoesDelivery(t *testing.T) {
 }
 
 func TestUnseenKeepsRedeliveredFlagOfCrash(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
-		if c.kind == core.KindMemory {
+	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
+		if c.kind == settings.KindMemory {
 			return
 		}
 		c.send(text("a"))
@@ -187,7 +188,7 @@ func TestUnseenKeepsRedeliveredFlagOfCrash(t *testing.T) {
 }
 
 func TestUnseenIsNotAFailure(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{Redelivery: core.Redelivery{MaxReceives: 1, DeadLetterQueue: "{queue}-dead"}}, func(c *settleCase) {
+	forEachSettleCase(t, settings.QueueConfig{Redelivery: settings.Redelivery{MaxReceives: 1, DeadLetterQueue: "{queue}-dead"}}, func(c *settleCase) {
 		c.send(text("a"))
 		for range 3 {
 			got, err := c.n.client.Receive(c.Context(), "src", core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
@@ -200,7 +201,7 @@ func TestUnseenIsNotAFailure(t *testing.T) {
 }
 
 func TestUnseenMessageStillExpires(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
+	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
 		c.send(core.Message{TTL: time.Second})
 		c.settle("src", c.receive("src", 1), core.SettleUnseen)
 		time.Sleep(2 * time.Second)
@@ -209,7 +210,7 @@ func TestUnseenMessageStillExpires(t *testing.T) {
 }
 
 func TestPoisonMovesToFallback(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
+	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
 		for _, body := range []string{"rejected", "poison", "expired"} {
 			c.send(text(body))
 		}
@@ -228,7 +229,7 @@ func TestPoisonMovesToFallback(t *testing.T) {
 		c.receive(fallback, 0)
 		time.Sleep(11 * time.Second)
 		c.settle(fallback, c.receive(fallback, 1), core.SettleRelease)
-		if c.kind == core.KindMemory {
+		if c.kind == settings.KindMemory {
 			return
 		}
 		_, err := c.n.client.StartMove(c.Context(), core.MoveOptions{Source: fallback})
@@ -242,8 +243,8 @@ func TestPoisonMovesToFallback(t *testing.T) {
 }
 
 func TestPoisonPrefersConfiguredQueue(t *testing.T) {
-	policy := core.Redelivery{MaxReceives: 5, DeadLetterQueue: "{queue}-dead", PersistentOnly: true}
-	forEachSettleCase(t, core.QueueConfig{Redelivery: policy}, func(c *settleCase) {
+	policy := settings.Redelivery{MaxReceives: 5, DeadLetterQueue: "{queue}-dead", PersistentOnly: true}
+	forEachSettleCase(t, settings.QueueConfig{Redelivery: policy}, func(c *settleCase) {
 		c.send(text("a"))
 		c.send(core.Message{Attributes: []core.Attribute{{Kind: core.AttributeProperty, Name: message.PropertyQoS, Value: []byte("0")}}})
 		c.settle("src", c.receive("src", 2), core.SettlePoison, core.SettlePoison)
@@ -259,12 +260,12 @@ func TestPoisonPrefersConfiguredQueue(t *testing.T) {
 }
 
 func TestPoisonIsKeptWhileFallbackIsUnusable(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
-		fallback, wrongKind := c.named("fallback"), core.KindFIFO
-		if c.kind == core.KindFIFO {
-			wrongKind = core.KindStandard
+	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
+		fallback, wrongKind := c.named("fallback"), settings.KindFIFO
+		if c.kind == settings.KindFIFO {
+			wrongKind = settings.KindStandard
 		}
-		_, _, err := c.n.client.Declare(c.Context(), fallback, core.DefaultQueueConfig(wrongKind))
+		_, _, err := c.n.client.Declare(c.Context(), fallback, settings.DefaultQueueConfig(wrongKind))
 		c.must(err)
 		c.send(text("a"))
 		c.settle("src", c.receive("src", 1), core.SettlePoison)
@@ -278,8 +279,8 @@ func TestPoisonIsKeptWhileFallbackIsUnusable(t *testing.T) {
 }
 
 func TestPoisonKeepsSharedBodyAndShortensCause(t *testing.T) {
-	forEachSettleCase(t, core.QueueConfig{ContentDedup: true}, func(c *settleCase) {
-		_, _, err := c.n.client.DeclareBound(c.Context(), "other", core.QueueConfig{}, core.Binding{Filter: "t"})
+	forEachSettleCase(t, settings.QueueConfig{ContentDedup: true}, func(c *settleCase) {
+		_, _, err := c.n.client.DeclareBound(c.Context(), "other", settings.QueueConfig{}, core.Binding{Filter: "t"})
 		c.must(err)
 		for _, queue := range []string{"src", "q"} {
 			c.must(c.n.client.Bind(c.Context(), core.Binding{Filter: "t", Queue: queue}))
@@ -304,13 +305,13 @@ func TestPoisonKeepsSharedBodyAndShortensCause(t *testing.T) {
 }
 
 func TestExpiredSettlementFollowsPolicy(t *testing.T) {
-	cfg := core.QueueConfig{Redelivery: core.Redelivery{MaxReceives: 5, DeadLetterQueue: "{queue}-dead"}}
+	cfg := settings.QueueConfig{Redelivery: settings.Redelivery{MaxReceives: 5, DeadLetterQueue: "{queue}-dead"}}
 	forEachSettleCase(t, cfg, func(c *settleCase) {
 		c.send(core.Message{TTL: time.Hour})
 		c.settle("src", c.receive("src", 1), core.SettleExpired)
 		c.wantDiscarded(discard.Expired, 1)
 		c.wantNoQueue("src-dead")
-		_, err := c.n.client.Configure(c.Context(), "src", func(cfg *core.QueueConfig) error {
+		_, err := c.n.client.Configure(c.Context(), "src", func(cfg *settings.QueueConfig) error {
 			cfg.ExpiredToDLQ = true
 			return nil
 		})
@@ -340,7 +341,7 @@ func TestSettleHeldFailsTransactionIfDeliveryIsLost(t *testing.T) {
 		"restarted":     func(c *settleCase, _ []core.Delivery) { c.restart(true) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			forEachSettleCase(t, core.QueueConfig{}, func(c *settleCase) {
+			forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
 				c.send(text("a"))
 				got := c.receive("src", 1)
 				lose(c, got)

@@ -38,7 +38,7 @@ func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 // Refused counts, by reason, the messages that a topic or route could not copy to a queue.
 type Refused struct {
 	Full     int64 // the queue was full
-	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
+	TooLarge int64 // the message exceeded settings.QueueConfig.MaxMessageBytes
 	NoQueue  int64 // the route's destination did not exist
 	// Denied counts the copies withheld because the subscriber may not read the topic. It includes copies that were
 	// already queued and were discarded at delivery time.
@@ -127,4 +127,31 @@ func (q *queue) countDelayedLocked() (int64, error) {
 		return counted < maxDelayedCount
 	})
 	return max(n-int64(counted), 0), err
+}
+
+// QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
+// being committed.
+type QueueStats struct {
+	Messages int64
+	Bytes    int64 // total size of bodies and attributes
+	Ready    int64
+	InFlight int64
+	Delayed  int64
+	OldestAt int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
+	Waiters  int
+	Arrived  uint64 // messages enqueued since creation; not reset by a purge
+}
+
+// Add adds the counters of another partition of the same queue.
+func (s *QueueStats) Add(p QueueStats) {
+	s.Messages += p.Messages
+	s.Bytes += p.Bytes
+	s.Ready += p.Ready
+	s.InFlight += p.InFlight
+	s.Delayed += p.Delayed
+	s.Arrived += p.Arrived
+	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
+	if p.OldestAt != 0 && (s.OldestAt == 0 || p.OldestAt < s.OldestAt) {
+		s.OldestAt = p.OldestAt
+	}
 }

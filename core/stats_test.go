@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // The Arrived statistic counts every enqueued message. Purges and restarts do not reset it.
@@ -36,7 +36,7 @@ func TestDeadLetterQueuesAreListed(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "dead", "a/dead", "none")
 		for source, dlq := range map[string]string{"a": "dead", "b": "dead", "c": "a/dead", "d": "gone"} {
-			cfg := core.DefaultQueueConfig(core.KindStandard)
+			cfg := settings.DefaultQueueConfig(settings.KindStandard)
 			cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = dlq, 1
 			if _, _, err := n.client.Declare(t.Context(), source, cfg); err != nil {
 				t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // groupFixture is a node with one standard queue, for testing sticky groups: message groups that stay assigned to one
@@ -36,7 +37,7 @@ func withGroups(t *testing.T, do func(g *groupFixture)) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()
 		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		g := &groupFixture{t: t, n: n}

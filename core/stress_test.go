@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // stress runs many goroutines on one queue and tracks the deleted messages.
@@ -52,19 +53,19 @@ func concurrentUse(t *testing.T, selectors ...string) {
 	for _, text := range selectors {
 		sels = append(sels, parse(t, text))
 	}
-	for name, kind := range map[string]core.QueueKind{"standard": core.KindStandard, "fifo": core.KindFIFO, "priority": core.KindPriority} {
+	for name, kind := range map[string]settings.QueueKind{"standard": settings.KindStandard, "fifo": settings.KindFIFO, "priority": settings.KindPriority} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := &node{t: t, fs: vfs.NewMem()}
 				n.open()
 				defer n.close()
-				cfg := core.DefaultQueueConfig(kind)
+				cfg := settings.DefaultQueueConfig(kind)
 				cfg.ContentDedup = true
 				if _, _, err := n.client.Declare(t.Context(), name, cfg); err != nil {
 					t.Fatal(err)
 				}
 				s := &stress{
-					t: t, n: n, name: name, fifo: kind == core.KindFIFO, want: 4 * 100, sels: sels,
+					t: t, n: n, name: name, fifo: kind == settings.KindFIFO, want: 4 * 100, sels: sels,
 					deleted: make(map[string]int), next: make(map[string]int),
 				}
 				s.ctx, s.done = context.WithCancel(t.Context())
@@ -284,10 +285,10 @@ func randomQueueOp(ctx context.Context, c *core.Client, rng *rand.Rand, owner *c
 	name := []string{"standard", "fifo", "priority"}[rng.IntN(3)]
 	switch n := rng.IntN(100); {
 	case n < 10:
-		kinds := map[string]core.QueueKind{"standard": core.KindStandard, "fifo": core.KindFIFO, "priority": core.KindPriority}
-		cfg := core.DefaultQueueConfig(kinds[name])
+		kinds := map[string]settings.QueueKind{"standard": settings.KindStandard, "fifo": settings.KindFIFO, "priority": settings.KindPriority}
+		cfg := settings.DefaultQueueConfig(kinds[name])
 		cfg.ContentDedup = true
-		cfg.Redelivery = core.Redelivery{DeadLetterQueue: "standard", ClientTarget: "standard", MaxReceives: 2}
+		cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "standard", ClientTarget: "standard", MaxReceives: 2}
 		_, _, err := c.Declare(ctx, name, cfg)
 		return err
 	case n < 13:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
@@ -22,7 +23,7 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// SkipFull changes what happens if a bound queue is full and uses OverflowReject. Normally the whole publish fails.
+	// SkipFull changes what happens if a bound queue is full and uses settings.OverflowReject. Normally the whole publish fails.
 	// With SkipFull, only that queue misses the message. Set SkipFull only if a failure cannot be reported to the
 	// publisher.
 	SkipFull bool
@@ -41,7 +42,7 @@ type TopicPublish struct {
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched int // queues that got a copy
-	// Full is the number of queues that were skipped because they are full. It counts only queues with OverflowReject.
+	// Full is the number of queues that were skipped because they are full. It counts only queues with settings.OverflowReject.
 	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
@@ -50,7 +51,7 @@ type TopicResult struct {
 // per message to the out slice.
 //
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
-// OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
+// settings.OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
 //
 // A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
 // queues are not known yet, TopicResult.Matched is 1 for a delayed message.
@@ -247,7 +248,7 @@ func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
 	msgs := slices.Clone(p.Messages)
 	for i := range msgs {
 		msgs[i].Topic = p.Topic
-		if err := checkMessage(&msgs[i], &QueueConfig{}); err != nil {
+		if err := checkMessage(&msgs[i], &settings.QueueConfig{}); err != nil {
 			return nil, err
 		}
 	}
@@ -347,9 +348,9 @@ func (f *fanout) env(i int) *message.SelectorEnv {
 }
 
 // copyFor returns a copy of message i for a queue with configuration cfg.
-func (f *fanout) copyFor(i int, cfg *QueueConfig) pendingMessage {
+func (f *fanout) copyFor(i int, cfg *settings.QueueConfig) pendingMessage {
 	d, m := f.base[i], &f.msgs[i]
-	if cfg.Kind != KindFIFO || m.Group != "" && m.DedupID != "" {
+	if cfg.Kind != settings.KindFIFO || m.Group != "" && m.DedupID != "" {
 		d.assignLane(m, cfg)
 		return d
 	}
@@ -370,7 +371,7 @@ func countCopies(parts []queueOps, results []TopicResult) {
 		for j := range parts[i].pending {
 			d := &parts[i].pending[j]
 			switch {
-			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != OverflowReject:
+			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != settings.OverflowReject:
 			case d.skip == skipFull:
 				results[d.op].Full++
 			case d.skip == skipTooLarge:

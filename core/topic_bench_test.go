@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -61,7 +62,7 @@ func BenchmarkFanOutLatency(b *testing.B) {
 func bindMany(b *testing.B, c *core.Client, queues int) {
 	for i := range queues {
 		name := fmt.Sprint("q", i)
-		if _, _, err := c.Declare(b.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := c.Declare(b.Context(), name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			b.Fatal(err)
 		}
 		if err := c.Bind(b.Context(), core.Binding{Filter: "a/+", Queue: name}); err != nil {
@@ -157,7 +158,7 @@ func BenchmarkOpenWithBindings(b *testing.B) {
 	}
 	c, closeAll := open()
 	for i := range 100 {
-		if _, _, err := c.Declare(b.Context(), fmt.Sprint("q", i), core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := c.Declare(b.Context(), fmt.Sprint("q", i), settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -66,8 +67,8 @@ func fanQueues() map[string][]string {
 }
 
 // fanRoutes returns the routes of the test's forwarding queues, by queue name. These queues store no messages.
-func fanRoutes() map[string]core.Routes {
-	return map[string]core.Routes{
+func fanRoutes() map[string]settings.Routes {
+	return map[string]settings.Routes{
 		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},
 	}
 }
@@ -77,7 +78,7 @@ func newFanOutDriver(t *testing.T, seed uint64) *fanOutDriver {
 	w.latency = &latency{rng: rand.New(rand.NewPCG(seed, 1)), max: pick(w.rng, time.Millisecond, 4*time.Millisecond, 30*time.Millisecond)}
 	w.open()
 	for name, filters := range fanQueues() {
-		cfg := core.DefaultQueueConfig(map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority}[name])
+		cfg := settings.DefaultQueueConfig(map[string]settings.QueueKind{"fifo": settings.KindFIFO, "priority": settings.KindPriority}[name])
 		cfg.Routes = fanRoutes()[name]
 		if _, _, err := w.client.Declare(t.Context(), name, cfg); err != nil {
 			t.Fatal(err)
@@ -114,7 +115,7 @@ func (w *fanOutDriver) open() {
 
 // openMemory creates a memory queue and binds it to all topics. The queue must not survive a crash.
 func (w *fanOutDriver) openMemory() {
-	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: 5, Overflow: core.OverflowDropOldest}
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: 5, Overflow: settings.OverflowDropOldest}
 	if _, err := w.client.DeclareMemory("memory", cfg, w.owner, nil); err != nil {
 		w.t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A client that subscribes while a retained message is being published must still get that message. To create this
@@ -20,7 +21,7 @@ func TestNewSubscriberSeesConcurrentRetainedPublish(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	defer n.close()
-	ctx, cfg := t.Context(), core.DefaultQueueConfig(core.KindStandard)
+	ctx, cfg := t.Context(), settings.DefaultQueueConfig(settings.KindStandard)
 	_, _, err := n.client.Declare(ctx, "existing", cfg)
 	cfg.Routes.PublishTopic = "t"
 	_, _, routeErr := n.client.Declare(ctx, "routed", cfg)
@@ -38,7 +39,7 @@ func TestNewSubscriberSeesConcurrentRetainedPublish(t *testing.T) {
 			return tx.Commit(ctx)
 		},
 	} {
-		retain := core.Attribute{Name: core.AttributeRetain, Type: "String", Value: []byte("true")}
+		retain := core.Attribute{Name: settings.AttributeRetain, Type: "String", Value: []byte("true")}
 		m := core.Message{Body: fmt.Append(nil, i), Attributes: []core.Attribute{retain}}
 		unlock, published := core.LockQueue(n.engine, "existing"), make(chan error, 1)
 		go func() {

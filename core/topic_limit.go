@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 const (
@@ -106,12 +107,12 @@ func (l *queueOpsList) excludeSubscriptions() bool {
 }
 
 // excludable reports whether an oversized publish may skip p's queue, and returns the user who created that queue. The
-// queue must be a stored subscription that uses OverflowDropOldest and does not belong to the publisher.
+// queue must be a stored subscription that uses settings.OverflowDropOldest and does not belong to the publisher.
 func (p *queueOps) excludable(publisher *Client) (user string, ok bool) {
 	rec := p.q.shared.Load()
-	if rec.Creator == nil || *rec.Creator == publisher.principal.Name || rec.Config.Overflow != OverflowDropOldest {
+	if rec.Creator == nil || *rec.Creator == publisher.principal.Name || rec.Config.Overflow != settings.OverflowDropOldest {
 		return "", false
 	}
-	subscription := rec.Config.Charge == ChargeSubscription || publisher.ReservedQueue(rec.Name)
+	subscription := rec.Config.Charge == settings.ChargeSubscription || publisher.ReservedQueue(rec.Name)
 	return *rec.Creator, subscription && p.q.memory == nil && len(p.pending) > 0 && p.onlyCopies()
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
@@ -14,8 +15,8 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 		// name lets a few messages reach that limit.
 		p := core.TopicPublish{Topic: strings.Repeat("t", 60_000), Messages: make([]core.Message, 12)}
 		subscribe := func(user string, count int, maxMessageBytes int64) {
-			cfg := core.DefaultQueueConfig(core.KindStandard)
-			cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, maxMessageBytes
+			cfg := settings.DefaultQueueConfig(settings.KindStandard)
+			cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = settings.ChargeSubscription, settings.OverflowDropOldest, maxMessageBytes
 			for i := range count {
 				_, _, err := n.as(user).Declare(t.Context(), fmt.Sprint(user, i), cfg)
 				n.expect(err, nil)

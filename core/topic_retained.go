@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A topic's retained message is stored as a node-wide record under this prefix. It is not cached in memory.
@@ -70,7 +71,7 @@ func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
 
 // put replaces the retained message of a topic with rec, or removes it if rec is nil. The sequencer lock is held.
 func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
-	t.wrote[groupHash(topic)%retainedSlots] = batch.n
+	t.wrote[settings.GroupHash(topic)%retainedSlots] = batch.n
 	if rec == nil {
 		batch.dropRetained(topic)
 		return
@@ -242,7 +243,7 @@ func (t *retainedStore) drop(topic string, durable uint64) error {
 		return err
 	}
 	defer t.seq.end()
-	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
+	if t.wrote[settings.GroupHash(topic)%retainedSlots] <= durable {
 		t.discards.Add(discard.Expired, topic, 1)
 		batch.dropRetained(topic)
 		t.usage.set(t.usage.key(topic), retainedCharge{})

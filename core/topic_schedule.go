@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 const (
@@ -55,7 +56,7 @@ func (s *scheduler) queue() (*queue, error) {
 	if err != ErrNoQueue && (err != nil || !q.isDeleted()) {
 		return q, err
 	}
-	if _, _, err := s.client.Declare(e.life.hooks, scheduleQueue, QueueConfig{}); err != nil {
+	if _, _, err := s.client.Declare(e.life.hooks, scheduleQueue, settings.QueueConfig{}); err != nil {
 		return nil, err
 	}
 	s.wake()
@@ -77,7 +78,7 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 			return nil, ErrTooLarge
 		}
 		d.share = nil
-		d.init(&m, &QueueConfig{}, d.at, nil)
+		d.init(&m, &settings.QueueConfig{}, d.at, nil)
 		held.pending = append(held.pending, d)
 	}
 	if held.pending == nil {
@@ -136,7 +137,7 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 
 func (s *scheduler) run() {
 	life := s.client.engine.life
-	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Wait: maxReceiveWait, Owner: s.client.NewOwner()}
+	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Wait: settings.MaxReceiveWait, Owner: s.client.NewOwner()}
 	var warned time.Time
 	for !life.stopped() && !life.isDraining() {
 		due, err := s.client.Receive(life.hooks, scheduleQueue, o, nil)

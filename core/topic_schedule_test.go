@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 type scheduleNode struct {
@@ -34,7 +35,7 @@ func (n *scheduleNode) ok(err error) {
 	}
 }
 
-func (n *scheduleNode) subscribe(queue, topic string, cfg core.QueueConfig, o core.BindingOptions) {
+func (n *scheduleNode) subscribe(queue, topic string, cfg settings.QueueConfig, o core.BindingOptions) {
 	_, _, err := n.client.DeclareBound(n.t.Context(), queue, cfg, core.Binding{Filter: topic, Options: o})
 	n.ok(err)
 }
@@ -69,12 +70,12 @@ func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
 			n.ok(n.client.Retained(n.t.Context(), "t", func(string, *core.Stored) bool { found = true; return true }))
 			return found
 		}
-		n.subscribe("q.fifo", "t", core.DefaultQueueConfig(core.KindFIFO), core.BindingOptions{})
-		n.subscribe("own", "t", core.QueueConfig{}, core.BindingOptions{NoLocal: "me"})
+		n.subscribe("q.fifo", "t", settings.DefaultQueueConfig(settings.KindFIFO), core.BindingOptions{})
+		n.subscribe("own", "t", settings.QueueConfig{}, core.BindingOptions{NoLocal: "me"})
 		expires := core.Message{Body: []byte("expired"), Delay: time.Minute, TTL: time.Second}
 		n.publish(core.TopicPublish{Topic: "t", From: "me", Retain: true, Messages: []core.Message{expires}}, "a", time.Minute)
 		n.crash()
-		n.subscribe("late", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("late", "t", settings.QueueConfig{}, core.BindingOptions{})
 		n.engine.BlockProducers(core.ErrStoreFull)
 		if n.expect(59*time.Second, "q.fifo", ""); retained() {
 			t.Error("the message was retained before it was due")
@@ -90,8 +91,8 @@ func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
 
 func TestCrashWhilePublishingDelayedTopicMessagesLosesAndRepeatsNothing(t *testing.T) {
 	withScheduleNode(t, func(n *scheduleNode) {
-		n.subscribe("a", "t", core.QueueConfig{}, core.BindingOptions{})
-		n.subscribe("b", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("a", "t", settings.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("b", "t", settings.QueueConfig{}, core.BindingOptions{})
 		var bodies []string
 		for i := range 9 {
 			bodies = append(bodies, strings.Repeat(strconv.Itoa(i), 1+i*150)) // the larger bodies are stored once for all queues
@@ -109,8 +110,8 @@ func TestCrashWhilePublishingDelayedTopicMessagesLosesAndRepeatsNothing(t *testi
 
 func TestDelayedTopicMessageWaitsForAFullQueue(t *testing.T) {
 	withScheduleNode(t, func(n *scheduleNode) {
-		n.subscribe("full", "t", core.QueueConfig{MaxMessages: 1}, core.BindingOptions{})
-		n.subscribe("other", "u", core.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("full", "t", settings.QueueConfig{MaxMessages: 1}, core.BindingOptions{})
+		n.subscribe("other", "u", settings.QueueConfig{}, core.BindingOptions{})
 		n.publish(core.TopicPublish{Topic: "t"}, "a", time.Second)
 		n.publish(core.TopicPublish{Topic: "t"}, "filler", 0)
 		n.publish(core.TopicPublish{Topic: "u"}, "b", time.Second)
@@ -122,7 +123,7 @@ func TestDelayedTopicMessageWaitsForAFullQueue(t *testing.T) {
 
 func TestDeletingTheScheduleCancelsOnlyEarlierMessages(t *testing.T) {
 	withScheduleNode(t, func(n *scheduleNode) {
-		n.subscribe("q", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("q", "t", settings.QueueConfig{}, core.BindingOptions{})
 		n.publish(core.TopicPublish{Topic: "t"}, "a", time.Second)
 		n.ok(n.client.Delete(n.t.Context(), "$scheduled/topics"))
 		n.expect(time.Minute, "q", "")

@@ -1,6 +1,10 @@
 package core
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/leasemq/broker/core/settings"
+)
 
 // VirtualBindings returns the bindings that a queue gets because its name matches a rule in Options.VirtualTopics.
 //
@@ -12,12 +16,12 @@ import "slices"
 func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
 
 // ApplyVirtualDefaults keeps an absent consumer of a virtual topic from blocking publishers. If the new queue consumes
-// a virtual topic, its default overflow policy becomes OverflowDropOldest. Otherwise, cfg is unchanged.
+// a virtual topic, its default overflow policy becomes settings.OverflowDropOldest. Otherwise, cfg is unchanged.
 //
 // A frontend calls ApplyVirtualDefaults before applying the operator's and the client's settings.
-func (c *Client) ApplyVirtualDefaults(queue string, cfg *QueueConfig) {
+func (c *Client) ApplyVirtualDefaults(queue string, cfg *settings.QueueConfig) {
 	if len(c.VirtualBindings(queue)) > 0 {
-		cfg.Overflow = OverflowDropOldest
+		cfg.Overflow = settings.OverflowDropOldest
 		cfg.SaveDefaults()
 	}
 }

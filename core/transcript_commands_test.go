@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // commands returns the commands that a transcript can run. A command that succeeds without a result prints nothing.
@@ -37,10 +38,10 @@ func commands() map[string]func(*call) string {
 }
 
 func declare(c *call) string {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	if len(c.args) > 1 {
-		kinds := map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority}
-		cfg = core.DefaultQueueConfig(kinds[c.arg(1)])
+		kinds := map[string]settings.QueueKind{"fifo": settings.KindFIFO, "priority": settings.KindPriority}
+		cfg = settings.DefaultQueueConfig(kinds[c.arg(1)])
 	}
 	c.configure(&cfg)
 	_, created, err := c.s.n.client.Declare(c.ctx, c.arg(0), cfg)
@@ -51,7 +52,7 @@ func declare(c *call) string {
 }
 
 // configure copies the queue settings in the command's arguments, such as visibility=30s, to cfg.
-func (c *call) configure(cfg *core.QueueConfig) {
+func (c *call) configure(cfg *settings.QueueConfig) {
 	cfg.VisibilityTimeout = c.duration("visibility", cfg.VisibilityTimeout)
 	cfg.Delay = c.duration("delay", cfg.Delay)
 	cfg.Retention = c.duration("retention", cfg.Retention)
@@ -73,19 +74,19 @@ func (c *call) configure(cfg *core.QueueConfig) {
 		r.DeadLetterQueue = v
 	}
 	if v, _ := c.take("retention-from"); v == "arrival" {
-		cfg.RetentionFrom = core.RetentionFromArrival
+		cfg.RetentionFrom = settings.RetentionFromArrival
 	}
 	if v, ok := c.take("overflow"); ok {
-		cfg.Overflow = map[string]core.Overflow{"drop-oldest": core.OverflowDropOldest, "close": core.OverflowClose}[v]
+		cfg.Overflow = map[string]settings.Overflow{"drop-oldest": settings.OverflowDropOldest, "close": settings.OverflowClose}[v]
 	}
 	if v, ok := c.take("delivery_records"); ok && v == "sync" {
-		cfg.DeliveryRecords = core.DeliveryRecordsSync
+		cfg.DeliveryRecords = settings.DeliveryRecordsSync
 	}
 	if v, ok := c.take("dedup"); ok {
 		cfg.ContentDedup = v == "content"
 	}
 	if v, ok := c.take("scope"); ok {
-		cfg.DedupScope = map[string]core.DedupScope{"queue": core.DedupQueue, "group": core.DedupGroup}[v]
+		cfg.DedupScope = map[string]settings.DedupScope{"queue": settings.DedupQueue, "group": settings.DedupGroup}[v]
 	}
 	if v, ok := c.take("expired"); ok {
 		cfg.ExpiredToDLQ = v == "dlq"
@@ -103,7 +104,7 @@ func (c *call) configure(cfg *core.QueueConfig) {
 }
 
 func configure(c *call) string {
-	_, err := c.s.n.client.Configure(c.ctx, c.arg(0), func(cfg *core.QueueConfig) error {
+	_, err := c.s.n.client.Configure(c.ctx, c.arg(0), func(cfg *settings.QueueConfig) error {
 		c.configure(cfg)
 		return nil
 	})

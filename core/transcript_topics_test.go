@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // bind implements the command "bind FILTER QUEUE". It accepts options such as qos=N and no-local=VALUE.
@@ -154,7 +155,7 @@ func (s *script) closed(name string) {
 // same settings as the "declare" command. If an overflow later closes the queue, the transcript reports the closure
 // with the queue's name.
 func declareMemory(c *call) string {
-	cfg := core.QueueConfig{Kind: core.KindMemory, VisibilityTimeout: 30 * time.Second}
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, VisibilityTimeout: 30 * time.Second}
 	c.configure(&cfg)
 	_, err := c.s.n.client.DeclareMemory(c.arg(0), cfg, c.s.owner(c.arg(1)), func() { c.s.closed(c.arg(0)) })
 	return errorText(err)

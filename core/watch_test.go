@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // watcher is a test consumer that does not block on an empty queue. Instead, it registers a Watch and receives again
@@ -41,7 +42,7 @@ func watchedQueue(t *testing.T) *node {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	t.Cleanup(n.close)
-	if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	return n

@@ -1,4 +1,4 @@
-package core
+package settings
 
 import (
 	"cmp"
@@ -66,6 +66,26 @@ const (
 	OverflowClose      Overflow = 2 // memory queues only: reject all further messages and notify the owner
 )
 
+// Charge selects the quota that a stored queue counts toward. The quota belongs to the user who created the queue. The
+// values are persisted.
+type Charge uint8
+
+// The values of Charge.
+const (
+	ChargeQueue Charge = 0
+	// ChargeSubscription marks the queue of a durable subscription.
+	//
+	// Although internal queues normally bypass the ACL, a client needs the Manage permission to make such a queue FIFO
+	// or give it OverflowReject. Either setting can make other clients' publishes fail.
+	ChargeSubscription Charge = 1
+	// ChargeNone means that the queue itself counts toward no quota. It is used for the queue of a persistent MQTT
+	// session, because the MQTT frontend counts the session's subscriptions toward the quota instead.
+	ChargeNone Charge = 2
+)
+
+// RetentionImmediate is the QueueConfig.Retention that treats every message as if it had TTLImmediate.
+const RetentionImmediate = time.Millisecond
+
 // QueueConfig holds the settings of a queue. The zero value describes a standard queue that has the default visibility
 // timeout and keeps its messages until they are deleted. DefaultQueueConfig also sets the default retention period.
 //
@@ -115,29 +135,6 @@ type QueueConfig struct {
 	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
 }
 
-// Redelivery is the retry and dead-letter policy for failed deliveries.
-type Redelivery struct {
-	// DeadLetterQueue names the queue that receives dead letters, if any. The name may contain a placeholder, which
-	// DeadLetterName expands.
-	DeadLetterQueue string `json:"dead_letter_queue,omitzero"`
-	// MaxReceives is how many deliveries of a message may fail before the message is dead-lettered. The largest allowed
-	// value is 1000. Zero means that there is no limit and no dead-letter queue.
-	MaxReceives  int           `json:"max_receives,omitzero"`
-	InitialDelay time.Duration `json:"initial_delay,omitzero"`
-	// Multiplier is the factor by which the redelivery delay grows after each failed delivery, starting from
-	// InitialDelay. Values below 1 are treated as 1.
-	Multiplier     float64       `json:"multiplier,omitzero"`
-	MaxDelay       time.Duration `json:"max_delay,omitzero"`
-	AfterTimeout   bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
-	PersistentOnly bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
-
-	// ClientTarget records that a client, not the operator, chose the dead-letter queue. It holds the name that the
-	// client chose. While DeadLetterQueue has that same name, the broker does not create the dead-letter queue on
-	// demand, because the client may lack permission to create queues. The frontend must check that the chosen queue is
-	// of the right kind.
-	ClientTarget string `json:"client_target,omitzero"`
-}
-
 // DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
@@ -147,59 +144,14 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	return c
 }
 
-// fillDefaults gives a new queue the default visibility timeout if nobody has chosen one.
-func (c *QueueConfig) fillDefaults() {
+// FillDefaults gives a new queue the default visibility timeout if nobody has chosen one.
+func (c *QueueConfig) FillDefaults() {
 	if c.VisibilityTimeout == 0 && c.Defaults == nil && !slices.Contains(c.Explicit, "visibility_timeout") {
 		c.VisibilityTimeout = DefaultQueueConfig(c.Kind).VisibilityTimeout
 	}
 }
 
-// Queue describes a queue.
-type Queue struct {
-	Name string
-	// ID identifies the queue permanently. It is the QID that the queue was created with.
-	ID QID
-	// QID is the storage ID under which the messages are currently kept. Every purge assigns a new one.
-	QID        QID
-	CreatedAt  int64 // Unix milliseconds
-	ModifiedAt int64 // Unix milliseconds
-	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
-	Config QueueConfig
-	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
-	// broker or its operator created the queue.
-	Creator *string
-	// Placement lists the shards that hold the queue's messages.
-	Placement Placement
-}
-
-// QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
-// being committed.
-type QueueStats struct {
-	Messages int64
-	Bytes    int64 // total size of bodies and attributes
-	Ready    int64
-	InFlight int64
-	Delayed  int64
-	OldestAt int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
-	Waiters  int
-	Arrived  uint64 // messages enqueued since creation; not reset by a purge
-}
-
-// Add adds the counters of another partition of the same queue.
-func (s *QueueStats) Add(p QueueStats) {
-	s.Messages += p.Messages
-	s.Bytes += p.Bytes
-	s.Ready += p.Ready
-	s.InFlight += p.InFlight
-	s.Delayed += p.Delayed
-	s.Arrived += p.Arrived
-	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
-	if p.OldestAt != 0 && (s.OldestAt == 0 || p.OldestAt < s.OldestAt) {
-		s.OldestAt = p.OldestAt
-	}
-}
-
-func (c *QueueConfig) clone() QueueConfig {
+func (c *QueueConfig) Clone() QueueConfig {
 	d := *c
 	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
 	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // normalizes empty to nil
@@ -208,15 +160,15 @@ func (c *QueueConfig) clone() QueueConfig {
 
 // Configuration limits.
 const (
-	maxReceiveWait   = time.Hour
+	MaxReceiveWait   = time.Hour
 	maxReceivesLimit = 1000
 	maxMultiplier    = 1000
 	maxPrefetch      = 120_000
 )
 
-// check validates the configuration of the named queue. For a FIFO queue, it also makes delivery records
+// Validate validates the configuration of the named queue. For a FIFO queue, it also makes delivery records
 // synchronous.
-func (c *QueueConfig) check(name string) error {
+func (c *QueueConfig) Validate(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
 	within := func(what string, v, limit any) error {
 		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, limit)
@@ -235,8 +187,8 @@ func (c *QueueConfig) check(name string) error {
 		return bad("idle_expiry must not be negative, got", c.IdleExpiry)
 	case c.Prefetch < 0 || c.Prefetch > maxPrefetch:
 		return within("prefetch", c.Prefetch, maxPrefetch)
-	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
-		return within("receive_wait", c.ReceiveWait, maxReceiveWait)
+	case c.ReceiveWait < 0 || c.ReceiveWait > MaxReceiveWait:
+		return within("receive_wait", c.ReceiveWait, MaxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
 		return bad("max_message_size, max_messages and max_size must not be negative, got", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
 	case c.DeliveryRecords > DeliveryRecordsSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose ||
@@ -287,47 +239,14 @@ func (c *QueueConfig) metadataBytes() int {
 	return n
 }
 
-// pastRetention reports whether a message with the given enqueue time is older than the queue's retention period.
-func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
+// PastRetention reports whether a message with the given enqueue time is older than the queue's retention period.
+func (c *QueueConfig) PastRetention(enqueuedAt, now int64) bool {
 	keep := c.Retention.Milliseconds()
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the redelivery delay after n failures. If r.InitialDelay is zero, the queue has no backoff
-// configured. The result is then the fallback delay that the caller passed as "other", capped at MaxVisibility.
-func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
-	d := r.InitialDelay
-	if d == 0 {
-		return min(other, MaxVisibility)
-	}
-	limit := r.MaxDelay
-	if limit == 0 {
-		limit = MaxVisibility
-	}
-	for range n - 1 {
-		if r.Multiplier <= 1 || d >= limit {
-			break
-		}
-		d = time.Duration(float64(d) * r.Multiplier)
-	}
-	return min(d, limit)
-}
-
-// exhausted reports whether a message with that many failed deliveries has reached MaxReceives.
-func (r *Redelivery) exhausted(failures uint32) bool {
-	return r.MaxReceives > 0 && int(failures) >= r.MaxReceives
-}
-
-// afterTimeout returns how many milliseconds a message stays hidden after its visibility timeout has ended.
-func (r *Redelivery) afterTimeout(failures uint32) int64 {
-	if !r.AfterTimeout || r.exhausted(failures) {
-		return 0
-	}
-	return r.backoff(int(failures), 0).Milliseconds()
-}
-
-// expired reports whether a message has exceeded its TTL or the queue's retention period.
-func (c *QueueConfig) expired(rec []byte, now int64) bool {
+// Expired reports whether a message has exceeded its TTL or the queue's retention period.
+func (c *QueueConfig) Expired(rec []byte, now int64) bool {
 	if at := message.ExpiresAt(rec); at != 0 && at <= now {
 		return true
 	}
@@ -335,14 +254,14 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
 }
 
-// deadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
+// DeadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
 // messages (see queue.expiryScanAt), because they must be dead-lettered even if the queue has no consumers.
-func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
+func (c *QueueConfig) DeadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
-// deadLetterAt returns the time at which the message in rec expires and must be dead-lettered. It returns 0 if the
+// DeadLetterAt returns the time at which the message in rec expires and must be dead-lettered. It returns 0 if the
 // message never expires, or if the queue does not dead-letter expired messages.
-func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
-	if !c.deadLettersExpired() {
+func (c *QueueConfig) DeadLetterAt(rec []byte) int64 {
+	if !c.DeadLettersExpired() {
 		return 0
 	}
 	at := message.ExpiresAt(rec)
@@ -352,11 +271,11 @@ func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
 	return at
 }
 
-// exceeded reports whether a queue with that many messages and bytes is over its limits.
-func (c *QueueConfig) exceeded(messages, bytes int64) bool {
+// Exceeded reports whether a queue with that many messages and bytes is over its limits.
+func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
 }
 
-func validQueueName(name string) bool {
+func ValidQueueName(name string) bool {
 	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name)
 }

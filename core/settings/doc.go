@@ -1,0 +1,25 @@
+// Package settings defines the settings of a queue, their defaults and their validation. It also defines how policies
+// supply settings, and how a queue is placed on shards.
+package settings
+
+import (
+	"errors"
+	"time"
+)
+
+// Limits on names and settings.
+const (
+	MaxQueueNameBytes = 256      // names must be valid UTF-8
+	MaxConfigBytes    = 64 << 10 // total size of a queue's attributes and tags
+	MaxVisibility     = 12 * time.Hour
+	MaxDelay          = 365 * 24 * time.Hour
+)
+
+// DefaultRetention is the retention period that DefaultQueueConfig sets.
+const DefaultRetention = 4 * 24 * time.Hour
+
+// Errors of this package.
+var (
+	ErrInvalidConfig = errors.New("queue configuration is not valid")
+	ErrRoute         = errors.New("message cannot be routed") // see Routes.PublishTopic
+)

@@ -1,0 +1,67 @@
+package settings
+
+import "slices"
+
+// Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
+// configuration file, such as "dead_letter.queue".
+//
+// Policies never override an explicit setting. Every setting listed in Explicit is explicit. In a stored queue, so is
+// any other setting that differs from its default. In a memory queue, only the listed settings are explicit.
+type Provenance struct {
+	Explicit []string `json:"explicit,omitzero"`
+	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
+	Defaults *QueueConfig `json:"defaults,omitzero"`
+	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
+	KindPolicy string `json:"kind_policy,omitzero"`
+	// Inherited lists the settings that policies currently supply.
+	Inherited []InheritedSetting `json:"-"`
+}
+
+// InheritedSetting names a setting and the pattern of the policy that supplies its value.
+type InheritedSetting struct{ Key, Policy string }
+
+// SetExplicit records that a user chose the given settings, so that no policy overrides them even if they equal their
+// defaults.
+func (p *Provenance) SetExplicit(keys ...string) {
+	all := slices.Concat(p.Explicit, keys)
+	slices.Sort(all)
+	p.Explicit = slices.Compact(all)
+}
+
+// InheritedFrom returns the pattern of the policy that supplies a setting, or "" if no policy does.
+func (p *Provenance) InheritedFrom(key string) string {
+	for _, s := range p.Inherited {
+		if s.Key == key {
+			return s.Policy
+		}
+	}
+	return ""
+}
+
+// SaveDefaults declares the current values of c to be defaults, which policies may override. A frontend calls it after
+// setting its own defaults for a new queue, and before applying the client's settings.
+func (c *QueueConfig) SaveDefaults() {
+	c.Provenance = Provenance{}
+	c.Defaults = new(c.Clone())
+}
+
+// PolicyTarget describes a queue to Policies.
+type PolicyTarget struct {
+	Name     string
+	Internal bool     // the queue belongs to a session or subscription; see Client.ReservedQueue
+	Filters  []string // topic filters that an internal queue is bound to
+	// NoDeadLetter means that the queue inherits no dead-letter settings, for example because it holds dead letters.
+	NoDeadLetter bool
+}
+
+// Policies supplies settings to the queues that match a pattern. Its methods run under engine locks, so they must not
+// call the engine. They must also not modify the maps and slices inside a QueueConfig.
+type Policies interface {
+	// ChooseKind may change the kind of a stored queue that is about to be created.
+	ChooseKind(q PolicyTarget, cfg *QueueConfig)
+	// Apply writes the policies' values into cfg, except for settings that were set on the queue itself. Each setting
+	// taken from a policy is added to cfg.Inherited.
+	Apply(q PolicyTarget, cfg *QueueConfig)
+	// DeadLetterQueues lists the dead-letter queue names that appear in the policies. Placeholders are not expanded.
+	DeadLetterQueues() []string
+}
