@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 // AttachOptions describes a subscriber; see [Client.Attach].
@@ -82,7 +84,7 @@ func (a *Attachment) attachLocked(q *queue) error {
 	return nil
 }
 
-func (a *Attachment) checkPlacement(rec *queueRecord) error {
+func (a *Attachment) checkPlacement(rec *record.Queue) error {
 	if p := rec.Placement; p != nil && p.Partitioned() && a.options.preferential() {
 		return fmt.Errorf("%w: queue %q is on shards %v, so it cannot have exclusive or priority consumers; use a queue on one shard",
 			ErrCrossShard, rec.Name, p.Partitions)

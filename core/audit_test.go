@@ -74,11 +74,11 @@ func (q *queue) audit() (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	lanes := []*lane{q.lanes.tail}
+	all := []*lane{q.lanes.tail}
 	for p, l := range q.lanes.byPlace {
 		check(l.place == p, "lane %v is indexed under %v", l.place, p)
 		check(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
-		lanes = append(lanes, l)
+		all = append(all, l)
 	}
 	returned := make(map[*lane]int)
 	blocking := make(map[*lane][]Seq)
@@ -115,7 +115,7 @@ func (q *queue) audit() (errs []error) {
 	}
 	check(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
 	check(returned[nil] == q.lanes.due.numReturned, "delayed lane: %d returned messages, but the counter is %d", returned[nil], q.lanes.due.numReturned)
-	for _, l := range lanes {
+	for _, l := range all {
 		check(returned[l] == l.numReturned, "lane %v: %d returned messages, but the counter is %d", l.place, returned[l], l.numReturned)
 		slices.Sort(blocking[l])
 		check(slices.Equal(blocking[l], l.inFlight), "lane %v: blocked by %v, but inFlight is %v", l.place, blocking[l], l.inFlight)
@@ -139,13 +139,13 @@ func (q *queue) audit() (errs []error) {
 		check(holes == l.win.holes, "lane %v: window has %d holes, but the counter is %d", l.place, holes, l.win.holes)
 	}
 	for _, l := range q.lanes.ring {
-		check(slices.Contains(lanes, l), "unknown lane %v is in the ring", l.place)
+		check(slices.Contains(all, l), "unknown lane %v is in the ring", l.place)
 	}
-	return append(append(errs, q.auditSelectors()...), q.auditGroups(lanes)...)
+	return append(append(errs, q.auditSelectors()...), q.auditGroups(all)...)
 }
 
 // auditGroups checks the assignment of message groups to sticky consumers.
-func (q *queue) auditGroups(lanes []*lane) (errs []error) {
+func (q *queue) auditGroups(all []*lane) (errs []error) {
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
@@ -153,13 +153,13 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	}
 	g := q.dispatch.sticky
 	if g == nil {
-		for _, l := range lanes {
+		for _, l := range all {
 			check(!l.inStickyRing && l.holder == nil, "lane %v is assigned, but there are no sticky consumers", l.place)
 		}
 		return errs
 	}
 	turns, held := 0, 0
-	for _, l := range lanes {
+	for _, l := range all {
 		ring := g.free
 		if c := l.holder; c != nil {
 			_, in := g.consumers[c]

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 // commitBatch collects the storage edits of many operations into one Change, plus the work to do once it is durable.
@@ -62,7 +63,7 @@ type commitListener interface {
 type queueDelta struct {
 	listener   commitListener
 	qid        QID
-	state      QueueState
+	state      record.QueueState
 	stateEdit  int  // position in change.Edits, from 1, of the edit that stores state; 0 if none
 	dropped    bool // the batch deletes or purges the queue, so qid is no longer in use
 	published  int
@@ -79,7 +80,7 @@ type queueDelta struct {
 type laneDelta struct {
 	qid   QID
 	l     *lane
-	state laneState
+	state record.Lane
 }
 
 // put appends an edit.
@@ -120,7 +121,7 @@ func (batch *commitBatch) seal(now int64) {
 		edit := change.Edit{Kind: change.EditDropLane, Ref: Ref{QID: l.qid, Place: l.l.place}}
 		if l.state.Count > 0 {
 			from := len(arena)
-			arena = l.state.append(arena)
+			arena = l.state.Append(arena)
 			edit.Kind, edit.Value = change.EditPutLane, arena[from:len(arena):len(arena)]
 		}
 		batch.change.Edits = append(batch.change.Edits, edit)
@@ -131,7 +132,7 @@ func (batch *commitBatch) seal(now int64) {
 	for i := range batch.queues {
 		if delta := &batch.queues[i]; delta.stateEdit > 0 {
 			from := len(arena)
-			arena = delta.state.append(arena)
+			arena = delta.state.Append(arena)
 			batch.change.Edits[delta.stateEdit-1].Value = arena[from:len(arena):len(arena)]
 		}
 	}

@@ -19,49 +19,6 @@ func newTestSequencer() *sequencer {
 	return newSequencer(life, clock.New(0, life.log), new(eventBus), 1)
 }
 
-func parkWaiter(wq *waitQueue, list *waiterList, want int) *waiter {
-	w := &waiter{ready: func() {}, want: want}
-	wq.park(list, w)
-	return w
-}
-
-func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
-	for n, want := range map[int][3]int{2: {1, 1, 0}, 8: {1, 4, 3}, 99: {1, 10, 10}} {
-		wq := new(waitQueue)
-		a, b, c := parkWaiter(wq, &wq.plain, 1), parkWaiter(wq, &wq.sticky, 10), parkWaiter(wq, &wq.plain, 10)
-		wq.signal(n, &wq.plain, &wq.sticky)
-		if got := [3]int{a.reserved, b.reserved, c.reserved}; got != want {
-			t.Errorf("with %d messages available, the three waiters reserved %v, want %v", n, got, want)
-		}
-	}
-}
-
-func TestLeaseTableExpiresInDeadlineOrder(t *testing.T) {
-	table := newLeaseTable()
-	for s, deadline := range []int64{300, 100, 200, 50, 60} {
-		i, _ := table.add(Seq(s))
-		table.schedule(i, deadline)
-	}
-	table.schedule(3, 1000)
-	table.remove(4)
-	for _, want := range []int32{1, 2, 0, -1} {
-		if got := table.expire(999); got != want {
-			t.Fatalf("expire returned lease index %d, want %d", got, want)
-		}
-	}
-}
-
-func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
-	var d delayedLane
-	d.add(1, 50)
-	d.add(2, 70)
-	for batch, want := range []uint64{50, 70, 101} {
-		if d.durable(uint64(batch)); d.end(100) != want {
-			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.end(100), want)
-		}
-	}
-}
-
 func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 	table := newLeaseTable()
 	i, le := table.add(1)
@@ -84,17 +41,6 @@ func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
 	if fresh != 1 || batch != 7 || err != nil {
 		t.Errorf("findDuplicates returned %d new messages, commit batch %d to wait for, and error %v; want 1, 7, nil", fresh, batch, err)
-	}
-}
-
-func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
-	notified := 0
-	m := memoryBuffer{onOverflow: func() { notified++ }}
-	cfg := &settings.QueueConfig{MaxMessages: 2, Overflow: settings.OverflowClose}
-	for i, n := range []int{2, 3, 1} {
-		if got := m.rejects(cfg, &QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
-			t.Errorf("publish %d: rejected = %v with %d onOverflow calls, want %v with %d", i, got, notified, i > 0, min(i, 1))
-		}
 	}
 }
 

@@ -1,18 +1,21 @@
 package core
 
-import "github.com/leasemq/broker/core/settings"
+import (
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
+)
 
 // This file exports stored-value decoders to the crash model in package core_test.
 
 // DecodeStoredDedup reads a deduplication entry.
 func DecodeStoredDedup(b []byte) (MessageID, error) {
-	d, err := decodeDedup(b)
-	return d.id, err
+	d, err := record.DecodeDedup(b)
+	return d.ID, err
 }
 
 // DecodeStoredQueue reads a queue record.
 func DecodeStoredQueue(b []byte) (name string, id QID, cfg settings.QueueConfig, err error) {
-	r, err := decodeQueueRecord(b)
+	r, err := record.DecodeQueue(b)
 	if err != nil {
 		return "", 0, settings.QueueConfig{}, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -297,8 +298,8 @@ func (l *ledger) checkQueue(qid core.QID) error {
 }
 
 // checkCounts counts the queue's messages and compares the totals with the counters stored in st.
-func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
-	var want core.QueueState
+func (s *ledgerQueue) checkCounts(st *record.QueueState) error {
+	var want record.QueueState
 	oldest := int64(0)
 	for r, m := range s.bodies {
 		want.Messages++
@@ -329,7 +330,7 @@ func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
 
 // checkCursors checks that every message before its lane's cursor has a delivery record. The cursor marks where the
 // undelivered messages start, so an earlier message without a record would never be delivered.
-func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
+func (s *ledgerQueue) checkCursors(st *record.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {

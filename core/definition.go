@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -37,7 +38,7 @@ type Definitions struct{ engine *Engine }
 // Definitions returns the engine's queue definitions.
 func (e *Engine) Definitions() Definitions { return Definitions{e} }
 
-func (e *Engine) uid(rec *queueRecord) QID {
+func (e *Engine) uid(rec *record.Queue) QID {
 	if e.shard == HomeShard {
 		return rec.ID
 	}
@@ -58,7 +59,7 @@ func (d Definitions) Route(name string) (Route, error) {
 }
 
 // stored reads a queue's record and its storage ID without loading the queue.
-func (d Definitions) stored(name string) (*queueRecord, QID, error) {
+func (d Definitions) stored(name string) (*record.Queue, QID, error) {
 	qid, err := d.engine.store.QueueID(name)
 	if err != nil || qid == 0 {
 		return nil, 0, cmp.Or(err, ErrNoQueue)
@@ -67,7 +68,7 @@ func (d Definitions) stored(name string) (*queueRecord, QID, error) {
 	if err != nil || b == nil {
 		return nil, 0, cmp.Or(err, ErrNoQueue)
 	}
-	rec, err := decodeQueueRecord(b)
+	rec, err := record.DecodeQueue(b)
 	return rec, qid, err
 }
 
@@ -88,21 +89,21 @@ func (d Definitions) Describe(name string) (Queue, error) {
 // not load the queue. The error wraps ErrCorrupt if the queue's record or message count is unreadable.
 func (d Definitions) Get(name string) (_ Definition, messages int64, err error) {
 	e := d.engine
-	var rec *queueRecord
+	var rec *record.Queue
 	if q := e.queues.get(name); q != nil {
 		q.mu.Lock()
 		if q.deleted {
 			err = ErrNoQueue
 		} else if !q.evicted {
-			rec, messages = q.rec.withoutPolicies(), q.journal.state.Messages
+			rec, messages = q.rec.WithoutPolicies(), q.journal.state.Messages
 		}
 		q.mu.Unlock()
 	}
 	if rec == nil && err == nil {
 		var qid QID
 		if rec, qid, err = d.stored(name); err == nil {
-			var state QueueState
-			state, err = readQueueState(e.store, qid)
+			var state record.QueueState
+			state, err = record.ReadQueueState(e.store, qid)
 			messages = state.Messages
 		}
 	}
@@ -112,7 +113,7 @@ func (d Definitions) Get(name string) (_ Definition, messages int64, err error) 
 	shared := *rec
 	shared.ID, shared.UsedUntil, shared.HomeID = 0, 0, e.uid(rec)
 	return Definition{
-		Name: name, UID: shared.HomeID, Kind: rec.Config.Kind, Placement: e.placement(rec), Encoded: encodeQueueRecord(&shared),
+		Name: name, UID: shared.HomeID, Kind: rec.Config.Kind, Placement: e.placement(rec), Encoded: record.EncodeQueue(&shared),
 	}, messages, nil
 }
 
@@ -121,7 +122,7 @@ func (d Definitions) Get(name string) (_ Definition, messages int64, err error) 
 func (d Definitions) CheckState(name string) error {
 	qid, err := d.engine.store.QueueID(name)
 	if err == nil && qid != 0 {
-		_, err = readQueueState(d.engine.store, qid)
+		_, err = record.ReadQueueState(d.engine.store, qid)
 	}
 	return err
 }
@@ -151,7 +152,7 @@ func (d Definitions) Sync(ctx context.Context) error { return d.engine.readBarri
 // had another UID. Copy returns ErrQueueExists if that queue is of another kind.
 func (d Definitions) Copy(encoded []byte) error {
 	e := d.engine
-	rec, err := decodeQueueRecord(encoded)
+	rec, err := record.DecodeQueue(encoded)
 	if err != nil {
 		return err
 	}
@@ -177,7 +178,7 @@ func (d Definitions) Copy(encoded []byte) error {
 	}
 }
 
-func (q *queue) replaceDefinition(rec queueRecord) error {
+func (q *queue) replaceDefinition(rec record.Queue) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err := q.usableLocked(); err != nil {
@@ -220,7 +221,7 @@ func (d Definitions) DeleteHomeOnly(ctx context.Context, c *Client, name string)
 // Adopt runs on the home shard. It defines a dead-letter queue that another shard has created on demand, unless the
 // name is already defined.
 func (d Definitions) Adopt(encoded []byte) error {
-	rec, err := decodeQueueRecord(encoded)
+	rec, err := record.DecodeQueue(encoded)
 	if err != nil {
 		return err
 	}
@@ -271,8 +272,8 @@ func (d Definitions) Reassign(name string, next func(Queue) (settings.Placement,
 	return e.withQueue(name, func(q *queue) error {
 		p, err := next(e.describe(q.rec))
 		if err == nil {
-			rec := *q.rec.withoutPolicies()
-			rec.setPlacement(p)
+			rec := *q.rec.WithoutPolicies()
+			rec.SetPlacement(p)
 			_, err = q.storeRecordLocked(&rec)
 		}
 		return err

@@ -186,10 +186,8 @@ func Open(o Options) (*Engine, error) {
 	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
-	e.budget.returnedMax.Store(maxReturned)
-	e.budget.pool, e.bindings.maxBytes = o.Memory, o.BindingBytes
-	e.budget.groups.Capacity, e.budget.leases.Capacity = int(o.GroupBytes/groupBytes), int(o.LeaseBytes/timedLeaseBytes)
-	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
+	e.budget.init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
+	e.bindings.maxBytes = o.BindingBytes
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.events.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.start(o.Observers, log)

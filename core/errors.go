@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
@@ -17,10 +18,10 @@ var (
 	ErrNoMessage       = errors.New("message does not exist")
 	ErrBadReceipt      = message.ErrBadReceipt                          // malformed or forged
 	ErrForeignReceipt  = errors.New("receipt belongs to another queue") // a re-created queue counts as another queue
-	ErrReceiptExpired  = errors.New("receipt has expired")              // the lease ended or was superseded
-	ErrNotInFlight     = errors.New("message is not in flight")
+	ErrReceiptExpired  = lanes.ErrReceiptExpired                        // the lease ended or was superseded
+	ErrNotInFlight     = lanes.ErrNotInFlight
 	ErrNotHeld         = errors.New("delivery is no longer held")   // see Tx.SettleHeld
-	ErrOverLimit       = errors.New("too many messages in flight")  // also returned for too many selectors
+	ErrOverLimit       = lanes.ErrOverLimit                         // also returned for too many selectors
 	ErrQueueFull       = errors.New("queue is full")                // see settings.OverflowReject
 	ErrMissingGroup    = errors.New("message group is required")    // FIFO queues only
 	ErrMissingDedupID  = errors.New("deduplication id is required") // FIFO queues without ContentDedup

@@ -1,15 +1,18 @@
 package core
 
-import "github.com/leasemq/broker/core/message"
+import (
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+)
 
 // This file exports internals to package core_test.
 
 // DecodeQueueState decodes a stored queue state.
-func DecodeQueueState(b []byte) (QueueState, error) { return decodeQueueState(b) }
+func DecodeQueueState(b []byte) (record.QueueState, error) { return record.DecodeQueueState(b) }
 
 // DecodeLaneState decodes a stored lane state.
 func DecodeLaneState(b []byte) (cursor Seq, count int64, err error) {
-	s, err := decodeLaneState(b)
+	s, err := record.DecodeLane(b)
 	return s.Cursor, s.Count, err
 }
 
@@ -44,7 +47,7 @@ func RecordRef(rec []byte) (segment QID, body Seq, ok bool) {
 
 // DecodeSegment decodes the reference count of a body segment.
 func DecodeSegment(b []byte) (uint64, error) {
-	n, err := decodeSegment(b)
+	n, err := record.DecodeSegment(b)
 	return uint64(n), err
 }
 

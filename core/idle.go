@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -63,7 +65,7 @@ func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 }
 
 // rule returns the idle expiry settings that apply to a queue. It takes no locks.
-func (x *idleExpirer) rule(rec *queueRecord) idleRule {
+func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 	switch c := rec.Config; {
 	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == settings.KindMemory:
 		return idleRule{}
@@ -81,7 +83,7 @@ func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 
 // deadline returns the time at which a queue will expire if it stays unused. The time of the queue's last use may be
 // unknown. In that case, deadline returns a time in the past, so that the queue is checked at once.
-func (x *idleExpirer) deadline(rec *queueRecord, rule idleRule) int64 {
+func (x *idleExpirer) deadline(rec *record.Queue, rule idleRule) int64 {
 	if rule.needsStart(rec, x.client.engine.clock.Now()) {
 		return x.startedAt
 	}
@@ -92,7 +94,7 @@ func (x *idleExpirer) deadline(rec *queueRecord, rule idleRule) int64 {
 func (x *idleExpirer) schedule(name string, at int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.checkAt[name] = earliest(x.checkAt[name], at)
+	x.checkAt[name] = clock.Earliest(x.checkAt[name], at)
 	if x.next == 0 || at < x.next {
 		x.next = at
 		x.signal()
@@ -137,7 +139,7 @@ func (x *idleExpirer) run() {
 			}
 		case next == 0 || next > now:
 			// Sleep for at most an hour at a time, because the wall clock can jump.
-			e.life.sleep(time.Duration(earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
+			e.life.sleep(time.Duration(clock.Earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
 		default:
 			for i, name := range x.takeDue(now) {
 				if x.check(name); (i+1)%idlePage == 0 {
@@ -161,7 +163,7 @@ func (x *idleExpirer) takeDue(now int64) (names []string) {
 			names = append(names, name)
 			delete(x.checkAt, name)
 		} else {
-			x.next = earliest(x.next, at)
+			x.next = clock.Earliest(x.next, at)
 		}
 	}
 	return names
@@ -189,7 +191,7 @@ func (x *idleExpirer) scan() error {
 func (x *idleExpirer) scanQueue(qid QID) {
 	e := x.client.engine
 	b, readErr := e.store.QueueRecord(qid)
-	rec, err := decodeQueueRecord(b)
+	rec, err := record.DecodeQueue(b)
 	if cmp.Or(readErr, err) != nil {
 		// Schedule no check. Either the queue has just been deleted or purged, or its record is damaged. A damaged
 		// queue must not be deleted automatically.
@@ -200,7 +202,7 @@ func (x *idleExpirer) scanQueue(qid QID) {
 		return
 	}
 	if !rule.discard && rec.UsedUntil == 0 {
-		if st, err := readQueueState(e.store, qid); err != nil || st.Messages > 0 {
+		if st, err := record.ReadQueueState(e.store, qid); err != nil || st.Messages > 0 {
 			// A queue with messages cannot expire under this rule. The queue schedules its own idle check when it
 			// becomes empty.
 			return

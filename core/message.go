@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -18,7 +19,7 @@ const (
 	// MaxGroupBytes limits the length of Message.Group. The same limit applies to DedupID and to ContentType.
 	MaxGroupBytes    = 256
 	MaxPriority      = message.MaxPriority // highest priority level; the lowest is 0 and the default is 4
-	MaxInFlight      = 120_000             // in-flight messages per queue
+	MaxInFlight      = lanes.MaxInFlight   // in-flight messages per queue
 	MaxVisibility    = settings.MaxVisibility
 	DefaultRetention = settings.DefaultRetention
 	dedupWindow      = 5 * time.Minute
@@ -144,3 +145,8 @@ func orDefault(d, queueDefault time.Duration) time.Duration {
 	}
 	return d
 }
+
+// TTLImmediate is the value of Message.TTL for a message that a client sent with a time to live of zero. The message is
+// delivered only if a consumer is ready when it arrives, and it is never redelivered. It is stored with an expiry time
+// equal to its enqueue time.
+const TTLImmediate = time.Nanosecond

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -61,8 +62,8 @@ func (t *Totals) addQueue(sign int, messages int64, arrived uint64) {
 type meter struct {
 	published, delivered, redelivered, acknowledged, deadLettered, expired atomic.Uint64
 
-	messages atomic.Int64  // copy of QueueState.Messages
-	arrived  atomic.Uint64 // copy of QueueState.Ordinal
+	messages atomic.Int64  // copy of record.QueueState.Messages
+	arrived  atomic.Uint64 // copy of record.QueueState.Ordinal
 
 	// The remaining fields are guarded by meterTable.mu.
 	id       QID
@@ -71,7 +72,7 @@ type meter struct {
 	memory   bool    // the meter belongs to a memory queue
 }
 
-func (m *meter) setBacklog(st *QueueState) {
+func (m *meter) setBacklog(st *record.QueueState) {
 	m.messages.Store(st.Messages)
 	m.arrived.Store(st.Ordinal)
 }
@@ -152,7 +153,7 @@ func (t *meterTable) coversLocked(name string) bool { return t.scanned || name <
 
 // load returns the meter for a queue that is entering the catalog. The queue is either new, or was read from storage
 // with the state st. The caller holds Engine.loadMu.
-func (t *meterTable) load(rec *queueRecord, st *QueueState, isNew bool) *meter {
+func (t *meterTable) load(rec *record.Queue, st *record.QueueState, isNew bool) *meter {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.byName[rec.Name]
@@ -253,7 +254,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 	}
 	var m *meter
 	if qid != 0 {
-		st, err := readQueueState(e.store, qid)
+		st, err := record.ReadQueueState(e.store, qid)
 		if err != nil {
 			// Count the queue as empty, so that one damaged queue does not disable the monitoring of all others.
 			e.life.logError("failed to read queue state", err, "queue", name)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -231,7 +232,7 @@ func (r *modelRun) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool 
 
 func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint64) {
 	db := r.n.db
-	var st core.QueueState
+	var st record.QueueState
 	b, err := db.QueueState(qid)
 	if err == nil && b != nil {
 		st, err = core.DecodeQueueState(b)
@@ -258,7 +259,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 	}); err != nil {
 		r.failf("read the lanes of %s: %v", q.name, err)
 	}
-	want := core.QueueState{
+	want := record.QueueState{
 		Cursor: st.Cursor, DueCursor: st.DueCursor, DueSeq: st.DueSeq, OldState: st.OldState,
 		Ordinal: st.Ordinal, Watermark: st.Watermark, OldestAt: st.OldestAt, Received: int64(len(states)),
 	}

@@ -62,3 +62,18 @@ func TestMoveTaskKeysOrderByAge(t *testing.T) {
 		last = key
 	}
 }
+
+func FuzzMoveTask(f *testing.F) {
+	f.Add(sampleMoveTask().append(nil))
+	f.Add((&moveTask{}).append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if m, err := decodeMoveTask(b); err == nil {
+			again, err := decodeMoveTask(m.append(nil))
+			if err != nil || again.MoveTask != m.MoveTask || again.source != m.source || again.incarnation != m.incarnation {
+				t.Errorf("move task %+v decodes as %+v, %v; want the original value", m, again, err)
+			}
+		} else if !errors.Is(err, ErrCorrupt) {
+			t.Errorf("decoding a move task returned %v, want ErrCorrupt", err)
+		}
+	})
+}

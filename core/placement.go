@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -16,30 +17,15 @@ const (
 )
 
 // placement returns the placement of the queue. The result does not allocate.
-func (e *Engine) placement(rec *queueRecord) settings.Placement {
+func (e *Engine) placement(rec *record.Queue) settings.Placement {
 	if rec.Placement == nil {
 		return e.home
 	}
 	return *rec.Placement
 }
 
-// setPlacement records p. Nothing is stored for a queue that is only on the home shard.
-func (r *queueRecord) setPlacement(p settings.Placement) {
-	if r.Placement = nil; !p.HomeOnly() {
-		r.Placement = &p
-	}
-}
-
-// partitionLimit returns one partition's share of a limit that applies to the whole queue.
-func (r *queueRecord) partitionLimit(limit int64) int64 {
-	if r.Placement == nil || limit == 0 {
-		return limit
-	}
-	return (limit-1)/int64(len(r.Placement.Sends)) + 1
-}
-
 // checkBindable returns an error if a topic cannot copy messages to the queue. Topics exist only on the home shard.
-func checkBindable(r *queueRecord) error {
+func checkBindable(r *record.Queue) error {
 	switch p := r.Placement; {
 	case p == nil:
 		return nil
@@ -61,10 +47,10 @@ func wrongShard(q *queue, shard, needed int) error {
 
 // place sets the placement of rec, a record that is about to be stored on the home shard. The old record is nil if the
 // queue is new.
-func (e *Engine) place(rec, old *queueRecord) error {
+func (e *Engine) place(rec, old *record.Queue) error {
 	setting := rec.Config.Shards
 	switch r := e.currentRouter(); {
-	case old != nil && rec.Config.Kind == settings.KindFIFO && !setting.Equal(old.withoutPolicies().Config.Shards):
+	case old != nil && rec.Config.Kind == settings.KindFIFO && !setting.Equal(old.WithoutPolicies().Config.Shards):
 		return fmt.Errorf("%w: the shards of a FIFO queue cannot be changed; create a new queue", ErrInvalidConfig)
 	case r != nil && e.shard == HomeShard && e.cataloged(rec):
 		var before *Queue
@@ -73,7 +59,7 @@ func (e *Engine) place(rec, old *queueRecord) error {
 		}
 		p, err := r.Place(e.describe(e.resolver.resolve(rec)), before)
 		if err == nil {
-			rec.setPlacement(p)
+			rec.SetPlacement(p)
 		}
 		return err
 	case slices.ContainsFunc(setting.List, func(shard int) bool { return shard != HomeShard }):
@@ -83,26 +69,26 @@ func (e *Engine) place(rec, old *queueRecord) error {
 }
 
 // cataloged reports whether every shard has a copy of the queue's definition.
-func (e *Engine) cataloged(rec *queueRecord) bool {
+func (e *Engine) cataloged(rec *record.Queue) bool {
 	return rec.Config.Kind != settings.KindMemory && !e.reservedQueue(rec.Name)
 }
 
 // definitionChanged tells the router that a queue was created, configured or deleted on the home shard.
-func (e *Engine) definitionChanged(rec *queueRecord) {
+func (e *Engine) definitionChanged(rec *record.Queue) {
 	if r := e.currentRouter(); r != nil && e.shard == HomeShard && e.cataloged(rec) {
 		r.Changed(rec.Name)
 	}
 }
 
 // checkStranded tells the router if the queue, which has just received messages, has no partition on this shard.
-func (e *Engine) checkStranded(rec *queueRecord) {
+func (e *Engine) checkStranded(rec *record.Queue) {
 	if r := e.currentRouter(); r != nil && !slices.Contains(e.placement(rec).Partitions, e.shard) && e.cataloged(rec) {
 		r.Stranded(rec.Name)
 	}
 }
 
 // describe returns the description of a queue, without its current storage ID.
-func (e *Engine) describe(rec *queueRecord) Queue {
+func (e *Engine) describe(rec *record.Queue) Queue {
 	return Queue{
 		Name: rec.Name, ID: rec.ID, CreatedAt: rec.CreatedAt, ModifiedAt: rec.ModifiedAt, Config: *rec.Config,
 		Creator: rec.Creator, Placement: e.placement(rec),

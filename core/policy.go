@@ -3,6 +3,7 @@ package core
 import (
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -20,12 +21,12 @@ type resolver struct {
 // current returns the policies, or nil if there are none.
 func (r *resolver) current() settings.Policies { return *r.policies.Load() }
 
-func (r *resolver) target(rec *queueRecord) settings.PolicyTarget {
+func (r *resolver) target(rec *record.Queue) settings.PolicyTarget {
 	return settings.PolicyTarget{Name: rec.Name, Internal: rec.Config.Kind == settings.KindMemory || r.engine.reservedQueue(rec.Name)}
 }
 
 // chooseKind lets the policies choose the kind of a new queue.
-func (r *resolver) chooseKind(rec *queueRecord, bound []*binding) {
+func (r *resolver) chooseKind(rec *record.Queue, bound []*binding) {
 	if p := r.current(); p != nil && rec.Name != scheduleQueue {
 		target := r.target(rec)
 		target.Filters = policyFilters(bound)
@@ -34,8 +35,8 @@ func (r *resolver) chooseKind(rec *queueRecord, bound []*binding) {
 }
 
 // resolve returns a record whose Config is the effective configuration. It does not modify rec.
-func (r *resolver) resolve(rec *queueRecord) *queueRecord {
-	rec = rec.withoutPolicies()
+func (r *resolver) resolve(rec *record.Queue) *record.Queue {
+	rec = rec.WithoutPolicies()
 	target := r.target(rec)
 	if r.defaults != nil && target.Internal && rec.Config.Kind != settings.KindMemory {
 		q := Queue{Name: rec.Name, Config: *rec.Config, Creator: rec.Creator}
@@ -63,7 +64,7 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 	if len(effective.Config.Inherited) == 0 && len(effective.Config.Explicit) == len(rec.Config.Explicit) {
 		return rec
 	}
-	effective.own = rec
+	effective.Own = rec
 	return &effective
 }
 

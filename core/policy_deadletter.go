@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -13,7 +14,7 @@ import (
 // out those links from the policies.
 
 // holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
-func (r *resolver) holdsDeadLetters(p settings.Policies, rec *queueRecord) bool {
+func (r *resolver) holdsDeadLetters(p settings.Policies, rec *record.Queue) bool {
 	for _, configured := range p.DeadLetterQueues() {
 		if _, ok := settings.SourceInName(configured, rec.Name); ok {
 			return true
@@ -78,7 +79,7 @@ func (r *resolver) inherits(p settings.Policies, name string, qid QID, configure
 		}
 	}
 	b, readErr := r.engine.store.QueueRecord(qid)
-	rec, err := decodeQueueRecord(b)
+	rec, err := record.DecodeQueue(b)
 	return readErr == nil && err == nil && r.resolve(rec).Config.Redelivery.DeadLetterQueue == configured
 }
 

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -37,7 +39,7 @@ type pendingMessage struct {
 	seq      Seq
 	share    *sharedBody     // set if the body is large enough to share between copies
 	shared   bool            // rec references the shared body
-	original *dedupEntry     // set if the message duplicates an earlier publish
+	original *record.Dedup   // set if the message duplicates an earlier publish
 	sameAs   *pendingMessage // set if the message duplicates another in the same call
 }
 
@@ -138,7 +140,7 @@ func (d *pendingMessage) published() Published {
 	case d.sameAs != nil:
 		return Published{ID: d.sameAs.id, Seq: d.sameAs.seq, Duplicate: true}
 	case d.original != nil:
-		return Published{ID: d.original.id, Seq: d.original.seq, Duplicate: true}
+		return Published{ID: d.original.ID, Seq: d.original.Seq, Duplicate: true}
 	}
 	return Published{ID: d.id, Seq: d.seq}
 }
@@ -273,7 +275,7 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	} else if m.TTL > 0 {
 		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
 	}
-	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
+	if expires = clock.Earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
 		// An expiry time equal to the enqueue time would mark the message as TTLImmediate. This message has simply
 		// expired, so store a time 1 ms earlier.
 		expires--
@@ -433,7 +435,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)
 			delta.dedup = append(delta.dedup, d.dedup.current())
 		}
-		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.DeadLetterAt(d.rec))
+		delta.firstExpiry = clock.Earliest(delta.firstExpiry, q.rec.Config.DeadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {
 			q.lanes.addDelayed(batch.n, d.lane.N)
 			delta.hasDelayed = true

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -14,10 +15,10 @@ import (
 type queue struct {
 	engine *Engine
 	name   string
-	id     QID                         // permanent ID of the queue, unchanged by purges
-	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
-	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
-	owner  *Owner                      // session that owns a memory queue
+	id     QID                          // permanent ID of the queue, unchanged by purges
+	shared atomic.Pointer[record.Queue] // same value as the rec field, for readers that do not hold mu
+	memory *memoryBuffer                // nil for a stored queue; the pointer never changes
+	owner  *Owner                       // session that owns a memory queue
 	meter  *meter
 
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
@@ -33,7 +34,7 @@ type queue struct {
 	loaded   bool // the queue's leases and lanes have been read from storage
 	trimming bool // a goroutine is removing expired or excess messages
 	// rec is never modified. A configuration change replaces it with a new record.
-	rec     *queueRecord
+	rec     *record.Queue
 	readErr error // most recent storage read error
 
 	leases   leaseTable
@@ -60,7 +61,7 @@ type queue struct {
 
 // newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases. The
 // isNew argument is true for a queue that is being created, and false for a queue that was read from storage.
-func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState, isNew bool) *queue {
+func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNew bool) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
 	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, share: newQueueShare(rec), timer: q, durableTail: e.seq.lastSeq()}
 	q.dispatch.init(&q.lanes, e.clock)
@@ -93,11 +94,11 @@ func (q *queue) loadLocked() error {
 		return nil
 	}
 	var bad error
-	var lanes []*lane
+	var stored []*lane
 	err := q.engine.store.Lanes(q.journal.qid, Place{}, func(p Place, value []byte) bool {
-		var ls laneState
-		if ls, bad = decodeLaneState(value); bad == nil {
-			lanes = append(lanes, q.dispatch.ensureLane(p, ls, false))
+		var ls record.Lane
+		if ls, bad = record.DecodeLane(value); bad == nil {
+			stored = append(stored, q.dispatch.ensureLane(p, ls, false))
 		}
 		return bad == nil
 	})
@@ -112,7 +113,7 @@ func (q *queue) loadLocked() error {
 		q.resetLocked()
 		return err
 	}
-	for _, l := range lanes {
+	for _, l := range stored {
 		q.dispatch.schedule(l)
 	}
 	q.dispatch.schedule(q.lanes.tail)
@@ -209,7 +210,7 @@ func (q *queue) isDeleted() bool {
 	return q.deleted
 }
 
-func (q *queue) setRecordLocked(rec *queueRecord) {
+func (q *queue) setRecordLocked(rec *record.Queue) {
 	q.rec, q.lanes.cfg = rec, rec.Config
 	q.shared.Store(rec)
 }

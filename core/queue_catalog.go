@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -104,11 +105,11 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
-	rec, err := decodeQueueRecord(b)
+	rec, err := record.DecodeQueue(b)
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
-	st, err := readQueueState(e.store, qid)
+	st, err := record.ReadQueueState(e.store, qid)
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
@@ -215,7 +216,7 @@ func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bo
 		return Queue{}, nil, err
 	}
 	now := e.clock.Now()
-	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.Clone())}
+	rec := &record.Queue{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.Clone())}
 	rec.Config.Inherited = nil
 	e.resolver.chooseKind(rec, bound)
 	if !by.Broker {
@@ -235,7 +236,7 @@ func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bo
 }
 
 // storeNew assigns an ID to the record of a new queue, stores it and loads the queue. The caller holds e.loadMu.
-func (e *Engine) storeNew(user string, rec *queueRecord, bound []*binding) (Queue, *commit, error) {
+func (e *Engine) storeNew(user string, rec *record.Queue, bound []*binding) (Queue, *commit, error) {
 	name := rec.Name
 	g, err := e.seq.beginAs(user)
 	if err != nil {
@@ -244,7 +245,7 @@ func (e *Engine) storeNew(user string, rec *queueRecord, bound []*binding) (Queu
 	qid := QID(e.seq.takeSeq())
 	rec.ID = qid
 	e.recordEvent(g, EventQueueCreated, name, nil)
-	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(rec)})
+	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(rec)})
 	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
 	e.sources.put(g, name, "", rec.Config.Redelivery.DeadLetterQueue)
 	for _, b := range bound {
@@ -252,7 +253,7 @@ func (e *Engine) storeNew(user string, rec *queueRecord, bound []*binding) (Queu
 	}
 	n, done := g.n, g.done
 	e.seq.end()
-	q := e.newQueue(rec, qid, QueueState{}, true)
+	q := e.newQueue(rec, qid, record.QueueState{}, true)
 	q.journal.lastBatch, q.journal.configBatch = n, n
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -292,7 +293,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*settings
 		// result.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
-			own := q.rec.withoutPolicies().Config
+			own := q.rec.WithoutPolicies().Config
 			cfg := own.Clone()
 			err := edit(&cfg)
 			if err == nil {
@@ -343,7 +344,7 @@ func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error
 	if err := cfg.Validate(q.name); err != nil {
 		return Queue{}, nil, err
 	}
-	rec := *q.rec.withoutPolicies()
+	rec := *q.rec.WithoutPolicies()
 	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
 	rec.Config, rec.ModifiedAt = &cfg, q.engine.clock.Now()
 	if err := q.engine.place(&rec, q.rec); err != nil {
@@ -362,13 +363,13 @@ func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error
 }
 
 // storeRecordLocked stores and applies a new record of q.
-func (q *queue) storeRecordLocked(rec *queueRecord) (*commit, error) {
-	e, old := q.engine, q.rec.withoutPolicies()
+func (q *queue) storeRecordLocked(rec *record.Queue) (*commit, error) {
+	e, old := q.engine, q.rec.WithoutPolicies()
 	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, err
 	}
-	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(rec)})
+	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(rec)})
 	e.sources.put(batch, q.name, old.Config.Redelivery.DeadLetterQueue, rec.Config.Redelivery.DeadLetterQueue)
 	done := batch.done
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
@@ -382,7 +383,7 @@ func (q *queue) storeRecordLocked(rec *queueRecord) (*commit, error) {
 }
 
 // applyRecordLocked applies the policies to rec and makes the result the queue's configuration.
-func (q *queue) applyRecordLocked(rec *queueRecord) {
+func (q *queue) applyRecordLocked(rec *record.Queue) {
 	rec = q.engine.resolver.resolve(rec)
 	if rec.Config.Delay != q.rec.Config.Delay {
 		q.ages = ageTracker{} // discard the message counts, which depend on the delay
@@ -460,7 +461,7 @@ func (c *Client) deleteLocal(ctx context.Context, name string, condition func(*q
 	}
 	var deadLetter string
 	done, err := c.deleteIf(name, func(q *queue) bool {
-		deadLetter = q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue
+		deadLetter = q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue
 		return condition(q)
 	})
 	if err != nil {
@@ -495,7 +496,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		}
 		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		q.engine.sources.put(g, name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, "")
+		q.engine.sources.put(g, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.bindings.removeQueue(g, q.id)
@@ -568,9 +569,9 @@ func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, er
 		old := q.journal.reapTask(g.done)
 		q.journal.endIncarnation(g)
 		q.journal.qid = QID(e.seq.takeSeq())
-		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(q.rec)})
+		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(q.rec)})
 		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
-		q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
+		q.journal.state = record.QueueState{Ordinal: q.journal.state.Ordinal}
 		q.lanes.due.cursor, q.lanes.due.count = position{}, 0
 		q.journal.snapshot(g)
 		done = g.done

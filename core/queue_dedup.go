@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -17,7 +18,7 @@ type dedupKey [16]byte
 
 // pendingDedup is a deduplication entry and the batch that will store it.
 type pendingDedup struct {
-	dedupEntry
+	record.Dedup
 	batch uint64
 }
 
@@ -101,16 +102,16 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 
 // findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an
 // entry that is not durable yet, the second result is the number of the commit batch that will store the entry.
-func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *dedupEntry, batch uint64, err error) {
+func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *record.Dedup, batch uint64, err error) {
 	for _, scope := range [...]settings.DedupScope{settings.DedupGroup, settings.DedupQueue} {
 		key := d.dedup.byScope[scope]
 		p, ok := o[key]
-		if ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
-			e = new(p.dedupEntry)
+		if ok && d.at-p.SentAt < dedupWindow.Milliseconds() {
+			e = new(p.Dedup)
 		} else if e, err = x.find(qid, scope, key, now); err != nil {
 			return nil, 0, err
 		}
-		if e != nil && (d.dedup.scope == settings.DedupQueue || e.group == d.lane.N) {
+		if e != nil && (d.dedup.scope == settings.DedupQueue || e.Group == d.lane.N) {
 			return e, p.batch, nil
 		}
 	}
@@ -119,15 +120,15 @@ func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, no
 
 // add stores a message's deduplication entry in the same batch as the message.
 func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
-	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at, group: d.lane.N}
+	entry := record.Dedup{Seq: d.seq, ID: d.id, SentAt: d.at, Group: d.lane.N}
 	key := d.dedup.current()
 	if *o == nil {
 		*o = make(dedupOverlay)
 	}
-	(*o)[key] = pendingDedup{dedupEntry: entry, batch: batch.n}
+	(*o)[key] = pendingDedup{Dedup: entry, batch: batch.n}
 	minute := uint32(d.at / minuteMS)
 	x.filter.add(minute, qid, d.dedup.scope, key)
-	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 41))})
+	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.Append(make([]byte, 0, 41))})
 	x.arm()
 }
 
@@ -251,7 +252,7 @@ func (x *dedupIndex) start() error {
 
 // find returns the stored deduplication entry for k, or nil if it is missing or expired. It checks a Bloom filter
 // first, so looking up a new key rarely reads storage.
-func (x *dedupIndex) find(qid QID, scope settings.DedupScope, k dedupKey, now int64) (*dedupEntry, error) {
+func (x *dedupIndex) find(qid QID, scope settings.DedupScope, k dedupKey, now int64) (*record.Dedup, error) {
 	last := uint32(now / minuteMS)
 	for age, maybe := range x.filter.candidates(last, qid, scope, k) {
 		if !maybe {
@@ -264,11 +265,11 @@ func (x *dedupIndex) find(qid QID, scope settings.DedupScope, k dedupKey, now in
 		if b == nil {
 			continue
 		}
-		d, err := decodeDedup(b)
+		d, err := record.DecodeDedup(b)
 		if err != nil {
 			return nil, err
 		}
-		if now-d.sentAt < dedupWindow.Milliseconds() {
+		if now-d.SentAt < dedupWindow.Milliseconds() {
 			return &d, nil
 		}
 	}

@@ -1,6 +1,10 @@
 package core
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/leasemq/broker/core/clock"
+)
 
 // delayedLane holds a queue's delayed messages in due-time order. A message that becomes due is delivered from here
 // without moving to another lane. Only the earliest due time needs a timer.
@@ -61,7 +65,7 @@ func (d *delayedLane) add(n, due uint64) {
 // or an earlier batch is due sooner.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
-		d.next = earliest(d.next, d.pending[0].due)
+		d.next = clock.Earliest(d.next, d.pending[0].due)
 		d.pending = slices.Delete(d.pending, 0, 1)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -36,7 +37,7 @@ func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
 }
 
 // reset discards all message state and restarts from the cursors in st. Waiting receivers keep waiting.
-func (dp *dispatcher) reset(st *QueueState) {
+func (dp *dispatcher) reset(st *record.QueueState) {
 	dp.lanes.reset(st)
 	dp.selectors.reset()
 	dp.sticky.reset()
@@ -48,7 +49,7 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
 		if l = dp.lanes.byPlace[p]; l == nil {
-			l = dp.ensureLane(p, laneState{Cursor: s}, true)
+			l = dp.ensureLane(p, record.Lane{Cursor: s}, true)
 			if len(dp.lanes.byPlace) == 1 {
 				dp.schedule(dp.lanes.tail)
 			}
@@ -61,7 +62,7 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 
 // ensureLane returns the lane at p, creating it with state ls if needed. Pass fresh=true if the lane has no messages in
 // storage, so that a new lane does not try to read any.
-func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
+func (dp *dispatcher) ensureLane(p Place, ls record.Lane, fresh bool) *lane {
 	if p.Kind == PlaceTail {
 		return dp.lanes.tail
 	}

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -23,16 +23,18 @@ func newTestDispatcher(kind settings.QueueKind) *dispatcher {
 	lanes := &laneSet{cfg: &settings.QueueConfig{Kind: kind}, leases: new(leaseTable), budget: new(memoryBudget), timer: noTimer{}}
 	dp := new(dispatcher)
 	dp.init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
-	dp.reset(&QueueState{})
+	dp.reset(&record.QueueState{})
 	lanes.tail.atTail = true
 	return dp
 }
 
 // addMessage adds a message to a group without making it durable.
 func addMessage(dp *dispatcher, s Seq, group string) *lane {
-	m, d := Message{Group: group}, pendingMessage{}
-	d.init(&m, dp.lanes.cfg, 0, nil)
-	return dp.add(d.lane, s, d.rec, true)
+	var place Place
+	if group != "" {
+		place = Place{Kind: PlaceGroup, N: settings.GroupHash(group)}
+	}
+	return dp.add(place, s, message.AppendRecord(nil, &Message{Group: group}, MessageID{}, 0, 0, 0), true)
 }
 
 // addDurable adds one durable message per group, with consecutive sequence numbers.
@@ -137,7 +139,7 @@ func newTestPager(dp *dispatcher, store Store) *pager {
 func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
 	dp := newTestDispatcher(settings.KindStandard)
 	dp.lanes.durableTail = 3
-	dp.reset(&QueueState{})
+	dp.reset(&record.QueueState{})
 	_, le := dp.lanes.leases.restore(Ref{Seq: 2}, dp.lanes.tail, MessageState{})
 	le.status = leaseDeleting
 	pg := newTestPager(dp, laneStore{last: 4, duringRead: func() { dp.forget(2) }})
@@ -175,33 +177,56 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	wantTaken(t, dp, nil, 0, 1, 3)
 }
 
-func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
-	dp := newTestDispatcher(settings.KindStandard)
-	addDurable(dp, "")
-	wantTaken(t, dp, nil, 0, 1)
-	_, le := dp.lanes.leases.add(1)
-	le.lane = dp.lanes.tail
-	j, seq := journal{lanes: dp.lanes, meter: new(meter)}, newTestSequencer()
-	j.deferRecord(le, 0)
-	for i, now := range []int64{recordDeferMS - 1, recordDeferMS} {
-		j.flushDeferred(seq, now)
-		j.snapshot(seq.open)
-		if st := j.delta(seq.open).state; st.Cursor != Seq(1+i) || st.Received != int64(i) {
-			t.Errorf("at %d ms: the cursor is %d and there are %d delivery records, want %d and %d", now, st.Cursor, st.Received, 1+i, i)
+func parkWaiter(wq *waitQueue, list *waiterList, want int) *waiter {
+	w := &waiter{ready: func() {}, want: want}
+	wq.park(list, w)
+	return w
+}
+
+func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
+	for n, want := range map[int][3]int{2: {1, 1, 0}, 8: {1, 4, 3}, 99: {1, 10, 10}} {
+		wq := new(waitQueue)
+		a, b, c := parkWaiter(wq, &wq.plain, 1), parkWaiter(wq, &wq.sticky, 10), parkWaiter(wq, &wq.plain, 10)
+		wq.signal(n, &wq.plain, &wq.sticky)
+		if got := [3]int{a.reserved, b.reserved, c.reserved}; got != want {
+			t.Errorf("with %d messages available, the three waiters reserved %v, want %v", n, got, want)
 		}
 	}
 }
 
-func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
-	for writes := 1; writes <= 3; writes++ {
-		j := journal{lanes: newTestDispatcher(settings.KindStandard).lanes, ages: new(ageTracker), meter: new(meter)}
-		batch, le := &commitBatch{n: 1}, &lease{seq: 1}
-		for range writes {
-			j.putState(batch, le, MessageState{})
+func TestLeaseTableExpiresInDeadlineOrder(t *testing.T) {
+	table := newLeaseTable()
+	for s, deadline := range []int64{300, 100, 200, 50, 60} {
+		i, _ := table.add(Seq(s))
+		table.schedule(i, deadline)
+	}
+	table.schedule(3, 1000)
+	table.remove(4)
+	for _, want := range []int32{1, 2, 0, -1} {
+		if got := table.expire(999); got != want {
+			t.Fatalf("expire returned lease index %d, want %d", got, want)
 		}
-		j.putDrop(batch, le)
-		if e := batch.change.Edits[writes+1]; e.Kind != change.EditDropState || e.Single != (writes == 1) {
-			t.Errorf("deleting a delivery record that was written %d times produced %+v; want EditDropState, with Single=true only if the record was written once", writes, e)
+	}
+}
+
+func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
+	var d delayedLane
+	d.add(1, 50)
+	d.add(2, 70)
+	for batch, want := range []uint64{50, 70, 101} {
+		if d.durable(uint64(batch)); d.end(100) != want {
+			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.end(100), want)
+		}
+	}
+}
+
+func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
+	notified := 0
+	m := memoryBuffer{onOverflow: func() { notified++ }}
+	cfg := &settings.QueueConfig{MaxMessages: 2, Overflow: settings.OverflowClose}
+	for i, n := range []int{2, 3, 1} {
+		if got := m.rejects(cfg, &record.QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
+			t.Errorf("publish %d: rejected = %v with %d onOverflow calls, want %v with %d", i, got, notified, i > 0, min(i, 1))
 		}
 	}
 }

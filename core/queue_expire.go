@@ -3,7 +3,9 @@ package core
 import (
 	"time"
 
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -114,7 +116,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 
 // mayHaveExpired reports whether an unloaded queue may contain expired messages.
 func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
-	st, err := readQueueState(e.store, qid)
+	st, err := record.ReadQueueState(e.store, qid)
 	if err != nil || st.Messages == 0 {
 		return false
 	}
@@ -122,7 +124,7 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	if err != nil {
 		return false
 	}
-	rec, err := decodeQueueRecord(rb)
+	rec, err := record.DecodeQueue(rb)
 	if err == nil {
 		rec = e.resolver.resolve(rec)
 	}
@@ -133,7 +135,7 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 // headExpired reports whether the first stored message in one of a queue's lanes has expired. The check does not load
 // the queue, so the sweep can use it on queues that have no consumer. Read errors are ignored, because a later receive
 // will report them.
-func headExpired(store Store, qid QID, st *QueueState, cfg *settings.QueueConfig, now int64) (found bool) {
+func headExpired(store Store, qid QID, st *record.QueueState, cfg *settings.QueueConfig, now int64) (found bool) {
 	// An InOrder queue is skipped, because it must redeliver a message even after the message has expired.
 	if st.Messages == 0 || cfg.InOrder {
 		return false
@@ -210,7 +212,7 @@ func (q *queue) expireAll() {
 
 // scheduleExpiryLocked requests that an expiry scan run no later than the given time. The caller must then call
 // armLocked to set the timer. A time of 0 requests nothing.
-func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
+func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = clock.Earliest(q.expiryScanAt, at) }
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
 func (q *queue) scheduleExpiryNowLocked() {
@@ -261,7 +263,7 @@ func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err er
 		if head, err = q.expireLaneLocked(l, now, &picks); err != nil || len(picks) >= dropBatch {
 			return picks, 0, err
 		}
-		oldest = earliest(oldest, head)
+		oldest = clock.Earliest(oldest, head)
 	}
 	return picks, oldest, q.expireDueLocked(now, &picks)
 }
@@ -476,12 +478,12 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	if q.memory != nil && waiting > c.MaxMessages {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.uncounted(c, &q.dispatch)))
 	}
-	maxMessages, maxBytes := q.rec.partitionLimit(c.MaxMessages), q.rec.partitionLimit(c.MaxBytes)
+	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages || maxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > maxBytes
 }
 
 // wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
-	maxMessages, maxBytes := q.rec.partitionLimit(q.rec.Config.MaxMessages), q.rec.partitionLimit(q.rec.Config.MaxBytes)
+	maxMessages, maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxMessages), q.rec.PartitionLimit(q.rec.Config.MaxBytes)
 	return maxMessages > 0 && q.journal.state.Messages+n > maxMessages || maxBytes > 0 && q.journal.state.Bytes+size > maxBytes
 }

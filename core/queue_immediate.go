@@ -7,11 +7,6 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// TTLImmediate is the value of Message.TTL for a message that a client sent with a time to live of zero. The message is
-// delivered only if a consumer is ready when it arrives, and it is never redelivered. It is stored with an expiry time
-// equal to its enqueue time.
-const TTLImmediate = time.Nanosecond
-
 // maxImmediateWait is how long a TTLImmediate message waits for a consumer that is ready but slow.
 const maxImmediateWait = 5 * time.Second
 

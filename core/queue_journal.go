@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -23,7 +24,7 @@ type journal struct {
 	qid QID // key space that currently stores the queue's messages
 	// state holds the queue's counters, which include operations that are not committed yet. The cursors in it are
 	// brought up to date only by journal.snapshot.
-	state     QueueState
+	state     record.QueueState
 	deferred  []deferredRecord // delivery records whose write was postponed, oldest first
 	deletions int              // deletions since state.OldState was last recomputed
 
@@ -45,7 +46,7 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != settings.KindMemory
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how many sequence numbers QueueState.Watermark is raised beyond a delivered message. With this
+// watermarkStep is how many sequence numbers record.QueueState.Watermark is raised beyond a delivered message. With this
 // headroom, most deliveries do not have to write a new watermark.
 const watermarkStep = 4096
 
@@ -87,7 +88,7 @@ func (j *journal) touchLane(batch *commitBatch, l *lane) {
 		l.deltaBatch, l.deltaIndex = batch.n, len(batch.lanes)
 		batch.lanes = append(batch.lanes, laneDelta{qid: j.qid, l: l})
 	}
-	batch.lanes[l.deltaIndex].state = laneState{Cursor: l.storedCursor(), Count: l.count}
+	batch.lanes[l.deltaIndex].state = record.Lane{Cursor: l.storedCursor(), Count: l.count}
 }
 
 // edit appends e to the batch. It does nothing for a memory queue.
@@ -173,7 +174,7 @@ func (j *journal) snapshot(batch *commitBatch) {
 }
 
 // advanceOldState reduces the work of loading the queue. A load reads delivery records starting at the sequence number
-// QueueState.OldState, so advanceOldState moves that number forward, but not past the oldest lease.
+// record.QueueState.OldState, so advanceOldState moves that number forward, but not past the oldest lease.
 //
 // Finding the oldest lease requires a scan of all leases. To limit that cost, the scan runs only after enough messages
 // have been deleted.
@@ -250,7 +251,7 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 }
 
 // raiseWatermark ensures that a message delivered without a delivery record is flagged as redelivered after a crash. It
-// keeps QueueState.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
+// keeps record.QueueState.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
 //
 // The result is true if the delivery must wait until the new watermark is durable. It is always false for a timed
 // lease: only deliveries with a session lease wait for the watermark.
@@ -266,7 +267,7 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable && !j.belowDurableWatermark(picks)
 }
 
-// cover raises QueueState.Watermark above s, unless the watermark is already higher or the queue is not stored.
+// cover raises record.QueueState.Watermark above s, unless the watermark is already higher or the queue is not stored.
 func (j *journal) cover(batch *commitBatch, s Seq) {
 	if s >= j.state.Watermark && j.stored() {
 		j.state.Watermark, j.watermarkBatch = s+watermarkStep, batch.n

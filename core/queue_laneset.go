@@ -4,9 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"sync/atomic"
 
-	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -41,31 +40,13 @@ type queueTimer interface {
 	scheduleExpiryNowLocked()
 }
 
-// memoryBudget accounts for the messages that all queues of a node keep in memory.
-type memoryBudget struct {
-	windowMax   int64
-	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
-	pool        *budget.Pool // may be nil
-	// returnedMax limits how many requeued messages per lane keep their leases in memory. Further leases are spilled:
-	// they exist only in storage.
-	returnedMax atomic.Int64
-
-	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
-
-	// noDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
-	noDelays delayedLane
-}
-
-// hasCapacity reports whether more messages may be cached.
-func (b *memoryBudget) hasCapacity() bool { return b.windowBytes.Load() < b.windowMax }
-
 // reset discards all lanes and leases and restarts from the cursors in st.
-func (ls *laneSet) reset(st *QueueState) {
+func (ls *laneSet) reset(st *record.QueueState) {
 	if ls.tail != nil {
 		ls.release()
 	}
 	*ls.leases = newLeaseTable()
-	ls.tail = ls.newLane(Place{}, laneState{Cursor: st.Cursor})
+	ls.tail = ls.newLane(Place{}, record.Lane{Cursor: st.Cursor})
 	ls.due = &ls.budget.noDelays
 	if ls.cfg.Kind != settings.KindMemory {
 		ls.due = ls.newDelayedLane(st)
@@ -74,7 +55,7 @@ func (ls *laneSet) reset(st *QueueState) {
 }
 
 // newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
-func (ls *laneSet) newDelayedLane(st *QueueState) *delayedLane {
+func (ls *laneSet) newDelayedLane(st *record.QueueState) *delayedLane {
 	return &delayedLane{
 		cursor: position{st.DueCursor, st.DueSeq}, count: st.Delayed,
 		win: window{budget: &ls.budget.windowBytes}, due: st.DueCursor, seq: st.DueSeq, unread: st.Delayed > 0,
@@ -84,7 +65,7 @@ func (ls *laneSet) newDelayedLane(st *QueueState) *delayedLane {
 // addDelayed registers a delayed message that was published in commit batch n.
 func (ls *laneSet) addDelayed(n, due uint64) {
 	if ls.due == &ls.budget.noDelays {
-		ls.due = ls.newDelayedLane(&QueueState{})
+		ls.due = ls.newDelayedLane(&record.QueueState{})
 	}
 	ls.due.add(n, due)
 }
@@ -150,7 +131,7 @@ func (ls *laneSet) get(p Place) *lane {
 func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place) == l }
 
 // newLane returns a lane that has no cached messages and starts reading at st.Cursor.
-func (ls *laneSet) newLane(p Place, st laneState) *lane {
+func (ls *laneSet) newLane(p Place, st record.Lane) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == settings.KindMemory {
 		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.

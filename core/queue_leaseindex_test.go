@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/leasemq/broker/core/change"
 )
 
 // leaseIndex must behave like a map, whether the sequence numbers are consecutive or far apart.
@@ -12,7 +14,7 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex
 		want := make(map[Seq]int32)
-		base := MakeSeq(3)
+		base := change.MakeSeq(3)
 		for i := range int32(rapid.IntRange(1, 200).Draw(t, "steps")) {
 			s := Seq(rapid.IntRange(0, 40).Draw(t, "seq"))
 			if rapid.Bool().Draw(t, "far") {

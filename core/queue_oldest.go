@@ -3,6 +3,8 @@ package core
 import (
 	"math"
 
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -14,7 +16,7 @@ import (
 // that is due first.
 func (e *Engine) OldestAt(name string) int64 {
 	var qid QID
-	var st QueueState
+	var st record.QueueState
 	if q := e.queues.get(name); q != nil {
 		q.mu.Lock()
 		qid, st = q.journal.qid, q.journal.state
@@ -23,14 +25,14 @@ func (e *Engine) OldestAt(name string) int64 {
 			return st.OldestAt
 		}
 	} else if qid, _ = e.store.QueueID(name); qid != 0 {
-		st, _ = readQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
+		st, _ = record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
 	}
 	if st.Messages == 0 {
 		return 0
 	}
 	var oldest int64
 	complete := visitHeads(e.store, qid, &st, math.MaxUint64, func(rec []byte) bool {
-		oldest = earliest(oldest, message.EnqueuedAt(rec))
+		oldest = clock.Earliest(oldest, message.EnqueuedAt(rec))
 		return true
 	})
 	switch {
@@ -47,7 +49,7 @@ func (e *Engine) OldestAt(name string) int64 {
 //
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
 // sweepLanes lanes.
-func visitHeads(store Store, qid QID, st *QueueState, dueBefore uint64, visit func(rec []byte) bool) (complete bool) {
+func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, visit func(rec []byte) bool) (complete bool) {
 	more, complete := true, true
 	first := func(_ Seq, rec []byte) bool {
 		more = message.CheckRecord(rec) != nil || visit(rec)
@@ -66,7 +68,7 @@ func visitHeads(store Store, qid QID, st *QueueState, dueBefore uint64, visit fu
 	}
 	note(store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
 		start := Ref{Place: p}
-		if l, err := decodeLaneState(value); err == nil && st.Received == 0 {
+		if l, err := record.DecodeLane(value); err == nil && st.Received == 0 {
 			start.Seq = l.Cursor
 		}
 		starts = append(starts, start)

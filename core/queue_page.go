@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -251,7 +252,7 @@ func (pg *pager) fetchDue() error {
 			d.next, d.unread = 0, true
 			pg.dispatch.selectors.onDue()
 		}
-		d.next = earliest(d.next, ahead)
+		d.next = clock.Earliest(d.next, ahead)
 		pg.lanes.timer.armLocked()
 	}
 	return nil

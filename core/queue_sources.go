@@ -3,35 +3,15 @@ package core
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"hash/maphash"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
-
-// A source record states that one queue (the source) uses another as its dead-letter queue. These records let the
-// engine list a dead-letter queue's sources without reading every queue at startup.
-//
-// A record is updated in the same Change that creates, configures or deletes the source. It identifies the dead-letter
-// queue by name, so it stays valid if that queue is deleted and created again.
-
-// sourceVersion is the format version of a source record. The record's value contains nothing else.
-const sourceVersion = 1
-
-// sourceRecords is the name prefix of the stored records that link a dead-letter queue to the queues that use it.
-const sourceRecords = "source/"
-
-// sourcePrefix returns the prefix of the records that list a dead-letter queue's source queues. The prefix includes the
-// length of the dead-letter queue's name. Without the length, a scan for queue "a" would also find the records of queue
-// "a/b".
-func sourcePrefix(deadLetter string) string {
-	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
-}
 
 // sourceIndex records which queues (the sources) use each dead-letter queue.
 //
@@ -71,8 +51,8 @@ func (x *sourceIndex) add(deadLetter string) {
 // sourceIndex.put adds that record to the filter itself.
 func (x *sourceIndex) load() {
 	count := 0
-	err := x.store.Records(sourceRecords, "", func(record string, _ []byte) bool {
-		x.add(deadLetterOf(record))
+	err := x.store.Records(record.SourceRecords, "", func(key string, _ []byte) bool {
+		x.add(record.DeadLetterOf(key))
 		count++
 		return count <= maxSourceScan
 	})
@@ -86,11 +66,11 @@ func (x *sourceIndex) put(batch *commitBatch, name, before, now string) {
 		return
 	}
 	if before != "" {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(sourcePrefix(before) + name)})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(record.SourcePrefix(before) + name)})
 	}
 	if now != "" {
 		x.add(now)
-		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(now) + name), Value: []byte{sourceVersion}})
+		batch.put(record.PutSource(now, name))
 	}
 }
 
@@ -101,7 +81,7 @@ func (x *sourceIndex) hasSources(name string) (found bool) {
 	if word, mask := x.bit(name); x.complete && word.Load()&mask == 0 {
 		return false
 	}
-	err := x.store.Records(sourcePrefix(name), "", func(string, []byte) bool {
+	err := x.store.Records(record.SourcePrefix(name), "", func(string, []byte) bool {
 		found = true
 		return false
 	})
@@ -117,10 +97,10 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
-	prefix := sourcePrefix(name)
+	prefix := record.SourcePrefix(name)
 	var names []string
-	err := c.engine.store.Records(prefix, prefix+after, func(record string, _ []byte) bool {
-		if source := record[len(prefix):]; c.check(0, source) == nil {
+	err := c.engine.store.Records(prefix, prefix+after, func(key string, _ []byte) bool {
+		if source := key[len(prefix):]; c.check(0, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
@@ -141,12 +121,12 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 	var names []string
 	from := ""
 	if after != "" {
-		from = afterSources(after)
+		from = record.AfterSources(after)
 	}
 	for len(names) < max {
 		name := ""
-		err := c.engine.store.Records(sourceRecords, from, func(record string, _ []byte) bool {
-			name = deadLetterOf(record)
+		err := c.engine.store.Records(record.SourceRecords, from, func(key string, _ []byte) bool {
+			name = record.DeadLetterOf(key)
 			return false
 		})
 		if err != nil {
@@ -158,26 +138,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
-		from = afterSources(name) // continue with the next dead-letter queue
+		from = record.AfterSources(name) // continue with the next dead-letter queue
 	}
 	return c.engine.resolver.addDeadLetterQueues(c, names, after, max)
-}
-
-// afterSources returns a key that sorts after all source records of a dead-letter queue. The key ends in 0xff, which is
-// greater than any byte of a UTF-8 queue name.
-func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
-
-// deadLetterOf extracts the dead-letter queue's name from a key that starts with sourcePrefix. It returns "" if the key
-// is malformed.
-func deadLetterOf(record string) string {
-	const digits = 3
-	rest := record[len(sourceRecords):]
-	if len(rest) <= digits {
-		return ""
-	}
-	n, err := strconv.ParseUint(rest[:digits], 16, 16)
-	if rest = rest[digits+1:]; err != nil || int(n) > len(rest) {
-		return ""
-	}
-	return rest[:n]
 }

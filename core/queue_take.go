@@ -169,7 +169,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 }
 
 // maybeDeliveredLocked reports whether message s may have been delivered before a crash, even though it has no delivery
-// record. See QueueState.Watermark.
+// record. See record.QueueState.Watermark.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.

@@ -1,6 +1,10 @@
 package core
 
-import "time"
+import (
+	"time"
+
+	"github.com/leasemq/broker/core/clock"
+)
 
 // armLocked sets the queue's timer for whichever of these comes first:
 //   - A lease expires.
@@ -8,9 +12,9 @@ import "time"
 //   - A postponed delivery record must be written.
 //   - An expiry scan must start.
 func (q *queue) armLocked() {
-	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
+	at := clock.Earliest(clock.Earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {
-		at = earliest(at, q.journal.deferred[0].at+recordDeferMS)
+		at = clock.Earliest(at, q.journal.deferred[0].at+recordDeferMS)
 	}
 	if at == 0 || q.timerAt != 0 && q.timerAt <= at {
 		return // nothing is scheduled, or the timer already fires early enough
@@ -80,12 +84,4 @@ func (q *queue) returnLeaseLocked(i int32) {
 	if l != nil {
 		q.dispatch.schedule(l)
 	}
-}
-
-// earliest returns the earlier of two times, where 0 means never.
-func earliest[T int64 | uint64](a, b T) T {
-	if a == 0 || b != 0 && b < a {
-		return b
-	}
-	return a
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 // Idle expiry needs to know when a queue was last used. Storing every use would cost too many writes, so the queue
@@ -23,11 +24,11 @@ func (r idleRule) margin() int64 { return ceilMS(min(max(r.after/10, minUseMargi
 // (rec.UsedUntil) is unusable. There are two cases:
 //   - No time is stored.
 //   - The time is more than r.margin() in the future. It was stored when the idle period and the margin were longer.
-func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
+func (r idleRule) needsStart(rec *record.Queue, now int64) bool {
 	return rec.UsedUntil == 0 || rec.UsedUntil > now+r.margin()
 }
 
-// useTracker records when a queue was last used (queueRecord.UsedUntil), for idle expiry. Callers must hold the queue
+// useTracker records when a queue was last used (record.Queue.UsedUntil), for idle expiry. Callers must hold the queue
 // lock. Its methods that take a commit batch also accept nil, in which case they get the open batch from the sequencer.
 type useTracker struct {
 	consumers int32        // number of attached subscribers; see Attachment
@@ -89,11 +90,11 @@ func (*useTracker) store(q *queue, batch *commitBatch, until int64) {
 	}
 	rec := *q.rec
 	rec.UsedUntil = until
-	if rec.own != nil {
-		rec.own = new(*rec.own)
-		rec.own.UsedUntil = until
+	if rec.Own != nil {
+		rec.Own = new(*rec.Own)
+		rec.Own.UsedUntil = until
 	}
-	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(rec.withoutPolicies())})
+	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(rec.WithoutPolicies())})
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	q.setRecordLocked(&rec)
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -127,7 +128,7 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 		b, readErr = e.store.QueueRecord(qid)
 		// Skip a damaged queue record, so that it does not prevent the creation of other queues. The error is reported
 		// when that queue is used.
-		if rec, err := decodeQueueRecord(b); err == nil && rec.charged() {
+		if rec, err := record.DecodeQueue(b); err == nil && rec.Charged() {
 			counts[key{*rec.Creator, chargedResource(rec.Config)}]++
 		}
 		return readErr == nil && !e.life.stopped()
@@ -142,21 +143,17 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 	return nil
 }
 
-func (r *queueRecord) charged() bool {
-	return r.Creator != nil && r.Config.Charge != settings.ChargeNone
-}
-
 // take counts a new queue toward its creator's quota, or returns ErrQuota. The caller holds the u.changing lock.
-func (u *queueUsage) take(rec *queueRecord) error {
-	if !u.loaded.Load() || !rec.charged() {
+func (u *queueUsage) take(rec *record.Queue) error {
+	if !u.loaded.Load() || !rec.Charged() {
 		return nil
 	}
 	return u.ledger.Take(*rec.Creator, chargedResource(rec.Config))
 }
 
 // add adds n to the quota usage of a queue's creator, without checking the limit. The caller holds the u.changing lock.
-func (u *queueUsage) add(rec *queueRecord, n int64) {
-	if u.loaded.Load() && rec.charged() {
+func (u *queueUsage) add(rec *record.Queue, n int64) {
+	if u.loaded.Load() && rec.Charged() {
 		u.ledger.Add(*rec.Creator, chargedResource(rec.Config), n)
 	}
 }

@@ -2,7 +2,6 @@ package core
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -40,7 +39,7 @@ type repair struct {
 	store    SalvagedStore
 	queues   map[QID]*queueRepair
 	current  map[string]QID // newest QID found for each queue name
-	segments map[QID]uint64 // reference counts of the body segments
+	segments map[QID]int64  // reference counts of the body segments
 	edits    []change.Edit
 	err      error // the first commit error
 }
@@ -48,12 +47,12 @@ type repair struct {
 // queueRepair collects the data that survives under one QID in a damaged store.
 type queueRepair struct {
 	name string
-	rec  *queueRecord // the queue's configuration record; nil if it was lost
+	rec  *record.Queue // the queue's configuration record; nil if it was lost
 	// kind is the queue's kind as inferred from its messages. It is used if the configuration record was lost.
 	kind    settings.QueueKind
 	removed bool // this QID belongs to a deleted queue or was replaced by a purge
-	state   QueueState
-	lanes   map[Place]laneState
+	state   record.QueueState
+	lanes   map[Place]record.Lane
 	// stopped holds the lanes in which the repair has found a message that was never received. The rebuilt cursor of
 	// such a lane must not advance any further.
 	stopped map[Place]bool
@@ -66,7 +65,7 @@ type queueRepair struct {
 //
 // It returns the queues sorted by name. The store must not be in use by an engine.
 func Repair(store SalvagedStore) ([]RepairedQueue, error) {
-	rp := &repair{store: store, queues: map[QID]*queueRepair{}, current: map[string]QID{}, segments: map[QID]uint64{}}
+	rp := &repair{store: store, queues: map[QID]*queueRepair{}, current: map[string]QID{}, segments: map[QID]int64{}}
 	err := errors.Join(
 		rp.loadQueues(),
 		store.Scan(change.EditPutBody, func(r Ref, _ []byte) error {
@@ -84,13 +83,13 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 			return err
 		}),
 		// Delete the records that link queues to their dead-letter queues. writeQueue creates them again.
-		store.Records(sourceRecords, "", func(name string, _ []byte) bool {
+		store.Records(record.SourceRecords, "", func(name string, _ []byte) bool {
 			rp.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(name)})
 			return true
 		}),
 	)
 	for id, references := range rp.segments {
-		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: Ref{QID: id}, Value: binary.AppendUvarint([]byte{segmentVersion}, references)})
+		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: Ref{QID: id}, Value: record.AppendSegment(nil, references)})
 	}
 	var all []RepairedQueue
 	for _, qid := range slices.Sorted(maps.Keys(rp.queues)) {
@@ -115,7 +114,7 @@ func (rp *repair) put(e change.Edit) {
 
 func (rp *repair) queue(qid QID) *queueRepair {
 	if rp.queues[qid] == nil {
-		rp.queues[qid] = &queueRepair{lanes: map[Place]laneState{}, stopped: map[Place]bool{}}
+		rp.queues[qid] = &queueRepair{lanes: map[Place]record.Lane{}, stopped: map[Place]bool{}}
 	}
 	return rp.queues[qid]
 }
@@ -133,7 +132,7 @@ func (rp *repair) loadQueues() error {
 	}
 	return errors.Join(
 		rp.store.Scan(change.EditPutQueue, func(r Ref, value []byte) error {
-			if rec, err := decodeQueueRecord(value); err == nil {
+			if rec, err := record.DecodeQueue(value); err == nil {
 				rp.queue(r.QID).rec = rec
 				setName(rec.Name, r.QID)
 			}
@@ -223,23 +222,23 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
 			q.kind = settings.KindFIFO
 		}
-		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(settings.DefaultQueueConfig(q.kind))}
+		q.rec = &record.Queue{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(settings.DefaultQueueConfig(q.kind))}
 		q.rec.Config.Retention = 0
 	}
-	old, err := readQueueState(rp.store, qid)
-	if err == nil && old != (QueueState{}) {
+	old, err := record.ReadQueueState(rp.store, qid)
+	if err == nil && old != (record.QueueState{}) {
 		result.Expected = &old.Messages
 	}
 	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
 	delete(q.lanes, Place{})
 	for place, lane := range q.lanes {
-		rp.put(change.Edit{Kind: change.EditPutLane, Ref: Ref{QID: qid, Place: place}, Value: lane.append(nil)})
+		rp.put(change.Edit{Kind: change.EditPutLane, Ref: Ref{QID: qid, Place: place}, Value: lane.Append(nil)})
 	}
-	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(q.rec)})
+	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(q.rec)})
 	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
-	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.append(nil)})
+	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.Append(nil)})
 	if deadLetter := settings.DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
-		rp.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(deadLetter) + q.name), Value: []byte{sourceVersion}})
+		rp.put(record.PutSource(deadLetter, q.name))
 	}
 	return result
 }

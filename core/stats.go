@@ -106,9 +106,6 @@ func (e *Engine) countRefused(parts []queueOps) {
 	}
 }
 
-// maxDelayedCount limits the messages scanned to compute QueueStats.Delayed.
-const maxDelayedCount = 100_000
-
 // countDelayedLocked counts the messages that are not due yet.
 func (q *queue) countDelayedLocked() (int64, error) {
 	if q.lanes.fifo() {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -22,8 +23,6 @@ const (
 	minShareBytes   = 512
 	minShareCopies  = 4
 	maxSegmentBytes = 4 << 20
-
-	segmentVersion = 1 // a segment record consists of this version byte and the reference count (uvarint)
 )
 
 // readBody loads the shared body of s if needed. It returns false if the body was deleted concurrently.
@@ -176,7 +175,7 @@ func (batch *commitBatch) putSegments() {
 	arena := make([]byte, 0, (1+binary.MaxVarintLen64)*len(batch.segments))
 	for i := range batch.segments {
 		from := len(arena)
-		arena = binary.AppendUvarint(append(arena, segmentVersion), uint64(batch.segments[i].live))
+		arena = record.AppendSegment(arena, batch.segments[i].live)
 		batch.change.Edits = append(batch.change.Edits, change.Edit{
 			Kind: change.EditPutSegment, Ref: Ref{QID: batch.segments[i].e.id}, Value: arena[from:len(arena):len(arena)],
 		})
@@ -204,7 +203,7 @@ func (t *bodyStore) load(store change.Bodies) error {
 	var bad error
 	err := store.Segments(func(id QID, value []byte) bool {
 		var live int64
-		if live, bad = decodeSegment(value); bad != nil {
+		if live, bad = record.DecodeSegment(value); bad != nil {
 			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
@@ -217,16 +216,6 @@ func (t *bodyStore) load(store change.Bodies) error {
 		return true
 	})
 	return cmp.Or(err, bad)
-}
-
-func decodeSegment(b []byte) (live int64, err error) {
-	r := change.Reader{Rest: b}
-	version := r.Byte()
-	live = int64(r.Uvarint())
-	if r.Failed || version != segmentVersion || len(r.Rest) != 0 || live < 0 {
-		return 0, fmt.Errorf("invalid reference count: %w", ErrCorrupt)
-	}
-	return live, nil
 }
 
 // takeDead returns segments that are marked for removal, and stops tracking them. The caller deletes them from storage.

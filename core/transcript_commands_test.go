@@ -29,7 +29,7 @@ func commands() map[string]func(*call) string {
 		"move": startMove, "moves": moves, "cancel-move": cancelMove, "bury": bury,
 		"session": session, "end": endSession,
 		"bind": bind, "unbind": unbind, "bindings": bindings, "pub": publishTopic, "pub-async": publishTopicAsync, "retained": retained,
-		"tx": tx, "commit": commitTx, "rollback": rollback, "record": record, "records": records, "refused": refused,
+		"tx": tx, "commit": commitTx, "rollback": rollback, "record": oneRecord, "records": records, "refused": refused,
 		"discarded": discarded,
 		"bg":        background, "cancel": cancel, "waiting": waiting, "drain": drain, "close": closeEngine,
 		"hold": hold, "go": resume, "fail-commits": failCommits, "refuse-producers": refuseProducers,

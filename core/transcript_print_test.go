@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 // printer formats Changes, using the script's names for messages and queues.
@@ -175,7 +176,7 @@ func (p *printer) cursor(c core.Seq) string {
 	return strings.ReplaceAll(name, " ", "-")
 }
 
-func (p *printer) queueState(st core.QueueState) string {
+func (p *printer) queueState(st record.QueueState) string {
 	out := fmt.Sprintf(" messages=%d", st.Messages)
 	for _, f := range []struct {
 		name string

@@ -178,8 +178,8 @@ func refused(c *call) string {
 	return fmt.Sprintf("full=%d too-large=%d no-queue=%d", n.Full, n.TooLarge, n.NoQueue)
 }
 
-// record implements the command "record NAME", which prints the stored record with that name.
-func record(c *call) string {
+// oneRecord implements the command "record NAME", which prints the stored record with that name.
+func oneRecord(c *call) string {
 	v, err := c.s.n.client.Record(c.ctx, c.arg(0))
 	switch {
 	case err != nil:

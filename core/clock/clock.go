@@ -68,3 +68,11 @@ func (c *Clock) slewLocked(wall time.Time, run time.Duration) {
 		}
 	}
 }
+
+// Earliest returns the earlier of two times, where 0 means never.
+func Earliest[T int64 | uint64](a, b T) T {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}

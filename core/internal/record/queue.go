@@ -1,4 +1,4 @@
-package core
+package record
 
 import (
 	"cmp"
@@ -7,10 +7,11 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
-// Every stored value starts with a version byte.
+// Format versions.
 const (
 	queueRecordVersion = 1
 	queueStateVersion  = 2
@@ -18,32 +19,34 @@ const (
 	dedupVersion       = 1
 )
 
-// queueRecord is a queue's stored configuration. It uses JSON because it is rarely written and often
+// Queue is a queue's stored configuration. It uses JSON because it is rarely written and often
 // extended.
-type queueRecord struct {
-	Name       string `json:"name"`
-	ID         QID    `json:"id"`
-	CreatedAt  int64  `json:"created_at"`
-	ModifiedAt int64  `json:"modified_at"`
+type Queue struct {
+	Name       string     `json:"name"`
+	ID         change.QID `json:"id"`
+	CreatedAt  int64      `json:"created_at"`
+	ModifiedAt int64      `json:"modified_at"`
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
 	Config  *settings.QueueConfig `json:"config"`
-	Creator *string               `json:"creator,omitzero"` // see Queue.Creator
+	Creator *string               `json:"creator,omitzero"` // see core.Queue
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 	// Placement is nil if the queue is only on the home shard. It is never modified.
 	Placement *settings.Placement `json:"placement,omitzero"`
-	HomeID    QID                 `json:"home_id,omitzero"` // on any other shard, the queue's ID on the home shard
+	HomeID    change.QID          `json:"home_id,omitzero"` // on any other shard, the queue's ID on the home shard
 
-	// own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
+	// Own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.
-	own *queueRecord
+	Own *Queue
 }
 
-func (r *queueRecord) withoutPolicies() *queueRecord { return cmp.Or(r.own, r) }
+// WithoutPolicies returns the record as it is stored.
+func (r *Queue) WithoutPolicies() *Queue { return cmp.Or(r.Own, r) }
 
-func encodeQueueRecord(r *queueRecord) []byte {
-	b, err := json.Marshal(r.withoutPolicies())
+// EncodeQueue returns the stored form of r, which leaves out the settings from policies.
+func EncodeQueue(r *Queue) []byte {
+	b, err := json.Marshal(r.WithoutPolicies())
 	if err != nil {
 		// Marshal can fail only if a floating-point setting is NaN, which validation has already rejected.
 		panic(fmt.Sprintf("encode queue record %+v: %v", r, err))
@@ -51,16 +54,17 @@ func encodeQueueRecord(r *queueRecord) []byte {
 	return append([]byte{queueRecordVersion}, b...)
 }
 
-func decodeQueueRecord(b []byte) (*queueRecord, error) {
+// DecodeQueue decodes the result of EncodeQueue. The error wraps ErrCorrupt.
+func DecodeQueue(b []byte) (*Queue, error) {
 	if len(b) == 0 || b[0] != queueRecordVersion {
-		return nil, fmt.Errorf("decode queue record: %w", ErrCorrupt)
+		return nil, fmt.Errorf("decode queue record: %w", change.ErrCorrupt)
 	}
-	r := new(queueRecord)
+	r := new(Queue)
 	if err := json.Unmarshal(b[1:], r); err != nil {
-		return nil, fmt.Errorf("decode queue record: %w: %w", ErrCorrupt, err)
+		return nil, fmt.Errorf("decode queue record: %w: %w", change.ErrCorrupt, err)
 	}
 	if r.Config == nil {
-		return nil, fmt.Errorf("decode queue record: %w: no configuration", ErrCorrupt)
+		return nil, fmt.Errorf("decode queue record: %w: no configuration", change.ErrCorrupt)
 	}
 	return r, nil
 }
@@ -70,20 +74,20 @@ func decodeQueueRecord(b []byte) (*queueRecord, error) {
 type QueueState struct {
 	Messages int64 // live messages in any state
 	Bytes    int64
-	Received int64 // messages with a delivery record
-	Delayed  int64 // messages in the delayed lane without a delivery record
-	Cursor   Seq   // all earlier messages in the tail lane have a delivery record or are deleted
+	Received int64      // messages with a delivery record
+	Delayed  int64      // messages in the delayed lane without a delivery record
+	Cursor   change.Seq // all earlier messages in the tail lane have a delivery record or are deleted
 	// DueCursor and DueSeq are the cursor of the delayed lane: the due time and sequence number at which reading
 	// resumes.
 	DueCursor uint64
-	DueSeq    Seq
+	DueSeq    change.Seq
 	// OldState is a lower bound on the sequence numbers of the tail lane's delivery records. Loading the queue starts
 	// reading those records here.
-	OldState Seq
+	OldState change.Seq
 	Ordinal  uint64 // total number of messages ever enqueued
 	// Watermark is greater than the Seq of every message that was delivered but has no delivery record yet. After a
 	// crash, the messages below it are flagged as redelivered.
-	Watermark Seq
+	Watermark change.Seq
 	// OldestAt is a lower bound on the enqueue times of the queue's messages, in Unix milliseconds. It is 0 if the
 	// queue is empty.
 	OldestAt int64
@@ -105,7 +109,7 @@ const queueStateFields = 12
 
 // encodeSeqDelta encodes s as its difference from base, using zigzag encoding to keep negative differences small. It
 // adds 1 to the result, so that an encoded 0 can stand for s == 0.
-func encodeSeqDelta(s, base Seq) uint64 {
+func encodeSeqDelta(s, base change.Seq) uint64 {
 	if s == 0 {
 		return 0
 	}
@@ -113,17 +117,17 @@ func encodeSeqDelta(s, base Seq) uint64 {
 	return 1 + (uint64(d<<1) ^ uint64(d>>63))
 }
 
-func decodeSeqDelta(v uint64, base Seq) Seq {
+func decodeSeqDelta(v uint64, base change.Seq) change.Seq {
 	if v == 0 {
 		return 0
 	}
 	v--
-	return base + (Seq(v>>1) ^ -Seq(v&1))
+	return base + (change.Seq(v>>1) ^ -change.Seq(v&1))
 }
 
-// append encodes the version, a bitmap of the non-zero fields, and those fields as uvarints. The format is
+// Append encodes the version, a bitmap of the non-zero fields, and those fields as uvarints. The format is
 // compact because this is the most frequently written record.
-func (s *QueueState) append(b []byte) []byte {
+func (s *QueueState) Append(b []byte) []byte {
 	fields, exists := s.fields(), uint64(0)
 	for i, v := range fields {
 		if v != 0 {
@@ -139,7 +143,8 @@ func (s *QueueState) append(b []byte) []byte {
 	return b
 }
 
-func decodeQueueState(b []byte) (QueueState, error) {
+// DecodeQueueState decodes the result of QueueState.Append. The error wraps ErrCorrupt.
+func DecodeQueueState(b []byte) (QueueState, error) {
 	r := change.Reader{Rest: b}
 	version, exists := r.Byte(), r.Uvarint()
 	var f [queueStateFields]uint64
@@ -149,9 +154,9 @@ func decodeQueueState(b []byte) (QueueState, error) {
 		}
 	}
 	if r.Failed || version != queueStateVersion || exists>>queueStateFields != 0 {
-		return QueueState{}, fmt.Errorf("decode queue state: %w", ErrCorrupt)
+		return QueueState{}, fmt.Errorf("decode queue state: %w", change.ErrCorrupt)
 	}
-	cursor := Seq(f[4])
+	cursor := change.Seq(f[4])
 	return QueueState{
 		Messages: int64(f[0]), Bytes: int64(f[1]), Received: int64(f[2]), Delayed: int64(f[3]), Cursor: cursor, DueCursor: f[5],
 		Ordinal: f[6], OldestAt: int64(f[7]),
@@ -160,61 +165,85 @@ func decodeQueueState(b []byte) (QueueState, error) {
 	}, nil
 }
 
-// readQueueState returns the stored state of a queue, or the zero state if there is none.
-func readQueueState(store Store, qid QID) (QueueState, error) {
+// ReadQueueState returns the stored state of a queue, or the zero state if there is none.
+func ReadQueueState(store change.Store, qid change.QID) (QueueState, error) {
 	b, err := store.QueueState(qid)
 	if err != nil || b == nil {
 		return QueueState{}, err
 	}
-	return decodeQueueState(b)
+	return DecodeQueueState(b)
 }
 
-// laneState holds the stored cursor and message count of the lane for one message group or priority. Nothing is stored
+// Lane holds the stored cursor and message count of the lane for one message group or priority. Nothing is stored
 // for an empty lane.
-type laneState struct {
-	Cursor Seq
+type Lane struct {
+	Cursor change.Seq
 	Count  int64
 }
 
-func (s laneState) append(b []byte) []byte {
+// Append encodes the version, and the fields as uvarints.
+func (s Lane) Append(b []byte) []byte {
 	b = append(b, laneStateVersion)
 	b = binary.AppendUvarint(b, uint64(s.Cursor))
 	return binary.AppendUvarint(b, uint64(s.Count))
 }
 
-func decodeLaneState(b []byte) (laneState, error) {
+// DecodeLane decodes the result of Lane.Append. The error wraps ErrCorrupt.
+func DecodeLane(b []byte) (Lane, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()
-	s := laneState{Cursor: Seq(r.Uvarint()), Count: int64(r.Uvarint())}
+	s := Lane{Cursor: change.Seq(r.Uvarint()), Count: int64(r.Uvarint())}
 	if r.Failed || v != laneStateVersion {
-		return laneState{}, fmt.Errorf("decode lane state: %w", ErrCorrupt)
+		return Lane{}, fmt.Errorf("decode lane state: %w", change.ErrCorrupt)
 	}
 	return s, nil
 }
 
-// dedupEntry identifies the first message published with a deduplication ID.
-type dedupEntry struct {
-	seq    Seq
-	id     MessageID
-	sentAt int64  // Unix milliseconds
-	group  uint64 // hash of the message group
+// Dedup identifies the first message published with a deduplication ID.
+type Dedup struct {
+	Seq    change.Seq
+	ID     message.ID
+	SentAt int64  // Unix milliseconds
+	Group  uint64 // hash of the message group
 }
 
-func (d dedupEntry) append(b []byte) []byte {
+// Append encodes the version, and the fields as big-endian integers.
+func (d Dedup) Append(b []byte) []byte {
 	b = append(b, dedupVersion)
-	b = binary.BigEndian.AppendUint64(b, uint64(d.seq))
-	b = binary.BigEndian.AppendUint64(b, uint64(d.sentAt))
-	return binary.BigEndian.AppendUint64(append(b, d.id[:]...), d.group)
+	b = binary.BigEndian.AppendUint64(b, uint64(d.Seq))
+	b = binary.BigEndian.AppendUint64(b, uint64(d.SentAt))
+	return binary.BigEndian.AppendUint64(append(b, d.ID[:]...), d.Group)
 }
 
-func decodeDedup(b []byte) (dedupEntry, error) {
+// DecodeDedup decodes the result of Dedup.Append. The error wraps ErrCorrupt.
+func DecodeDedup(b []byte) (Dedup, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()
-	d := dedupEntry{seq: Seq(r.Uint64()), sentAt: int64(r.Uint64())}
-	copy(d.id[:], r.Take(16))
-	d.group = r.Uint64()
+	d := Dedup{Seq: change.Seq(r.Uint64()), SentAt: int64(r.Uint64())}
+	copy(d.ID[:], r.Take(16))
+	d.Group = r.Uint64()
 	if r.Failed || v != dedupVersion {
-		return dedupEntry{}, fmt.Errorf("decode deduplication entry: %w", ErrCorrupt)
+		return Dedup{}, fmt.Errorf("decode deduplication entry: %w", change.ErrCorrupt)
 	}
 	return d, nil
+}
+
+// SetPlacement records p. Nothing is stored for a queue that is only on the home shard.
+func (r *Queue) SetPlacement(p settings.Placement) {
+	if r.Placement = nil; !p.HomeOnly() {
+		r.Placement = &p
+	}
+}
+
+// PartitionLimit returns one partition's share of a limit that applies to the whole queue.
+func (r *Queue) PartitionLimit(limit int64) int64 {
+	if r.Placement == nil || limit == 0 {
+		return limit
+	}
+	return (limit-1)/int64(len(r.Placement.Sends)) + 1
+}
+
+// Charged reports whether the queue counts toward a quota of its creator.
+func (r *Queue) Charged() bool {
+	return r.Creator != nil && r.Config.Charge != settings.ChargeNone
 }

@@ -1,4 +1,4 @@
-package core
+package record
 
 import (
 	"errors"
@@ -6,10 +6,10 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 )
 
-// FuzzStoredValues round-trips queue states, lane states, deduplication entries, queue records and move
-// tasks.
+// FuzzStoredValues round-trips queue states, lane states, deduplication entries and queue records.
 func FuzzStoredValues(f *testing.F) {
 	full := QueueState{
 		Messages: 1, Bytes: 2, Received: 3, Delayed: 4, Cursor: 5 << 40, DueCursor: 1 << 47, DueSeq: 7,
@@ -18,48 +18,39 @@ func FuzzStoredValues(f *testing.F) {
 	for _, b := range [][]byte{
 		{},
 		{1},
-		[]byte("\x01{\"name\":\"a\",\"config\":{\"tags\":{\"a\":\"b\"}}}"), full.append(nil), (&QueueState{}).append(nil), laneState{Cursor: 1 << 40, Count: 1 << 62}.append(nil),
-		dedupEntry{seq: 9, id: MessageID{1}, sentAt: 1_700_000_000_000}.append(nil),
-		sampleMoveTask().append(nil), (&moveTask{}).append(nil),
+		[]byte("\x01{\"name\":\"a\",\"config\":{\"tags\":{\"a\":\"b\"}}}"), full.Append(nil), (&QueueState{}).Append(nil), Lane{Cursor: 1 << 40, Count: 1 << 62}.Append(nil),
+		Dedup{Seq: 9, ID: message.ID{1}, SentAt: 1_700_000_000_000}.Append(nil),
 	} {
 		f.Add(b)
 		f.Add(append(b, 0))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if m, err := decodeMoveTask(b); err == nil {
-			again, err := decodeMoveTask(m.append(nil))
-			if err != nil || again.MoveTask != m.MoveTask || again.source != m.source || again.incarnation != m.incarnation {
-				t.Errorf("move task %+v decodes as %+v, %v; want the original value", m, again, err)
-			}
-		} else if !errors.Is(err, ErrCorrupt) {
-			t.Errorf("decoding a move task returned %v, want ErrCorrupt", err)
-		}
-		if s, err := decodeQueueState(b); err == nil {
-			if again, err := decodeQueueState(s.append(nil)); err != nil || again != s {
+		if s, err := DecodeQueueState(b); err == nil {
+			if again, err := DecodeQueueState(s.Append(nil)); err != nil || again != s {
 				t.Errorf("queue state %+v decodes as %+v, %v; want the original value", s, again, err)
 			}
-		} else if !errors.Is(err, ErrCorrupt) {
+		} else if !errors.Is(err, change.ErrCorrupt) {
 			t.Errorf("decoding a queue state returned %v, want ErrCorrupt", err)
 		}
-		if s, err := decodeLaneState(b); err == nil {
-			if again, err := decodeLaneState(s.append(nil)); err != nil || again != s {
+		if s, err := DecodeLane(b); err == nil {
+			if again, err := DecodeLane(s.Append(nil)); err != nil || again != s {
 				t.Errorf("lane state %+v decodes as %+v, %v; want the original value", s, again, err)
 			}
-		} else if !errors.Is(err, ErrCorrupt) {
+		} else if !errors.Is(err, change.ErrCorrupt) {
 			t.Errorf("decoding a lane state returned %v, want ErrCorrupt", err)
 		}
-		if d, err := decodeDedup(b); err == nil {
-			if again, err := decodeDedup(d.append(nil)); err != nil || again != d {
+		if d, err := DecodeDedup(b); err == nil {
+			if again, err := DecodeDedup(d.Append(nil)); err != nil || again != d {
 				t.Errorf("dedup entry %+v decodes as %+v, %v; want the original value", d, again, err)
 			}
-		} else if !errors.Is(err, ErrCorrupt) {
+		} else if !errors.Is(err, change.ErrCorrupt) {
 			t.Errorf("decoding a deduplication entry returned %v, want ErrCorrupt", err)
 		}
-		if r, err := decodeQueueRecord(b); err == nil {
-			if again, err := decodeQueueRecord(encodeQueueRecord(r)); err != nil || !reflect.DeepEqual(again, r) {
+		if r, err := DecodeQueue(b); err == nil {
+			if again, err := DecodeQueue(EncodeQueue(r)); err != nil || !reflect.DeepEqual(again, r) {
 				t.Errorf("queue record %+v decodes as %+v, %v; want the original value", r, again, err)
 			}
-		} else if !errors.Is(err, ErrCorrupt) {
+		} else if !errors.Is(err, change.ErrCorrupt) {
 			t.Errorf("decoding a queue record returned %v, want ErrCorrupt", err)
 		}
 	})
@@ -76,13 +67,13 @@ func FuzzQueueState(f *testing.F) {
 	f.Fuzz(func(t *testing.T, stored []byte, messages, size, received, delayed int64, cursor, dueCursor, dueSeq, oldState, ordinal, watermark uint64, oldest int64) {
 		const maxSeq = 1<<63 - 1
 		s := QueueState{
-			Messages: messages, Bytes: size, Received: received, Delayed: delayed, Cursor: Seq(cursor & maxSeq), DueCursor: dueCursor,
-			DueSeq: Seq(dueSeq & maxSeq), OldState: Seq(oldState & maxSeq), Ordinal: ordinal, Watermark: Seq(watermark & maxSeq), OldestAt: oldest,
+			Messages: messages, Bytes: size, Received: received, Delayed: delayed, Cursor: change.Seq(cursor & maxSeq), DueCursor: dueCursor,
+			DueSeq: change.Seq(dueSeq & maxSeq), OldState: change.Seq(oldState & maxSeq), Ordinal: ordinal, Watermark: change.Seq(watermark & maxSeq), OldestAt: oldest,
 		}
-		if got, err := decodeQueueState(s.append(nil)); got != s || err != nil {
+		if got, err := DecodeQueueState(s.Append(nil)); got != s || err != nil {
 			t.Fatalf("round trip returned\n%+v, %v\nwant\n%+v", got, err, s)
 		}
-		if _, err := decodeQueueState(stored); err != nil && !errors.Is(err, ErrCorrupt) {
+		if _, err := DecodeQueueState(stored); err != nil && !errors.Is(err, change.ErrCorrupt) {
 			t.Fatalf("error does not wrap ErrCorrupt: %v", err)
 		}
 	})
