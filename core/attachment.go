@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 )
 
@@ -120,7 +121,7 @@ func (a *Attachment) SetPrefetch(messages int) {
 	case a.q.memory != nil:
 		a.q.mu.Lock()
 		defer a.q.mu.Unlock()
-		a.q.memory.prefetch = min(messages, DefaultMemoryMessages)
+		a.q.memory.Prefetch = min(messages, DefaultMemoryMessages)
 	}
 }
 
@@ -196,11 +197,11 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 		return true, nil
 	}
 	if watch != nil {
-		if w := &watch.w; w.woken {
-			q.dispatch.forward(w)
-			w.woken = false
+		if w := &watch.w; w.Woken {
+			q.dispatch.Forward(w)
+			w.Woken = false
 		}
-		a.standby = watch.w.ready
+		a.standby = watch.w.Ready
 	}
 	return false, nil
 }
@@ -255,11 +256,11 @@ type ranking struct {
 	preferential int           // number of exclusive or priority subscribers
 }
 
-func (r *ranking) add(a *Attachment, dp *dispatcher) {
+func (r *ranking) add(a *Attachment, dp *lanes.Dispatcher) {
 	r.all = append(r.all, a)
 	if a.options.preferential() {
 		r.preferential++
-		dp.dismissHolders() // they join again once sticky groups resume
+		dp.DismissHolders() // they join again once sticky groups resume
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+
+	"github.com/leasemq/broker/core/internal/lanes"
 )
 
 // LockQueue blocks all operations on an existing queue until the returned unlock function is called.
@@ -16,7 +18,7 @@ func LockQueue(e *Engine, name string) (unlock func()) {
 
 // SetMaxReturned limits how many messages awaiting redelivery each lane keeps in memory. Call it before using the
 // engine.
-func SetMaxReturned(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
+func SetMaxReturned(e *Engine, n int) { e.budget.ReturnedMax.Store(int64(n)) }
 
 // Trim evicts idle queues from memory.
 func Trim(e *Engine) {
@@ -37,8 +39,8 @@ func Audit(e *Engine) error {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
 	var errs []error
-	if !reflect.ValueOf(e.budget.noDelays).IsZero() {
-		errs = append(errs, fmt.Errorf("the shared empty delayed lane was modified: %+v", e.budget.noDelays))
+	if !reflect.ValueOf(e.budget.NoDelays).IsZero() {
+		errs = append(errs, fmt.Errorf("the shared empty delayed lane was modified: %+v", e.budget.NoDelays))
 	}
 	kept := int64(0)
 	for name, q := range e.queues.byName {
@@ -48,21 +50,21 @@ func Audit(e *Engine) error {
 				errs = append(errs, fmt.Errorf("queue %q: %w", name, err))
 			}
 		}
-		kept += int64(q.lanes.due.win.bytes + q.lanes.tail.win.bytes + q.lanes.tail.recent.bytes)
-		for _, l := range q.lanes.byPlace {
-			kept += int64(l.win.bytes + l.recent.bytes)
+		kept += int64(q.lanes.Due.Window.Bytes + q.lanes.Tail.Window.Bytes + q.lanes.Tail.Recent.Bytes)
+		for _, l := range q.lanes.ByPlace {
+			kept += int64(l.Window.Bytes + l.Recent.Bytes)
 		}
-		for _, v := range q.dispatch.selectors.cursors {
-			if v.started {
-				kept += int64(v.due.win.bytes)
+		for _, v := range q.dispatch.Selectors.Cursors {
+			if v.Started {
+				kept += int64(v.Due.Window.Bytes)
 			}
-			for _, cl := range v.lanes {
-				kept += int64(cl.win.bytes)
+			for _, cl := range v.Lanes {
+				kept += int64(cl.Window.Bytes)
 			}
 		}
 		q.mu.Unlock()
 	}
-	if n := e.budget.windowBytes.Load(); n != kept {
+	if n := e.budget.WindowBytes.Load(); n != kept {
 		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the memory budget counts %d", kept, n))
 	}
 	return errors.Join(errs...)
@@ -74,117 +76,117 @@ func (q *queue) audit() (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	all := []*lane{q.lanes.tail}
-	for p, l := range q.lanes.byPlace {
-		check(l.place == p, "lane %v is indexed under %v", l.place, p)
-		check(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
+	all := []*lanes.Lane{q.lanes.Tail}
+	for p, l := range q.lanes.ByPlace {
+		check(l.Place == p, "lane %v is indexed under %v", l.Place, p)
+		check(l.Count > 0 || l.InRing || l.InStickyRing || l.Asleep, "lane %v is empty and stays in memory", p)
 		all = append(all, l)
 	}
-	returned := make(map[*lane]int)
-	blocking := make(map[*lane][]Seq)
+	returned := make(map[*lanes.Lane]int)
+	blocking := make(map[*lanes.Lane][]Seq)
 	inFlight, hidden, buckets := 0, 0, 0
-	for s, i := range q.leases.bySeq.each() {
-		le := &q.leases.slab[i]
-		check(le.seq == s, "slab entry %d for sequence %d holds sequence %d", i, s, le.seq)
-		check(le.lane == q.lanes.get(le.place), "lease %d points to an unknown lane", s)
-		check(!le.decided, "lease %d still has its decided flag set", s)
-		check(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
-		check(le.recorded || le.session != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
-		switch le.status {
-		case leaseInFlight:
+	for s, i := range q.leases.BySeq.Each() {
+		le := &q.leases.Slab[i]
+		check(le.Seq == s, "slab entry %d for sequence %d holds sequence %d", i, s, le.Seq)
+		check(le.Lane == q.lanes.Get(le.Place), "lease %d points to an unknown lane", s)
+		check(!le.Decided, "lease %d still has its decided flag set", s)
+		check(le.Status != lanes.LeaseDead && le.Status != lanes.LeaseDeleting && le.Status != lanes.LeaseFree, "lease %d is left with status %d", s, le.Status)
+		check(le.Recorded || le.Session != nil || slices.Contains(le.Lane.Unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
+		switch le.Status {
+		case lanes.LeaseInFlight:
 			inFlight++
-			check((le.session == nil) == (le.bucket != nil), "lease %d has owner %v and deadline %d, want exactly one of the two", s, le.session, le.deadline)
-		case leaseHidden:
+			check((le.Session == nil) == (le.Bucket != nil), "lease %d has owner %v and deadline %d, want exactly one of the two", s, le.Session, le.Deadline)
+		case lanes.LeaseHidden:
 			hidden++
-			check(le.bucket != nil, "lease %d is hidden without a deadline", s)
-		case leaseReturned:
-			returned[le.lane]++
-			check(le.bucket == nil && le.session == nil, "returned lease %d still has a deadline or owner", s)
-			if le.lane != nil {
-				check(slices.Contains(le.lane.returned, s), "lease %d is missing from the returned heap", s)
+			check(le.Bucket != nil, "lease %d is hidden without a deadline", s)
+		case lanes.LeaseReturned:
+			returned[le.Lane]++
+			check(le.Bucket == nil && le.Session == nil, "returned lease %d still has a deadline or owner", s)
+			if le.Lane != nil {
+				check(slices.Contains(le.Lane.Returned, s), "lease %d is missing from the returned heap", s)
 			} else {
-				check(slices.Contains(q.lanes.due.returned, s), "lease %d is missing from the returned heap", s)
+				check(slices.Contains(q.lanes.Due.Returned, s), "lease %d is missing from the returned heap", s)
 			}
 		}
-		if q.lanes.fifo() && le.lane != nil && (le.status == leaseInFlight || le.status == leaseHidden) {
-			blocking[le.lane] = append(blocking[le.lane], s)
+		if q.lanes.Fifo() && le.Lane != nil && (le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden) {
+			blocking[le.Lane] = append(blocking[le.Lane], s)
 		}
 	}
-	for _, b := range q.leases.buckets {
-		buckets += b.n
+	for _, b := range q.leases.Buckets {
+		buckets += b.Len
 	}
-	check(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
-	check(returned[nil] == q.lanes.due.numReturned, "delayed lane: %d returned messages, but the counter is %d", returned[nil], q.lanes.due.numReturned)
+	check(inFlight == q.leases.InFlight && hidden == q.leases.Hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.InFlight, q.leases.Hidden)
+	check(returned[nil] == q.lanes.Due.NumReturned, "delayed lane: %d returned messages, but the counter is %d", returned[nil], q.lanes.Due.NumReturned)
 	for _, l := range all {
-		check(returned[l] == l.numReturned, "lane %v: %d returned messages, but the counter is %d", l.place, returned[l], l.numReturned)
+		check(returned[l] == l.NumReturned, "lane %v: %d returned messages, but the counter is %d", l.Place, returned[l], l.NumReturned)
 		slices.Sort(blocking[l])
-		check(slices.Equal(blocking[l], l.inFlight), "lane %v: blocked by %v, but inFlight is %v", l.place, blocking[l], l.inFlight)
-		check(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: inRing=%v disagrees with the ring", l.place, l.inRing)
-		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		check(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.place, *l, q.lanes.durableTail)
-		check(len(l.deleted) == 0 && !l.paging, "lane %v is being paged", l.place)
-		for _, s := range l.unrecorded {
-			_, le := q.leases.find(s)
-			check(le != nil && !le.recorded, "lane %v: stale unrecorded entry %d", l.place, s)
+		check(slices.Equal(blocking[l], l.InFlight), "lane %v: blocked by %v, but inFlight is %v", l.Place, blocking[l], l.InFlight)
+		check(slices.Contains(q.lanes.Ring, l) == l.InRing, "lane %v: inRing=%v disagrees with the ring", l.Place, l.InRing)
+		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
+		check(l.InRing || l == q.lanes.Tail || !sure || !q.lanes.Ready(l) || l.Asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.Place, *l, q.lanes.DurableTail)
+		check(len(l.Deleted) == 0 && !l.Paging, "lane %v is being paged", l.Place)
+		for _, s := range l.Unrecorded {
+			_, le := q.leases.Find(s)
+			check(le != nil && !le.Recorded, "lane %v: stale unrecorded entry %d", l.Place, s)
 		}
 		holes := 0
-		for i := l.win.head; i < len(l.win.buf); i++ {
-			e := &l.win.buf[i]
-			if e.rec == nil {
+		for i := l.Window.Head; i < len(l.Window.Buf); i++ {
+			e := &l.Window.Buf[i]
+			if e.Record == nil {
 				holes++
 			}
-			check(e.rec == nil || !q.leases.has(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
-			check(i == l.win.head || l.win.buf[i-1].seq < e.seq, "lane %v: its window is out of order", l.place)
+			check(e.Record == nil || !q.leases.Has(e.Seq), "lane %v: %d is in the window and leased", l.Place, e.Seq)
+			check(i == l.Window.Head || l.Window.Buf[i-1].Seq < e.Seq, "lane %v: its window is out of order", l.Place)
 		}
-		check(holes == l.win.holes, "lane %v: window has %d holes, but the counter is %d", l.place, holes, l.win.holes)
+		check(holes == l.Window.Holes, "lane %v: window has %d holes, but the counter is %d", l.Place, holes, l.Window.Holes)
 	}
-	for _, l := range q.lanes.ring {
-		check(slices.Contains(all, l), "unknown lane %v is in the ring", l.place)
+	for _, l := range q.lanes.Ring {
+		check(slices.Contains(all, l), "unknown lane %v is in the ring", l.Place)
 	}
 	return append(append(errs, q.auditSelectors()...), q.auditGroups(all)...)
 }
 
 // auditGroups checks the assignment of message groups to sticky consumers.
-func (q *queue) auditGroups(all []*lane) (errs []error) {
+func (q *queue) auditGroups(all []*lanes.Lane) (errs []error) {
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	g := q.dispatch.sticky
+	g := q.dispatch.Sticky
 	if g == nil {
 		for _, l := range all {
-			check(!l.inStickyRing && l.holder == nil, "lane %v is assigned, but there are no sticky consumers", l.place)
+			check(!l.InStickyRing && l.Holder == nil, "lane %v is assigned, but there are no sticky consumers", l.Place)
 		}
 		return errs
 	}
 	turns, held := 0, 0
 	for _, l := range all {
-		ring := g.free
-		if c := l.holder; c != nil {
-			_, in := g.consumers[c]
-			_, has := c.held[l]
-			check(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.place, in, has)
-			check(g.idle[l.place] == nil, "lane %v: group is both held and idle", l.place)
-			ring = c.ring
+		ring := g.Free
+		if c := l.Holder; c != nil {
+			_, in := g.Consumers[c]
+			_, has := c.Held[l]
+			check(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.Place, in, has)
+			check(g.Idle[l.Place] == nil, "lane %v: group is both held and idle", l.Place)
+			ring = c.Ring
 			held++
 		}
-		check(slices.Contains(ring, l) == l.inStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.place, l.inStickyRing)
-		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		check(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "ready lane %v is not in a sticky ring", l.place)
-		if l.inStickyRing {
+		check(slices.Contains(ring, l) == l.InStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.Place, l.InStickyRing)
+		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
+		check(l.InStickyRing || l == q.lanes.Tail || !sure || !q.lanes.Ready(l), "ready lane %v is not in a sticky ring", l.Place)
+		if l.InStickyRing {
 			turns++
 		}
 	}
-	inRings := len(g.free)
-	for c := range g.consumers {
-		inRings += len(c.ring)
-		held -= len(c.held)
-		check(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a sticky consumer is in the wrong waiter list")
+	inRings := len(g.Free)
+	for c := range g.Consumers {
+		inRings += len(c.Ring)
+		held -= len(c.Held)
+		check(c.Waiter == nil || c.Waiter.List == &q.dispatch.Waiters.Sticky && !c.Waiter.Woken, "a sticky consumer is in the wrong waiter list")
 	}
-	check(turns == g.scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.scheduled, inRings)
+	check(turns == g.Scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.Scheduled, inRings)
 	check(held == 0, "%d assigned lanes are not listed by their consumers", held)
-	check(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "idle groups: %d in the list, %d in the map", g.order.Len(), len(g.idle))
+	check(g.Order.Len() == len(g.Idle) && len(g.Idle) <= lanes.MaxIdleGroups, "idle groups: %d in the list, %d in the map", g.Order.Len(), len(g.Idle))
 	return errs
 }
 
@@ -195,10 +197,10 @@ func Groups(e *Engine) int {
 	n := 0
 	for _, q := range e.queues.byName {
 		q.mu.Lock()
-		if q.dispatch.sticky != nil {
-			n += len(q.dispatch.sticky.idle)
-			for c := range q.dispatch.sticky.consumers {
-				n += len(c.held)
+		if q.dispatch.Sticky != nil {
+			n += len(q.dispatch.Sticky.Idle)
+			for c := range q.dispatch.Sticky.Consumers {
+				n += len(c.Held)
 			}
 		}
 		q.mu.Unlock()
@@ -214,47 +216,47 @@ func (q *queue) auditSelectors() (errs []error) {
 		}
 	}
 	n := 0
-	for w := q.dispatch.waiters.plain.first; w != nil; w = w.next {
+	for w := q.dispatch.Waiters.Plain.First; w != nil; w = w.Next {
 		n++
-		check(!w.woken, "a waiter that was woken is in the list")
+		check(!w.Woken, "a waiter that was woken is in the list")
 	}
-	check(n == q.dispatch.waiters.plain.n, "%d waiters, but the counter is %d", n, q.dispatch.waiters.plain.n)
-	c := &q.dispatch.waiters.wakeups
-	check(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "wake-ups are still pending: %+v", *c)
-	check(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d selector scans are still running", q.dispatch.selectors.scans)
-	for s, cursors := range q.dispatch.selectors.matches {
+	check(n == q.dispatch.Waiters.Plain.Len, "%d waiters, but the counter is %d", n, q.dispatch.Waiters.Plain.Len)
+	c := &q.dispatch.Waiters.Wakeups
+	check(c.Waiters+c.Reserved+c.WithSelector+c.Deferred+c.DeferredGroups == 0, "wake-ups are still pending: %+v", *c)
+	check(q.dispatch.Selectors.Scans == 0 && q.dispatch.Selectors.Deleted == nil, "%d selector scans are still running", q.dispatch.Selectors.Scans)
+	for s, cursors := range q.dispatch.Selectors.Matches {
 		for _, v := range cursors {
-			check(q.dispatch.selectors.cursors[v.sel.Text()] == v, "message %d matches evicted selector %q", s, v.sel.Text())
+			check(q.dispatch.Selectors.Cursors[v.Selector.Text()] == v, "message %d matches evicted selector %q", s, v.Selector.Text())
 		}
 		// When no selector matches a message any more, the message's entry must be deleted, not left empty.
 		check(len(cursors) > 0, "message %d has an empty match list", s)
 	}
-	for text, v := range q.dispatch.selectors.cursors {
-		check(v.sel.Text() == text, "the cursor for %q is indexed under %q", v.sel.Text(), text)
-		for w := v.waiters.first; w != nil; w = w.next {
-			check(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
+	for text, v := range q.dispatch.Selectors.Cursors {
+		check(v.Selector.Text() == text, "the cursor for %q is indexed under %q", v.Selector.Text(), text)
+		for w := v.Waiters.First; w != nil; w = w.Next {
+			check(!w.Woken && w.List == &v.Waiters, "a waiter for %q is in a wrong list", text)
 		}
-		if !v.started {
+		if !v.Started {
 			continue
 		}
-		for i, cl := range v.ring {
-			check(cl.inRing && !slices.Contains(v.ring[:i], cl), "%q has a lane twice in its ring", text)
+		for i, cl := range v.Ring {
+			check(cl.InRing && !slices.Contains(v.Ring[:i], cl), "%q has a lane twice in its ring", text)
 		}
-		for l, cl := range v.lanes {
-			check(q.lanes.get(l.place) == l, "%q references an unknown lane", text)
-			check(!cl.paging && cl.l == l, "%q: lane %v is being paged", text, l.place)
-			check(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: ready lane %v is not in the ring", text, l.place)
+		for l, cl := range v.Lanes {
+			check(q.lanes.Get(l.Place) == l, "%q references an unknown lane", text)
+			check(!cl.Paging && cl.Lane == l, "%q: lane %v is being paged", text, l.Place)
+			check(cl.InRing || !cl.Behind && (q.lanes.Fifo() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the ring", text, l.Place)
 		}
-		for s, i := range q.leases.bySeq.each() {
-			le := &q.leases.slab[i]
-			cl := v.lanes[le.lane]
-			if le.lane == nil {
-				cl = v.due
+		for s, i := range q.leases.BySeq.Each() {
+			le := &q.leases.Slab[i]
+			cl := v.Lanes[le.Lane]
+			if le.Lane == nil {
+				cl = v.Due
 			}
-			if q.lanes.fifo() || le.status != leaseReturned || !slices.Contains(q.dispatch.selectors.matches[s], v) {
+			if q.lanes.Fifo() || le.Status != lanes.LeaseReturned || !slices.Contains(q.dispatch.Selectors.Matches[s], v) {
 				continue
 			}
-			check(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: returned message %d is not listed as ready", text, s)
+			check(cl != nil && (slices.Contains(cl.Ready, lanes.PositionOf(le)) || slices.Contains(cl.Poison, lanes.PositionOf(le))), "%q: returned message %d is not listed as ready", text, s)
 		}
 	}
 	return errs
@@ -268,7 +270,7 @@ func SelectorCursors(e *Engine) int {
 	n := 0
 	for _, q := range e.queues.byName {
 		q.mu.Lock()
-		n += len(q.dispatch.selectors.cursors)
+		n += len(q.dispatch.Selectors.Cursors)
 		q.mu.Unlock()
 	}
 	return n

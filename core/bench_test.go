@@ -232,7 +232,7 @@ func (d *deepQueue) fill() {
 	}
 }
 
-// receive receives up to ten messages and normally deletes them. However, it leaves the first d.held messages of the
+// receive receives up to ten messages and normally deletes them. However, it leaves the first d.Held messages of the
 // backlog in flight, and deletes those only after all the others.
 func (d *deepQueue) receive() int {
 	var err error

@@ -38,7 +38,7 @@ type reservation struct {
 	id, user  string
 	durable   bool
 	holders   int
-	idle      *list.Element // position in reservations.idle; nil while there are holders
+	idle      *list.Element // position in reservations.Idle; nil while there are holders
 	idleSince time.Time
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 )
 
@@ -72,14 +73,14 @@ type queueDelta struct {
 	// firstExpiry is the earliest time at which one of the newly published messages must be dead-lettered because it
 	// has expired. It is 0 if none of them has such a time.
 	firstExpiry int64
-	drops       []Seq      // deleted messages
-	lanes       []*lane    // lanes with new messages
-	dedup       []dedupKey // deduplication entries stored by the batch
+	drops       []Seq         // deleted messages
+	lanes       []*lanes.Lane // lanes with new messages
+	dedup       []dedupKey    // deduplication entries stored by the batch
 }
 
 type laneDelta struct {
 	qid   QID
-	l     *lane
+	l     *lanes.Lane
 	state record.Lane
 }
 
@@ -118,7 +119,7 @@ func (batch *commitBatch) seal(now int64) {
 	arena := make([]byte, 0, 64*len(batch.queues)+12*len(batch.lanes))
 	for i := range batch.lanes {
 		l := &batch.lanes[i]
-		edit := change.Edit{Kind: change.EditDropLane, Ref: Ref{QID: l.qid, Place: l.l.place}}
+		edit := change.Edit{Kind: change.EditDropLane, Ref: Ref{QID: l.qid, Place: l.l.Place}}
 		if l.state.Count > 0 {
 			from := len(arena)
 			arena = l.state.Append(arena)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -78,9 +79,9 @@ func (e *Engine) commitOps(c *Client, parts []queueOps, retain []*fanout, extra 
 	e.seq.end()
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
-			p.q.armLocked()
-			if p.q.lanes.available() {
-				p.q.dispatch.wake(1)
+			p.q.ArmLocked()
+			if p.q.lanes.Available() {
+				p.q.dispatch.Wake(1)
 			}
 		}
 	}
@@ -190,7 +191,7 @@ func (p *queueOps) onlyCopies() bool {
 //   - If a copy from a topic or route does not fit, it is marked as skipped. See checkSkipped for the consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
-	if q.lanes.fifo() {
+	if q.lanes.Fifo() {
 		if _, _, _, err := q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
 			return err
 		}
@@ -198,7 +199,7 @@ func (p *queueOps) checkSends() error {
 	fresh, groups, size := 0, 0, int64(0)
 	for i := range p.pending {
 		if d := &p.pending[i]; !d.copy && d.original == nil && d.sameAs == nil {
-			if err := q.lanes.admitGroup(d.lane, &groups); err != nil {
+			if err := q.lanes.AdmitGroup(d.lane, &groups); err != nil {
 				return err
 			}
 			fresh++
@@ -217,7 +218,7 @@ func (p *queueOps) checkSends() error {
 		switch {
 		case d.tooLarge(q.rec.Config):
 			d.skip = skipTooLarge
-		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.admitGroup(d.lane, &groups) != nil:
+		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.AdmitGroup(d.lane, &groups) != nil:
 			d.skip = skipFull
 		default:
 			fresh++
@@ -250,10 +251,10 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 		before := decided[r.Ref.Seq]
 		switch {
 		case p.decisions[before].action != SettleDelete:
-			le := &q.leases.slab[p.decisions[before].index]
-			le.decided = false
+			le := &q.leases.Slab[p.decisions[before].index]
+			le.Decided = false
 			d, err = q.decideLocked(s, p.dlq)
-			le.decided = true
+			le.Decided = true
 			if err == nil && d.index >= 0 {
 				p.decisions[before] = d
 			}
@@ -266,9 +267,9 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	if err != nil || d.index < 0 {
 		return err
 	}
-	le := &q.leases.slab[d.index]
-	le.decided = true
-	decided[le.seq] = len(p.decisions)
+	le := &q.leases.Slab[d.index]
+	le.Decided = true
+	decided[le.Seq] = len(p.decisions)
 	p.decisions = append(p.decisions, d)
 	return nil
 }
@@ -282,9 +283,9 @@ func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32
 	for i := range p.decisions {
-		le := &q.leases.slab[p.decisions[i].index]
-		le.decided = false
-		if !le.recorded && le.session == nil && le.status == leaseReturned {
+		le := &q.leases.Slab[p.decisions[i].index]
+		le.Decided = false
+		if !le.Recorded && le.Session == nil && le.Status == lanes.LeaseReturned {
 			unrecorded = append(unrecorded, p.decisions[i].index)
 		}
 	}
@@ -299,9 +300,9 @@ func (p *queueOps) rollback() {
 	defer q.engine.seq.end()
 	now := q.engine.clock.Now()
 	for _, i := range unrecorded {
-		le := &q.leases.slab[i]
-		q.journal.putState(batch, le, le.stateAt(now))
-		q.journal.touchLane(batch, le.lane)
+		le := &q.leases.Slab[i]
+		q.journal.putState(batch, le, le.StateAt(now))
+		q.journal.touchLane(batch, le.Lane)
 	}
 	q.journal.snapshot(batch)
 }

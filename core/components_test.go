@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -20,15 +21,15 @@ func newTestSequencer() *sequencer {
 }
 
 func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
-	table := newLeaseTable()
-	i, le := table.add(1)
-	table.hold(le, leaseInFlight)
+	table := lanes.NewLeaseTable()
+	i, le := table.Add(1)
+	table.Hold(le, lanes.LeaseInFlight)
 	var cache attemptCache
 	cache.add(&table, "id", []Delivery{{Stored: Stored{Seq: 1}}}, 0)
 	if end := dedupWindow.Milliseconds(); cache.find(&table, "id", end-1) == nil || cache.find(&table, "id", end) != nil {
 		t.Error("a receive attempt ID must be remembered for exactly the deduplication window")
 	}
-	if table.schedule(i, 500); cache.find(&table, "id", 0) != nil {
+	if table.Schedule(i, 500); cache.find(&table, "id", 0) != nil {
 		t.Error("the receive attempt ID is still remembered after its message's visibility timeout changed")
 	}
 }

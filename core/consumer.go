@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -23,7 +24,7 @@ type Consumer struct {
 
 	router atomic.Pointer[Router] // set once the consumer has received through a router
 
-	groups groupHolder // guarded by q.mu
+	groups lanes.GroupHolder // guarded by q.mu
 }
 
 // NewConsumer returns a consumer with no message groups assigned to it.
@@ -42,7 +43,7 @@ func (c *Consumer) Close() {
 	if q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		q.dispatch.leaveGroups(&c.groups)
+		q.dispatch.LeaveGroups(&c.groups)
 	}
 }
 
@@ -67,14 +68,14 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if g := q.dispatch.sticky; g != nil && q.journal.qid == r.Ref.QID && g.unassign(&c.groups, r.Ref.Place) {
-		q.dispatch.schedule(q.lanes.get(r.Ref.Place))
+	if g := q.dispatch.Sticky; g != nil && q.journal.qid == r.Ref.QID && g.Unassign(&c.groups, r.Ref.Place) {
+		q.dispatch.Schedule(q.lanes.Get(r.Ref.Place))
 	}
 }
 
 // stickyConsumerLocked makes o.Consumer eligible for the queue's message groups, and returns the state of its
 // groups. It returns nil if this receive does not use sticky groups.
-func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *groupHolder {
+func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *lanes.GroupHolder {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != settings.KindStandard || q.ranking.suspendsStickyGroups() {
 		return nil
@@ -84,9 +85,9 @@ func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *groupHolder {
 	if c.closed {
 		return nil
 	}
-	if c.q != q || !c.groups.joined() {
+	if c.q != q || !c.groups.Joined() {
 		c.q = q
-		q.dispatch.joinGroups(&c.groups)
+		q.dispatch.JoinGroups(&c.groups)
 	}
 	return &c.groups
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -32,7 +33,7 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 }
 
 // LeaseTickMS is how long after its deadline a lease may still be active.
-const LeaseTickMS = leaseTickMS
+const LeaseTickMS = lanes.LeaseTickMS
 
 // RecordDeferMS is how long the engine may postpone writing a delivery record after it has delivered a message to a
 // session, in milliseconds.

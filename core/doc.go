@@ -59,7 +59,7 @@
 // # Invariants
 //
 //   - Only durable data is delivered or, without AsyncCommit, acknowledged. Storage exposes writes before
-//     fsync, so reads stop at laneSet.durableTail.
+//     fsync, so reads stop at lanes.Set.DurableTail.
 //   - A lane's stored cursor passes a message only if the same or an earlier Change deletes the message or
 //     stores its delivery record.
 //   - The lease of a deleted message stays in memory until the deletion is durable.

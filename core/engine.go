@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -149,7 +150,7 @@ type Engine struct {
 	meters    meterTable
 	resolver  resolver
 	sources   *sourceIndex
-	budget    memoryBudget
+	budget    lanes.Budget
 	dedup     *dedupIndex
 	reaper    *reaper
 	idle      *idleExpirer
@@ -186,7 +187,7 @@ func Open(o Options) (*Engine, error) {
 	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
-	e.budget.init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
+	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
 	e.bindings.maxBytes = o.BindingBytes
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.events.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers

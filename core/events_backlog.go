@@ -62,7 +62,7 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 		report(EventQueueFull)
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
-	stalled := now-since >= stalledAfterMS && q.lanes.available() && len(q.dispatch.selectors.cursors) == 0
+	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0
 	if full && q.engine.reservedQueue(q.name) || stalled && b.subscribed(q) {
 		report(EventSlowConsumer)
 	}

@@ -1,6 +1,10 @@
 package core
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/leasemq/broker/core/internal/lanes"
+)
 
 // countFIFODelayedLocked counts the messages held back by a FIFO queue's delay. It may release q.mu for I/O.
 func (q *queue) countFIFODelayedLocked() (int64, error) {
@@ -10,11 +14,11 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 		switch {
 		case delay == 0:
 			return 0, nil
-		case a.scanned:
-			a.prune(now, delay)
-			return min(a.n, max(q.journal.state.Messages-q.leases.held(), 0)), nil
-		case a.scan != nil:
-			q.pagerLocked().paged.Wait()
+		case a.Scanned:
+			a.Prune(now, delay)
+			return min(a.Count, max(q.journal.state.Messages-q.leases.Held(), 0)), nil
+		case a.Scan != nil:
+			q.pagerLocked().Paged.Wait()
 		default:
 			if err := q.scanAgesLocked(now-delay, delay); err != nil {
 				return 0, err
@@ -30,27 +34,27 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 // them to q.ages.
 //
 // It releases q.mu while it reads storage, so messages may be published or deleted during the scan. Those changes are
-// recorded by ageTracker.track and ageTracker.drop.
+// recorded by lanes.AgeTracker.Track and lanes.AgeTracker.Drop.
 func (q *queue) scanAgesLocked(after, delay int64) error {
-	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
-	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
-	q.ages.scan = r
+	r := &lanes.AgeScan{Store: q.engine.store, QID: q.journal.qid, After: after, Deleted: make(map[Seq]struct{})}
+	r.End = cmp.Or(q.ages.From, q.engine.seq.lastSeq()+1)
+	q.ages.Scan = r
 	q.mu.Unlock()
-	err := r.run()
+	err := r.Run()
 	q.mu.Lock()
-	q.pagerLocked().paged.Broadcast()
+	q.pagerLocked().Paged.Broadcast()
 	a := &q.ages
-	if a.scan != r {
+	if a.Scan != r {
 		// The result is outdated: during the scan, the queue was reset or its delay was changed.
 		return nil
 	}
-	a.scan = nil
+	a.Scan = nil
 	if err != nil {
 		return err
 	}
-	a.merge(r, delay, func(m agedMessage) bool {
-		l := q.lanes.get(m.place)
-		return q.leases.has(m.seq) || l != nil && m.seq < l.pos
+	a.Merge(r, delay, func(m lanes.AgedMessage) bool {
+		l := q.lanes.Get(m.Place)
+		return q.leases.Has(m.Seq) || l != nil && m.Seq < l.Pos
 	})
 	return nil
 }

@@ -238,7 +238,7 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 		// A queue with messages cannot expire under this rule. Clear its time of last use, because its idle period
 		// starts only when it becomes empty.
 		q.use.store(q, nil, 0)
-	case rule.needsStart(q.rec, now), q.use.consumers > 0, q.dispatch.parked() > 0, q.leases.held() > 0:
+	case rule.needsStart(q.rec, now), q.use.consumers > 0, q.dispatch.Parked() > 0, q.leases.Held() > 0:
 		q.use.touch(q, nil)
 	case x.deadline(q.rec, rule) > now:
 		q.use.schedule(q, rule)

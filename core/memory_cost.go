@@ -44,7 +44,7 @@ func (e *Engine) admitStored(bindings ...*binding) error {
 			limit /= 2
 		}
 		if used += size; limit > 0 && used > limit {
-			return e.budget.refuse()
+			return e.budget.Refuse()
 		}
 	}
 	return nil
@@ -53,7 +53,7 @@ func (e *Engine) admitStored(bindings ...*binding) error {
 // admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
 func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
 	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
-		return e.budget.refuse()
+		return e.budget.Refuse()
 	}
 	return nil
 }

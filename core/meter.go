@@ -213,7 +213,7 @@ func (e *Engine) scanMeters(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Only the holder of t.scanner writes t.scanned and t.scannedTo, so this function can read them without t.mu.
+	// Only the holder of t.scanner writes t.Scanned and t.scannedTo, so this function can read them without t.mu.
 	t.locked(func() { t.scanning = !t.scanned })
 	defer t.locked(func() { t.scanning = false })
 	for !t.scanned {

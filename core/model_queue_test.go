@@ -109,7 +109,7 @@ type mWaiter struct {
 	err     error
 }
 
-// leaseTickMS is how long after its deadline a lease may still be active.
+// lanes.LeaseTickMS is how long after its deadline a lease may still be active.
 const leaseTickMS = 17
 
 // lane returns the name of the message's lane. Each lane is delivered in order.
@@ -140,7 +140,7 @@ func (m *mMessage) expired(now int64) bool {
 }
 
 // mayBeReady reports whether m might be ready for delivery. mustBeReady reports whether m is certainly ready. The two
-// results differ only just after a lease's deadline, because the engine may end the lease up to leaseTickMS late.
+// results differ only just after a lease's deadline, because the engine may end the lease up to lanes.LeaseTickMS late.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 

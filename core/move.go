@@ -120,7 +120,7 @@ func (q *queue) startMoveLocked(task MoveTask) (MoveTask, *commit, error) {
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
-	task.ToMove, task.Moved, task.Expired = max(q.journal.state.Messages-q.leases.held()-delayed, 0), 0, 0
+	task.ToMove, task.Moved, task.Expired = max(q.journal.state.Messages-q.leases.Held()-delayed, 0), 0, 0
 	t, done, err := q.storeMoveLocked(&task)
 	if err != nil {
 		return MoveTask{}, nil, err

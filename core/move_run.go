@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -154,7 +155,7 @@ func (r *mover) step(limit int) moveStep {
 // peek finds the next message to move, reading from storage if needed. It returns the source queue and the name of the
 // message's destination. The name is empty if the message has expired or has no queue to return to.
 //
-// If source is nil and s.end is false, no message was ready, and the caller should try again.
+// If source is nil and s.End is false, no message was ready, and the caller should try again.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -167,12 +168,12 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, fairShare{}) // does not take the message; r.move does that later
+			c, f := q.dispatch.NextInOrder(now, nil, lanes.FairShare{}) // does not take the message; r.move does that later
 			switch f {
-			case foundNone:
+			case lanes.FoundNone:
 				return nil
-			case needPage:
-				if err := q.pagerLocked().readMore(&c); err != nil {
+			case lanes.NeedPage:
+				if err := q.pagerLocked().ReadMore(&c); err != nil {
 					return err
 				}
 				continue
@@ -316,7 +317,7 @@ func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) 
 	if err != nil {
 		return moveStep{}, nil // the engine is stopping
 	}
-	q.armLocked() // set the timer that makes skipped messages visible again
+	q.ArmLocked() // set the timer that makes skipped messages visible again
 	return moveStep{done: done, taken: len(picks)}, dead
 }
 
@@ -326,8 +327,8 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	now := r.engine.clock.Now()
 	size := int64(0)
 	for int64(len(picks)+len(records)+len(dead)) < limit && size < moveBatchBytes {
-		c, found := q.dispatch.nextInOrder(now, nil, fairShare{})
-		if found != foundOne {
+		c, found := q.dispatch.NextInOrder(now, nil, lanes.FairShare{})
+		if found != lanes.FoundOne {
 			break
 		}
 		rec, err := q.recordOfLocked(&c)
@@ -372,10 +373,10 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 		if expired && keepExpired && !expiredBefore(rec) {
 			dead = append(dead, q.reserveDeadLetterLocked(p.index, now, &records))
 		} else {
-			q.leases.slab[p.index].status = leaseDeleting
+			q.leases.Slab[p.index].Status = lanes.LeaseDeleting
 			picks = append(picks, p)
 		}
-		q.dispatch.rotate(&c, nil, true)
+		q.dispatch.Rotate(&c, nil, true)
 	}
 	return picks, records, dead, MoveFailureNone
 }
@@ -385,15 +386,15 @@ func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUn
 
 // hideUnroutableLocked hides a message that a move task has skipped. The message stays hidden for unroutableHideTime.
 // In a FIFO queue, the rest of the message's group is blocked during that time.
-func (q *queue) hideUnroutableLocked(c *candidate, now int64) (pick, Seq) {
+func (q *queue) hideUnroutableLocked(c *lanes.Candidate, now int64) (pick, Seq) {
 	i := q.takeLocked(c)
-	le := &q.leases.slab[i]
+	le := &q.leases.Slab[i]
 	until := now + unroutableHideTime.Milliseconds()
-	q.leases.hold(le, leaseHidden)
-	q.leases.schedule(i, until)
-	q.lanes.blockGroup(le)
-	q.dispatch.rotate(c, nil, true)
-	return pick{index: i, state: le.stateAt(until)}, le.seq
+	q.leases.Hold(le, lanes.LeaseHidden)
+	q.leases.Schedule(i, until)
+	q.lanes.BlockGroup(le)
+	q.dispatch.Rotate(c, nil, true)
+	return pick{index: i, state: le.StateAt(until)}, le.Seq
 }
 
 // releaseUnroutable makes the skipped messages visible again when the task ends.
@@ -406,8 +407,8 @@ func (r *mover) releaseUnroutable() {
 		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 			return nil
 		}
-		return q.requeueLocked(slices.Sorted(maps.Keys(r.hidden)), func(le *lease) bool {
-			return le.status == leaseHidden && le.deadline == r.hidden[le.seq]
+		return q.requeueLocked(slices.Sorted(maps.Keys(r.hidden)), func(le *lanes.Lease) bool {
+			return le.Status == lanes.LeaseHidden && le.Deadline == r.hidden[le.Seq]
 		})
 	})
 }
@@ -424,11 +425,11 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 	moved := 0
 	for i := range picks {
 		p := &picks[i]
-		le := &q.leases.slab[p.index]
+		le := &q.leases.Slab[p.index]
 		q.journal.putDrop(batch, le)
-		q.leases.releaseCursor(le)
-		q.journal.touchLane(batch, le.lane)
-		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
+		q.leases.ReleaseCursor(le)
+		q.journal.touchLane(batch, le.Lane)
+		q.lanes.BlockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
 			q.meter.expired.Add(1)
 			e.discards.Add(discard.Expired, q.name, 1)
@@ -442,12 +443,12 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		p.to.putMovedLocked(batch, s, p.size, p.to.rec.Config.Delay)
 	}
 	for i := range records {
-		le := &q.leases.slab[records[i].index]
+		le := &q.leases.Slab[records[i].index]
 		q.journal.putState(batch, le, records[i].state)
-		q.journal.touchLane(batch, le.lane)
+		q.journal.touchLane(batch, le.Lane)
 	}
 	q.journal.snapshot(batch)
-	q.dispatch.skipBlocked()
+	q.dispatch.SkipBlocked()
 	e.moves.update(batch, r.moveTask, func(t *moveTask) bool {
 		t.Moved += int64(moved)
 		t.Expired += int64(len(picks) - moved + dead)

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/internal/lanes"
 )
 
 // Owner holds the leases of one session, such as a STOMP connection. Session leases have no deadline: they
@@ -18,7 +19,7 @@ type Owner struct {
 	queued atomic.Int64 // total size of the messages in the session's memory queues
 
 	mu       sync.Mutex
-	leases   map[*queue]*sessionLeases
+	leases   map[*queue]*lanes.SessionLeases
 	queues   []*queue // memory queues that are deleted when the session ends
 	released bool
 }
@@ -45,13 +46,13 @@ func (o *Owner) Released() bool {
 }
 
 // leasesIn returns the session's leases in q. The caller holds o.mu.
-func (o *Owner) leasesIn(q *queue) *sessionLeases {
+func (o *Owner) leasesIn(q *queue) *lanes.SessionLeases {
 	held := o.leases[q]
 	if held == nil {
 		if o.leases == nil {
-			o.leases = make(map[*queue]*sessionLeases)
+			o.leases = make(map[*queue]*lanes.SessionLeases)
 		}
-		held = newSessionLeases(o.Account)
+		held = lanes.NewSessionLeases(o.Account)
 		o.leases[q] = held
 	}
 	return held
@@ -65,7 +66,7 @@ func (o *Owner) forget(q *queue) {
 	defer o.mu.Unlock()
 	o.queues = slices.DeleteFunc(o.queues, func(have *queue) bool { return have == q })
 	if held := o.leases[q]; held != nil {
-		held.forget()
+		held.Forget()
 		delete(o.leases, q)
 	}
 }
@@ -95,19 +96,19 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(MessageKey) bool) error {
 }
 
 // release requeues the leases of a session that has ended.
-func (q *queue) release(held *sessionLeases, failed func(MessageKey) bool) error {
+func (q *queue) release(held *lanes.SessionLeases, failed func(MessageKey) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	seqs := held.sorted()
+	seqs := held.Sorted()
 	if len(seqs) == 0 || q.deleted || q.evicted {
 		return nil
 	}
-	return q.requeueLocked(seqs, func(le *lease) bool {
-		if le.session != held {
+	return q.requeueLocked(seqs, func(le *lanes.Lease) bool {
+		if le.Session != held {
 			return false
 		}
-		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.seq}) {
-			le.failures++
+		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.Seq}) {
+			le.Failures++
 		}
 		return true
 	})
@@ -115,7 +116,7 @@ func (q *queue) release(held *sessionLeases, failed func(MessageKey) bool) error
 
 // requeueLocked returns the leased messages in seqs to their original positions in the queue. It skips any lease for
 // which selected returns false.
-func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
+func (q *queue) requeueLocked(seqs []Seq, selected func(*lanes.Lease) bool) error {
 	batch, err := q.engine.seq.begin()
 	if err != nil {
 		return err
@@ -123,19 +124,19 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	now := q.engine.clock.Now()
 	n := 0
 	for _, s := range seqs {
-		i, le := q.leases.find(s)
+		i, le := q.leases.Find(s)
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked, because stateAt reads le.session
+		q.journal.putState(batch, le, le.StateAt(now)) // call before detachLocked, because stateAt reads le.Session
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
-		q.journal.touchLane(batch, le.lane)
+		q.journal.touchLane(batch, le.Lane)
 		n++
 	}
 	q.journal.snapshot(batch)
 	q.engine.seq.end()
-	q.dispatch.wake(n)
+	q.dispatch.Wake(n)
 	return nil
 }
 
@@ -146,13 +147,13 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 // cursor until the record is written. The cursor of the delayed lane cannot be held back, so a delayed message gets its
 // delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
-	le := &q.leases.slab[i]
-	o.leasesIn(q).add(le)
-	p.state = le.stateAt(0)
+	le := &q.leases.Slab[i]
+	o.leasesIn(q).Add(le)
+	p.state = le.StateAt(0)
 	if q.memory != nil {
 		return
 	}
-	if le.lane == nil {
+	if le.Lane == nil {
 		p.setState = true
 		return
 	}

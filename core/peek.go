@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -43,15 +44,15 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 	}
 	err := c.engine.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
-			q.memory.peek(&q.lanes.tail.win, start.Seq, q.lanes.durableTail, func(s Seq, rec []byte) bool {
+			q.memory.Peek(&q.lanes.Tail.Window, start.Seq, q.lanes.DurableTail, func(s Seq, rec []byte) bool {
 				pos = PeekPos{Shard: shard, Seq: s + 1}
 				return show(q, Place{}, s, rec)
 			})
 			return nil
 		}
-		lanes := []Place{start.Place}
-		for start.Place.Kind != PlaceDelayed && len(lanes) > 0 {
-			for _, p := range lanes {
+		places := []Place{start.Place}
+		for start.Place.Kind != PlaceDelayed && len(places) > 0 {
+			for _, p := range places {
 				from := Seq(0)
 				if p == start.Place {
 					from = start.Seq
@@ -59,7 +60,7 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 				if from == 0 && p.Kind == PlaceTail {
 					from = min(q.journal.state.OldState, q.journal.state.Cursor)
 				}
-				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.durableTail+1, func(s Seq, rec []byte) bool {
+				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.DurableTail+1, func(s Seq, rec []byte) bool {
 					pos = PeekPos{Shard: shard, Place: p, Seq: s + 1}
 					return show(q, p, s, rec)
 				})
@@ -68,7 +69,7 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 				}
 			}
 			var err error
-			if lanes, err = q.peekLanesLocked(lanes[len(lanes)-1], limit); err != nil {
+			if places, err = q.peekLanesLocked(places[len(places)-1], limit); err != nil {
 				return err
 			}
 		}
@@ -76,8 +77,8 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 		if start.Place.Kind == PlaceDelayed {
 			due, seq = start.Place.N, start.Seq
 		}
-		return q.engine.store.Delayed(q.journal.qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
-			if s > q.lanes.durableTail {
+		return q.engine.store.Delayed(q.journal.qid, due, seq, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
+			if s > q.lanes.DurableTail {
 				return true
 			}
 			pos = PeekPos{Shard: shard, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
@@ -114,12 +115,12 @@ func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []P
 		return out // deleted concurrently
 	}
 	v.Expired = q.config().Expired(rec, q.engine.clock.Now())
-	if _, le := q.leases.find(s); le != nil {
-		if le.status == leaseDeleting {
+	if _, le := q.leases.Find(s); le != nil {
+		if le.Status == lanes.LeaseDeleting {
 			return out
 		}
-		v.State, v.InFlight = le.state(), le.status == leaseInFlight || le.status == leaseHidden
-	} else if l := q.lanes.get(p); l != nil && l.spill != 0 && s >= l.spill && s < l.pos {
+		v.State, v.InFlight = le.State(), le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden
+	} else if l := q.lanes.Get(p); l != nil && l.Spill != 0 && s >= l.Spill && s < l.Pos {
 		if st, ok, err := q.engine.store.State(Ref{QID: q.journal.qid, Place: p, Seq: s}); err == nil && ok {
 			v.State = st
 		}

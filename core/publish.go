@@ -267,7 +267,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *settings.QueueConfig) {
 	}
 }
 
-// encode appends the encoded form of m to mem, and sets d.rec to the appended bytes.
+// encode appends the encoded form of m to mem, and sets d.Record to the appended bytes.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
 	if m.TTL == TTLImmediate {
@@ -324,7 +324,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	for i := range pending {
 		size += pending[i].counted
 	}
-	if q.lanes.fifo() {
+	if q.lanes.Fifo() {
 		var err error
 		if fresh, size, waitFor, err = q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, pending); err != nil {
 			return nil, err
@@ -337,7 +337,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	groups := 0
 	for i := range pending {
 		if d := &pending[i]; d.original == nil && d.sameAs == nil {
-			if err := q.lanes.admitGroup(d.lane, &groups); err != nil {
+			if err := q.lanes.AdmitGroup(d.lane, &groups); err != nil {
 				return nil, err
 			}
 		}
@@ -367,7 +367,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if q.memory != nil {
-		if q.memory.rejects(q.rec.Config, &q.journal.state, n, size) {
+		if q.memory.Rejects(q.rec.Config, &q.journal.state, n, size) {
 			return ErrQueueFull
 		}
 		return nil
@@ -397,7 +397,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if q.journal.state.Messages == 0 {
 		q.journal.state.OldestAt = pending[0].at
 	}
-	keep, arrived := q.lanes.budget.hasCapacity(), q.journal.state.Ordinal
+	keep, arrived := q.lanes.Budget.HasCapacity(), q.journal.state.Ordinal
 	for i := range pending {
 		d := &pending[i]
 		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
@@ -405,7 +405,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		}
 		if q.memory != nil {
 			before := q.journal.state.Messages
-			fits := q.memory.makeRoom(q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
+			fits := q.memory.MakeRoom(q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
 				// The new message does not fit, so it counts as dropped too. Copies are left out, because countRefused
@@ -417,7 +417,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 				d.skip = skipFull
 				continue
 			}
-			q.memory.hold(q.rec.Config, d.rec)
+			q.memory.Hold(q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {
 			// The due time was computed before the queue was locked, so it may now be in the past. If so, use the
@@ -437,23 +437,23 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		}
 		delta.firstExpiry = clock.Earliest(delta.firstExpiry, q.rec.Config.DeadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {
-			q.lanes.addDelayed(batch.n, d.lane.N)
+			q.lanes.AddDelayed(batch.n, d.lane.N)
 			delta.hasDelayed = true
 		} else {
-			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
+			l := q.dispatch.Add(d.lane, d.seq, d.rec, keep)
 			q.journal.touchLane(batch, l)
-			w := q.dispatch.waiters.plain.first
-			if w != nil && w.demand.session && q.journal.state.Messages <= maxEarlyWatermarkMessages {
+			w := q.dispatch.Waiters.Plain.First
+			if w != nil && w.Demand.Session && q.journal.state.Messages <= maxEarlyWatermarkMessages {
 				// A session is waiting, and a delivery to a session needs a durable watermark. Raise the watermark in
 				// the same commit as the message, so that the delivery does not have to wait for a second commit.
 				q.journal.cover(batch, d.seq)
 			}
-			if q.lanes.multiLane() && (len(delta.lanes) == 0 || delta.lanes[len(delta.lanes)-1] != l) {
+			if q.lanes.MultiLane() && (len(delta.lanes) == 0 || delta.lanes[len(delta.lanes)-1] != l) {
 				delta.lanes = append(delta.lanes, l)
 			}
 		}
-		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.fifo() {
-			q.ages.track(d.seq, d.at, delay, q.engine.clock.Now)
+		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.Fifo() {
+			q.ages.Track(d.seq, d.at, delay, q.engine.clock.Now)
 		}
 	}
 	q.meter.published.Add(q.journal.state.Ordinal - arrived)

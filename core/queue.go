@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -17,7 +18,7 @@ type queue struct {
 	name   string
 	id     QID                          // permanent ID of the queue, unchanged by purges
 	shared atomic.Pointer[record.Queue] // same value as the rec field, for readers that do not hold mu
-	memory *memoryBuffer                // nil for a stored queue; the pointer never changes
+	memory *lanes.MemoryBuffer          // nil for a stored queue; the pointer never changes
 	owner  *Owner                       // session that owns a memory queue
 	meter  *meter
 
@@ -37,13 +38,13 @@ type queue struct {
 	rec     *record.Queue
 	readErr error // most recent storage read error
 
-	leases   leaseTable
-	lanes    laneSet
-	dispatch dispatcher
-	ranking  *ranking // nil until the first ranked subscriber attaches
-	pager    *pager   // nil until first needed; use pagerLocked
+	leases   lanes.LeaseTable
+	lanes    lanes.Set
+	dispatch lanes.Dispatcher
+	ranking  *ranking     // nil until the first ranked subscriber attaches
+	pager    *lanes.Pager // nil until first needed; use pagerLocked
 	journal  journal
-	ages     ageTracker
+	ages     lanes.AgeTracker
 	dedup    dedupOverlay
 	attempts attemptCache
 	use      useTracker
@@ -63,8 +64,8 @@ type queue struct {
 // isNew argument is true for a queue that is being created, and false for a queue that was read from storage.
 func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNew bool) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
-	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, share: newQueueShare(rec), timer: q, durableTail: e.seq.lastSeq()}
-	q.dispatch.init(&q.lanes, e.clock)
+	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Share: lanes.NewQueueShare(rec), Timer: q, DurableTail: e.seq.lastSeq()}
+	q.dispatch.Init(&q.lanes, e.clock)
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}
 	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
@@ -72,11 +73,11 @@ func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNe
 }
 
 // pagerLocked returns the queue's pager. The pager is created on first use, which keeps an idle queue small.
-func (q *queue) pagerLocked() *pager {
+func (q *queue) pagerLocked() *lanes.Pager {
 	if q.pager == nil {
-		q.pager = &pager{
-			memory: q.memory, store: q.engine.store, name: q.name, qid: q.journal.qid, lanes: &q.lanes, dispatch: &q.dispatch,
-			paged: sync.Cond{L: &q.mu},
+		q.pager = &lanes.Pager{
+			Memory: q.memory, Store: q.engine.store, Name: q.name, QID: q.journal.qid, Lanes: &q.lanes, Dispatch: &q.dispatch,
+			Paged: sync.Cond{L: &q.mu},
 		}
 	}
 	return q.pager
@@ -89,23 +90,23 @@ func (q *queue) loadLocked() error {
 	}
 	st := &q.journal.state
 	if st.Messages == 0 {
-		q.lanes.tail.atTail, q.lanes.tail.newest = true, q.lanes.durableTail
+		q.lanes.Tail.AtTail, q.lanes.Tail.Newest = true, q.lanes.DurableTail
 		q.loaded = true
 		return nil
 	}
 	var bad error
-	var stored []*lane
+	var stored []*lanes.Lane
 	err := q.engine.store.Lanes(q.journal.qid, Place{}, func(p Place, value []byte) bool {
 		var ls record.Lane
 		if ls, bad = record.DecodeLane(value); bad == nil {
-			stored = append(stored, q.dispatch.ensureLane(p, ls, false))
+			stored = append(stored, q.dispatch.EnsureLane(p, ls, false))
 		}
 		return bad == nil
 	})
 	if err = cmp.Or(err, bad); err == nil && st.Received > 0 {
 		now := q.engine.clock.Now()
 		err = q.engine.store.States(Ref{QID: q.journal.qid, Seq: st.OldState}, func(r Ref, ms MessageState) bool {
-			q.dispatch.restore(r, ms, now)
+			q.dispatch.Restore(r, ms, now)
 			return true
 		})
 	}
@@ -114,23 +115,23 @@ func (q *queue) loadLocked() error {
 		return err
 	}
 	for _, l := range stored {
-		q.dispatch.schedule(l)
+		q.dispatch.Schedule(l)
 	}
-	q.dispatch.schedule(q.lanes.tail)
+	q.dispatch.Schedule(q.lanes.Tail)
 	q.loaded = true
-	q.scheduleExpiryNowLocked()
-	q.armLocked()
+	q.ScheduleExpiryNowLocked()
+	q.ArmLocked()
 	return nil
 }
 
 // resetLocked discards all in-memory message state.
 func (q *queue) resetLocked() {
-	q.dispatch.reset(&q.journal.state)
+	q.dispatch.Reset(&q.journal.state)
 	if q.pager != nil {
-		q.pager.qid = q.journal.qid
+		q.pager.QID = q.journal.qid
 	}
 	q.journal.durableWatermark = 0
-	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
+	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = lanes.AgeTracker{}, nil, nil, 0, false
 }
 
 // onDurable runs when batch n becomes durable. It makes newly published messages receivable and frees the
@@ -149,35 +150,35 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	}
 	q.journal.durableWatermark = delta.state.Watermark
 	// The variable "reserved" counts the new messages that are set aside for waiting receives with a selector.
-	old, reserved := q.lanes.durableTail, 0
-	q.lanes.durableTail = max(old, delta.tail)
+	old, reserved := q.lanes.DurableTail, 0
+	q.lanes.DurableTail = max(old, delta.tail)
 	for _, s := range delta.drops {
-		if q.dispatch.forget(s) && q.memory != nil {
-			q.memory.dropLeased(s)
+		if q.dispatch.Forget(s) && q.memory != nil {
+			q.memory.DropLeased(s)
 		}
 	}
-	if q.leases.len() == 0 {
-		q.lanes.releaseLeases()
+	if q.leases.Len() == 0 {
+		q.lanes.ReleaseLeases()
 	}
-	if delta.published > 0 && len(q.dispatch.selectors.cursors) > 0 {
-		reserved = q.dispatch.selectors.onDurable(delta.lanes, old)
+	if delta.published > 0 && len(q.dispatch.Selectors.Cursors) > 0 {
+		reserved = q.dispatch.Selectors.OnDurable(delta.lanes, old)
 	}
 	if delta.hasDelayed {
-		q.lanes.due.durable(n)
+		q.lanes.Due.Durable(n)
 	}
 	q.scheduleExpiryLocked(delta.firstExpiry)
 	if delta.hasDelayed || q.expiryScanAt != 0 {
-		q.armLocked()
+		q.ArmLocked()
 	}
 	for _, l := range delta.lanes {
-		q.dispatch.schedule(l)
+		q.dispatch.Schedule(l)
 	}
 	if delta.published > 0 {
-		q.dispatch.schedule(q.lanes.tail) // the tail lane holds ungrouped messages, which take turns with any groups
+		q.dispatch.Schedule(q.lanes.Tail) // the tail lane holds ungrouped messages, which take turns with any groups
 		q.engine.checkStranded(q.rec)
 	}
-	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
-		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
+	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.Fifo() {
+		q.dispatch.Wake(max(delta.published-reserved, len(q.lanes.Ring)))
 	}
 	if q.journal.state.Messages == 0 {
 		q.use.schedule(q, q.engine.idle.rule(q.rec))
@@ -211,7 +212,7 @@ func (q *queue) isDeleted() bool {
 }
 
 func (q *queue) setRecordLocked(rec *record.Queue) {
-	q.rec, q.lanes.cfg = rec, rec.Config
+	q.rec, q.lanes.Config = rec, rec.Config
 	q.shared.Store(rec)
 }
 
@@ -239,5 +240,5 @@ func (q *queue) wakeAllLocked() {
 	if q.ranking != nil {
 		q.ranking.wakeFollowers(nil)
 	}
-	q.dispatch.wakeAll()
+	q.dispatch.WakeAll()
 }

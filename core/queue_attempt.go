@@ -1,5 +1,7 @@
 package core
 
+import "github.com/leasemq/broker/core/internal/lanes"
+
 // maxAttempts is how many receive results a FIFO queue keeps for retries (see ReceiveOptions.AttemptID). The oldest
 // result is dropped first.
 const maxAttempts = 1000
@@ -39,12 +41,12 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	var picks []pick
 	for i := range a.leases {
-		index, le := q.leases.find(a.leases[i].seq)
-		q.leases.schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.DelayAfterTimeout(le.failures))
-		a.leases[i].deadline = le.deadline
+		index, le := q.leases.Find(a.leases[i].seq)
+		q.leases.Schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.DelayAfterTimeout(le.Failures))
+		a.leases[i].deadline = le.Deadline
 		picks = append(picks, pick{
-			ref: le.ref(q.journal.qid), index: index, state: le.state(), setState: true,
-			redelivered: le.receives > 1,
+			ref: le.Ref(q.journal.qid), index: index, state: le.State(), setState: true,
+			redelivered: le.Receives > 1,
 		})
 	}
 	done, err := q.writePicksLocked(picks, nil)
@@ -62,7 +64,7 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 //   - No result is cached.
 //   - The result has expired.
 //   - The lease of one of its messages has changed since that receive.
-func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
+func (c attemptCache) find(leases *lanes.LeaseTable, id string, now int64) *attempt {
 	for _, a := range c {
 		if a.id != id {
 			continue
@@ -71,8 +73,8 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 			return nil
 		}
 		for _, g := range a.leases {
-			_, le := leases.find(g.seq)
-			if le == nil || le.status != leaseInFlight || le.receives != g.receives || le.nonce != g.nonce || le.deadline != g.deadline {
+			_, le := leases.Find(g.seq)
+			if le == nil || le.Status != lanes.LeaseInFlight || le.Receives != g.receives || le.Nonce != g.nonce || le.Deadline != g.deadline {
 				return nil
 			}
 		}
@@ -85,14 +87,14 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 //
 // It caches nothing if one of the leases has already ended. A purge or a timeout can end a lease while the receive
 // waits for its commit.
-func (c *attemptCache) add(leases *leaseTable, id string, deliveries []Delivery, now int64) {
+func (c *attemptCache) add(leases *lanes.LeaseTable, id string, deliveries []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
 	for i := range deliveries {
-		_, le := leases.find(deliveries[i].Seq)
-		if le == nil || le.status != leaseInFlight || le.nonce != deliveries[i].State.Nonce {
+		_, le := leases.Find(deliveries[i].Seq)
+		if le == nil || le.Status != lanes.LeaseInFlight || le.Nonce != deliveries[i].State.Nonce {
 			return
 		}
-		a.leases = append(a.leases, attemptLease{seq: le.seq, receives: le.receives, nonce: le.nonce, deadline: le.deadline})
+		a.leases = append(a.leases, attemptLease{seq: le.Seq, receives: le.Receives, nonce: le.Nonce, deadline: le.Deadline})
 	}
 	kept := (*c)[:0]
 	for _, old := range *c {

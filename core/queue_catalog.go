@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -386,7 +387,7 @@ func (q *queue) storeRecordLocked(rec *record.Queue) (*commit, error) {
 func (q *queue) applyRecordLocked(rec *record.Queue) {
 	rec = q.engine.resolver.resolve(rec)
 	if rec.Config.Delay != q.rec.Config.Delay {
-		q.ages = ageTracker{} // discard the message counts, which depend on the delay
+		q.ages = lanes.AgeTracker{} // discard the message counts, which depend on the delay
 	}
 	q.setRecordLocked(rec)
 	q.use.reschedule(q)
@@ -394,9 +395,9 @@ func (q *queue) applyRecordLocked(rec *record.Queue) {
 		return
 	}
 	// If the new configuration enables ExpiredToDLQ, messages that have already expired must be dead-lettered now.
-	q.scheduleExpiryNowLocked()
-	q.armLocked()
-	q.dispatch.recheckDelays()
+	q.ScheduleExpiryNowLocked()
+	q.ArmLocked()
+	q.dispatch.RecheckDelays()
 }
 
 // Queue returns the description of a queue, or ErrNoQueue.
@@ -508,7 +509,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
 		e.idle.forget(name)
 		e.meters.remove(name, q.meter)
-		q.deleted, q.lanes.closed = true, true
+		q.deleted, q.lanes.Closed = true, true
 		q.resetLocked()
 		q.wakeAllLocked()
 		return nil
@@ -572,7 +573,7 @@ func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, er
 		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(q.rec)})
 		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
 		q.journal.state = record.QueueState{Ordinal: q.journal.state.Ordinal}
-		q.lanes.due.cursor, q.lanes.due.count = position{}, 0
+		q.lanes.Due.Cursor, q.lanes.Due.Count = lanes.Position{}, 0
 		q.journal.snapshot(g)
 		done = g.done
 		e.seq.end()

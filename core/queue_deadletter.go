@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -51,7 +52,7 @@ func unlockBoth(a, b *queue) {
 }
 
 // deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
-// already have the status leaseDead.
+// already have the status lanes.LeaseDead.
 func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
 	done, err := e.writeDeadLetters(q, deadLetterTarget{q}.resolve(), seqs)
 	if done != nil {
@@ -70,8 +71,8 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	}
 	recs := make(map[Seq][]byte, len(seqs))
 	for _, s := range seqs {
-		i, le := q.leases.find(s)
-		if le == nil || le.status != leaseDead {
+		i, le := q.leases.Find(s)
+		if le == nil || le.Status != lanes.LeaseDead {
 			continue // the message was purged or settled in the meantime
 		}
 		if dlq == nil && q.keepLocked(i) {
@@ -82,11 +83,11 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 			q.degradeLocked(err)
 			// The message is unreadable, so requeue it. Reset its failure count, or the next receive would try to
 			// dead-letter it again.
-			le.failures = 0
+			le.Failures = 0
 			q.returnLeaseLocked(i)
 			continue
 		}
-		le.status = leaseDeleting
+		le.Status = lanes.LeaseDeleting
 		recs[s] = rec
 	}
 	if len(recs) == 0 {
@@ -100,7 +101,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	now := e.clock.Now()
 	for _, s := range seqs {
 		if rec := recs[s]; rec != nil {
-			_, le := q.leases.find(s)
+			_, le := q.leases.Find(s)
 			to, reason := dlq, DeadLetterMaxReceives
 			if q.config().Expired(rec, now) {
 				reason = DeadLetterExpired
@@ -109,7 +110,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 				}
 			}
 			q.deadLetterLocked(batch, le, rec, to, reason, "")
-			q.journal.touchLane(batch, le.lane)
+			q.journal.touchLane(batch, le.Lane)
 		}
 	}
 	q.journal.snapshot(batch)
@@ -122,21 +123,21 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 // An expired message must not be delivered, so it is hidden until the retry. Because hidden messages take memory, their
 // number is limited. At the limit, keepLocked returns false, and the caller drops the message.
 func (q *queue) keepLocked(i int32) bool {
-	le, now := &q.leases.slab[i], q.engine.clock.Now()
+	le, now := &q.leases.Slab[i], q.engine.clock.Now()
 	if rec, err := q.readLocked(le); err != nil || !q.config().Expired(rec, now) {
 		q.returnLeaseLocked(i)
-	} else if q.leases.hidden < MaxInFlight && q.config().ExpiredToDLQ {
-		q.leases.hold(le, leaseHidden)
-		q.leases.schedule(i, now+deadLetterRetry.Milliseconds())
-		if q.lanes.fifo() {
-			le.lane.unblock(le.seq)
-			q.dispatch.schedule(le.lane)
+	} else if q.leases.Hidden < MaxInFlight && q.config().ExpiredToDLQ {
+		q.leases.Hold(le, lanes.LeaseHidden)
+		q.leases.Schedule(i, now+deadLetterRetry.Milliseconds())
+		if q.lanes.Fifo() {
+			le.Lane.Unblock(le.Seq)
+			q.dispatch.Schedule(le.Lane)
 		}
 	} else {
 		return false
 	}
-	q.armLocked()
-	q.dispatch.wake(1)
+	q.ArmLocked()
+	q.dispatch.Wake(1)
 	return true
 }
 
@@ -158,9 +159,9 @@ func deadLetterReason(rec []byte) DeadLetterReason {
 // deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil.
 //
 // The message keeps its ID, body, attributes, group and receive count, but loses its expiry time.
-func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason, cause string) {
+func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte, dlq *queue, reason DeadLetterReason, cause string) {
 	q.journal.putDrop(batch, le)
-	q.leases.releaseCursor(le)
+	q.leases.ReleaseCursor(le)
 	if reason == DeadLetterExpired {
 		q.meter.expired.Add(1)
 	}
@@ -178,12 +179,12 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 		s.DeadLetter.FirstAt = now
 	}
 	s.DeadLetter.Source, s.DeadLetter.Reason = q.name, reason
-	s.PriorReceives += le.receives
+	s.PriorReceives += le.Receives
 	s.ClearExpiry()
 	if cause != "" {
 		s.SetFailureCause(cause)
 	}
-	if dlq.lanes.fifo() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {
+	if dlq.lanes.Fifo() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {
 		s.EnqueuedAt = now
 	}
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
@@ -208,7 +209,7 @@ func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, del
 			d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(string(s.Group))}
 		}
 	}
-	if delay > 0 && !q.lanes.fifo() {
+	if delay > 0 && !q.lanes.Fifo() {
 		d.due = q.engine.clock.Now() + ceilMS(delay)
 		d.lane = Place{Kind: PlaceDelayed, N: uint64(d.due)}
 	}

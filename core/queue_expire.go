@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -156,20 +157,20 @@ func (q *queue) evict() int64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.idleSweeps++
-	q.dispatch.selectors.dropIdle(e.clock.Now())
-	parked := q.dispatch.parked()
-	busy := parked > 0 || q.use.consumers > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+	q.dispatch.Selectors.DropIdle(e.clock.Now())
+	parked := q.dispatch.Parked()
+	busy := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
-		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
+		q.lanes.Due.Paging || q.lanes.Tail.Paging || q.lanes.Due.Next != 0 && parked > 0
 	if q.deleted || q.evicted || busy || q.idleSweeps < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
 		q.timer.Stop()
 	}
-	q.evicted, q.lanes.closed = true, true
-	q.dispatch.selectors.reset()
-	q.lanes.release()
+	q.evicted, q.lanes.Closed = true, true
+	q.dispatch.Selectors.Reset()
+	q.lanes.Release()
 	e.meters.unload(q.name, q.meter)
 	e.queues.remove(q)
 	return q.headAt
@@ -211,11 +212,11 @@ func (q *queue) expireAll() {
 }
 
 // scheduleExpiryLocked requests that an expiry scan run no later than the given time. The caller must then call
-// armLocked to set the timer. A time of 0 requests nothing.
+// ArmLocked to set the timer. A time of 0 requests nothing.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = clock.Earliest(q.expiryScanAt, at) }
 
-// scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
-func (q *queue) scheduleExpiryNowLocked() {
+// ScheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
+func (q *queue) ScheduleExpiryNowLocked() {
 	if q.rec.Config.DeadLettersExpired() && q.journal.state.Messages > 0 {
 		q.scheduleExpiryLocked(q.engine.clock.Now())
 	}
@@ -229,13 +230,13 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	if err := q.usableLocked(); err != nil {
 		return nil, nil
 	}
-	q.dispatch.expireUnattended()
+	q.dispatch.ExpireUnattended()
 	picks, oldest, err := q.expireHeadsLocked(q.engine.clock.Now())
 	if len(picks) == 0 {
-		if err == nil && q.leases.len() == 0 && q.lanes.due.count == 0 {
+		if err == nil && q.leases.Len() == 0 && q.lanes.Due.Count == 0 {
 			q.headAt = oldest
 		}
-		q.armLocked()
+		q.ArmLocked()
 		return nil, err
 	}
 	seqs := make([]Seq, len(picks))
@@ -258,7 +259,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 // expireHeadsLocked takes the expired messages from the front of every lane. It also returns the enqueue time of the
 // oldest message left at the front of a lane, or 0 if that is unknown.
 func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
-	for _, l := range q.lanes.all() {
+	for _, l := range q.lanes.All() {
 		var head int64
 		if head, err = q.expireLaneLocked(l, now, &picks); err != nil || len(picks) >= dropBatch {
 			return picks, 0, err
@@ -270,27 +271,27 @@ func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err er
 
 // expireLaneLocked takes the expired messages at the front of a lane and appends them to the picks slice. It returns
 // the enqueue time of the first remaining message.
-func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, error) {
-	for len(*picks) < dropBatch && q.lanes.contains(l) {
+func (q *queue) expireLaneLocked(l *lanes.Lane, now int64, picks *[]pick) (int64, error) {
+	for len(*picks) < dropBatch && q.lanes.Contains(l) {
 		c, f := q.nextToExpireLocked(l)
 		switch f {
-		case foundNone:
+		case lanes.FoundNone:
 			return 0, nil
-		case needPage:
+		case lanes.NeedPage:
 			if len(*picks) > 0 {
 				// Reading storage would release the queue lock. Stop here, so that the caller first deals with the
 				// expired messages found so far.
 				return 0, nil
 			}
-			if err := q.pagerLocked().fetch(l); err != nil {
+			if err := q.pagerLocked().Fetch(l); err != nil {
 				return 0, err
 			}
-		case foundOne:
+		case lanes.FoundOne:
 			rec, err := q.recordOfLocked(&c)
 			if err != nil {
 				return 0, err
 			}
-			if !q.config().Expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
+			if !q.config().Expired(rec, now) || c.Index < 0 && !q.lanes.Expired(&c.Entry, now) {
 				q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
@@ -302,13 +303,13 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 
 // nextToExpireLocked returns the lane's next message to check for expiry. An InOrder queue is a special case: it must
 // not expire a message that may already have been delivered, so such a message is never returned.
-func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
+func (q *queue) nextToExpireLocked(l *lanes.Lane) (lanes.Candidate, lanes.FindResult) {
 	if !q.rec.Config.InOrder {
-		return q.lanes.nextInLane(l)
+		return q.lanes.NextInLane(l)
 	}
-	c, f := q.lanes.nextInWindow(l)
-	if f == foundOne && q.maybeDeliveredLocked(c.e.seq) {
-		return candidate{}, foundNone
+	c, f := q.lanes.NextInWindow(l)
+	if f == lanes.FoundOne && q.maybeDeliveredLocked(c.Entry.Seq) {
+		return lanes.Candidate{}, lanes.FoundNone
 	}
 	return c, f
 }
@@ -317,12 +318,12 @@ func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 // cannot expire until its delay has ended.
 func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 	for len(*picks) < dropBatch && !q.deleted && !q.evicted {
-		c, f := q.lanes.nextDue()
+		c, f := q.lanes.NextDue()
 		switch {
-		case f == foundNone || f == needPage && len(*picks) > 0:
+		case f == lanes.FoundNone || f == lanes.NeedPage && len(*picks) > 0:
 			return nil
-		case f == needPage:
-			if err := q.pagerLocked().fetchDue(); err != nil {
+		case f == lanes.NeedPage:
+			if err := q.pagerLocked().FetchDue(); err != nil {
 				return err
 			}
 			continue
@@ -331,7 +332,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		if err != nil {
 			return err
 		}
-		if !q.config().Expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
+		if !q.config().Expired(rec, now) || c.Index < 0 && !q.lanes.Expired(&c.Entry, now) {
 			q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
 			return nil
 		}
@@ -369,8 +370,8 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	}
 	var picks []pick
 	for _, s := range seqs {
-		i, le := q.leases.find(s)
-		if le == nil || le.status == leaseDeleting || le.status == leaseDead {
+		i, le := q.leases.Find(s)
+		if le == nil || le.Status == lanes.LeaseDeleting || le.Status == lanes.LeaseDead {
 			continue
 		}
 		if _, err := q.readLocked(le); err != nil {
@@ -378,11 +379,11 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		}
 		q.markDeletingLocked(i)
 		if setAside {
-			le.status = leaseDead
-			le.receives-- // do not count this as a receive, because no consumer saw the message
+			le.Status = lanes.LeaseDead
+			le.Receives-- // do not count this as a receive, because no consumer saw the message
 			continue
 		}
-		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
+		picks = append(picks, pick{ref: le.Ref(q.journal.qid), index: i, drop: true})
 	}
 	_, err := q.writePicksLocked(picks, nil)
 	return err
@@ -391,12 +392,12 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 // startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
 // settings.OverflowDropOldest.
 func (q *queue) startTrimLocked() {
-	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
-		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(q.rec.Config, &q.dispatch) > len(m.leased) {
+	if m := q.memory; m != nil && m.Prefetch == DefaultMemoryMessages &&
+		q.journal.state.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
 		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
-		// messages (see memoryBuffer.uncounted). Schedule another check, in case the subscriber stalls.
-		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
-		q.armLocked()
+		// messages (see lanes.MemoryBuffer.Uncounted). Schedule another check, in case the subscriber stalls.
+		q.scheduleExpiryLocked(q.engine.clock.Now() + lanes.ReadyGraceMS)
+		q.ArmLocked()
 	}
 	if q.trimming || q.rec.Config.Overflow != settings.OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
@@ -420,7 +421,7 @@ func (q *queue) startExpiryLocked() {
 		}
 		return
 	}
-	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.byPlace)/expireLanes)
+	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.ByPlace)/expireLanes)
 	q.engine.life.background(func() {
 		q.expireAll()
 		q.mu.Lock()
@@ -438,22 +439,22 @@ func (q *queue) trimBatch() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
-		c, f := q.dispatch.next(now, nil, fairShare{})
-		if f == needPage && len(picks) == 0 && q.pagerLocked().readMore(&c) == nil {
+		c, f := q.dispatch.Next(now, nil, lanes.FairShare{})
+		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&c) == nil {
 			continue
 		}
-		if f != foundOne {
+		if f != lanes.FoundOne {
 			break
 		}
 		if _, err := q.recordOfLocked(&c); err != nil {
 			break
 		}
 		i := q.takeLocked(&c)
-		freed += int64(q.leases.slab[i].size)
+		freed += int64(q.leases.Slab[i].Size)
 		p := q.dropPickLocked(i)
 		p.dropReason = discard.Overflow
 		picks = append(picks, p)
-		q.dispatch.rotate(&c, nil, false)
+		q.dispatch.Rotate(&c, nil, false)
 	}
 	if len(picks) > 0 {
 		if _, err := q.writePicksLocked(picks, nil); err == nil {
@@ -474,9 +475,9 @@ func (q *queue) trimBatch() bool {
 //     message is never dropped to meet MaxBytes.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := q.rec.Config
-	waiting := q.journal.state.Messages - q.leases.held() + n
+	waiting := q.journal.state.Messages - q.leases.Held() + n
 	if q.memory != nil && waiting > c.MaxMessages {
-		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.uncounted(c, &q.dispatch)))
+		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
 	}
 	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages || maxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > maxBytes

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -16,8 +17,8 @@ import (
 // journal.snapshot.
 type journal struct {
 	listener commitListener
-	lanes    *laneSet
-	ages     *ageTracker
+	lanes    *lanes.Set
+	ages     *lanes.AgeTracker
 	bodies   *bodyStore
 	meter    *meter
 
@@ -40,7 +41,7 @@ type journal struct {
 }
 
 // stored reports whether the queue is written to storage.
-func (j *journal) stored() bool { return j.lanes.cfg.Kind != settings.KindMemory }
+func (j *journal) stored() bool { return j.lanes.Config.Kind != settings.KindMemory }
 
 // recordDeferMS is how long the write of a delivery record is postponed. Most messages are settled sooner, so
 // their record is never written.
@@ -80,15 +81,15 @@ func (j *journal) delta(batch *commitBatch) *queueDelta {
 
 // touchLane records the current cursor and message count of a group or priority lane in the batch. It does nothing if l
 // is nil or is the tail lane.
-func (j *journal) touchLane(batch *commitBatch, l *lane) {
-	if l == nil || l.place.Kind == PlaceTail {
+func (j *journal) touchLane(batch *commitBatch, l *lanes.Lane) {
+	if l == nil || l.Place.Kind == PlaceTail {
 		return
 	}
-	if l.deltaBatch != batch.n {
-		l.deltaBatch, l.deltaIndex = batch.n, len(batch.lanes)
+	if l.DeltaBatch != batch.n {
+		l.DeltaBatch, l.DeltaIndex = batch.n, len(batch.lanes)
 		batch.lanes = append(batch.lanes, laneDelta{qid: j.qid, l: l})
 	}
-	batch.lanes[l.deltaIndex].state = record.Lane{Cursor: l.storedCursor(), Count: l.count}
+	batch.lanes[l.DeltaIndex].state = record.Lane{Cursor: l.StoredCursor(), Count: l.Count}
 }
 
 // edit appends e to the batch. It does nothing for a memory queue.
@@ -116,46 +117,46 @@ func (j *journal) putMessage(batch *commitBatch, d *pendingMessage) {
 }
 
 // putState writes the delivery record of a lease.
-func (j *journal) putState(batch *commitBatch, le *lease, st MessageState) {
-	if !le.recorded {
-		le.recorded = true
+func (j *journal) putState(batch *commitBatch, le *lanes.Lease, st MessageState) {
+	if !le.Recorded {
+		le.Recorded = true
 		j.state.Received++
-		j.lanes.leases.releaseCursor(le)
+		j.lanes.Leases.ReleaseCursor(le)
 	}
-	le.sets = min(le.sets+1, setsMany)
-	le.batch = batch.n
-	j.edit(batch, change.Edit{Kind: change.EditPutState, Ref: le.ref(j.qid), State: st})
+	le.Sets = min(le.Sets+1, lanes.SetsMany)
+	le.Batch = batch.n
+	j.edit(batch, change.Edit{Kind: change.EditPutState, Ref: le.Ref(j.qid), State: st})
 }
 
 // putDrop deletes a message and its delivery record.
-func (j *journal) putDrop(batch *commitBatch, le *lease) {
-	ref := le.ref(j.qid)
+func (j *journal) putDrop(batch *commitBatch, le *lanes.Lease) {
+	ref := le.Ref(j.qid)
 	j.edit(batch, change.Edit{Kind: change.EditDropMessage, Ref: ref})
-	if le.recorded {
-		j.edit(batch, change.Edit{Kind: change.EditDropState, Ref: ref, Single: le.sets < setsMany})
+	if le.Recorded {
+		j.edit(batch, change.Edit{Kind: change.EditDropState, Ref: ref, Single: le.Sets < lanes.SetsMany})
 		j.state.Received--
 	}
-	if le.segment != 0 {
-		j.bodies.addRefs(batch, le.segment, -1)
+	if le.Segment != 0 {
+		j.bodies.addRefs(batch, le.Segment, -1)
 		j.state.Shared--
 	}
-	le.batch = batch.n
+	le.Batch = batch.n
 	j.state.Messages--
-	j.state.Bytes -= int64(le.size)
-	if le.lane != nil && le.lane != j.lanes.tail {
-		le.lane.count--
+	j.state.Bytes -= int64(le.Size)
+	if le.Lane != nil && le.Lane != j.lanes.Tail {
+		le.Lane.Count--
 	}
-	j.ages.drop(le.seq)
+	j.ages.Drop(le.Seq)
 	delta := j.delta(batch)
-	delta.drops = append(delta.drops, le.seq)
+	delta.drops = append(delta.drops, le.Seq)
 	j.deletions++
 }
 
 // snapshot copies the queue's current counters and cursors into the batch.
 func (j *journal) snapshot(batch *commitBatch) {
 	delta := j.delta(batch)
-	j.state.DueCursor, j.state.DueSeq, j.state.Delayed = j.lanes.due.cursor.due, j.lanes.due.cursor.seq, j.lanes.due.count
-	j.state.Cursor = j.lanes.tail.storedCursor()
+	j.state.DueCursor, j.state.DueSeq, j.state.Delayed = j.lanes.Due.Cursor.Due, j.lanes.Due.Cursor.Seq, j.lanes.Due.Count
+	j.state.Cursor = j.lanes.Tail.StoredCursor()
 	j.advanceOldState()
 	if j.state.Messages == 0 {
 		j.state.OldestAt = 0
@@ -179,19 +180,19 @@ func (j *journal) snapshot(batch *commitBatch) {
 // Finding the oldest lease requires a scan of all leases. To limit that cost, the scan runs only after enough messages
 // have been deleted.
 func (j *journal) advanceOldState() {
-	if j.lanes.tail.spill != 0 {
+	if j.lanes.Tail.Spill != 0 {
 		return
 	}
-	if j.lanes.leases.len() == 0 {
+	if j.lanes.Leases.Len() == 0 {
 		j.state.OldState = j.state.Cursor
 		return
 	}
-	if j.deletions < 1024+4*j.lanes.leases.len() {
+	if j.deletions < 1024+4*j.lanes.Leases.Len() {
 		return
 	}
 	j.deletions = 0
 	oldest := j.state.Cursor
-	for s := range j.lanes.leases.bySeq.each() {
+	for s := range j.lanes.Leases.BySeq.Each() {
 		oldest = min(oldest, s)
 	}
 	j.state.OldState = oldest
@@ -202,36 +203,36 @@ func (j *journal) advanceOldState() {
 // Only the first write of a message's delivery record may be postponed. Once the record exists, the lease can be
 // dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
 // outdated receive count.
-func (j *journal) canDefer(le *lease) bool {
-	return j.lanes.cfg.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() && le.lane != nil && !le.recorded
+func (j *journal) canDefer(le *lanes.Lease) bool {
+	return j.lanes.Config.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() && le.Lane != nil && !le.Recorded
 }
 
 // deferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored
 // cursor cannot advance past the message.
-func (j *journal) deferRecord(le *lease, now int64) {
-	j.deferred = append(j.deferred, deferredRecord{seq: le.seq, nonce: le.nonce, at: now})
-	if le.recorded {
+func (j *journal) deferRecord(le *lanes.Lease, now int64) {
+	j.deferred = append(j.deferred, deferredRecord{seq: le.Seq, nonce: le.Nonce, at: now})
+	if le.Recorded {
 		return
 	}
 	// Keep the list sorted. Appending is not enough, because a receive with a selector can lease messages out of order.
 	//
 	// The message may already be in the list, if it was requeued before its delivery record was written.
-	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
-		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
+	if i, ok := slices.BinarySearch(le.Lane.Unrecorded, le.Seq); !ok {
+		le.Lane.Unrecorded = slices.Insert(le.Lane.Unrecorded, i, le.Seq)
 	}
 }
 
 // flushDeferred writes the delivery records that have been postponed for recordDeferMS or longer.
 func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	n := 0
-	var late []*lease
+	var late []*lanes.Lease
 	for _, m := range j.deferred {
 		if m.at+recordDeferMS > now {
 			break
 		}
 		n++
-		_, le := j.lanes.leases.find(m.seq)
-		if le != nil && le.nonce == m.nonce && le.status != leaseDeleting && (le.session != nil || !le.recorded) {
+		_, le := j.lanes.Leases.Find(m.seq)
+		if le != nil && le.Nonce == m.nonce && le.Status != lanes.LeaseDeleting && (le.Session != nil || !le.Recorded) {
 			late = append(late, le)
 		}
 	}
@@ -241,8 +242,8 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 			return
 		}
 		for _, le := range late {
-			j.putState(batch, le, le.state())
-			j.touchLane(batch, le.lane)
+			j.putState(batch, le, le.State())
+			j.touchLane(batch, le.Lane)
 		}
 		j.snapshot(batch)
 		seq.end()

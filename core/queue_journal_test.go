@@ -4,21 +4,22 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
 // newTestJournal returns the journal of an empty standard queue without an engine or storage.
 func newTestJournal() *journal {
-	set := &laneSet{cfg: new(settings.QueueConfig), leases: new(leaseTable), budget: new(memoryBudget)}
-	set.reset(new(record.QueueState))
-	return &journal{lanes: set, ages: new(ageTracker), meter: new(meter)}
+	set := &lanes.Set{Config: new(settings.QueueConfig), Leases: new(lanes.LeaseTable), Budget: new(lanes.Budget)}
+	set.Reset(new(record.QueueState))
+	return &journal{lanes: set, ages: new(lanes.AgeTracker), meter: new(meter)}
 }
 
 func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 	j, seq := newTestJournal(), newTestSequencer()
-	_, le := j.lanes.leases.add(1)
-	le.lane, j.lanes.tail.pos = j.lanes.tail, 2
+	_, le := j.lanes.Leases.Add(1)
+	le.Lane, j.lanes.Tail.Pos = j.lanes.Tail, 2
 	j.deferRecord(le, 0)
 	for i, now := range []int64{recordDeferMS - 1, recordDeferMS} {
 		j.flushDeferred(seq, now)
@@ -32,7 +33,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 	for writes := 1; writes <= 3; writes++ {
 		j := newTestJournal()
-		batch, le := &commitBatch{n: 1}, &lease{seq: 1}
+		batch, le := &commitBatch{n: 1}, &lanes.Lease{Seq: 1}
 		for range writes {
 			j.putState(batch, le, MessageState{})
 		}

@@ -87,7 +87,7 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 			e.life.background(closed)
 		}
 	}
-	q.owner, q.memory = o, newMemoryBuffer(e.budget.pool, o.Account, &o.queued, notify)
+	q.owner, q.memory = o, lanes.NewMemoryBuffer(e.budget.Pool, o.Account, &o.queued, notify)
 	info := q.infoLocked()
 	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)
@@ -109,7 +109,7 @@ func (q *queue) deleteMemory() {
 	}
 	q.engine.bindings.removeQueue(nil, q.id)
 	q.clearMemoryLocked(discard.SubscriptionEnded)
-	q.deleted, q.lanes.closed = true, true
+	q.deleted, q.lanes.Closed = true, true
 	q.wakeAllLocked()
 	q.engine.meters.remove(q.name, q.meter)
 	q.engine.queues.remove(q)
@@ -119,7 +119,7 @@ func (q *queue) deleteMemory() {
 // clearMemoryLocked discards all messages.
 func (q *queue) clearMemoryLocked(reason discard.Reason) {
 	q.engine.discards.Add(reason, q.name, q.journal.state.Messages)
-	q.memory.clear(q.lanes.tail)
+	q.memory.Clear(q.lanes.Tail)
 	q.journal.state = record.QueueState{Ordinal: q.journal.state.Ordinal}
 	q.resetLocked()
 }
@@ -134,6 +134,6 @@ func (q *queue) purgeMemoryLocked() error {
 	e.seq.end()
 	q.journal.deltaBatch = 0
 	q.clearMemoryLocked(discard.Purged)
-	q.lanes.durableTail = Seq(q.journal.qid)
+	q.lanes.DurableTail = Seq(q.journal.qid)
 	return q.loadLocked()
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -13,40 +14,40 @@ import (
 //   - the chosen messages
 //   - the messages to dead-letter
 //   - the reason it stopped
-//   - the lane to read next, if that reason is needPage
-func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *groupHolder, deadLetters bool, picks []pick) ([]pick, []Seq, findResult, candidate) {
+//   - the lane to read next, if that reason is lanes.NeedPage
+func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCursor, to *lanes.GroupHolder, deadLetters bool, picks []pick) ([]pick, []Seq, lanes.FindResult, lanes.Candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
 	now := q.engine.clock.Now()
 	size, taken, drops := int64(0), 0, 0
-	left := fairShare{rest: limit}
+	left := lanes.FairShare{Rest: limit}
 	if to != nil {
-		left.groups = q.dispatch.sticky.share()
+		left.Groups = q.dispatch.Sticky.Share()
 	}
-	var last *lane
+	var last *lanes.Lane
 	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
-		if o.Owner == nil && !q.lanes.admitLease() || v != nil && q.leases.len() >= maxLeases {
-			q.dispatch.selectors.limited = q.dispatch.selectors.limited || v != nil
+		if o.Owner == nil && !q.lanes.AdmitLease() || v != nil && q.leases.Len() >= lanes.MaxLeases {
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
 			break
 		}
-		var c candidate
-		var f findResult
+		var c lanes.Candidate
+		var f lanes.FindResult
 		if v != nil {
-			c, f = q.dispatch.selectors.next(v, now)
+			c, f = q.dispatch.Selectors.Next(v, now)
 		} else {
-			c, f = q.dispatch.next(now, to, left)
+			c, f = q.dispatch.Next(now, to, left)
 		}
-		if f != foundOne {
+		if f != lanes.FoundOne {
 			return picks, dead, f, c
 		}
-		shared := to == nil || c.l == nil || c.l == q.lanes.tail
-		if q.lanes.fifo() {
-			shared = c.l != last
+		shared := to == nil || c.Lane == nil || c.Lane == q.lanes.Tail
+		if q.lanes.Fifo() {
+			shared = c.Lane != last
 		}
-		if shared && left.rest <= 0 {
+		if shared && left.Rest <= 0 {
 			break
 		}
-		bytes := q.leases.candidateBytes(&c)
+		bytes := q.leases.CandidateBytes(&c)
 		if o.MaxBytes > 0 && taken > 0 && size+bytes > o.MaxBytes {
 			break
 		}
@@ -54,17 +55,17 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 			var record []pick // passing &picks instead would move the caller's buffer to the heap in every receive
 			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &record))
 			picks = append(picks, record...)
-			if c.index >= 0 && q.rec.Config.Redelivery.OnDemand() {
+			if c.Index >= 0 && q.rec.Config.Redelivery.OnDemand() {
 				// Block the rest of the message's FIFO group. If dead-lettering fails, the message is requeued, and
 				// later messages must not have overtaken it.
-				q.lanes.blockGroup(&q.leases.slab[c.index])
+				q.lanes.BlockGroup(&q.leases.Slab[c.Index])
 			}
-			q.dispatch.rotate(&c, to, false)
+			q.dispatch.Rotate(&c, to, false)
 			continue
 		}
 		if o.Grant != nil && !o.Grant(bytes) && (taken > 0 || o.Owner != nil) {
 			if taken == 0 {
-				return picks, dead, noCredit, c
+				return picks, dead, lanes.NoCredit, c
 			}
 			break
 		}
@@ -74,93 +75,93 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 		} else {
 			taken++
 			size += bytes
-			last = c.l
+			last = c.Lane
 			if shared {
-				left.rest--
+				left.Rest--
 			}
 		}
-		if p.first = q.dispatch.rotate(&c, to, !p.drop); p.first {
-			left.groups--
+		if p.first = q.dispatch.Rotate(&c, to, !p.drop); p.first {
+			left.Groups--
 		}
 		picks = append(picks, p)
 	}
-	q.prefetchLocked(q.lanes.tail)
-	return picks, dead, foundNone, candidate{}
+	q.prefetchLocked(q.lanes.Tail)
+	return picks, dead, lanes.FoundNone, lanes.Candidate{}
 }
 
 // shouldDeadLetterLocked reports whether to dead-letter a message instead of delivering it. There are two reasons:
 //   - The message has reached MaxReceives.
 //   - The message has expired, and the queue has ExpiredToDLQ set.
-func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
+func (q *queue) shouldDeadLetterLocked(c *lanes.Candidate, now int64) bool {
 	cfg := q.rec.Config
-	if c.index < 0 {
-		return cfg.ExpiredToDLQ && q.lanes.expired(&c.e, now)
+	if c.Index < 0 {
+		return cfg.ExpiredToDLQ && q.lanes.Expired(&c.Entry, now)
 	}
-	return cfg.Redelivery.Exhausted(q.leases.slab[c.index].failures) && now >= q.deadLetterRetryAt.Load()
+	return cfg.Redelivery.Exhausted(q.leases.Slab[c.Index].Failures) && now >= q.deadLetterRetryAt.Load()
 }
 
 // takeLocked marks message c as no longer ready and returns the index of c's lease, creating a lease if needed. The
 // caller must set the lease's status.
-func (q *queue) takeLocked(c *candidate) int32 {
-	q.dispatch.take(c)
-	if c.index >= 0 {
-		return c.index
+func (q *queue) takeLocked(c *lanes.Candidate) int32 {
+	q.dispatch.Take(c)
+	if c.Index >= 0 {
+		return c.Index
 	}
-	i, le := q.leases.add(c.e.seq)
-	le.lane = c.l
-	le.setRecordInfo(c.e.rec)
+	i, le := q.leases.Add(c.Entry.Seq)
+	le.Lane = c.Lane
+	le.SetRecordInfo(c.Entry.Record)
 	if q.memory != nil {
-		q.memory.addLeased(&c.e)
+		q.memory.AddLeased(&c.Entry)
 	}
-	le.place = Place{Kind: PlaceDelayed, N: c.e.due}
-	if c.l != nil {
-		le.place = c.l.place
+	le.Place = Place{Kind: PlaceDelayed, N: c.Entry.Due}
+	if c.Lane != nil {
+		le.Place = c.Lane.Place
 	}
 	return i
 }
 
 // leaseLocked leases c, the message chosen for delivery. If the message has expired, it is marked for deletion instead.
-func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
+func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pick {
 	i := q.takeLocked(c)
-	le := &q.leases.slab[i]
-	rec := c.e.rec
+	le := &q.leases.Slab[i]
+	rec := c.Entry.Record
 	if q.memory != nil {
-		rec, q.memory.takenAt = q.memory.leased[le.seq], now
+		rec, q.memory.TakenAt = q.memory.Leased[le.Seq], now
 	}
-	if le.receives == 0 {
-		le.firstReceived = now
+	if le.Receives == 0 {
+		le.FirstReceived = now
 	}
-	if c.index < 0 {
-		if q.lanes.expired(&c.e, now) && !(q.rec.Config.InOrder && !le.recorded && q.maybeDeliveredLocked(le.seq)) {
+	if c.Index < 0 {
+		if q.lanes.Expired(&c.Entry, now) && !(q.rec.Config.InOrder && !le.Recorded && q.maybeDeliveredLocked(le.Seq)) {
 			return q.dropPickLocked(i)
 		}
 	}
-	le.receives++
-	le.receivedAt = now
-	le.nonce = rand.Uint32()
-	q.leases.hold(le, leaseInFlight)
-	p := pick{ref: le.ref(q.journal.qid), rec: rec, index: i, requeued: c.index >= 0}
+	le.Receives++
+	le.ReceivedAt = now
+	le.Nonce = rand.Uint32()
+	q.leases.Hold(le, lanes.LeaseInFlight)
+	p := pick{ref: le.Ref(q.journal.qid), rec: rec, index: i, requeued: c.Index >= 0}
 	// A delivery record with a receive count of 0, as SettleUnseen writes, does not rule out an earlier delivery. A
 	// crash may have lost the record of that delivery.
-	p.redelivered = le.receives > 1 || q.maybeDeliveredLocked(le.seq)
+	p.redelivered = le.Receives > 1 || q.maybeDeliveredLocked(le.Seq)
 	if o.Owner != nil {
 		q.leaseToSessionLocked(i, o.Owner, now, &p)
 		return p
 	}
-	le.failures++
+	le.Failures++
 	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	until := now + visibility.Milliseconds()
 	if visibility > 0 {
-		until += q.rec.Config.Redelivery.DelayAfterTimeout(le.failures)
+		until += q.rec.Config.Redelivery.DelayAfterTimeout(le.Failures)
 	}
-	p.state, p.setState = le.stateAt(until), true
+	p.state, p.setState = le.StateAt(until), true
 	if visibility == 0 {
 		// With a visibility timeout of 0, the message is ready again at once. Leave the requeuing to writePicksLocked,
 		// so that the current receive cannot take the message twice.
 		p.zeroVisibility = true
 		return p
 	}
-	q.leases.schedule(i, until)
+	q.leases.Schedule(i, until)
 	if q.journal.canDefer(le) {
 		p.setState, p.deferred = false, true
 		q.journal.deferRecord(le, now)
@@ -178,22 +179,22 @@ func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 // the message, recovery can find the message only through a delivery record. If that record does not exist yet, this
 // method requests it by appending an entry to picks.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
-	le := &q.leases.slab[i]
-	le.status = leaseDead
-	if !le.recorded {
+	le := &q.leases.Slab[i]
+	le.Status = lanes.LeaseDead
+	if !le.Recorded {
 		*picks = append(*picks, pick{
-			ref: le.ref(q.journal.qid), index: i, state: le.stateAt(now), setState: true, deadLetter: true,
+			ref: le.Ref(q.journal.qid), index: i, state: le.StateAt(now), setState: true, deadLetter: true,
 		})
 	}
-	return le.seq
+	return le.Seq
 }
 
 // dropPickLocked starts deleting the message of lease i. Pass the result to writePicksLocked, which deletes the message
 // from storage.
 func (q *queue) dropPickLocked(i int32) pick {
-	le := &q.leases.slab[i]
-	le.status = leaseDeleting
-	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
+	le := &q.leases.Slab[i]
+	le.Status = lanes.LeaseDeleting
+	return pick{ref: le.Ref(q.journal.qid), index: i, drop: true}
 }
 
 // writePicksLocked adds the delivery records and deletions of the chosen messages to the open batch. It returns the
@@ -203,7 +204,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
 	}) {
 		// Nothing needs writing now. The timer writes the delivery records later if the messages are still unsettled.
-		q.armLocked()
+		q.ArmLocked()
 		if owner == nil || q.journal.belowDurableWatermark(picks) {
 			return nil, nil
 		}
@@ -211,7 +212,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	}
 	for i := range picks {
 		if p := &picks[i]; p.drop && (q.engine.events.wants(EventExpired) || q.engine.events.wants(EventDiscarded)) {
-			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // if the read fails, the event has no message ID
+			p.rec, _ = q.readLocked(&q.leases.Slab[p.index]) // if the read fails, the event has no message ID
 		}
 	}
 	batch, err := q.engine.seq.begin()
@@ -220,7 +221,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	}
 	for i := range picks {
 		p := &picks[i]
-		le := &q.leases.slab[p.index]
+		le := &q.leases.Slab[p.index]
 		switch {
 		case p.drop:
 			if p.dropReason == discard.Expired {
@@ -232,9 +233,9 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		case p.setState:
 			q.journal.putState(batch, le, p.state)
 		}
-		q.journal.touchLane(batch, le.lane)
+		q.journal.touchLane(batch, le.Lane)
 		if p.zeroVisibility {
-			q.leases.unhold(le)
+			q.leases.Unhold(le)
 			q.returnLeaseLocked(p.index)
 		}
 	}
@@ -243,7 +244,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	q.journal.snapshot(batch)
 	done := batch.done
 	q.engine.seq.end()
-	q.armLocked()
+	q.ArmLocked()
 	if !wait {
 		done = nil
 	}
@@ -254,13 +255,13 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 //
 // It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
 func (q *queue) blockGroupsLocked(picks []pick) {
-	if !q.lanes.fifo() {
+	if !q.lanes.Fifo() {
 		return
 	}
 	for i := range picks {
-		if le := &q.leases.slab[picks[i].index]; le.status == leaseInFlight {
-			q.lanes.blockGroup(le)
+		if le := &q.leases.Slab[picks[i].index]; le.Status == lanes.LeaseInFlight {
+			q.lanes.BlockGroup(le)
 		}
 	}
-	q.dispatch.skipBlocked()
+	q.dispatch.SkipBlocked()
 }

@@ -6,13 +6,13 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// armLocked sets the queue's timer for whichever of these comes first:
+// ArmLocked sets the queue's timer for whichever of these comes first:
 //   - A lease expires.
 //   - A delayed message becomes due.
 //   - A postponed delivery record must be written.
 //   - An expiry scan must start.
-func (q *queue) armLocked() {
-	at := clock.Earliest(clock.Earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
+func (q *queue) ArmLocked() {
+	at := clock.Earliest(clock.Earliest(q.leases.Due(), q.dispatch.NextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {
 		at = clock.Earliest(at, q.journal.deferred[0].at+recordDeferMS)
 	}
@@ -40,16 +40,16 @@ func (q *queue) tick() {
 	freed := 0
 	// Requeue messages whose lease has expired. No storage write is needed: the stored lease includes its deadline, so
 	// the expiry can be detected again after a restart.
-	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
-		if q.leases.unhold(&q.leases.slab[i]) {
+	for i := q.leases.Expire(now); i >= 0; i = q.leases.Expire(now) {
+		if q.leases.Unhold(&q.leases.Slab[i]) {
 			q.returnLeaseLocked(i)
 			freed++
 		}
 	}
 	q.journal.flushDeferred(q.engine.seq, now)
-	if q.dispatch.advance(now) {
+	if q.dispatch.Advance(now) {
 		freed++
-		q.scheduleExpiryNowLocked() // delayed messages can expire only once they are due
+		q.ScheduleExpiryNowLocked() // delayed messages can expire only once they are due
 	}
 	if q.expiryScanAt != 0 && q.expiryScanAt <= now {
 		q.expiryScanAt = 0
@@ -57,31 +57,31 @@ func (q *queue) tick() {
 		q.startExpiryLocked()
 	}
 	if freed > 0 {
-		q.dispatch.wake(freed)
+		q.dispatch.Wake(freed)
 	}
-	q.armLocked()
+	q.ArmLocked()
 }
 
 // returnLeaseLocked makes the message of lease i ready again. If the lane already has too many requeued messages, the
 // lease is dropped from memory (spilled) and later restored from its delivery record.
 func (q *queue) returnLeaseLocked(i int32) {
-	le := &q.leases.slab[i]
-	le.session = nil
-	l := le.lane
+	le := &q.leases.Slab[i]
+	le.Session = nil
+	l := le.Lane
 	// If the lane has too many returned messages, drop this lease from memory and read it back from storage later. That
 	// is safe only if all of these hold:
 	//   - The lease's delivery record is durable.
 	//   - No page is being read. Such a read could miss the delivery record.
 	//   - The lane's cursor has passed the message. Otherwise the message would be read back as new.
-	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
-		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
-		l.spillAt(le.seq)
-		q.dispatch.selectors.onSpilled(le)
-		q.leases.remove(i)
+	if l != nil && q.memory == nil && int64(l.NumReturned) >= q.lanes.Budget.ReturnedMax.Load() && !l.Paging &&
+		le.Seq < l.Pos && le.Recorded && le.Batch <= q.engine.seq.durableBatch() {
+		l.SpillAt(le.Seq)
+		q.dispatch.Selectors.OnSpilled(le)
+		q.leases.Remove(i)
 	} else {
-		q.dispatch.requeue(le)
+		q.dispatch.Requeue(le)
 	}
 	if l != nil {
-		q.dispatch.schedule(l)
+		q.dispatch.Schedule(l)
 	}
 }

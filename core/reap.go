@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -176,15 +177,15 @@ func (rp *reaper) reapOne(r reapTask) error {
 
 // reapSharedOf removes the messages with shared bodies from queue q. It can safely run again after an interruption.
 func (rp *reaper) reapSharedOf(q QID) error {
-	lanes := []Place{{}}
+	places := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
-		lanes = append(lanes, p)
+		places = append(places, p)
 		return true
 	})
 	if err != nil {
 		return err
 	}
-	for _, p := range lanes {
+	for _, p := range places {
 		err := rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
 			return rp.store.Messages(q, p, after.Seq+1, change.MaxSeq, func(s Seq, rec []byte) bool {
 				return visit(Ref{QID: q, Place: p, Seq: s}, rec)
@@ -195,7 +196,7 @@ func (rp *reaper) reapSharedOf(q QID) error {
 		}
 	}
 	return rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-		return rp.store.Delayed(q, after.Place.N, after.Seq+1, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
+		return rp.store.Delayed(q, after.Place.N, after.Seq+1, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
 			return visit(Ref{QID: q, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s}, rec)
 		})
 	})
@@ -257,21 +258,21 @@ func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 		edits = append(edits, change.Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
 		return len(edits) < 4*maxPointDeletes
 	}
-	lanes := []Place{{}}
+	places := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
-		lanes = append(lanes, p)
+		places = append(places, p)
 		return drop(change.EditDropLane, p, 0)
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, p := range lanes {
+	for _, p := range places {
 		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
 		if err != nil {
 			return nil, err
 		}
 	}
-	err = rp.store.Delayed(q, 0, 0, maxDueTime, func(due uint64, s Seq, _ []byte) bool {
+	err = rp.store.Delayed(q, 0, 0, lanes.MaxDueTime, func(due uint64, s Seq, _ []byte) bool {
 		return drop(change.EditDropMessage, Place{Kind: PlaceDelayed, N: due}, s)
 	})
 	if err != nil {

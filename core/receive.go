@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -29,10 +30,10 @@ type pick struct {
 }
 
 // demand returns what the dispatcher needs to know about a waiting receive.
-func (o *ReceiveOptions) demand() demand {
-	d := demand{selector: o.Selector, session: o.Owner != nil}
+func (o *ReceiveOptions) demand() lanes.Demand {
+	d := lanes.Demand{Selector: o.Selector, Session: o.Owner != nil}
 	if o.Consumer != nil {
-		d.holder = &o.Consumer.groups
+		d.Holder = &o.Consumer.groups
 	}
 	return d
 }
@@ -125,7 +126,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	defer q.longPolls.Add(-1)
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
-	w := &waiter{ch: make(chan struct{}, 1), want: o.Max, demand: o.demand()}
+	w := &lanes.Waiter{Signal: make(chan struct{}, 1), Want: o.Max, Demand: o.demand()}
 	woken := !q.park(o, w)
 	n := len(out)
 	for {
@@ -139,7 +140,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 				q.mu.Unlock()
 			}
 			over, err = q.await(ctx, w, timeout.C)
-			if err != nil || over && !w.woken {
+			if err != nil || over && !w.Woken {
 				return out, err
 			}
 			if err := o.client.authorize(access.Read, q.name); err != nil {
@@ -156,7 +157,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 			}
 		}
 		// If the wait is over but a wakeup arrived at the same time, receive once more without waiting again.
-		w.last = over
+		w.Last = over
 		out, err = q.receive(o, w, out)
 		if err != nil {
 			q.forwardWakeup(w)
@@ -170,11 +171,11 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 
 // await blocks until the waiter is woken or the receive must end, for example because ctx was canceled.
 //
-// If the receive must end, await returns over=true. The waiter has then been removed from its list, and w.woken reports
+// If the receive must end, await returns over=true. The waiter has then been removed from its list, and w.Woken reports
 // whether a wakeup arrived at the same time.
-func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) (over bool, err error) {
+func (q *queue) await(ctx context.Context, w *lanes.Waiter, timeout <-chan time.Time) (over bool, err error) {
 	select {
-	case <-w.ch:
+	case <-w.Signal:
 		return false, nil
 	case <-timeout:
 		q.unpark(w, nil)
@@ -190,38 +191,38 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 	case <-q.engine.life.draining:
 		if q.unpark(w, nil) {
 			q.forwardWakeup(w)
-			w.woken = false
+			w.Woken = false
 		}
 		return true, nil
 	}
 }
 
 // park adds w to its waiter list. It returns false if the caller should retry the receive instead.
-func (q *queue) park(o *ReceiveOptions, w *waiter) bool {
+func (q *queue) park(o *ReceiveOptions, w *lanes.Waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.deleted || q.evicted {
 		return false
 	}
-	list, available := q.dispatch.waitersOf(o.Selector, q.stickyConsumerLocked(o))
+	list, available := q.dispatch.WaitersOf(o.Selector, q.stickyConsumerLocked(o))
 	if list == nil || available {
 		return false
 	}
-	q.dispatch.waiters.park(list, w)
+	q.dispatch.Waiters.Park(list, w)
 	return true
 }
 
 // unpark removes w from its waiter list and reports whether w had already been woken. The subscriber a, which may be
 // nil, is the one that w receives for.
-func (q *queue) unpark(w *waiter, a *Attachment) bool {
+func (q *queue) unpark(w *lanes.Waiter, a *Attachment) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.use.touch(q, nil)
-	if w.woken {
+	if w.Woken {
 		return true
 	}
-	if w.parked {
-		w.list.remove(w)
+	if w.Parked {
+		w.List.Remove(w)
 	} else if a != nil {
 		a.standby = nil
 	}
@@ -229,14 +230,14 @@ func (q *queue) unpark(w *waiter, a *Attachment) bool {
 }
 
 // forwardWakeup wakes another waiter in place of w, which was woken but will not take the messages.
-func (q *queue) forwardWakeup(w *waiter) {
+func (q *queue) forwardWakeup(w *lanes.Waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.dispatch.forward(w)
+	q.dispatch.Forward(w)
 }
 
 // receive takes the available messages. If there are none and w is not nil, it adds w to the list of waiters.
-func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, error) {
+func (q *queue) receive(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) ([]Delivery, error) {
 	n := len(out)
 	for {
 		var again bool
@@ -249,18 +250,18 @@ func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Deliver
 	}
 }
 
-func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, bool, error) {
+func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) ([]Delivery, bool, error) {
 	e := q.engine
 	deadLetters := deadLetterTarget{q}.expected()
 	var buf [10]pick
 	q.mu.Lock()
-	q.dispatch.expireUnattended()
+	q.dispatch.ExpireUnattended()
 	if o.Watch != nil {
 		o.Watch.setReturning(q)
-		if w.parked { // the caller did not wait for the Watch to fire
-			w.list.remove(w)
+		if w.Parked { // the caller did not wait for the Watch to fire
+			w.List.Remove(w)
 		}
-		w.want, w.demand = o.Max, o.demand()
+		w.Want, w.Demand = o.Max, o.demand()
 	}
 	if ok, err := o.Attachment.admitLocked(q, o.Watch); !ok {
 		q.mu.Unlock()
@@ -273,21 +274,21 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == settings.KindStandard && q.lanes.available() && !q.lanes.admitLease() {
-			_ = e.budget.pool.Refuse() // increments the memory pool's Stats.Refused counter
+		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == settings.KindStandard && q.lanes.Available() && !q.lanes.AdmitLease() {
+			_ = e.budget.Pool.Refuse() // increments the memory pool's Stats.Refused counter
 			return out, false, ErrOverLimit
 		}
-		if list, _ := q.dispatch.waitersOf(o.Selector, q.stickyConsumerLocked(o)); w != nil && !w.last {
-			q.dispatch.forwardIfMoved(w, list)
-			q.dispatch.waiters.parkAgain(list, w)
+		if list, _ := q.dispatch.WaitersOf(o.Selector, q.stickyConsumerLocked(o)); w != nil && !w.Last {
+			q.dispatch.ForwardIfMoved(w, list)
+			q.dispatch.Waiters.ParkAgain(list, w)
 		}
-		q.dispatch.wakeSkipped()
+		q.dispatch.WakeSkipped()
 		return out, false, nil
 	}
 	commit, err := q.writePicksLocked(picks, o.Owner)
 	if err == nil {
-		q.dispatch.wakeNext(o.Selector, q.stickyConsumerLocked(o), w)
-		q.dispatch.wakeSkipped()
+		q.dispatch.WakeNext(o.Selector, q.stickyConsumerLocked(o), w)
+		q.dispatch.WakeSkipped()
 	}
 	q.mu.Unlock()
 	if err != nil {
@@ -308,16 +309,16 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 
 // findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
 // message or reaches the end of the queue.
-func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks []pick) ([]pick, []Seq, error) {
+func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, deadLetters bool, picks []pick) ([]pick, []Seq, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
 		}
 		q.use.touch(q, nil)
-		var v *selectorCursor
+		var v *lanes.SelectorCursor
 		if o.Selector != nil {
 			var err error
-			if v, err = q.dispatch.selectors.cursorFor(o.Selector); err != nil {
+			if v, err = q.dispatch.Selectors.CursorFor(o.Selector); err != nil {
 				return picks, nil, err
 			}
 		}
@@ -326,7 +327,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 		}
 		to := q.stickyConsumerLocked(o)
 		if limit == 0 {
-			limit = q.dispatch.fairShare(o.Max, o.Wait == 0 && o.Watch == nil, w)
+			limit = q.dispatch.FairShare(o.Max, o.Wait == 0 && o.Watch == nil, w)
 		}
 		picks, dead, need, page := q.chooseLocked(o, limit, v, to, deadLetters, picks)
 		if o.Owner != nil {
@@ -335,21 +336,21 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 		if limit < o.Max && len(picks) >= limit {
 			// The receive stopped at its fair share, so messages may remain. Set the flag that gets other waiters
 			// woken.
-			q.dispatch.waiters.wakeups.skipped = true
+			q.dispatch.Waiters.Wakeups.Skipped = true
 			if v != nil {
-				v.waiters.skipped = true
+				v.Waiters.Skipped = true
 			}
 		}
 		q.blockGroupsLocked(picks)
-		if len(picks) > 0 || len(dead) > 0 || need != needPage {
-			if len(picks)+len(dead) == 0 && need == noCredit {
+		if len(picks) > 0 || len(dead) > 0 || need != lanes.NeedPage {
+			if len(picks)+len(dead) == 0 && need == lanes.NoCredit {
 				return picks, dead, context.Canceled
 			}
 			return picks, dead, nil
 		}
-		err := q.pagerLocked().readMore(&page)
-		if err == nil && v == nil && page.l != nil {
-			err = q.pagerLocked().readAhead(o.Max, to)
+		err := q.pagerLocked().ReadMore(&page)
+		if err == nil && v == nil && page.Lane != nil {
+			err = q.pagerLocked().ReadAhead(o.Max, to)
 		}
 		if err != nil {
 			q.degradeLocked(err)
@@ -367,7 +368,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		// A redelivered message is usually not cached, so p.rec is nil. A memory queue always has the message in
+		// A redelivered message is usually not cached, so p.Record is nil. A memory queue always has the message in
 		// memory, so check p.requeued too.
 		returned := p.rec == nil || p.requeued
 		if p.rec == nil {
@@ -414,24 +415,24 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 func (q *queue) stillLeased(p *pick) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	_, le := q.leases.find(p.ref.Seq)
-	return q.journal.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
+	_, le := q.leases.Find(p.ref.Seq)
+	return q.journal.qid == p.ref.QID && le != nil && le.Nonce == p.state.Nonce && le.Status == lanes.LeaseInFlight
 }
 
 // prefetchLocked starts reading the lane's next page from storage in the background if the lane is running out of
 // cached messages.
-func (q *queue) prefetchLocked(l *lane) {
-	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.full(prefetchBelow, maxPrefetchBytes) ||
-		!q.lanes.budget.hasCapacity() {
+func (q *queue) prefetchLocked(l *lanes.Lane) {
+	if l.AtTail || l.Paging || l.Spill != 0 || l.Next > q.lanes.DurableTail || l.Window.Full(lanes.PrefetchBelow, lanes.MaxPrefetchBytes) ||
+		!q.lanes.Budget.HasCapacity() {
 		return
 	}
 	q.engine.life.background(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if q.deleted || q.evicted || l.win.bytes >= maxPrefetchBytes {
+		if q.deleted || q.evicted || l.Window.Bytes >= lanes.MaxPrefetchBytes {
 			return
 		}
-		if err := q.pagerLocked().fetch(l); err != nil {
+		if err := q.pagerLocked().Fetch(l); err != nil {
 			q.degradeLocked(err)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -130,7 +131,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 		}
 		after = max(after, d.batch)
 		if d.index >= 0 {
-			q.leases.slab[d.index].decided = true
+			q.leases.Slab[d.index].Decided = true
 			decisions = append(decisions, d)
 			wrote++
 		}
@@ -142,14 +143,14 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 		}
 	}
 	if wrote > 0 {
-		q.armLocked()
-		if q.lanes.available() {
-			q.dispatch.wake(wrote)
+		q.ArmLocked()
+		if q.lanes.Available() {
+			q.dispatch.Wake(wrote)
 		}
 	} else {
 		done = e.seq.commitOf(after)
 	}
-	q.dispatch.selectors.liftLimit()
+	q.dispatch.Selectors.LiftLimit()
 	if done == nil || async == nil {
 		return errs, done, nil
 	}
@@ -186,7 +187,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt from
 	// Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
 	needsLease := s.Action > SettleExtend || s.Action == SettleExtend && r.Receives == 0
-	i, err := q.pagerLocked().leaseOf(&r, needsLease)
+	i, err := q.pagerLocked().LeaseOf(&r, needsLease)
 	if err != nil {
 		return none, err
 	}
@@ -196,13 +197,13 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrNoMessage
 	}
-	le := &q.leases.slab[i]
-	if le.decided {
+	le := &q.leases.Slab[i]
+	if le.Decided {
 		return none, errDecided
 	}
-	if le.status == leaseDeleting {
+	if le.Status == lanes.LeaseDeleting {
 		if s.Action == SettleDelete {
-			return decision{index: -1, batch: le.batch}, nil
+			return decision{index: -1, batch: le.Batch}, nil
 		}
 		return none, ErrNoMessage
 	}
@@ -210,8 +211,8 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	//
 	// Normally, the receipt and the lease then have the same receive count. But if a crash lost the delivery record,
 	// the lease's count is too low, so also accept a receipt with a higher count.
-	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
-	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
+	newest := r.Receives > le.Receives || r.Receives == le.Receives && r.Nonce == le.Nonce
+	if q.lanes.Fifo() && (!newest || !le.Held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
@@ -220,7 +221,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrReceiptExpired
 	}
-	if s.Action != SettleDelete && s.Action != SettleExtend && le.status != leaseInFlight {
+	if s.Action != SettleDelete && s.Action != SettleExtend && le.Status != lanes.LeaseInFlight {
 		return none, ErrNotInFlight
 	}
 	return q.decideLeaseLocked(s, i, dlq)
@@ -245,11 +246,11 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 // while the configured dead-letter queue is unusable. In that case, the decision is to requeue the message instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
-	le := &q.leases.slab[i]
+	le := &q.leases.Slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
 	// size and, for observers, its ID. Dead-lettering needs the whole message.
-	if (le.size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action.mayDeadLetter() {
+	if (le.Size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action.mayDeadLetter() {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err
@@ -261,13 +262,13 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		// A message may stay invisible for at most 12 hours after it was received. Allow one extra minute, so that a
 		// client can ask for the full 12 hours right after the receive. An extension counts from now, so that request
 		// would otherwise always fail.
-		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
+		if le.ReceivedAt != 0 && d.until > le.ReceivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}
-		d.until += policy.DelayAfterTimeout(le.failures)
+		d.until += policy.DelayAfterTimeout(le.Failures)
 	case SettleReject:
-		failures := le.failures
-		if le.session != nil {
+		failures := le.Failures
+		if le.Session != nil {
 			failures++
 		}
 		if policy.Exhausted(failures) {
@@ -313,41 +314,41 @@ func (q *queue) holdsLocked(s *Settlement) bool {
 	if err != nil || r.Ref.QID != q.journal.qid {
 		return false
 	}
-	_, le := q.leases.find(r.Ref.Seq)
-	return le != nil && le.receives == r.Receives && le.nonce == r.Nonce && le.held(q.engine.clock.Now())
+	_, le := q.leases.Find(r.Ref.Seq)
+	return le != nil && le.Receives == r.Receives && le.Nonce == r.Nonce && le.Held(q.engine.clock.Now())
 }
 
 // readLocked returns the encoded message that lease le refers to.
-func (q *queue) readLocked(le *lease) ([]byte, error) {
+func (q *queue) readLocked(le *lanes.Lease) ([]byte, error) {
 	if q.memory != nil {
-		return q.memory.leased[le.seq], nil
+		return q.memory.Leased[le.Seq], nil
 	}
-	return q.pagerLocked().read(le)
+	return q.pagerLocked().Read(le)
 }
 
 // recordOfLocked returns message c in encoded form, reading it from storage if necessary.
-func (q *queue) recordOfLocked(c *candidate) ([]byte, error) {
-	if c.index < 0 {
-		return c.e.rec, nil
+func (q *queue) recordOfLocked(c *lanes.Candidate) ([]byte, error) {
+	if c.Index < 0 {
+		return c.Entry.Record, nil
 	}
-	return q.readLocked(&q.leases.slab[c.index])
+	return q.readLocked(&q.leases.Slab[c.Index])
 }
 
 // markDeletingLocked marks the message of lease i as deleted. The lease stays in memory until the deletion is durable.
 func (q *queue) markDeletingLocked(i int32) {
 	q.detachLocked(i)
-	q.leases.slab[i].status = leaseDeleting
+	q.leases.Slab[i].Status = lanes.LeaseDeleting
 }
 
 // detachLocked prepares lease i for a change of status. It stops tracking the lease's deadline, stops counting the
 // lease under its old status, and removes it from its session. The caller must set the new status.
 func (q *queue) detachLocked(i int32) {
-	le := &q.leases.slab[i]
-	q.leases.unschedule(i)
-	if !q.leases.unhold(le) && le.status == leaseReturned {
-		q.lanes.unreturn(le.lane)
+	le := &q.leases.Slab[i]
+	q.leases.Unschedule(i)
+	if !q.leases.Unhold(le) && le.Status == lanes.LeaseReturned {
+		q.lanes.Unreturn(le.Lane)
 	}
-	le.leaveSession()
+	le.LeaveSession()
 }
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.
@@ -357,16 +358,16 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 	}
 	for i := range decisions {
 		d := &decisions[i]
-		le := &q.leases.slab[d.index]
-		le.decided = false
-		l := le.lane // save the lane, because the code below may free the lease
+		le := &q.leases.Slab[d.index]
+		le.Decided = false
+		l := le.Lane // save the lane, because the code below may free the lease
 		switch {
 		case d.action == SettleDelete:
 			q.markDeletingLocked(d.index)
 			q.meter.acknowledged.Add(1)
 			q.engine.recordEvent(batch, EventDeleted, q.name, d.rec)
 			q.journal.putDrop(batch, le)
-			q.leases.releaseCursor(le)
+			q.leases.ReleaseCursor(le)
 		case d.dead != DeadLetterNone:
 			q.markDeletingLocked(d.index)
 			q.deadLetterLocked(batch, le, d.rec, d.to, d.dead, d.cause)
@@ -380,28 +381,28 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 
 // applyReturnLocked applies a settlement that keeps the message in the queue. It either extends the visibility timeout
 // or requeues the message, possibly after a delay.
-func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
+func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lanes.Lease) {
 	now := q.engine.clock.Now()
-	session := le.session != nil
+	session := le.Session != nil
 	if d.action == SettleReject && session {
-		le.failures++
+		le.Failures++
 	}
 	if d.action == SettleUnseen {
-		le.undoReceive()
+		le.UndoReceive()
 	}
 	if d.action == SettleExtend && d.until > now {
 		q.detachLocked(d.index)
-		q.leases.hold(le, leaseInFlight)
-		q.lanes.blockGroup(le)
-		q.leases.schedule(d.index, d.until)
-		q.journal.putState(batch, le, le.state())
+		q.leases.Hold(le, lanes.LeaseInFlight)
+		q.lanes.BlockGroup(le)
+		q.leases.Schedule(d.index, d.until)
+		q.journal.putState(batch, le, le.State())
 		return
 	}
 	q.detachLocked(d.index)
-	q.journal.putState(batch, le, le.stateAt(d.until))
+	q.journal.putState(batch, le, le.StateAt(d.until))
 	if d.until > now {
-		q.leases.hold(le, leaseHidden)
-		q.leases.schedule(d.index, d.until)
+		q.leases.Hold(le, lanes.LeaseHidden)
+		q.leases.Schedule(d.index, d.until)
 		return
 	}
 	q.returnLeaseLocked(d.index)

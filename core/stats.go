@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
 )
 
 // Stats loads a queue and returns its counters. The counters include operations that are not committed yet. To count
@@ -26,8 +27,8 @@ func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 		}
 		st = QueueStats{
 			Messages: q.journal.state.Messages, Bytes: q.journal.state.Bytes,
-			InFlight: q.leases.held(), Delayed: delayed,
-			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.parked(), Arrived: q.journal.state.Ordinal,
+			InFlight: q.leases.Held(), Delayed: delayed,
+			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Arrived: q.journal.state.Ordinal,
 		}
 		st.Ready = max(st.Messages-st.InFlight-st.Delayed, 0)
 		return nil
@@ -108,20 +109,20 @@ func (e *Engine) countRefused(parts []queueOps) {
 
 // countDelayedLocked counts the messages that are not due yet.
 func (q *queue) countDelayedLocked() (int64, error) {
-	if q.lanes.fifo() {
+	if q.lanes.Fifo() {
 		return q.countFIFODelayedLocked()
 	}
-	d := q.lanes.due
-	n := d.count - int64(d.win.len()-d.win.holes)
-	if !d.unread || n <= 0 {
+	d := q.lanes.Due
+	n := d.Count - int64(d.Window.Len()-d.Window.Holes)
+	if !d.Unread || n <= 0 {
 		return max(n, 0), nil
 	}
 	counted := 0
-	err := q.engine.store.Delayed(q.journal.qid, d.due, d.seq, d.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
-		if !q.leases.has(s) {
+	err := q.engine.store.Delayed(q.journal.qid, d.Due, d.Seq, d.End(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
+		if !q.leases.Has(s) {
 			counted++
 		}
-		return counted < maxDelayedCount
+		return counted < lanes.MaxDelayedCount
 	})
 	return max(n-int64(counted), 0), err
 }

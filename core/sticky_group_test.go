@@ -485,7 +485,7 @@ func (c *consumerPool) number(d *core.Delivery) (group string, n int) {
 
 // checkDelivery checks that the delivered message was not already in flight or deleted.
 //
-// If all workers use sticky groups (c.plain is false), it also checks that each message group is delivered in order, to
+// If all workers use sticky groups (c.Plain is false), it also checks that each message group is delivered in order, to
 // one consumer at a time.
 func (c *consumerPool) checkDelivery(m *member, d *core.Delivery) {
 	group, n := c.number(d)

@@ -110,7 +110,7 @@ func encodeScheduled(p *TopicPublish) Attribute {
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
 }
 
-// decode rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
+// decode rebuilds the original topic publish from a message that scheduler.Hold stored. It returns nil if something
 // else put the message in the scheduler's queue.
 func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	e := s.client.engine

@@ -1,8 +1,10 @@
 package core
 
+import "github.com/leasemq/broker/core/internal/lanes"
+
 // Watch waits for messages with a callback instead of a blocked goroutine. See ReceiveOptions.Watch.
 type Watch struct {
-	w waiter
+	w lanes.Waiter
 	q *queue // queue on which the watch is waiting, or on which it last fired
 
 	attachment *Attachment // subscriber of the latest receive, or nil
@@ -17,11 +19,11 @@ type Watch struct {
 // receive again without waiting for the callback.
 //
 // The callback runs with engine locks held. It must not block or call the engine.
-func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
+func NewWatch(ready func()) *Watch { return &Watch{w: lanes.Waiter{Ready: ready}} }
 
 // Wake runs the callback. A Router calls it when a message may be available on another shard, so the callback of such a
 // Watch can run several times per receive.
-func (w *Watch) Wake() { w.w.ready() }
+func (w *Watch) Wake() { w.w.Ready() }
 
 // Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.
 // Cancel must not be called during a receive that uses w.
@@ -40,7 +42,7 @@ func (w *Watch) cancelLocal() {
 		if q.unpark(&w.w, w.attachment) {
 			q.forwardWakeup(&w.w)
 		}
-		w.w.woken = false
+		w.w.Woken = false
 	}
 }
 
@@ -58,11 +60,11 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 		w.setReturning(nil)
 	}
 	switch {
-	case err != nil && w.w.woken:
+	case err != nil && w.w.Woken:
 		q.forwardWakeup(&w.w)
 		fallthrough
 	case err != nil, len(out) > n:
-		w.q, w.w.woken = nil, false
+		w.q, w.w.Woken = nil, false
 	}
 	return out, err
 }
@@ -74,9 +76,9 @@ func (w *Watch) setReturning(q *queue) {
 		return
 	}
 	if w.returning != nil {
-		w.returning.dispatch.returning.Add(-1)
+		w.returning.dispatch.Returning.Add(-1)
 	}
 	if w.returning = q; q != nil {
-		q.dispatch.returning.Add(1)
+		q.dispatch.Returning.Add(1)
 	}
 }

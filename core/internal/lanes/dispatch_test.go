@@ -1,4 +1,4 @@
-package core
+package lanes
 
 import (
 	"log/slog"
@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
@@ -15,52 +16,52 @@ import (
 
 type noTimer struct{}
 
-func (noTimer) armLocked()               {}
-func (noTimer) scheduleExpiryNowLocked() {}
+func (noTimer) ArmLocked()               {}
+func (noTimer) ScheduleExpiryNowLocked() {}
 
 // newTestDispatcher returns an empty dispatcher without a queue, an engine or storage.
-func newTestDispatcher(kind settings.QueueKind) *dispatcher {
-	lanes := &laneSet{cfg: &settings.QueueConfig{Kind: kind}, leases: new(leaseTable), budget: new(memoryBudget), timer: noTimer{}}
-	dp := new(dispatcher)
-	dp.init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
-	dp.reset(&record.QueueState{})
-	lanes.tail.atTail = true
+func newTestDispatcher(kind settings.QueueKind) *Dispatcher {
+	lanes := &Set{Config: &settings.QueueConfig{Kind: kind}, Leases: new(LeaseTable), Budget: new(Budget), Timer: noTimer{}}
+	dp := new(Dispatcher)
+	dp.Init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
+	dp.Reset(&record.QueueState{})
+	lanes.Tail.AtTail = true
 	return dp
 }
 
 // addMessage adds a message to a group without making it durable.
-func addMessage(dp *dispatcher, s Seq, group string) *lane {
-	var place Place
+func addMessage(dp *Dispatcher, s change.Seq, group string) *Lane {
+	var place change.Place
 	if group != "" {
-		place = Place{Kind: PlaceGroup, N: settings.GroupHash(group)}
+		place = change.Place{Kind: change.PlaceGroup, N: settings.GroupHash(group)}
 	}
-	return dp.add(place, s, message.AppendRecord(nil, &Message{Group: group}, MessageID{}, 0, 0, 0), true)
+	return dp.Add(place, s, message.AppendRecord(nil, &message.Message{Group: group}, message.ID{}, 0, 0, 0), true)
 }
 
 // addDurable adds one durable message per group, with consecutive sequence numbers.
-func addDurable(dp *dispatcher, groups ...string) {
+func addDurable(dp *Dispatcher, groups ...string) {
 	for _, group := range groups {
-		old := dp.lanes.durableTail
+		old := dp.lanes.DurableTail
 		l := addMessage(dp, old+1, group)
-		dp.lanes.durableTail++
-		dp.selectors.onDurable([]*lane{l}, old)
-		dp.schedule(l)
+		dp.lanes.DurableTail++
+		dp.Selectors.OnDurable([]*Lane{l}, old)
+		dp.Schedule(l)
 	}
 }
 
 // wantTaken takes every message available to the consumer and compares the sequence numbers with want. The groups
 // argument limits how many unassigned message groups the consumer may claim.
-func wantTaken(t *testing.T, dp *dispatcher, to *groupHolder, groups int, want ...Seq) {
+func wantTaken(t *testing.T, dp *Dispatcher, to *GroupHolder, groups int, want ...change.Seq) {
 	t.Helper()
-	var got []Seq
+	var got []change.Seq
 	for {
-		c, result := dp.next(0, to, fairShare{groups: groups, rest: 1})
-		if result != foundOne {
+		c, result := dp.Next(0, to, FairShare{Groups: groups, Rest: 1})
+		if result != FoundOne {
 			break
 		}
-		got = append(got, dp.lanes.leases.seqOf(&c))
-		dp.take(&c)
-		if dp.rotate(&c, to, true) {
+		got = append(got, dp.lanes.Leases.seqOf(&c))
+		dp.Take(&c)
+		if dp.Rotate(&c, to, true) {
 			groups--
 		}
 	}
@@ -70,7 +71,7 @@ func wantTaken(t *testing.T, dp *dispatcher, to *groupHolder, groups int, want .
 }
 
 func TestDispatcherGroupOrder(t *testing.T) {
-	for kind, want := range map[settings.QueueKind][]Seq{settings.KindStandard: {1, 4, 2, 3}, settings.KindFIFO: {1, 2, 3, 4}} {
+	for kind, want := range map[settings.QueueKind][]change.Seq{settings.KindStandard: {1, 4, 2, 3}, settings.KindFIFO: {1, 2, 3, 4}} {
 		dp := newTestDispatcher(kind)
 		addDurable(dp, "a", "a", "a", "b")
 		wantTaken(t, dp, nil, 0, want...)
@@ -82,72 +83,72 @@ func TestDispatcherHidesUncommittedMessages(t *testing.T) {
 	addDurable(dp, "")
 	addMessage(dp, 2, "")
 	wantTaken(t, dp, nil, 0, 1)
-	dp.lanes.durableTail = 2
+	dp.lanes.DurableTail = 2
 	wantTaken(t, dp, nil, 0, 2)
 }
 
 func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
 	dp := newTestDispatcher(settings.KindFIFO)
 	addDurable(dp, "a")
-	place := dp.lanes.ring[0].place
+	place := dp.lanes.Ring[0].Place
 	wantTaken(t, dp, nil, 0, 1)
-	dp.restore(Ref{Place: place, Seq: 1}, MessageState{VisibleAt: 1000}, 0)
-	_, le := dp.lanes.leases.find(1)
-	le.status = leaseDeleting
+	dp.Restore(change.Ref{Place: place, Seq: 1}, change.MessageState{VisibleAt: 1000}, 0)
+	_, le := dp.lanes.Leases.Find(1)
+	le.Status = LeaseDeleting
 	addDurable(dp, "a", "b")
 	wantTaken(t, dp, nil, 0, 3)
-	dp.forget(1)
+	dp.Forget(1)
 	wantTaken(t, dp, nil, 0, 2)
 }
 
 func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
 	dp := newTestDispatcher(settings.KindStandard)
-	first, second := new(groupHolder), new(groupHolder)
-	dp.joinGroups(first)
-	dp.joinGroups(second)
+	first, second := new(GroupHolder), new(GroupHolder)
+	dp.JoinGroups(first)
+	dp.JoinGroups(second)
 	addDurable(dp, "a", "b")
-	wantTaken(t, dp, first, dp.sticky.share(), 1)
+	wantTaken(t, dp, first, dp.Sticky.Share(), 1)
 	addDurable(dp, "a")
 	wantTaken(t, dp, second, 10, 2)
-	dp.leaveGroups(first)
+	dp.LeaveGroups(first)
 	wantTaken(t, dp, second, 10, 3)
 }
 
-// laneStore is a fake Store that holds empty messages with sequence numbers from 1 to laneStore.last.
+// laneStore is a fake Store that holds empty messages with sequence numbers from 1 to laneStore.Last.
 type laneStore struct {
-	Store
-	last       Seq
+	change.Store
+	last       change.Seq
 	duringRead func()
 }
 
-func (s laneStore) Messages(_ QID, _ Place, from, to Seq, visit func(Seq, []byte) bool) error {
+func (s laneStore) Messages(_ change.QID, _ change.Place, from, to change.Seq, visit func(change.Seq, []byte) bool) error {
 	if s.duringRead != nil {
 		s.duringRead()
 	}
-	rec := message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0)
+	rec := message.AppendRecord(nil, &message.Message{}, message.ID{}, 0, 0, 0)
 	for seq := max(from, 1); seq < to && seq <= s.last && visit(seq, rec); seq++ {
 	}
 	return nil
 }
 
-func newTestPager(dp *dispatcher, store Store) *pager {
+func newTestPager(dp *Dispatcher, store change.Store) *Pager {
 	mu := new(sync.Mutex)
 	mu.Lock()
-	return &pager{store: store, lanes: dp.lanes, dispatch: dp, paged: sync.Cond{L: mu}}
+	return &Pager{Store: store, Lanes: dp.lanes, Dispatch: dp, Paged: sync.Cond{L: mu}}
 }
 
 func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
 	dp := newTestDispatcher(settings.KindStandard)
-	dp.lanes.durableTail = 3
-	dp.reset(&record.QueueState{})
-	_, le := dp.lanes.leases.restore(Ref{Seq: 2}, dp.lanes.tail, MessageState{})
-	le.status = leaseDeleting
-	pg := newTestPager(dp, laneStore{last: 4, duringRead: func() { dp.forget(2) }})
-	if err := pg.fetch(dp.lanes.tail); err != nil {
+	dp.lanes.DurableTail = 3
+	dp.Reset(&record.QueueState{})
+	_, le := dp.lanes.Leases.restore(change.Ref{Seq: 2}, dp.lanes.Tail, change.MessageState{})
+	le.Status = LeaseDeleting
+	pg := newTestPager(dp, laneStore{last: 4, duringRead: func() { dp.Forget(2) }})
+	if err := pg.Fetch(dp.lanes.Tail); err != nil {
 		t.Fatal(err)
 	}
 	wantTaken(t, dp, nil, 0, 1, 3)
-	if n := dp.lanes.budget.windowBytes.Load(); n != 0 {
+	if n := dp.lanes.Budget.WindowBytes.Load(); n != 0 {
 		t.Errorf("%d bytes remain cached, want 0", n)
 	}
 }
@@ -158,36 +159,36 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cursor, err := dp.selectors.cursorFor(sel)
+	cursor, err := dp.Selectors.CursorFor(sel)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// The test queue has no stored messages, so mark the cursor's initial scan of storage as finished.
-	cursor.due.behind, cursor.lanes[dp.lanes.tail].behind = false, false
-	w := parkWaiter(&dp.waiters, &cursor.waiters, 1)
-	if addDurable(dp, "a"); w.woken {
+	cursor.Due.Behind, cursor.Lanes[dp.lanes.Tail].Behind = false, false
+	w := parkWaiter(&dp.Waiters, &cursor.Waiters, 1)
+	if addDurable(dp, "a"); w.Woken {
 		t.Fatal("the waiting receive was woken by a message that does not match its selector")
 	}
 	addDurable(dp, "b", "a")
-	c, result := dp.selectors.next(cursor, 0)
-	if !w.woken || result != foundOne || c.e.seq != 2 {
-		t.Fatalf("woken = %v, result = %v, message = %d; want a wakeup for message 2", w.woken, result, c.e.seq)
+	c, result := dp.Selectors.Next(cursor, 0)
+	if !w.Woken || result != FoundOne || c.Entry.Seq != 2 {
+		t.Fatalf("woken = %v, result = %v, message = %d; want a wakeup for message 2", w.Woken, result, c.Entry.Seq)
 	}
-	dp.take(&c)
+	dp.Take(&c)
 	wantTaken(t, dp, nil, 0, 1, 3)
 }
 
-func parkWaiter(wq *waitQueue, list *waiterList, want int) *waiter {
-	w := &waiter{ready: func() {}, want: want}
-	wq.park(list, w)
+func parkWaiter(wq *waitQueue, list *waiterList, want int) *Waiter {
+	w := &Waiter{Ready: func() {}, Want: want}
+	wq.Park(list, w)
 	return w
 }
 
 func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
 	for n, want := range map[int][3]int{2: {1, 1, 0}, 8: {1, 4, 3}, 99: {1, 10, 10}} {
 		wq := new(waitQueue)
-		a, b, c := parkWaiter(wq, &wq.plain, 1), parkWaiter(wq, &wq.sticky, 10), parkWaiter(wq, &wq.plain, 10)
-		wq.signal(n, &wq.plain, &wq.sticky)
+		a, b, c := parkWaiter(wq, &wq.Plain, 1), parkWaiter(wq, &wq.Sticky, 10), parkWaiter(wq, &wq.Plain, 10)
+		wq.signal(n, &wq.Plain, &wq.Sticky)
 		if got := [3]int{a.reserved, b.reserved, c.reserved}; got != want {
 			t.Errorf("with %d messages available, the three waiters reserved %v, want %v", n, got, want)
 		}
@@ -195,15 +196,15 @@ func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
 }
 
 func TestLeaseTableExpiresInDeadlineOrder(t *testing.T) {
-	table := newLeaseTable()
+	table := NewLeaseTable()
 	for s, deadline := range []int64{300, 100, 200, 50, 60} {
-		i, _ := table.add(Seq(s))
-		table.schedule(i, deadline)
+		i, _ := table.Add(change.Seq(s))
+		table.Schedule(i, deadline)
 	}
-	table.schedule(3, 1000)
-	table.remove(4)
+	table.Schedule(3, 1000)
+	table.Remove(4)
 	for _, want := range []int32{1, 2, 0, -1} {
-		if got := table.expire(999); got != want {
+		if got := table.Expire(999); got != want {
 			t.Fatalf("expire returned lease index %d, want %d", got, want)
 		}
 	}
@@ -214,18 +215,18 @@ func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
 	d.add(1, 50)
 	d.add(2, 70)
 	for batch, want := range []uint64{50, 70, 101} {
-		if d.durable(uint64(batch)); d.end(100) != want {
-			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.end(100), want)
+		if d.Durable(uint64(batch)); d.End(100) != want {
+			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.End(100), want)
 		}
 	}
 }
 
 func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
 	notified := 0
-	m := memoryBuffer{onOverflow: func() { notified++ }}
+	m := MemoryBuffer{onOverflow: func() { notified++ }}
 	cfg := &settings.QueueConfig{MaxMessages: 2, Overflow: settings.OverflowClose}
 	for i, n := range []int{2, 3, 1} {
-		if got := m.rejects(cfg, &record.QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
+		if got := m.Rejects(cfg, &record.QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
 			t.Errorf("publish %d: rejected = %v with %d onOverflow calls, want %v with %d", i, got, notified, i > 0, min(i, 1))
 		}
 	}

@@ -1,4 +1,4 @@
-package core
+package lanes
 
 import (
 	"maps"
@@ -13,10 +13,10 @@ import (
 func TestLeaseIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex
-		want := make(map[Seq]int32)
+		want := make(map[change.Seq]int32)
 		base := change.MakeSeq(3)
 		for i := range int32(rapid.IntRange(1, 200).Draw(t, "steps")) {
-			s := Seq(rapid.IntRange(0, 40).Draw(t, "seq"))
+			s := change.Seq(rapid.IntRange(0, 40).Draw(t, "seq"))
 			if rapid.Bool().Draw(t, "far") {
 				s = base + s*1000
 			}
@@ -30,7 +30,7 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 				x.put(s, i)
 				want[s] = i
 			}
-			if got := maps.Collect(x.each()); !maps.Equal(got, want) || x.n != len(want) {
+			if got := maps.Collect(x.Each()); !maps.Equal(got, want) || x.n != len(want) {
 				t.Fatalf("the index reports %d entries and holds %v, want %v", x.n, got, want)
 			}
 		}

@@ -1,39 +1,40 @@
-package core
+package lanes
 
 import (
 	"slices"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 )
 
 // delayedLane holds a queue's delayed messages in due-time order. A message that becomes due is delivered from here
 // without moving to another lane. Only the earliest due time needs a timer.
 type delayedLane struct {
-	cursor position // every message before this position has a delivery record or is deleted
-	count  int64    // number of stored messages that have never been received
+	Cursor Position // every message before this position has a delivery record or is deleted
+	Count  int64    // number of stored messages that have never been received
 
-	win window // due messages, in order
+	Window window // due messages, in order
 
 	// The next page read starts at the position given by the two fields due and seq.
-	due    uint64
-	seq    Seq
-	unread bool // storage may hold due messages that have not been loaded into the window
+	Due    uint64
+	Seq    change.Seq
+	Unread bool // storage may hold due messages that have not been loaded into the window
 
-	next    uint64       // earliest known time at which another message becomes due; 0 if none
+	Next    uint64       // earliest known time at which another message becomes due; 0 if none
 	pending []pendingDue // commit batches that add delayed messages and are not durable yet
 
-	returned    minHeap[Seq]
-	numReturned int
+	Returned    minHeap[change.Seq]
+	NumReturned int
 
-	paging        bool // a page read is in progress
+	Paging        bool // a page read is in progress
 	dueDuringRead bool // a message became due during the read and may be missing from the page
 	// deleted lists the messages that were deleted while a read from storage was in progress. The result of that read
 	// may still include them.
-	deleted []Seq
+	deleted []change.Seq
 }
 
-// maxDueTime is the largest due time that storage can encode.
-const maxDueTime = 1<<48 - 1
+// MaxDueTime is the largest due time that storage can encode.
+const MaxDueTime = 1<<48 - 1
 
 // pendingDue describes a commit batch that contains delayed messages and is not durable yet. It holds the earliest time
 // at which one of those messages is due.
@@ -45,15 +46,15 @@ type pendingDue struct {
 // delayedHead is a FIFO lane and the time at which its first message becomes ready.
 type delayedHead struct {
 	at  int64
-	seq Seq // first message of the lane
-	l   *lane
+	seq change.Seq // first message of the lane
+	l   *Lane
 }
 
 func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == o.at && s.seq < o.seq }
 
 // add registers a delayed message that was published in commit batch n.
 func (d *delayedLane) add(n, due uint64) {
-	d.count++
+	d.Count++
 	if k := len(d.pending); k > 0 && d.pending[k-1].batch == n {
 		d.pending[k-1].due = min(d.pending[k-1].due, due)
 		return
@@ -61,21 +62,21 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable is called when batch n becomes durable. It lowers d.next, the next due time, if a delayed message in batch n
+// Durable is called when batch n becomes durable. It lowers d.Next, the next due time, if a delayed message in batch n
 // or an earlier batch is due sooner.
-func (d *delayedLane) durable(n uint64) {
+func (d *delayedLane) Durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
-		d.next = clock.Earliest(d.next, d.pending[0].due)
+		d.Next = clock.Earliest(d.Next, d.pending[0].due)
 		d.pending = slices.Delete(d.pending, 0, 1)
 	}
 }
 
-// end returns the upper bound (exclusive) on the due times that may be read from storage.
+// End returns the upper bound (exclusive) on the due times that may be read from storage.
 //
 // A read normally covers everything that is due by now, but it must stop before the due time of any uncommitted
 // message. Such a message is not in storage yet. If the read position moved past its due time, the message would never
 // be found, because the position never moves back.
-func (d *delayedLane) end(now int64) uint64 {
+func (d *delayedLane) End(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {
 		end = min(end, p.due)
@@ -85,11 +86,11 @@ func (d *delayedLane) end(now int64) uint64 {
 
 // trim removes already taken entries from the front of the window and advances the cursor past them.
 func (d *delayedLane) trim() {
-	for d.win.startsWithHole() {
-		e := d.win.pop()
-		d.cursor = position{e.due, e.seq + 1}
+	for d.Window.startsWithHole() {
+		e := d.Window.pop()
+		d.Cursor = Position{e.Due, e.Seq + 1}
 	}
 }
 
 // available reports whether a delayed message may be ready.
-func (d *delayedLane) available() bool { return d.numReturned > 0 || d.win.len() > 0 || d.unread }
+func (d *delayedLane) available() bool { return d.NumReturned > 0 || d.Window.Len() > 0 || d.Unread }

@@ -1,9 +1,10 @@
-package core
+package lanes
 
 import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -16,9 +17,9 @@ func TestManyGroupsWakeAtOnce(t *testing.T) {
 	go func() {
 		defer close(awake)
 		for i := range groups {
-			dp.lanes.sleep(&lane{place: Place{Kind: PlaceGroup, N: uint64(i)}, atTail: true, count: 1}, Seq(i), int64(i*7919%groups))
+			dp.lanes.sleep(&Lane{Place: change.Place{Kind: change.PlaceGroup, N: uint64(i)}, AtTail: true, Count: 1}, change.Seq(i), int64(i*7919%groups))
 		}
-		dp.advance(groups)
+		dp.Advance(groups)
 	}()
 	select {
 	case <-awake:

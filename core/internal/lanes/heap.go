@@ -1,4 +1,4 @@
-package core
+package lanes
 
 // minHeap is a binary min-heap. Every push and pop on one heap must use the same comparison function.
 type minHeap[T any] []T

@@ -1,0 +1,338 @@
+package lanes
+
+import (
+	"math"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// Dispatcher decides which message is delivered next and which receiver is woken for it. It works only in memory.
+//
+// Three structures help it find a ready message: the round-robin list of lanes (the ring), the assignment of sticky
+// groups to consumers, and each selector's known matches. The dispatcher updates them whenever a lane changes.
+type Dispatcher struct {
+	lanes *Set
+	clock *clock.Clock
+
+	Waiters   waitQueue
+	Selectors selectorSet
+	Sticky    *stickyGroups // nil unless the queue has a sticky Consumer
+	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
+	// messages. See Dispatcher.Next.
+	skipPoison bool
+	// Returning counts the consumers that are between two receives and have credit for more messages. They count as
+	// ready although they are not waiting; see Watch.setReturning.
+	Returning atomic.Int32
+	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
+	emptied int
+}
+
+func (dp *Dispatcher) Init(lanes *Set, clk *clock.Clock) {
+	dp.lanes, dp.clock = lanes, clk
+	dp.Selectors = selectorSet{lanes: lanes, waiters: &dp.Waiters, clock: clk}
+}
+
+// Reset discards all message state and restarts from the cursors in st. Waiting receivers keep waiting.
+func (dp *Dispatcher) Reset(st *record.QueueState) {
+	dp.lanes.Reset(st)
+	dp.Selectors.Reset()
+	dp.Sticky.reset()
+}
+
+// Add appends a new message to the lane at p and returns the lane. The keep argument says whether the lane may cache
+// the encoded message rec in memory.
+func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte, keep bool) *Lane {
+	l := dp.lanes.Tail
+	if p.Kind != change.PlaceTail {
+		if l = dp.lanes.ByPlace[p]; l == nil {
+			l = dp.EnsureLane(p, record.Lane{Cursor: s}, true)
+			if len(dp.lanes.ByPlace) == 1 {
+				dp.Schedule(dp.lanes.Tail)
+			}
+		}
+		l.Count++
+	}
+	l.add(s, rec, keep)
+	return l
+}
+
+// EnsureLane returns the lane at p, creating it with state ls if needed. Pass fresh=true if the lane has no messages in
+// storage, so that a new lane does not try to read any.
+func (dp *Dispatcher) EnsureLane(p change.Place, ls record.Lane, fresh bool) *Lane {
+	if p.Kind == change.PlaceTail {
+		return dp.lanes.Tail
+	}
+	if l := dp.lanes.ByPlace[p]; l != nil {
+		return l
+	}
+	l := dp.lanes.newLane(p, ls)
+	l.AtTail = fresh
+	if dp.lanes.ByPlace == nil {
+		dp.lanes.ByPlace = make(map[change.Place]*Lane)
+	}
+	dp.lanes.ByPlace[p] = l
+	dp.lanes.countGroups(len(dp.lanes.ByPlace))
+	dp.Sticky.restoreHolder(l)
+	return l
+}
+
+// Restore rebuilds a lease from its delivery record while the queue loads.
+func (dp *Dispatcher) Restore(r change.Ref, ms change.MessageState, now int64) {
+	l := dp.lanes.Get(r.Place)
+	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
+	// To save memory, skip loading this lease if the lane already holds too many messages that await redelivery. The
+	// lease is read from storage later.
+	//
+	// Skipping is safe only if the lane's cursor has passed the message. Otherwise the cursor would reach the message,
+	// find no lease in memory, and deliver the message as new.
+	if ready && l != nil && r.Seq < l.Pos && (l.Spill != 0 || int64(l.NumReturned) >= dp.lanes.Budget.ReturnedMax.Load()) {
+		if l.Spill == 0 {
+			l.Spill = r.Seq
+		}
+		return
+	}
+	i, le := dp.lanes.Leases.restore(r, l, ms)
+	if ready {
+		dp.Requeue(le)
+		return
+	}
+	dp.lanes.Leases.Hold(le, LeaseInFlight)
+	dp.lanes.BlockGroup(le)
+	dp.lanes.Leases.Schedule(i, ms.VisibleAt)
+}
+
+// adopt is called when a client presents a receipt whose lease is not in memory. It rebuilds the lease, marks the
+// message as ready and returns the lease's index.
+//
+// If recorded is true, the receive counts come from the delivery record st. Otherwise they come from the receipt.
+func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.MessageState, recorded bool) int32 {
+	i, le := dp.lanes.Leases.Add(r.Ref.Seq)
+	le.Place, le.Lane = r.Ref.Place, l
+	le.SetRecordInfo(rec)
+	if recorded {
+		le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
+		le.Sets, le.Recorded = SetsMany, true
+	} else {
+		// With no delivery record, the message still looks new. Remove it from the caches of never-received messages so
+		// that it is not delivered twice.
+		le.Receives, le.Failures, le.Nonce = r.Receives, r.Receives, r.Nonce
+		le.FirstReceived = dp.clock.Now()
+		if l != nil {
+			l.Window.remove(Position{Seq: r.Ref.Seq})
+			l.Recent.remove(Position{Seq: r.Ref.Seq})
+		} else {
+			dp.lanes.Due.Window.remove(Position{Due: r.Ref.Place.N, Seq: r.Ref.Seq})
+			dp.lanes.Due.Count--
+		}
+	}
+	dp.Requeue(le)
+	return i
+}
+
+// Take removes c, the message chosen for delivery, from the ready messages.
+func (dp *Dispatcher) Take(c *Candidate) {
+	dp.lanes.lastWasDelayed = c.Lane == nil
+	if c.cl != nil && !dp.lanes.Fifo() {
+		dp.Selectors.take(c)
+	} else {
+		dp.lanes.takeHead(c)
+	}
+}
+
+// Requeue makes a leased message ready again at its original position.
+func (dp *Dispatcher) Requeue(le *Lease) {
+	le.Status = LeaseReturned
+	defer dp.Selectors.onReturned(le)
+	dp.lanes.Timer.ScheduleExpiryNowLocked() // the message may have expired while leased
+	if le.Lane == nil {
+		dp.lanes.Leases.pushReturned(&dp.lanes.Due.Returned, le.Seq, dp.lanes.Due.NumReturned)
+		dp.lanes.Due.NumReturned++
+		return
+	}
+	dp.lanes.Leases.pushReturned(&le.Lane.Returned, le.Seq, le.Lane.NumReturned)
+	le.Lane.NumReturned++
+	if dp.lanes.Fifo() {
+		le.Lane.Unblock(le.Seq)
+	}
+}
+
+// Forget removes the lease of a durably deleted message. It reports whether the message had a lease.
+func (dp *Dispatcher) Forget(s change.Seq) bool {
+	i, le := dp.lanes.Leases.Find(s)
+	if le == nil || le.Status != LeaseDeleting {
+		return false
+	}
+	l := le.Lane
+	dp.lanes.Leases.Remove(i)
+	dp.Selectors.forget(s)
+	switch {
+	case l == nil && dp.lanes.Due.Paging:
+		dp.lanes.Due.deleted = append(dp.lanes.Due.deleted, s)
+	case l != nil && l.Paging && (s >= l.Next || l.Spill != 0):
+		l.Deleted = append(l.Deleted, s)
+	}
+	if l != nil && l != dp.lanes.Tail {
+		l.Unblock(s)
+		dp.reschedule(l)
+	}
+	return true
+}
+
+// Schedule gives a lane a turn in the round robin if it has a ready message. The tail lane (ungrouped messages) needs a
+// turn only when it competes with message groups on a standard queue.
+func (dp *Dispatcher) Schedule(l *Lane) {
+	if l == dp.lanes.Tail && (!dp.lanes.MultiLane() || dp.lanes.Config.Kind != settings.KindStandard) {
+		return
+	}
+	if !l.InRing && dp.lanes.Ready(l) {
+		l.InRing = true
+		dp.lanes.Ring = append(dp.lanes.Ring, l)
+	}
+	dp.Sticky.schedule(l)
+	if dp.lanes.Fifo() {
+		dp.Selectors.onNewHead(l)
+	}
+}
+
+// reschedule is called when a lane's delay or storage read ends. It puts the lane back in line for delivery, or frees
+// the lane if it has become empty in the meantime.
+func (dp *Dispatcher) reschedule(l *Lane) {
+	dp.Schedule(l)
+	dp.dropIfEmpty(l)
+}
+
+// dropIfEmpty frees the lane of a message group or priority if the lane has no messages and is not in use.
+//
+// Checking l.Window for cached messages is enough. The other cache, l.Recent, is always empty when the lane is empty.
+func (dp *Dispatcher) dropIfEmpty(l *Lane) {
+	if (l.InRing && (len(dp.Selectors.Cursors) > 0 || dp.Sticky != nil) || l.InStickyRing) && l.Count == 0 {
+		dp.sweepRing()
+	}
+	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.InStickyRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
+		return
+	}
+	l.Recent.reset()
+	if dp.lanes.ByPlace[l.Place] == l {
+		delete(dp.lanes.ByPlace, l.Place)
+		dp.lanes.countGroups(len(dp.lanes.ByPlace))
+		dp.Sticky.rememberHolder(l)
+		dp.Selectors.forgetLane(l)
+	}
+}
+
+// leaveRing removes the first lane from the ring. An empty lane is also freed.
+func (dp *Dispatcher) leaveRing() {
+	l := dp.lanes.Ring[0]
+	l.InRing = false
+	dp.lanes.Ring = popFirst(dp.lanes.Ring)
+	dp.dropIfEmpty(l)
+}
+
+// SkipBlocked removes the first lane from the ring if it has no deliverable message.
+func (dp *Dispatcher) SkipBlocked() {
+	if len(dp.lanes.Ring) > 0 && !dp.lanes.Ready(dp.lanes.Ring[0]) {
+		dp.leaveRing()
+	}
+}
+
+// sweepRing removes lanes with nothing to deliver from the round-robin rings.
+//
+// An ordinary receive removes empty lanes as it reaches them. But receives with a selector or sticky groups bypass the
+// main ring, so empty lanes would pile up there.
+//
+// To limit the cost, most calls only count one more lane that may be empty. The rings are scanned once that count
+// reaches about half of the lanes in them.
+func (dp *Dispatcher) sweepRing() {
+	const minSweep = 64
+	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.Ring), dp.Sticky.scheduledLanes())/2 {
+		return
+	}
+	dp.emptied = 0
+	dp.Sticky.sweep()
+	all := dp.lanes.Ring
+	dp.lanes.Ring = nil
+	for _, l := range all {
+		if l.InRing = dp.lanes.Ready(l); l.InRing {
+			dp.lanes.Ring = append(dp.lanes.Ring, l)
+		} else {
+			dp.dropIfEmpty(l)
+		}
+	}
+}
+
+// NextDueAt returns the time at which the queue's timer must fire because a message's delay ends. It returns 0 if no
+// delayed message needs the timer.
+func (dp *Dispatcher) NextDueAt() int64 {
+	at := int64(dp.lanes.Due.Next)
+	if dp.lanes.Due.Unread && len(dp.Selectors.Cursors) == 0 {
+		at = 0
+	}
+	if len(dp.lanes.sleeping) > 0 && (at == 0 || dp.lanes.sleeping[0].at < at) {
+		at = dp.lanes.sleeping[0].at
+	}
+	return at
+}
+
+// Advance makes the delayed messages that are now due available to receives. It reports whether there were any.
+func (dp *Dispatcher) Advance(now int64) bool {
+	found := false
+	if d := dp.lanes.Due; d.Next != 0 && int64(d.Next) <= now {
+		d.Unread, d.Next, d.dueDuringRead, found = true, 0, true, true
+		dp.Selectors.onDue()
+	}
+	return dp.resume(now) > 0 || found
+}
+
+// resume restarts delivery from each FIFO lane whose delay has ended. It returns the number of restarted lanes.
+func (dp *Dispatcher) resume(now int64) (n int) {
+	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
+		l := dp.lanes.sleeping.pop(delayedHead.before).l
+		l.Asleep = false
+		dp.reschedule(l)
+	}
+	return n
+}
+
+// RecheckDelays is called after a configuration change, which may have altered the queue's delay. It reschedules every
+// FIFO lane that is waiting for that delay to end.
+func (dp *Dispatcher) RecheckDelays() { dp.Wake(dp.resume(math.MaxInt64)) }
+
+// JoinGroups registers a consumer for sticky message groups. It creates dp.Sticky for the first such consumer.
+func (dp *Dispatcher) JoinGroups(c *GroupHolder) {
+	if dp.Sticky == nil {
+		dp.Sticky = newStickyGroups(dp.lanes, &dp.Waiters, dp.dropIfEmpty)
+	}
+	dp.Sticky.join(c)
+}
+
+// LeaveGroups unregisters a consumer of sticky message groups. dp.Sticky is discarded when the last such consumer
+// leaves.
+func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
+	g := dp.Sticky
+	if g == nil || !g.leave(c) {
+		return
+	}
+	dp.Sticky = nil
+	for _, l := range g.Free {
+		l.InStickyRing = false
+		if l.Count == 0 && l.InRing {
+			dp.emptied++
+		}
+		dp.dropIfEmpty(l)
+	}
+	dp.sweepRing()
+}
+
+// DismissHolders unregisters every consumer of sticky message groups.
+func (dp *Dispatcher) DismissHolders() {
+	if g := dp.Sticky; g != nil {
+		for c := range g.Consumers {
+			dp.LeaveGroups(c)
+		}
+	}
+}

@@ -1,0 +1,308 @@
+package lanes
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Per-lane memory limits.
+const (
+	maxWindowEntries = 4096
+	maxWindowBytes   = 1 << 20
+	maxRecentEntries = 1024
+	maxRecentBytes   = 256 << 10
+	pageEntries      = 512
+	pageBytes        = 1 << 20
+	// readAheadLanes is the maximum number of lanes that one receive loads from storage in advance. See
+	// Pager.ReadAhead.
+	readAheadLanes = 10
+	PrefetchBelow  = 256 // the next page is prefetched when fewer messages than this are cached
+	// MaxPrefetchBytes is the cache size at which a lane stops prefetching. It is enough to fill one SQS response.
+	MaxPrefetchBytes = 10 << 20
+	maxReturned      = 64 << 10
+)
+
+// Lane is an ordered sequence of messages within a queue. Redeliveries come from a heap (Lane.Returned). First
+// deliveries come from a cache (Lane.Window), which holds consecutive messages starting at Lane.Pos.
+//
+// If AtTail is set, the cache reaches the newest message, and publishes are appended to it. Otherwise the undelivered
+// messages are in three parts, oldest first:
+//   - the messages cached in Lane.Window
+//   - a gap that starts at Lane.Next and must be read from storage
+//   - the latest publishes, cached in Lane.Recent
+//
+// Once reads have closed the gap, Lane.Recent is merged into Lane.Window and AtTail is set again.
+type Lane struct {
+	Place change.Place
+	Count int64 // number of undeleted messages; not maintained for the queue's default (tail) lane
+
+	Window    window
+	unbounded bool // the window has no size limit; set for memory queues
+	AtTail    bool
+	Next      change.Seq // where the next page read starts; unused if AtTail is set
+	Recent    window
+	// gapEnd is the newest message in the gap between Lane.Window and Lane.Recent. It is unused if AtTail is set.
+	gapEnd change.Seq
+	Newest change.Seq // Seq of the lane's newest message, if known
+
+	// Pos is the read cursor. Every message before it has already been taken from the lane.
+	Pos change.Seq
+	// Unrecorded is a sorted list of the leased messages that have no delivery record yet. The cursor that is written
+	// to storage must not move past them; see StoredCursor.
+	Unrecorded []change.Seq
+
+	Returned minHeap[change.Seq] // messages ready for redelivery; may contain stale entries
+	// NumReturned is the number of messages that are ready for redelivery. Unlike len(returned), it excludes stale
+	// entries, whose messages have since been leased again or deleted.
+	NumReturned int
+	// Spill is the sequence number from which to reload the leases that were dropped from memory. It is 0 if no lease
+	// was dropped.
+	Spill change.Seq
+
+	InFlight []change.Seq // in-flight messages that block the rest of a FIFO group, sorted
+
+	Paging       bool         // a page read is in progress
+	Deleted      []change.Seq // messages deleted during that read; the read may still return them
+	InRing       bool
+	InStickyRing bool         // the lane is listed in stickyGroups.Free or in GroupHolder.Ring
+	Holder       *GroupHolder // sticky consumer assigned to this group
+	Asleep       bool         // waiting in Set.sleeping for the FIFO queue's delay to end
+
+	DeltaBatch uint64
+	DeltaIndex int
+
+	// evaluated is the sequence number up to which the lane's new messages have been passed to the selector cursors.
+	evaluated change.Seq
+	// offered is used for a FIFO group. It is the message that was last offered to the waiting receives, and keeps
+	// selectorSet.onNewHead from assigning the same message twice.
+	offered change.Seq
+}
+
+// StoredCursor returns the position from which to read the lane after a restart. The position never passes a leased
+// message that has no delivery record yet.
+//
+// Passing such a message would lose it: after a restart, messages before the position are found only through their
+// delivery records.
+func (l *Lane) StoredCursor() change.Seq {
+	if len(l.Unrecorded) > 0 {
+		return min(l.Unrecorded[0], l.Pos)
+	}
+	return l.Pos
+}
+
+// entry is a message cached in a window. A message can be consumed before older ones, for example by a receive with a
+// selector. Its entry then stays in the window with a nil rec, and is called a hole.
+type entry struct {
+	Seq    change.Seq
+	Due    uint64 // due time; 0 outside the delayed lane
+	Record []byte
+}
+
+// window is an ordered in-memory buffer of messages.
+type window struct {
+	Buf   []entry
+	Head  int
+	Holes int
+	Bytes int
+	// budget points to the node-wide count of the bytes that windows hold. It is nil for a memory queue.
+	budget *atomic.Int64
+}
+
+func (w *window) add(n int) {
+	w.Bytes += n
+	if w.budget != nil {
+		w.budget.Add(int64(n))
+	}
+}
+
+func (w *window) Len() int { return len(w.Buf) - w.Head }
+
+func (w *window) front() *entry { return &w.Buf[w.Head] }
+
+func (w *window) push(e entry) {
+	if w.Head > 64 && w.Head*2 > len(w.Buf) {
+		n := copy(w.Buf, w.Buf[w.Head:])
+		clear(w.Buf[n:])
+		w.Buf, w.Head = w.Buf[:n], 0
+	}
+	w.Buf = append(w.Buf, e)
+	w.add(len(e.Record))
+}
+
+func (w *window) pop() entry {
+	e := w.Buf[w.Head]
+	w.Buf[w.Head] = entry{}
+	w.Head++
+	w.add(-len(e.Record))
+	if e.Record == nil {
+		w.Holes--
+	}
+	if w.Head == len(w.Buf) {
+		w.Buf, w.Head = w.Buf[:0], 0
+		if cap(w.Buf) > maxWindowEntries/4 {
+			w.Buf = nil
+		}
+	}
+	return e
+}
+
+func (w *window) Full(entries, bytes int) bool { return w.Len() >= entries || w.Bytes >= bytes }
+
+// at returns the entry at p, or nil.
+func (w *window) at(p Position) *entry {
+	live := w.Buf[w.Head:]
+	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p Position) int { return Position{e.Due, e.Seq}.compare(p) })
+	if !ok || live[i].Record == nil {
+		return nil
+	}
+	return &live[i]
+}
+
+// countUpTo returns the number of entries with a sequence number of at most s. It includes entries whose message has
+// already been taken.
+func (w *window) countUpTo(s change.Seq) int {
+	n, _ := slices.BinarySearchFunc(w.Buf[w.Head:], s+1, func(e entry, s change.Seq) int { return cmp.Compare(e.Seq, s) })
+	return n
+}
+
+// remove drops the message at position p from the cache. An empty entry, called a hole, stays in its place.
+func (w *window) remove(p Position) {
+	if e := w.at(p); e != nil {
+		w.add(-len(e.Record))
+		e.Record = nil
+		w.Holes++
+	}
+}
+
+// startsWithHole reports whether the first entry is a hole (an entry whose message has been removed).
+func (w *window) startsWithHole() bool { return w.Len() > 0 && w.front().Record == nil }
+
+// trim removes holes (see entry) from the front of the cache and advances the read position, l.Pos, past them.
+//
+// A leased message that is skipped this way is still found after a restart. Either the message has a delivery record,
+// or it is listed in l.Unrecorded, and the stored cursor never passes a message in that list.
+func (l *Lane) trim() {
+	for l.Window.startsWithHole() {
+		l.Pos = max(l.Pos, l.Window.pop().Seq+1)
+	}
+}
+
+func (w *window) reset() {
+	w.add(-w.Bytes)
+	*w = window{budget: w.budget}
+}
+
+// add appends a new message to the lane. If keep is true, the lane may cache the encoded message rec in memory.
+func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
+	prior := l.Newest
+	l.Newest = s
+	if l.AtTail {
+		if l.unbounded || keep && !l.Window.Full(maxWindowEntries, maxWindowBytes) {
+			l.Window.push(entry{Seq: s, Record: rec})
+			return
+		}
+		l.AtTail, l.Next, l.gapEnd = false, s, prior
+	}
+	if !keep {
+		l.Recent.reset()
+		l.gapEnd = s
+		return
+	}
+	for l.Recent.Full(maxRecentEntries, maxRecentBytes) && l.Recent.Len() > 0 {
+		l.gapEnd = l.Recent.pop().Seq
+	}
+	l.Recent.push(entry{Seq: s, Record: rec})
+}
+
+// mergePage adds a page of stored messages to the lane's cache. It skips each message for which known(seq) is true.
+//
+// The page was read from the range [l.Next, end). If more is true, the read stopped before the end of that range.
+func (l *Lane) mergePage(page []entry, end change.Seq, more bool, known func(change.Seq) bool) {
+	for _, e := range page {
+		if e.Seq >= l.Next && !known(e.Seq) {
+			l.Window.push(e)
+		}
+	}
+	if more {
+		l.Next = page[len(page)-1].Seq + 1
+		return
+	}
+	l.Next = max(l.Next, end)
+	if l.gapEnd >= l.Next {
+		return
+	}
+	for l.Recent.Len() > 0 {
+		if e := l.Recent.pop(); e.Seq >= l.Next && e.Record != nil && !known(e.Seq) {
+			l.Window.push(e)
+		}
+	}
+	l.Recent.reset()
+	l.AtTail = true
+}
+
+// block stops a FIFO lane from delivering the messages that follow message s, until unblock is called.
+func (l *Lane) block(s change.Seq) {
+	i, ok := slices.BinarySearch(l.InFlight, s)
+	if !ok {
+		l.InFlight = slices.Insert(l.InFlight, i, s)
+	}
+}
+
+func (l *Lane) Unblock(s change.Seq) {
+	if i, ok := slices.BinarySearch(l.InFlight, s); ok {
+		l.InFlight = slices.Delete(l.InFlight, i, i+1)
+	}
+}
+
+// SpillAt records that the lease of requeued message s was dropped from memory and now exists only in
+// storage.
+func (l *Lane) SpillAt(s change.Seq) {
+	if l.Spill == 0 || s < l.Spill {
+		l.Spill = s
+	}
+	l.Unblock(s)
+}
+
+// since returns the cached entries whose sequence number is at least from. If some of those messages may be missing
+// from the cache, it returns no entries and false.
+func (l *Lane) since(from change.Seq) (entries []entry, all bool) {
+	w := &l.Window
+	if !l.AtTail {
+		w = &l.Recent
+		if l.gapEnd >= from {
+			return nil, false
+		}
+	}
+	live := w.Buf[w.Head:]
+	i, _ := slices.BinarySearchFunc(live, from, func(e entry, s change.Seq) int { return cmp.Compare(e.Seq, s) })
+	return live[i:], true
+}
+
+// estimateReady estimates the number of ready, durable messages. The estimate is the number of entries in memory, plus
+// pageEntries if storage may hold more messages.
+func (l *Lane) estimateReady(durableTail change.Seq) int {
+	n := l.NumReturned + l.Window.countUpTo(durableTail)
+	if l.Spill != 0 || !l.AtTail && l.Next <= durableTail {
+		n += pageEntries
+	}
+	return n
+}
+
+// Position is the sort key of a message within its lane: first the due time, then the sequence number. In all lanes
+// except the delayed lane, the due time is 0.
+type Position struct {
+	Due uint64
+	Seq change.Seq
+}
+
+func (p Position) before(o Position) bool { return p.compare(o) < 0 }
+
+func (p Position) compare(o Position) int {
+	if c := cmp.Compare(p.Due, o.Due); c != 0 {
+		return c
+	}
+	return cmp.Compare(p.Seq, o.Seq)
+}

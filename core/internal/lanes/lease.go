@@ -1,0 +1,391 @@
+package lanes
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
+
+// leaseStatus is the state of a message that has been received.
+type leaseStatus uint8
+
+const (
+	LeaseFree     leaseStatus = iota // the entry in LeaseTable.Slab is unused
+	LeaseInFlight                    // held by a consumer
+	LeaseHidden                      // released by its consumer, but invisible until a delay ends
+	LeaseReturned                    // ready for redelivery
+	LeaseDead                        // reserved for a move to the dead-letter queue
+	LeaseDeleting                    // deleted, but not yet durably
+)
+
+// Lease tracks a message from its first receive until its deletion is durable. It does not hold the body.
+type Lease struct {
+	Seq      change.Seq
+	Place    change.Place
+	Lane     *Lane          // nil if the message is in the delayed lane
+	Session  *SessionLeases // nil if the lease has a visibility timeout
+	Deadline int64          // Unix milliseconds; 0 if none
+	Batch    uint64         // batch that last changed the delivery record
+
+	FirstReceived int64
+	ReceivedAt    int64 // time of the latest receive; 0 if the lease was restored from storage
+	Receives      uint32
+	Failures      uint32
+	Nonce         uint32
+	// Size is the message's size. It is -1 until the size and segment fields have been read from storage.
+	Size    int32
+	Segment change.QID // segment of the shared body; 0 if the body is inline
+
+	Status leaseStatus
+	// Sets counts how often the delivery record has been written. It is SetsMany if the record was written more than
+	// once, or if the count is unknown.
+	Sets     uint8
+	Recorded bool // a delivery record is stored or being committed
+	// Decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
+	// reveals a second settlement of the same message in one call.
+	Decided bool
+
+	// prev and next are the slab indexes of this entry's neighbors in a linked list. A lease with a deadline is in the
+	// list of its deadline bucket. An unused entry is in the free list.
+	prev, next int32
+	Bucket     *bucket
+}
+
+// SessionLeases lists the leases that one session holds in a queue, and charges them to the session's memory account. It
+// is guarded by the queue's lock.
+type SessionLeases struct {
+	account *budget.Account
+	seqs    map[change.Seq]struct{}
+}
+
+// NewSessionLeases returns an empty list. The account may be nil.
+func NewSessionLeases(account *budget.Account) *SessionLeases {
+	return &SessionLeases{account: account, seqs: make(map[change.Seq]struct{})}
+}
+
+// Add gives le to the session.
+func (s *SessionLeases) Add(le *Lease) {
+	le.Session, s.seqs[le.Seq] = s, struct{}{}
+	s.account.Add(leaseBytes)
+}
+
+// Sorted returns the sequence numbers of the leased messages in ascending order.
+func (s *SessionLeases) Sorted() []change.Seq { return slices.Sorted(maps.Keys(s.seqs)) }
+
+// Forget drops all leases at once, after the queue has been deleted.
+func (s *SessionLeases) Forget() {
+	s.account.Add(-len(s.seqs) * leaseBytes)
+	clear(s.seqs)
+}
+
+// LeaveSession takes the lease away from its session, if it has one.
+func (l *Lease) LeaveSession() {
+	if s := l.Session; s != nil {
+		delete(s.seqs, l.Seq)
+		s.account.Add(-leaseBytes)
+		l.Session = nil
+	}
+}
+
+// SetsMany is the value of Lease.Sets for a delivery record that may have been written more than once. Such a record
+// needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
+const SetsMany = 2
+
+// SetRecordInfo copies the message's size and body segment ID from the encoded message rec into the lease.
+func (l *Lease) SetRecordInfo(rec []byte) {
+	l.Size, l.Segment = int32(message.CountedBytes(rec)), 0
+	if ref := message.RecordRef(rec); ref != nil {
+		l.Segment = ref.Segment()
+	}
+}
+
+func (l *Lease) StateAt(visibleAt int64) change.MessageState {
+	st := change.MessageState{
+		VisibleAt: visibleAt, FirstReceived: l.FirstReceived,
+		Receives: l.Receives, Failures: l.Failures, Nonce: l.Nonce,
+	}
+	if l.Session != nil {
+		st.Flags = change.StateSession
+	}
+	return st
+}
+
+// UndoReceive restores the counters that the latest receive changed. Call it before removing the lease from its session.
+func (l *Lease) UndoReceive() {
+	if l.Session == nil && l.Failures > 0 {
+		l.Failures-- // a receive with a visibility timeout counts its failure in advance
+	}
+	if l.Receives > 0 {
+		l.Receives--
+	}
+	if l.Receives == 0 {
+		l.FirstReceived = 0
+	}
+}
+
+func (l *Lease) State() change.MessageState { return l.StateAt(l.Deadline) }
+
+func (l *Lease) Ref(qid change.QID) change.Ref {
+	return change.Ref{QID: qid, Place: l.Place, Seq: l.Seq}
+}
+
+// Held reports whether a consumer still holds the lease at the given time. The status alone is not enough, because it
+// may still be LeaseInFlight for up to one timer tick after the deadline.
+func (l *Lease) Held(now int64) bool {
+	return l.Status == LeaseInFlight && (l.Deadline == 0 || now < l.Deadline)
+}
+
+// LeaseTable stores a queue's leases in a single slice (the slab) and reuses its free slots. It can look leases up by
+// sequence number or by deadline. Adding, finding and removing a lease take constant time.
+type LeaseTable struct {
+	Slab    []Lease
+	free    int32 // head of the free list; -1 if empty
+	BySeq   leaseIndex
+	Buckets map[int64]*bucket
+	ticks   minHeap[int64] // keys of the buckets map, earliest deadline first; some of those buckets may be empty
+	last    *bucket        // caches the most recently used deadline bucket
+
+	InFlight, Hidden int // number of leases with each status
+}
+
+// LeaseTickMS is the resolution of lease deadlines. Leases whose deadlines fall in the same tick share a bucket, and
+// all expire at the end of that tick.
+const LeaseTickMS = 16
+
+type bucket struct {
+	tick int64
+	head int32
+	Len  int
+}
+
+func NewLeaseTable() LeaseTable {
+	return LeaseTable{free: -1}
+}
+
+func (t *LeaseTable) Len() int { return t.BySeq.n }
+
+func (t *LeaseTable) Find(s change.Seq) (int32, *Lease) {
+	if i := t.BySeq.get(s); i >= 0 {
+		return i, &t.Slab[i]
+	}
+	return -1, nil
+}
+
+// Add creates a lease for message s and returns its index and a pointer to it. It may reallocate t.Slab, which
+// invalidates all earlier pointers to leases.
+func (t *LeaseTable) Add(s change.Seq) (int32, *Lease) {
+	i := t.free
+	if i >= 0 {
+		t.free = t.Slab[i].next
+	} else {
+		i = int32(len(t.Slab))
+		t.Slab = append(t.Slab, Lease{})
+	}
+	t.Slab[i] = Lease{Seq: s, prev: -1, next: -1}
+	t.BySeq.put(s, i)
+	return i, &t.Slab[i]
+}
+
+// Remove deletes lease i and makes its slot available for reuse. If that was the last lease and the slab has grown
+// large, remove also frees the slab.
+func (t *LeaseTable) Remove(i int32) {
+	t.Unschedule(i)
+	l := &t.Slab[i]
+	t.BySeq.remove(l.Seq)
+	*l = Lease{next: t.free, prev: -1}
+	t.free = i
+	const slabKept = 4096
+	if t.Len() == 0 && cap(t.Slab) > slabKept {
+		*t = NewLeaseTable()
+	}
+}
+
+// Schedule sets the deadline of lease i and moves the lease to the bucket for that deadline.
+func (t *LeaseTable) Schedule(i int32, deadline int64) {
+	t.Unschedule(i)
+	t.Slab[i].Deadline = deadline
+	tick := deadline / LeaseTickMS
+	b := t.last
+	if b == nil || b.tick != tick || b.Len == 0 {
+		b = t.Buckets[tick]
+		if b == nil {
+			b = &bucket{tick: tick, head: -1}
+			if t.Buckets == nil {
+				t.Buckets = make(map[int64]*bucket)
+			}
+			t.Buckets[tick] = b
+			t.ticks.push(tick, cmp.Less)
+		}
+		t.last = b
+	}
+	l := &t.Slab[i]
+	l.Bucket, l.prev, l.next = b, -1, b.head
+	if b.head >= 0 {
+		t.Slab[b.head].prev = i
+	}
+	b.head = i
+	b.Len++
+}
+
+// Unschedule removes lease i from its deadline bucket. Empty buckets are deleted later, by LeaseTable.Due.
+func (t *LeaseTable) Unschedule(i int32) {
+	l := &t.Slab[i]
+	b := l.Bucket
+	if b == nil {
+		return
+	}
+	if l.prev >= 0 {
+		t.Slab[l.prev].next = l.next
+	} else {
+		b.head = l.next
+	}
+	if l.next >= 0 {
+		t.Slab[l.next].prev = l.prev
+	}
+	b.Len--
+	l.Bucket, l.prev, l.next, l.Deadline = nil, -1, -1, 0
+}
+
+// Due returns the time at which the next bucket of leases expires, or 0 if no lease has a deadline.
+func (t *LeaseTable) Due() int64 {
+	for len(t.ticks) > 0 {
+		if b := t.Buckets[t.ticks[0]]; b.Len > 0 {
+			return (b.tick + 1) * LeaseTickMS
+		}
+		t.dropFirst()
+	}
+	return 0
+}
+
+func (t *LeaseTable) dropFirst() {
+	tick := t.ticks.pop(cmp.Less)
+	if t.last == t.Buckets[tick] {
+		t.last = nil
+	}
+	delete(t.Buckets, tick)
+}
+
+// Expire finds a lease whose deadline has passed and removes it from its deadline bucket. It returns the lease's index,
+// or -1 if no lease has expired.
+func (t *LeaseTable) Expire(now int64) int32 {
+	if d := t.Due(); d == 0 || d > now {
+		return -1
+	}
+	i := t.Buckets[t.ticks[0]].head
+	t.Unschedule(i)
+	return i
+}
+
+// restore rebuilds a lease from the stored delivery record st, and returns the lease's index and a pointer to it. The
+// caller must set the lease's status.
+func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int32, *Lease) {
+	i, le := t.Add(r.Seq)
+	le.Place, le.Lane, le.Size, le.Sets, le.Recorded = r.Place, l, -1, SetsMany, true
+	le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
+	return i, le
+}
+
+// Held returns the number of messages that are in flight or waiting out a redelivery delay.
+func (t *LeaseTable) Held() int64 { return int64(t.InFlight + t.Hidden) }
+
+// Hold sets a lease's status to LeaseInFlight or LeaseHidden and increments the matching counter.
+func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
+	if le.Status = status; status == LeaseHidden {
+		t.Hidden++
+	} else {
+		t.InFlight++
+	}
+}
+
+// Unhold decrements the count of in-flight or hidden leases, whichever includes le. The caller must then update
+// le.Status.
+//
+// If le is neither in flight nor hidden, unhold does nothing and returns false.
+func (t *LeaseTable) Unhold(le *Lease) bool {
+	switch le.Status {
+	case LeaseInFlight:
+		t.InFlight--
+	case LeaseHidden:
+		t.Hidden--
+	default:
+		return false
+	}
+	return true
+}
+
+func (t *LeaseTable) Has(s change.Seq) bool { return t.BySeq.get(s) >= 0 }
+
+// firstReturned returns the lease of the lane's oldest requeued message, or nil if the lane has no such message. It
+// also returns nil if an older lease may have been dropped from memory (spilled). The caller must then restore the
+// spilled leases from storage first.
+func (t *LeaseTable) firstReturned(l *Lane) *Lease {
+	for len(l.Returned) > 0 {
+		if _, le := t.Find(l.Returned[0]); le != nil && le.Status == LeaseReturned && le.Lane == l {
+			if l.Spill != 0 && l.Spill < le.Seq {
+				return nil
+			}
+			return le
+		}
+		l.Returned.pop(cmp.Less)
+	}
+	return nil
+}
+
+// pushReturned adds message s to h, a heap of messages that are ready for redelivery.
+//
+// When a message is leased again or deleted, its entry stays in the heap and becomes stale. Once most entries are
+// stale, pushReturned removes the stale ones. The n argument is the number of entries that are still valid.
+func (t *LeaseTable) pushReturned(h *minHeap[change.Seq], s change.Seq, n int) {
+	h.push(s, cmp.Less)
+	const maxStale = 256
+	if len(*h) < maxStale+2*n {
+		return
+	}
+	slices.Sort(*h)
+	*h = slices.DeleteFunc(slices.Compact(*h), func(s change.Seq) bool {
+		_, le := t.Find(s)
+		return le == nil || le.Status != LeaseReturned
+	})
+}
+
+// ReleaseCursor lets a lane's stored cursor move past a leased message. Call it when the message gets a delivery record
+// or is deleted.
+//
+// Calling it earlier could lose the message. After a restart, a message without a delivery record is found only by
+// reading the lane from the stored cursor (see Lane.StoredCursor).
+func (t *LeaseTable) ReleaseCursor(le *Lease) {
+	l := le.Lane
+	if l == nil {
+		return
+	}
+	n := 0
+	for _, s := range l.Unrecorded {
+		if _, le := t.Find(s); le != nil && !le.Recorded && le.Status != LeaseDeleting {
+			break
+		}
+		n++
+	}
+	l.Unrecorded = l.Unrecorded[n:]
+	if len(l.Unrecorded) == 0 {
+		l.Unrecorded = nil
+	}
+}
+
+func (t *LeaseTable) seqOf(c *Candidate) change.Seq {
+	if c.Index >= 0 {
+		return t.Slab[c.Index].Seq
+	}
+	return c.Entry.Seq
+}
+
+// CandidateBytes returns the size of message c, or 0 if the message has not been read from storage yet.
+func (t *LeaseTable) CandidateBytes(c *Candidate) int64 {
+	if c.Index >= 0 {
+		return int64(max(t.Slab[c.Index].Size, 0))
+	}
+	return message.CountedBytes(c.Entry.Record)
+}

@@ -1,0 +1,175 @@
+package lanes
+
+import (
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+)
+
+const (
+	// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
+	// limit; see MemoryBuffer.Hold.
+	maxSessionBytes       = 48 << 20
+	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
+)
+
+// MemoryBuffer enforces the limits of a memory queue. It also keeps the queue's leased messages for possible
+// redelivery, because a memory queue cannot read them back from storage.
+//
+// Messages that have never been received are kept in Lane.Window instead.
+type MemoryBuffer struct {
+	pool       *budget.Pool
+	account    *budget.Account       // of the session that owns the queue
+	queued     *atomic.Int64         // total size of the messages in that session's memory queues
+	onOverflow func()                // called once when settings.OverflowClose closes the queue
+	closed     bool                  // the queue overflowed and accepts no more messages
+	Leased     map[change.Seq][]byte // records of messages that have a lease
+	Prefetch   int                   // see Attachment.SetPrefetch
+	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
+}
+
+// NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of MemoryBuffer.
+func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func()) *MemoryBuffer {
+	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow, Prefetch: DefaultMemoryMessages}
+}
+
+// ReadyGraceMS is how long a subscriber counts as ready after it took a message. The grace period is needed because
+// even a fast subscriber pauses while its write buffer is flushed.
+const ReadyGraceMS = 250
+
+// Uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
+// subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its MaxMessages
+// comes from a policy.
+//
+// The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with a very large or
+// unlimited prefetch, which could otherwise build up a large backlog. While that subscriber is not ready to receive,
+// its allowance is only the number of leased messages.
+func (m *MemoryBuffer) Uncounted(cfg *settings.QueueConfig, dp *Dispatcher) int {
+	switch {
+	case cfg.Overflow != settings.OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
+		return 0
+	case m.Prefetch < DefaultMemoryMessages || dp.attended() || dp.clock.Now() < m.TakenAt+ReadyGraceMS:
+		return max(len(m.Leased), m.Prefetch)
+	}
+	return len(m.Leased)
+}
+
+// full reports whether n more messages of the given total size would exceed the queue's MaxMessages or MaxBytes. A
+// queue that was closed by an overflow is always full.
+func (m *MemoryBuffer) full(cfg *settings.QueueConfig, st *record.QueueState, n int, size int64) bool {
+	return m.closed || cfg.Exceeded(st.Messages+int64(n), st.Bytes+size)
+}
+
+// mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
+func (m *MemoryBuffer) mustShrink(cfg *settings.QueueConfig, tail *Lane) bool {
+	return tail.Window.Len() > 1 && tail.Window.Bytes > guaranteedMemoryBytes && cfg.Overflow == settings.OverflowDropOldest &&
+		m.account.OverShare()
+}
+
+// Hold counts a new message toward the memory of the session that owns the queue.
+//
+// The session is evicted if the total size of its memory queues exceeds maxSessionBytes or three times this queue's
+// MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
+func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte) {
+	m.account.Hold(rec, queuedBytes)
+	if total := m.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
+		m.account.Evict()
+	}
+}
+
+// release undoes hold. It ignores a nil record.
+func (m *MemoryBuffer) release(rec []byte) {
+	if rec != nil {
+		m.account.Release(rec, queuedBytes)
+		m.queued.Add(-message.CountedBytes(rec))
+	}
+}
+
+// Rejects reports whether the queue must reject n more messages because it is full. If the overflow policy is
+// settings.OverflowClose, a rejection also closes the queue.
+func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState, n int, size int64) bool {
+	if cfg.Overflow == settings.OverflowDropOldest || !m.full(cfg, st, n, size) {
+		return false
+	}
+	if cfg.Overflow == settings.OverflowClose && !m.closed {
+		m.closed = true
+		m.onOverflow()
+	}
+	return true
+}
+
+// MakeRoom reports whether another message of the given size fits in the queue. If the overflow policy is
+// settings.OverflowDropOldest, MakeRoom first drops the oldest ready messages as needed.
+func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, size int64) bool {
+	tail := dp.lanes.Tail
+	if cfg.Exceeded(1, size) {
+		return false // the message would not even fit in an empty queue
+	}
+	if m.mustShrink(cfg, tail) {
+		_ = m.pool.Refuse() // called only to count the drop in the pool's metrics
+		m.dropOldest(st, tail)
+	}
+	for m.full(cfg, st, 1, size) && m.full(cfg, st, 1-m.Uncounted(cfg, dp), size) {
+		if cfg.Overflow != settings.OverflowDropOldest || tail.Window.Len() == 0 {
+			return false
+		}
+		m.dropOldest(st, tail)
+	}
+	return true
+}
+
+func (m *MemoryBuffer) dropOldest(st *record.QueueState, tail *Lane) {
+	e := tail.Window.pop()
+	tail.Pos = e.Seq + 1
+	if e.Record != nil {
+		st.Messages--
+		st.Bytes -= message.CountedBytes(e.Record)
+	}
+	m.release(e.Record)
+}
+
+// AddLeased keeps a leased message for possible redelivery. Leasing removes the message from the lane's cache, and a
+// memory queue has no stored copy.
+func (m *MemoryBuffer) AddLeased(e *entry) {
+	if m.Leased == nil {
+		m.Leased = make(map[change.Seq][]byte)
+	}
+	m.Leased[e.Seq] = e.Record
+}
+
+func (m *MemoryBuffer) DropLeased(s change.Seq) {
+	m.release(m.Leased[s])
+	delete(m.Leased, s)
+}
+
+// Clear releases all messages of the queue, whose only lane is tail.
+func (m *MemoryBuffer) Clear(tail *Lane) {
+	for s := range m.Leased {
+		m.DropLeased(s)
+	}
+	for tail.Window.Len() > 0 {
+		m.release(tail.Window.pop().Record)
+	}
+}
+
+// Peek visits the messages of a memory queue, in two passes:
+//   - the leased messages with seq >= from
+//   - the messages in w, which have never been received, with from <= seq <= last
+func (m *MemoryBuffer) Peek(w *window, from, last change.Seq, visit func(s change.Seq, rec []byte) bool) {
+	for _, s := range slices.Sorted(maps.Keys(m.Leased)) {
+		if s >= from && !visit(s, m.Leased[s]) {
+			return
+		}
+	}
+	for _, e := range w.Buf[w.Head:] {
+		if e.Seq >= from && e.Record != nil && (e.Seq > last || !visit(e.Seq, e.Record)) {
+			return
+		}
+	}
+}

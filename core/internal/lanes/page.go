@@ -1,0 +1,320 @@
+package lanes
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/message"
+)
+
+// Pager reads the messages of one queue from storage into its lanes and selector cursors.
+//
+// Callers hold the queue lock, but a page read releases it during I/O. The queue may change meanwhile, so each read
+// then checks that its result is still valid.
+type Pager struct {
+	Memory   *MemoryBuffer // nil for a stored queue
+	Store    change.Store
+	Name     string // queue name, for errors
+	QID      change.QID
+	Lanes    *Set
+	Dispatch *Dispatcher
+	Paged    sync.Cond // broadcast when a page read ends; uses the queue lock
+}
+
+// arena copies the records of a page into shared chunks to reduce allocations.
+type arena struct{ b []byte }
+
+// arenaChunkBytes is the size of each buffer that an arena allocates. The buffers are small because a single record
+// that is still in use keeps its whole buffer from being garbage collected.
+const arenaChunkBytes = 16 << 10
+
+func (a *arena) copy(rec []byte) []byte {
+	if len(rec) > cap(a.b)-len(a.b) {
+		if len(rec) > arenaChunkBytes/4 {
+			return append([]byte(nil), rec...)
+		}
+		a.b = make([]byte, 0, arenaChunkBytes)
+	}
+	from := len(a.b)
+	a.b = append(a.b, rec...)
+	return a.b[from:len(a.b):len(a.b)]
+}
+
+func pageSize(page []entry) int {
+	n := 0
+	for i := range page {
+		n += len(page[i].Record)
+	}
+	return n
+}
+
+func (pg *Pager) readPage(qid change.QID, place change.Place, from, end change.Seq, maxBytes int) ([]entry, error) {
+	var mem arena
+	page := make([]entry, 0, pageEntries)
+	size := 0
+	var bad error
+	err := pg.Store.Messages(qid, place, from, end, func(s change.Seq, rec []byte) bool {
+		if bad = message.CheckRecord(rec); bad != nil {
+			return false
+		}
+		page = append(page, entry{Seq: s, Record: mem.copy(rec)})
+		size += len(rec)
+		return len(page) < pageEntries && size < maxBytes
+	})
+	return page, cmp.Or(err, bad)
+}
+
+// ReadMore loads messages from storage so that the search for the next message to deliver can continue. Call it when
+// the search ends with NeedPage. The search result c says which lane to read.
+func (pg *Pager) ReadMore(c *Candidate) error {
+	switch {
+	case c.cl != nil:
+		return pg.readSelected(c)
+	case c.Lane == nil:
+		return pg.FetchDue()
+	}
+	return pg.Fetch(c.Lane)
+}
+
+// ReadAhead lets one receive return messages from several lanes.
+//
+// A receive stops reading storage as soon as it has one message, so any further messages must already be in memory.
+// ReadAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages.
+func (pg *Pager) ReadAhead(limit int, to *GroupHolder) error {
+	ring := func() []*Lane {
+		switch {
+		case to == nil:
+			return pg.Lanes.Ring
+		case len(to.Ring) > 0 || pg.Dispatch.Sticky == nil:
+			return to.Ring
+		}
+		return pg.Dispatch.Sticky.Free
+	}
+	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < limit; i++ {
+		l := ring()[i]
+		if _, f := pg.Lanes.NextInLane(l); f == NeedPage && !l.Paging {
+			if err := pg.Fetch(l); err != nil {
+				return err
+			}
+		}
+		if pg.Lanes.Fifo() {
+			// A receive takes all available messages of a FIFO group before it moves to the next group, so count all of
+			// this lane's cached messages.
+			n += max(1, l.Window.Len())
+		} else {
+			n++
+		}
+	}
+	return nil
+}
+
+// Fetch reads a lane's next page of messages from storage. It stops at the newest durable message. Storage may already
+// return newer messages, but they must not be delivered until they have been synced to disk.
+func (pg *Pager) Fetch(l *Lane) error {
+	if l.Paging {
+		pg.Paged.Wait()
+		return nil
+	}
+	l.trim()
+	if l.Spill != 0 {
+		return pg.fetchReturned(l)
+	}
+	if l.AtTail || l.Window.Len() > maxWindowEntries/2 {
+		return nil
+	}
+	if l.Recent.Len() > 0 && l.gapEnd < l.Next {
+		l.mergePage(nil, l.Next, false, pg.Lanes.Leases.Has)
+		pg.Dispatch.reschedule(l)
+		return nil
+	}
+	l.Paging = true
+	qid, from, end, maxBytes := pg.QID, l.Next, pg.Lanes.DurableTail+1, pg.Lanes.Budget.pageBytes()
+	pg.Paged.L.Unlock()
+	page, err := pg.readPage(qid, l.Place, from, end, maxBytes)
+	pg.Paged.L.Lock()
+	deleted := l.Deleted
+	l.Paging, l.Deleted = false, nil
+	pg.Paged.Broadcast()
+	if err != nil {
+		return fmt.Errorf("queue %q: %w", pg.Name, err)
+	}
+	if pg.Lanes.Contains(l) && !l.AtTail && l.Next == from {
+		known := pg.Lanes.Leases.Has
+		if len(deleted) > 0 {
+			known = func(s change.Seq) bool { return pg.Lanes.Leases.Has(s) || slices.Contains(deleted, s) }
+		}
+		l.mergePage(page, end, len(page) >= pageEntries || pageSize(page) >= maxBytes, known)
+		pg.Dispatch.reschedule(l)
+	}
+	return nil
+}
+
+// fetchReturned loads a page of messages that await redelivery but whose leases were dropped from memory ("spilled").
+// It rebuilds the leases from the stored delivery records.
+func (pg *Pager) fetchReturned(l *Lane) error {
+	l.Paging = true
+	qid, from, end := pg.QID, l.Spill, l.Pos
+	type found struct {
+		r  change.Ref
+		st change.MessageState
+	}
+	var page []found
+	pg.Paged.L.Unlock()
+	err := pg.Store.States(change.Ref{QID: qid, Place: l.Place, Seq: from}, func(r change.Ref, st change.MessageState) bool {
+		if r.Place != l.Place || r.Seq >= end {
+			return false
+		}
+		page = append(page, found{r, st})
+		return len(page) < pageEntries
+	})
+	pg.Paged.L.Lock()
+	deleted := l.Deleted
+	l.Paging, l.Deleted = false, nil
+	pg.Paged.Broadcast()
+	if err != nil || !pg.Lanes.Contains(l) || l.Spill != from {
+		return err
+	}
+	// Record where the next read of spilled leases must start. A partial page means that none are left. After a full
+	// page, the next read starts behind the page's last message.
+	l.Spill = 0
+	if len(page) == pageEntries {
+		l.Spill = page[len(page)-1].r.Seq + 1
+	}
+	now := pg.Dispatch.clock.Now()
+	for _, f := range page {
+		if pg.Lanes.Leases.Has(f.r.Seq) || slices.Contains(deleted, f.r.Seq) {
+			continue
+		}
+		i, le := pg.Lanes.Leases.restore(f.r, l, f.st)
+		if f.st.VisibleAt <= now || f.st.Flags&change.StateSession != 0 {
+			pg.Dispatch.Requeue(le)
+			continue
+		}
+		pg.Lanes.Leases.Hold(le, LeaseInFlight)
+		pg.Lanes.Leases.Schedule(i, f.st.VisibleAt)
+	}
+	pg.Lanes.Timer.ArmLocked()
+	pg.Dispatch.reschedule(l)
+	return nil
+}
+
+// FetchDue reads a page of the delayed lane.
+func (pg *Pager) FetchDue() error {
+	d := pg.Lanes.Due
+	if d.Paging {
+		pg.Paged.Wait()
+		return nil
+	}
+	d.Paging, d.dueDuringRead = true, false
+	qid, due, seq, end := pg.QID, d.Due, d.Seq, d.End(pg.Dispatch.clock.Now())
+	var page []entry
+	var mem arena
+	var bad error
+	ahead, room := uint64(0), pg.Lanes.Budget.pageBytes()
+	pg.Paged.L.Unlock()
+	err := pg.Store.Delayed(qid, due, seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+		if due >= end {
+			ahead = due
+			return false
+		}
+		if bad = message.CheckRecord(rec); bad != nil {
+			return false
+		}
+		page = append(page, entry{Seq: s, Due: due, Record: mem.copy(rec)})
+		room -= len(rec)
+		return len(page) < pageEntries && room > 0
+	})
+	err = cmp.Or(err, bad)
+	pg.Paged.L.Lock()
+	deleted := d.deleted
+	d.Paging, d.deleted = false, nil
+	pg.Paged.Broadcast()
+	if err != nil || pg.Lanes.Closed || pg.Lanes.Due != d {
+		return err
+	}
+	for _, e := range page {
+		if !pg.Lanes.Leases.Has(e.Seq) && !slices.Contains(deleted, e.Seq) {
+			d.Window.push(e)
+		}
+	}
+	if n := len(page); n > 0 {
+		d.Due, d.Seq = page[n-1].Due, page[n-1].Seq+1
+	}
+	if len(page) < pageEntries && room > 0 {
+		d.Unread = d.dueDuringRead
+		if d.Next != 0 && d.Next < end {
+			// A message is known to be due within the range just read (d.Next). The read may have missed that message
+			// if it was not durable yet, so read again.
+			d.Next, d.Unread = 0, true
+			pg.Dispatch.Selectors.onDue()
+		}
+		d.Next = clock.Earliest(d.Next, ahead)
+		pg.Lanes.Timer.ArmLocked()
+	}
+	return nil
+}
+
+// Read fetches a leased message from storage and returns it in encoded form. It also saves the message's size and body
+// segment in le.
+func (pg *Pager) Read(le *Lease) ([]byte, error) {
+	ref := le.Ref(pg.QID)
+	rec, err := pg.Store.Message(ref)
+	if err == nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("message %v: %w", ref, err)
+	}
+	le.SetRecordInfo(rec)
+	return rec, nil
+}
+
+// LeaseOf returns the index of the lease that a receipt refers to, or -1 if the message no longer exists.
+//
+// The message may still exist although its lease was dropped to save memory or was lost in a crash. In that case,
+// LeaseOf rebuilds the lease. If needsLease is set, it does so only from a delivery record, and otherwise returns
+// ErrNotInFlight.
+func (pg *Pager) LeaseOf(r *message.Receipt, needsLease bool) (int32, error) {
+	if r.Ref.QID != pg.QID {
+		return -1, nil // the queue was purged
+	}
+	if i, le := pg.Lanes.Leases.Find(r.Ref.Seq); le != nil {
+		return i, nil
+	}
+	if r.Ref.Seq > pg.Lanes.DurableTail {
+		return -1, nil
+	}
+	l := pg.Lanes.Get(r.Ref.Place)
+	if l == nil && r.Ref.Place.Kind != change.PlaceDelayed {
+		return -1, nil
+	}
+	st, recorded, err := change.MessageState{}, false, error(nil)
+	if l != nil && l.Spill != 0 && r.Ref.Seq >= l.Spill {
+		if st, recorded, err = pg.Store.State(r.Ref); err != nil {
+			return -1, err
+		}
+	}
+	ahead := l != nil && r.Ref.Seq >= l.Pos || l == nil && !(Position{r.Ref.Place.N, r.Ref.Seq}).before(pg.Lanes.Due.Cursor)
+	if !recorded && !ahead {
+		return -1, nil
+	}
+	rec, err := pg.Store.Message(r.Ref)
+	if err == nil && rec != nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil || rec == nil {
+		return -1, err
+	}
+	switch {
+	case recorded:
+	case pg.Lanes.Fifo():
+		return -1, ErrReceiptExpired
+	case needsLease:
+		return -1, ErrNotInFlight
+	}
+	return pg.Dispatch.adopt(r, l, rec, st, recorded), nil
+}

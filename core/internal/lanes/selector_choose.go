@@ -1,0 +1,477 @@
+package lanes
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// firstByPriority finds the lane with the highest priority in v.Ring[i:] and swaps it into v.Ring[i].
+func (v *SelectorCursor) firstByPriority(i int) {
+	for j := i + 1; j < len(v.Ring); j++ {
+		if v.Ring[j].Lane.Place.N < v.Ring[i].Lane.Place.N {
+			v.Ring[i], v.Ring[j] = v.Ring[j], v.Ring[i]
+		}
+	}
+}
+
+// maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock.
+const maxHeads = 256
+
+// Next returns the next message to deliver among those that match the cursor's selector. Like Dispatcher.Next, it keeps
+// a repeatedly redelivered message from starving the others. Within a lane, new and requeued messages are merged in
+// sequence order.
+func (ss *selectorSet) Next(v *SelectorCursor, now int64) (Candidate, FindResult) {
+	if ss.lanes.Fifo() {
+		return ss.nextHead(v, now)
+	}
+	if v.skipPoison {
+		if c, f := ss.nextInOrder(v, true); f != FoundNone {
+			return c, f
+		}
+	}
+	return ss.nextInOrder(v, false)
+}
+
+// mayMatch reports whether a ready message may match the cursor's selector.
+func (ss *selectorSet) mayMatch(v *SelectorCursor) bool {
+	if !v.Started || ss.lanes.Fifo() {
+		return v.available()
+	}
+	_, f := ss.nextInOrder(v, false)
+	return f != FoundNone
+}
+
+// NextInOrder returns the first message that matches v's selector, in the delivery order of Dispatcher.NextInOrder. If
+// the fresh argument is true, it skips messages that have been redelivered repeatedly.
+func (ss *selectorSet) nextInOrder(v *SelectorCursor, fresh bool) (Candidate, FindResult) {
+	if ss.lanes.MultiLane() {
+		due, f := ss.nextInLane(v.Due, fresh)
+		lanesFirst := f == FoundOne && ss.lanes.lastWasDelayed && ss.lanes.Config.Kind == settings.KindStandard
+		if f != FoundNone && !lanesFirst {
+			return due, f
+		}
+		if c, f := ss.nextInRing(v, fresh); f != FoundNone || !lanesFirst {
+			return c, f
+		}
+		return due, FoundOne
+	}
+	tail, f := ss.nextInRing(v, fresh)
+	// Requeued messages are delivered before delayed messages that have become due.
+	if f == FoundOne && tail.Index >= 0 || f == NeedPage && tail.Entry.Seq < ss.lanes.Tail.Pos {
+		return tail, f
+	}
+	if c, f := ss.nextInLane(v.Due, fresh); f != FoundNone {
+		return c, f
+	}
+	return tail, f
+}
+
+// nextInRing tries the lanes in v.Ring in turn and returns the next message that matches v's selector. It removes lanes
+// with no matching message from the ring.
+func (ss *selectorSet) nextInRing(v *SelectorCursor, fresh bool) (Candidate, FindResult) {
+	for i := 0; i < len(v.Ring); {
+		if ss.lanes.Config.Kind == settings.KindPriority {
+			v.firstByPriority(i)
+		}
+		cl := v.Ring[i]
+		if !ss.lanes.Contains(cl.Lane) || v.Lanes[cl.Lane] != cl {
+			v.leaveRing(i)
+			continue
+		}
+		c, f := ss.nextInLane(cl, fresh)
+		switch {
+		case f != FoundNone:
+			return c, f
+		case fresh && len(cl.Poison) > 0:
+			// This search skipped the lane's repeatedly redelivered messages. Keep the lane in the ring, so that a
+			// later search finds them.
+			i++
+		default:
+			v.leaveRing(i)
+		}
+	}
+	return Candidate{}, FoundNone
+}
+
+// NextInLane returns the lane's next message that matches the selector. If storage must be read first, the second
+// result is NeedPage, and the first holds the position to read from.
+func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (Candidate, FindResult) {
+	for {
+		h := &cl.Ready
+		if !fresh && len(cl.Poison) > 0 && (len(*h) == 0 || cl.Poison[0].before((*h)[0])) {
+			h = &cl.Poison
+		}
+		c := Candidate{Lane: cl.Lane, Index: -1, cl: cl}
+		if len(*h) == 0 || cl.Behind && !(*h)[0].before(cl.pos) {
+			if cl.Behind {
+				c.Entry.Seq, c.Entry.Due = cl.pos.Seq, cl.pos.Due
+				return c, NeedPage
+			}
+			return c, FoundNone
+		}
+		p := (*h)[0]
+		if i, le := ss.lanes.Leases.Find(p.Seq); le != nil {
+			if le.Status == LeaseReturned {
+				c.Index = i
+				return c, FoundOne
+			}
+			// The message has already been taken, so remove it from the heap. If it is requeued, onReturned adds it
+			// again.
+			h.pop(Position.before)
+			continue
+		}
+		if !slices.Contains(ss.Matches[p.Seq], cl.cursor) {
+			h.pop(Position.before)
+			continue
+		}
+		c.Entry.Seq, c.Entry.Due = p.Seq, p.Due
+		if c.Entry.Record = ss.recordAt(cl, p); c.Entry.Record == nil {
+			return c, NeedPage
+		}
+		return c, FoundOne
+	}
+}
+
+// recordAt returns the message at p in encoded form if it is cached, or nil if it must be read from storage. The
+// message must have no lease in memory.
+func (ss *selectorSet) recordAt(cl *cursorLane, p Position) []byte {
+	if cl.Lane != nil && p.Seq < cl.Lane.Pos {
+		return nil // the lease was dropped from memory and must be restored from storage
+	}
+	if cl.headSeq == p.Seq && cl.head != nil {
+		return cl.head
+	}
+	if e := cl.Window.at(p); e != nil {
+		return e.Record
+	}
+	if cl.Lane == nil {
+		if e := ss.lanes.Due.Window.at(p); e != nil {
+			return e.Record
+		}
+		return nil
+	}
+	if e := cl.Lane.Window.at(p); e != nil {
+		return e.Record
+	}
+	if e := cl.Lane.Recent.at(p); e != nil {
+		return e.Record
+	}
+	return nil
+}
+
+// take removes a matching message from the selector's cursor and from its lane. The message may be anywhere in the
+// lane.
+func (ss *selectorSet) take(c *Candidate) {
+	cl := c.cl
+	p := Position{Seq: c.Entry.Seq, Due: c.Entry.Due}
+	if c.Index >= 0 {
+		p = PositionOf(&ss.lanes.Leases.Slab[c.Index])
+	}
+	h := &cl.Ready
+	if len(cl.Poison) > 0 && cl.Poison[0] == p {
+		h = &cl.Poison
+	}
+	cl.cursor.skipPoison = h == &cl.Poison
+	h.pop(Position.before)
+	cl.headSeq, cl.head = 0, nil
+	cl.Window.remove(p)
+	for cl.Window.startsWithHole() {
+		cl.Window.pop()
+	}
+	ss.lanes.takeAt(c, p)
+}
+
+// rotate moves a lane to the back of its selector cursor's round-robin ring.
+func (ss *selectorSet) rotate(cl *cursorLane) {
+	v := cl.cursor
+	if cl.Lane == nil || ss.lanes.Config.Kind != settings.KindStandard || len(v.Ring) < 2 {
+		return
+	}
+	for i := range v.Ring {
+		if v.Ring[i] == cl {
+			if i == 0 { // common case
+				v.Ring = append(popFirst(v.Ring), cl)
+				return
+			}
+			copy(v.Ring[i:], v.Ring[i+1:])
+			v.Ring[len(v.Ring)-1] = cl
+			return
+		}
+	}
+}
+
+// nextHead returns the next message of a FIFO queue that matches v's selector. Groups must stay in order, so it tests
+// only the first message of each group. If that message does not match, the whole group is skipped.
+func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindResult) {
+	for n := 0; len(v.Ring)+len(v.heads) > 0; n++ {
+		if n == maxHeads {
+			// Let other operations take the queue lock during a long search. Returning NeedPage without a lane makes
+			// readSelected release the lock briefly.
+			return Candidate{cl: v.Due}, NeedPage
+		}
+		if len(v.Ring) == 0 {
+			if l := v.heads[0]; ss.lanes.Contains(l) {
+				v.enqueue(v.laneOf(l))
+			}
+			v.heads = popFirst(v.heads)
+			continue
+		}
+		cl := v.Ring[0]
+		if cl.Lane == ss.lanes.Tail || !ss.lanes.Contains(cl.Lane) || v.Lanes[cl.Lane] != cl {
+			v.leaveRing(0)
+			continue
+		}
+		c, f := ss.lanes.NextInLane(cl.Lane)
+		switch {
+		case f == NeedPage:
+			return c, f
+		case f == FoundNone, ss.lanes.blocked(cl.Lane, &c, now):
+			v.leaveRing(0)
+			continue
+		}
+		c.cl = cl
+		if cl.headSeq != ss.lanes.Leases.seqOf(&c) {
+			if c.Index >= 0 {
+				return c, NeedPage
+			}
+			ok, err := v.env.MatchRecord(v.Selector, c.Entry.Record)
+			cl.headSeq, cl.headMatches = c.Entry.Seq, ok && err == nil
+		}
+		// Treat an expired message as matching every selector, so that the receive drops it.
+		if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
+			return c, FoundOne
+		}
+		if c.Index < 0 {
+			// The message does not match. Do not cache that result, because a cached result would keep cl, the cursor's
+			// state for this lane, from being freed. The message is in memory, so testing it again is cheap.
+			cl.headSeq = 0
+		}
+		v.leaveRing(0)
+	}
+	return Candidate{}, FoundNone
+}
+
+// readSelected is called when selectorSet.Next returns NeedPage. It reads from storage the messages that the search
+// needs in order to continue.
+func (pg *Pager) readSelected(c *Candidate) error {
+	cl := c.cl
+	switch {
+	case pg.Lanes.Fifo() && c.Lane == nil: // nothing to read; release the queue lock briefly for other goroutines
+		pg.Paged.L.Unlock()
+		pg.Paged.L.Lock()
+		return nil
+	case pg.Lanes.Fifo():
+		return pg.evaluateHead(cl)
+	case cl.Behind && !(Position{Due: c.Entry.Due, Seq: c.Entry.Seq}).before(cl.pos):
+		if pg.Memory != nil && cl.Lane != nil {
+			pg.evaluateMemory(cl)
+			return nil
+		}
+		return pg.evaluatePage(cl)
+	}
+	place := change.Place{Kind: change.PlaceDelayed, N: c.Entry.Due}
+	if cl.Lane != nil {
+		place = cl.Lane.Place
+	}
+	return pg.readHead(cl, change.Ref{QID: pg.QID, Place: place, Seq: c.Entry.Seq})
+}
+
+// readHead reads from storage a message that matched a selector but is not cached. If the message has been deleted,
+// readHead forgets the match. If the message's lease exists only in storage, readHead loads the lease too.
+func (pg *Pager) readHead(cl *cursorLane, ref change.Ref) error {
+	rec, err := pg.Store.Message(ref)
+	if err == nil && rec != nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil {
+		return fmt.Errorf("queue %q: %w", pg.Name, err)
+	}
+	l := cl.Lane
+	if rec != nil && l != nil && ref.Seq < l.Pos {
+		st, recorded, err := pg.Store.State(ref)
+		if err != nil {
+			return fmt.Errorf("queue %q: %w", pg.Name, err)
+		}
+		if recorded && l.Spill != 0 && ref.Seq >= l.Spill {
+			pg.Dispatch.adopt(&message.Receipt{Ref: ref}, l, rec, st, true)
+			return nil
+		}
+		rec = nil // the message was deleted, although storage may still return it briefly
+	}
+	if rec == nil {
+		delete(pg.Dispatch.Selectors.Matches, ref.Seq)
+		return nil
+	}
+	cl.headSeq, cl.head = ref.Seq, rec
+	return nil
+}
+
+// evaluateHead reads the requeued message at the front of a FIFO group from storage and tests the selector on it.
+func (pg *Pager) evaluateHead(cl *cursorLane) error {
+	le := pg.Lanes.Leases.firstReturned(cl.Lane)
+	if le == nil {
+		return nil
+	}
+	rec, err := pg.Read(le)
+	if err != nil {
+		return err
+	}
+	ok, err := cl.cursor.env.MatchRecord(cl.cursor.Selector, rec)
+	cl.headSeq, cl.headMatches = le.Seq, ok || pg.Lanes.Config.Expired(rec, pg.Dispatch.clock.Now())
+	return err
+}
+
+// evaluateMemory tests the selector on the messages of a memory queue that the cursor has not seen yet. These messages
+// are not in storage, so evaluatePage would miss them.
+func (pg *Pager) evaluateMemory(cl *cursorLane) {
+	v := cl.cursor
+	pg.Memory.Peek(&cl.Lane.Window, cl.pos.Seq, pg.Lanes.DurableTail, func(s change.Seq, rec []byte) bool {
+		if ok, err := v.env.MatchRecord(v.Selector, rec); ok && err == nil {
+			_, le := pg.Lanes.Leases.Find(s)
+			pg.Dispatch.Selectors.addMatch(cl, Position{Seq: s}, le)
+		}
+		return true
+	})
+	cl.Behind = false
+}
+
+// evaluatePage reads the lane's next page from storage and tests each message against the selector. It tests leased
+// messages too, because they may be requeued later.
+func (pg *Pager) evaluatePage(cl *cursorLane) error {
+	if cl.Paging {
+		pg.Paged.Wait()
+		return nil
+	}
+	v, qid, from := cl.cursor, pg.QID, cl.pos
+	// A delay can end shortly before the queue's timer fires. This scan would then find a due message that other
+	// receivers cannot see yet. To prevent that, mark all due messages as ready now.
+	if cl.Lane == nil && pg.Dispatch.Advance(pg.Dispatch.clock.Now()) {
+		pg.Dispatch.Wake(1)
+	}
+	page := selectorPage{sel: v.Selector, env: message.NewSelectorEnv(), from: from, end: pg.Lanes.DurableTail + 1}
+	if cl.Lane == nil {
+		page.dueEnd = pg.Lanes.Due.End(pg.Dispatch.clock.Now())
+	} else {
+		page.place = cl.Lane.Place
+	}
+	if pg.Lanes.Budget.HasCapacity() {
+		page.keep = cursorPageBytes
+	}
+	cl.Paging, cl.dueDuringRead = true, false
+	pg.Dispatch.Selectors.Scans++
+	pg.Paged.L.Unlock()
+	err := page.read(pg.Store, qid)
+	pg.Paged.L.Lock()
+	cl.Paging = false
+	pg.Paged.Broadcast()
+	deleted := pg.Dispatch.Selectors.Deleted
+	if pg.Dispatch.Selectors.Scans--; pg.Dispatch.Selectors.Scans == 0 {
+		pg.Dispatch.Selectors.Deleted = nil
+	}
+	if err != nil {
+		return fmt.Errorf("queue %q: %w", pg.Name, err)
+	}
+	if pg.Lanes.Closed || pg.QID != qid || !v.Started || cl != v.Lanes[cl.Lane] && cl != v.Due || cl.pos != from || !cl.Behind {
+		return nil
+	}
+	cl.pos = page.next
+	if cl.Lane == nil {
+		now := pg.Dispatch.clock.Now()
+		// Scan again if the page was full, or if more messages became due while it was being read.
+		cl.Behind = page.more || cl.dueDuringRead || page.ahead != 0 && page.ahead < pg.Lanes.Due.End(now)
+		pg.noteDue(&page, now)
+	} else {
+		cl.Behind = page.next.Seq <= pg.Lanes.DurableTail
+	}
+	cl.Window.reset()
+	for i := range page.found {
+		e := &page.found[i]
+		if _, ok := deleted[e.Seq]; ok {
+			continue
+		}
+		p := Position{Due: e.Due, Seq: e.Seq}
+		_, le := pg.Lanes.Leases.Find(e.Seq)
+		pg.Dispatch.Selectors.addMatch(cl, p, le)
+		if le == nil && len(e.Record) > 0 && slices.Contains(pg.Dispatch.Selectors.Matches[e.Seq], v) {
+			cl.Window.push(*e)
+		}
+	}
+	return nil
+}
+
+// noteDue sets the queue's timer for the next delayed message. It is called after a selector has scanned the delayed
+// lane. If the scan stopped at a message that is not due yet, page.ahead holds that message's due time.
+//
+// The scan may miss uncommitted messages. queue.OnDurable sets the timer for those messages.
+func (pg *Pager) noteDue(page *selectorPage, now int64) {
+	d := pg.Lanes.Due
+	if ahead := page.ahead; int64(ahead) > now && (d.Next == 0 || ahead < d.Next) {
+		d.Next = ahead
+		pg.Lanes.Timer.ArmLocked()
+	}
+}
+
+// selectorPage evaluates a selector on one page of stored messages, without the queue lock.
+type selectorPage struct {
+	sel    *selector.Selector
+	env    *message.SelectorEnv
+	place  change.Place
+	from   Position
+	end    change.Seq // a read of an ordinary lane stops before this sequence number
+	dueEnd uint64     // a read of the delayed lane stops before this due time
+	found  []entry
+	keep   int // how many more bytes of matching messages may be cached
+	mem    arena
+	next   Position // start of the next page
+	more   bool     // the page filled up, so more messages may follow
+	ahead  uint64   // first due time at or after dueEnd; 0 if none
+	bad    error
+}
+
+func (p *selectorPage) read(store change.Store, qid change.QID) error {
+	n, size := 0, 0
+	visit := func(at Position, rec []byte) bool {
+		ok, err := p.env.MatchRecord(p.sel, rec)
+		if err != nil {
+			p.bad = err
+			return false
+		}
+		if ok {
+			e := entry{Seq: at.Seq, Due: at.Due}
+			if p.keep -= len(rec); p.keep >= 0 && len(p.found) < cursorPageEntries {
+				e.Record = p.mem.copy(rec)
+			}
+			p.found = append(p.found, e)
+		}
+		n++
+		size += len(rec)
+		p.next = Position{Due: at.Due, Seq: at.Seq + 1}
+		p.more = n >= pageEntries || size >= pageBytes
+		return !p.more
+	}
+	p.next = p.from
+	var err error
+	if p.dueEnd == 0 {
+		err = store.Messages(qid, p.place, p.from.Seq, p.end, func(s change.Seq, rec []byte) bool {
+			return visit(Position{Seq: s}, rec)
+		})
+		if !p.more {
+			p.next.Seq = max(p.from.Seq, p.end)
+		}
+	} else {
+		err = store.Delayed(qid, p.from.Due, p.from.Seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+			if due >= p.dueEnd {
+				p.ahead = due
+				return false
+			}
+			return visit(Position{Due: due, Seq: s}, rec)
+		})
+	}
+	return cmp.Or(err, p.bad)
+}

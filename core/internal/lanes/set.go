@@ -1,0 +1,372 @@
+package lanes
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// Set holds the lanes of one queue and finds the next deliverable message in each. It does no I/O: when
+// the message is not in memory, it returns NeedPage.
+type Set struct {
+	Config *settings.QueueConfig
+	Leases *LeaseTable
+	Budget *Budget
+	Share  queueShare
+	Timer  Timer
+
+	Tail           *Lane                  // messages without a group, priority or delay
+	Due            *delayedLane           // may be Budget.NoDelays; add messages only through AddDelayed
+	ByPlace        map[change.Place]*Lane // group and priority lanes
+	Ring           []*Lane                // lanes that may have a ready message, in round-robin order
+	sleeping       minHeap[delayedHead]   // FIFO lanes whose first message is waiting out the queue's delay
+	DurableTail    change.Seq             // newest durable message; later ones are invisible to receives
+	lastWasDelayed bool                   // the last message taken came from the delayed lane
+	Closed         bool                   // the queue was deleted or evicted
+
+	// unattended marks which messages with a time to live of zero (TTLImmediate) have expired: those with this Seq or a
+	// lower one. Such a message expires unless a consumer is ready for it. So whenever the queue finds that no consumer
+	// is ready, it advances unattended to its newest durable message.
+	unattended change.Seq
+}
+
+// Timer is the interface through which the parts of a queue, such as its Set, set the queue's timer.
+type Timer interface {
+	ArmLocked()
+	ScheduleExpiryNowLocked()
+}
+
+// Reset discards all lanes and leases and restarts from the cursors in st.
+func (ls *Set) Reset(st *record.QueueState) {
+	if ls.Tail != nil {
+		ls.Release()
+	}
+	*ls.Leases = NewLeaseTable()
+	ls.Tail = ls.newLane(change.Place{}, record.Lane{Cursor: st.Cursor})
+	ls.Due = &ls.Budget.NoDelays
+	if ls.Config.Kind != settings.KindMemory {
+		ls.Due = ls.newDelayedLane(st)
+	}
+	ls.ByPlace, ls.Ring, ls.sleeping = nil, nil, nil
+}
+
+// newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
+func (ls *Set) newDelayedLane(st *record.QueueState) *delayedLane {
+	return &delayedLane{
+		Cursor: Position{st.DueCursor, st.DueSeq}, Count: st.Delayed,
+		Window: window{budget: &ls.Budget.WindowBytes}, Due: st.DueCursor, Seq: st.DueSeq, Unread: st.Delayed > 0,
+	}
+}
+
+// AddDelayed registers a delayed message that was published in commit batch n.
+func (ls *Set) AddDelayed(n, due uint64) {
+	if ls.Due == &ls.Budget.NoDelays {
+		ls.Due = ls.newDelayedLane(&record.QueueState{})
+	}
+	ls.Due.add(n, due)
+}
+
+// Release empties the message caches of all lanes. It gives back to the node's memory budget everything that the queue
+// had used for those caches, its message groups and its leases.
+func (ls *Set) Release() {
+	ls.countGroups(0)
+	ls.ReleaseLeases()
+	if ls.Due != &ls.Budget.NoDelays {
+		ls.Due.Window.reset()
+	}
+	for _, l := range ls.All() {
+		l.Window.reset()
+		l.Recent.reset()
+	}
+}
+
+// FindResult is the outcome of a search for the next message.
+type FindResult uint8
+
+const (
+	FoundNone FindResult = iota
+	FoundOne
+	NeedPage // the caller must read from storage and retry
+	NoCredit
+)
+
+// Candidate is the message chosen for the next delivery. It stays in its lane until Dispatcher.Take removes it.
+type Candidate struct {
+	Lane  *Lane       // nil for the delayed lane
+	Index int32       // lease index, or -1 if the message has no lease
+	Entry entry       // the message itself; set only if it has no lease
+	cl    *cursorLane // the selector cursor's state for the lane; nil without a selector
+}
+
+// poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). To keep
+// the queue moving, later messages may overtake a poison message.
+const poisonThreshold = 3
+
+// All returns the tail lane followed by the other lanes in no particular order.
+func (ls *Set) All() []*Lane { return slices.AppendSeq([]*Lane{ls.Tail}, maps.Values(ls.ByPlace)) }
+
+// MultiLane reports whether the queue has group or priority lanes.
+func (ls *Set) MultiLane() bool { return len(ls.ByPlace) > 0 }
+
+func (ls *Set) Fifo() bool { return ls.Config.Kind == settings.KindFIFO }
+
+// Get returns the lane at p, or nil if there is none. It also returns nil for the delayed lane, which is kept in
+// ls.Due.
+func (ls *Set) Get(p change.Place) *Lane {
+	switch p.Kind {
+	case change.PlaceTail:
+		return ls.Tail
+	case change.PlaceDelayed:
+		return nil
+	}
+	return ls.ByPlace[p]
+}
+
+// Contains reports whether l still belongs to the queue. Callers check this after reading from storage without the
+// queue lock, because the queue may have been purged, deleted or evicted in the meantime.
+func (ls *Set) Contains(l *Lane) bool { return !ls.Closed && ls.Get(l.Place) == l }
+
+// newLane returns a lane that has no cached messages and starts reading at st.Cursor.
+func (ls *Set) newLane(p change.Place, st record.Lane) *Lane {
+	w := window{budget: &ls.Budget.WindowBytes}
+	if ls.Config.Kind == settings.KindMemory {
+		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.
+		w.budget = nil
+	}
+	return &Lane{
+		unbounded: ls.Config.Kind == settings.KindMemory,
+		Place:     p, Pos: st.Cursor, Next: st.Cursor, Count: st.Count,
+		Newest: ls.DurableTail, gapEnd: ls.DurableTail, Window: w, Recent: w,
+	}
+}
+
+// Ready reports whether a lane may have a deliverable message, including one not yet read from storage.
+func (ls *Set) Ready(l *Lane) bool {
+	s, ok := ls.head(l)
+	if !ok {
+		return false
+	}
+	return !ls.Fifo() || len(l.InFlight) == 0 || s < l.InFlight[0]
+}
+
+// head returns the sequence number of the lane's next message. If the message is not in memory, the result is the
+// number at which the next storage read starts. The boolean is false if the lane has nothing to deliver.
+func (ls *Set) head(l *Lane) (change.Seq, bool) {
+	if le := ls.Leases.firstReturned(l); le != nil {
+		return le.Seq, true
+	}
+	if l.Spill != 0 {
+		return l.Spill, true
+	}
+	l.trim()
+	if l.Window.Len() > 0 {
+		s := l.Window.front().Seq
+		return s, s <= ls.DurableTail
+	}
+	return l.Next, !l.AtTail && l.Next <= ls.DurableTail
+}
+
+// Available reports whether any lane may have a deliverable message.
+func (ls *Set) Available() bool {
+	if ls.Due.available() {
+		return true
+	}
+	if ls.MultiLane() {
+		return len(ls.Ring) > 0
+	}
+	_, ok := ls.head(ls.Tail)
+	return ok
+}
+
+// hasUngrouped reports whether the tail lane or the delayed lane may have a deliverable message.
+func (ls *Set) hasUngrouped() bool {
+	_, ok := ls.head(ls.Tail)
+	return ok || ls.Due.available()
+}
+
+// estimateReady estimates the number of ready messages, or of ready groups on a FIFO queue.
+func (ls *Set) estimateReady() int {
+	const maxLanes = 16 // examine only this many lanes, and assume one message in each of the rest
+	if ls.Fifo() {
+		return len(ls.Ring)
+	}
+	n := ls.Due.NumReturned + ls.Due.Window.Len() + ls.Tail.estimateReady(ls.DurableTail)
+	if ls.Due.Unread {
+		n += pageEntries
+	}
+	for i, l := range ls.Ring {
+		if i == maxLanes {
+			return n + len(ls.Ring) - i
+		}
+		if l != ls.Tail {
+			n += l.estimateReady(ls.DurableTail)
+		}
+	}
+	return n
+}
+
+// NextInLane returns the lane's oldest ready message, whether it was requeued or has never been received.
+//
+// A requeued message is usually older than all unreceived ones. The exception comes from selectors: a receive can skip
+// older messages to take a newer one, which may then be requeued.
+func (ls *Set) NextInLane(l *Lane) (Candidate, FindResult) {
+	le := ls.Leases.firstReturned(l)
+	switch {
+	case le == nil && l.Spill != 0:
+		return Candidate{Lane: l}, NeedPage
+	case le == nil:
+		return ls.NextInWindow(l)
+	case le.Seq >= l.Pos:
+		c, f := ls.NextInWindow(l)
+		if f == FoundOne && c.Entry.Seq < le.Seq || f == NeedPage && l.Next < le.Seq {
+			return c, f
+		}
+	}
+	return Candidate{Lane: l, Index: ls.Leases.BySeq.get(le.Seq)}, FoundOne
+}
+
+func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
+	l.trim()
+	if l.Window.Len() > 0 {
+		if e := l.Window.front(); e.Seq <= ls.DurableTail {
+			return Candidate{Lane: l, Index: -1, Entry: *e}, FoundOne
+		}
+		return Candidate{}, FoundNone
+	}
+	if !l.AtTail && (l.Next <= ls.DurableTail || l.Recent.Len() > 0 && l.gapEnd < l.Next) {
+		return Candidate{Lane: l}, NeedPage
+	}
+	return Candidate{}, FoundNone
+}
+
+func (ls *Set) NextDue() (Candidate, FindResult) {
+	d := ls.Due
+	for len(d.Returned) > 0 {
+		i, le := ls.Leases.Find(d.Returned[0])
+		if le != nil && le.Status == LeaseReturned && le.Lane == nil {
+			return Candidate{Index: i}, FoundOne
+		}
+		d.Returned.pop(cmp.Less)
+	}
+	return ls.nextDueFresh()
+}
+
+// nextDueFresh returns the next message whose delay has ended and that has never been received.
+func (ls *Set) nextDueFresh() (Candidate, FindResult) {
+	d := ls.Due
+	ls.Due.trim()
+	if d.Window.Len() > 0 {
+		return Candidate{Index: -1, Entry: *d.Window.front()}, FoundOne
+	}
+	if d.Unread {
+		return Candidate{}, NeedPage
+	}
+	return Candidate{}, FoundNone
+}
+
+// isPoison reports whether a message has been redelivered so often that later messages may overtake it.
+func (ls *Set) isPoison(c *Candidate) bool {
+	return c.Index >= 0 && ls.Config.Kind == settings.KindStandard && !ls.Config.InOrder && ls.Leases.Slab[c.Index].Receives > poisonThreshold
+}
+
+// firstByPriority moves the highest-priority lane to the front of the ring. A linear search is enough, because there
+// are only ten priorities.
+func (ls *Set) firstByPriority() {
+	for i, l := range ls.Ring {
+		if l.Place.N < ls.Ring[0].Place.N {
+			ls.Ring[0], ls.Ring[i] = l, ls.Ring[0]
+		}
+	}
+}
+
+// blocked reports whether a FIFO lane must wait before it delivers message c. A lane waits if an earlier message is in
+// flight, or if the queue's delivery delay has not ended for c. If the delay is the reason, blocked also schedules a
+// wakeup for the end of the delay.
+func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
+	if !ls.Fifo() {
+		return false
+	}
+	s := c.Entry.Seq
+	if c.Index >= 0 {
+		s = ls.Leases.Slab[c.Index].Seq
+	}
+	if len(l.InFlight) > 0 && s > l.InFlight[0] {
+		return true
+	}
+	if delay := ls.Config.Delay.Milliseconds(); delay > 0 && c.Index < 0 {
+		if at := message.EnqueuedAt(c.Entry.Record) + delay; at > now {
+			ls.sleep(l, s, at)
+			ls.Timer.ArmLocked()
+			return true
+		}
+	}
+	return false
+}
+
+// BlockGroup keeps the later messages of a FIFO group from being delivered while le's message is leased. It does
+// nothing on other kinds of queue.
+func (ls *Set) BlockGroup(le *Lease) {
+	if ls.Fifo() && le.Lane != nil {
+		le.Lane.block(le.Seq)
+	}
+}
+
+// sleep suspends l until its first message becomes ready at the given time.
+func (ls *Set) sleep(l *Lane, head change.Seq, at int64) {
+	if !l.Asleep {
+		l.Asleep = true
+		ls.sleeping.push(delayedHead{at: at, seq: head, l: l}, delayedHead.before)
+	}
+}
+
+// takeHead removes c, the message chosen for delivery, from the front of its lane.
+func (ls *Set) takeHead(c *Candidate) {
+	switch {
+	case c.Index >= 0 && c.Lane != nil:
+		c.Lane.Returned.pop(cmp.Less)
+		c.Lane.NumReturned--
+	case c.Index >= 0:
+		ls.Due.Returned.pop(cmp.Less)
+		ls.Due.NumReturned--
+	case c.Lane != nil:
+		c.Lane.Window.pop()
+		c.Lane.Pos = c.Entry.Seq + 1
+	default:
+		ls.Due.Window.pop()
+		ls.Due.Cursor = Position{c.Entry.Due, c.Entry.Seq + 1}
+		ls.Due.Count--
+	}
+}
+
+// takeAt removes c, the message chosen for delivery, from position p. The position may be anywhere in the lane.
+func (ls *Set) takeAt(c *Candidate, p Position) {
+	switch {
+	case c.Index >= 0:
+		ls.Unreturn(c.Lane)
+	case c.Lane != nil:
+		c.Lane.Window.remove(p)
+		c.Lane.Recent.remove(p)
+		c.Lane.trim()
+	default:
+		ls.Due.Window.remove(p)
+		ls.Due.trim()
+		ls.Due.Count--
+	}
+}
+
+// Unreturn is called when a returned message stops waiting for redelivery. It decrements NumReturned in lane l, or in
+// the delayed lane if l is nil.
+//
+// The message's entry stays in the lane's heap, and is skipped when it reaches the top.
+func (ls *Set) Unreturn(l *Lane) {
+	if l != nil {
+		l.NumReturned--
+	} else {
+		ls.Due.NumReturned--
+	}
+}
