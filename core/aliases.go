@@ -1,6 +1,11 @@
 package core
 
-import "github.com/leasemq/broker/core/settings"
+import (
+	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/repair"
+	"github.com/leasemq/broker/core/settings"
+)
 
 // ChargeNone is settings.ChargeNone.
 const ChargeNone = settings.ChargeNone
@@ -82,3 +87,69 @@ type Routes = settings.Routes
 
 // ShardSet is settings.ShardSet.
 type ShardSet = settings.ShardSet
+
+// Claim is claim.Claim.
+type Claim = claim.Claim
+
+// ClaimHolder is claim.Holder.
+type ClaimHolder = claim.Holder
+
+// ClaimKey is claim.Key.
+type ClaimKey = claim.Key
+
+// ClaimSession is claim.Session.
+type ClaimSession = claim.Session
+
+// ErrClaimed is claim.ErrClaimed.
+var ErrClaimed = claim.ErrClaimed
+
+// ErrNoClaim is claim.ErrNoClaim.
+var ErrNoClaim = claim.ErrNoClaim
+
+// Repair is repair.Repair.
+var Repair = repair.Repair
+
+// RepairedQueue is repair.Queue.
+type RepairedQueue = repair.Queue
+
+// Event is event.Event.
+type Event = event.Event
+
+// EventConnected is event.Connected.
+const EventConnected = event.Connected
+
+// EventConsumerStarted is event.ConsumerStarted.
+const EventConsumerStarted = event.ConsumerStarted
+
+// EventConsumerStopped is event.ConsumerStopped.
+const EventConsumerStopped = event.ConsumerStopped
+
+// EventDeadLettered is event.DeadLettered.
+const EventDeadLettered = event.DeadLettered
+
+// EventDisconnected is event.Disconnected.
+const EventDisconnected = event.Disconnected
+
+// EventExpired is event.Expired.
+const EventExpired = event.Expired
+
+// EventNoConsumer is event.NoConsumer.
+const EventNoConsumer = event.NoConsumer
+
+// EventQueueCreated is event.QueueCreated.
+const EventQueueCreated = event.QueueCreated
+
+// EventQueueDeleted is event.QueueDeleted.
+const EventQueueDeleted = event.QueueDeleted
+
+// EventQueueFull is event.QueueFull.
+const EventQueueFull = event.QueueFull
+
+// EventSlowConsumer is event.SlowConsumer.
+const EventSlowConsumer = event.SlowConsumer
+
+// Observer is event.Observer.
+type Observer = event.Observer
+
+// Peer is event.Peer.
+type Peer = event.Peer

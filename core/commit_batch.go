@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 )
@@ -19,7 +20,7 @@ type commitBatch struct {
 	lanes     []laneDelta
 	segments  []segmentDelta
 	callbacks []func(error)
-	events    []Event // emitted after the commit
+	events    []event.Event // emitted after the commit
 	// user names the user whose operation is adding to the batch right now, while holding the sequencer lock. Events
 	// that the operation records are attributed to this user.
 	user string

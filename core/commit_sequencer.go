@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/event"
 )
 
 // Batching parameters.
@@ -33,7 +34,7 @@ const (
 type sequencer struct {
 	life        *lifecycle
 	clock       *clock.Clock
-	events      *eventBus
+	events      *event.Bus
 	onDurable   func(*commitBatch) // optional callback for each batch that becomes durable; runs with mu held
 	asyncCommit bool               // Options.AsyncCommit
 	commitDelay time.Duration      // Options.CommitDelay
@@ -59,7 +60,7 @@ type sequencer struct {
 	durable atomic.Uint64 // number of the newest durable batch
 }
 
-func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq) *sequencer {
+func newSequencer(life *lifecycle, clk *clock.Clock, events *event.Bus, first Seq) *sequencer {
 	s := &sequencer{life: life, clock: clk, events: events, next: first}
 	s.sealable.L, s.capacity.L = &s.mu, &s.mu
 	s.open = &commitBatch{n: 1, done: &commit{ch: make(chan struct{})}}
@@ -377,7 +378,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
-		s.events.emit(batch.events...) // before waking consumers, so that "published" precedes "delivered"
+		s.events.Emit(batch.events...) // before waking consumers, so that "published" precedes "delivered"
 		for i := range batch.queues {
 			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i])
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -17,7 +18,7 @@ import (
 // newTestSequencer returns a sequencer that is not running, so edits accumulate in its open batch.
 func newTestSequencer() *sequencer {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
-	return newSequencer(life, clock.New(0, life.log), new(eventBus), 1)
+	return newSequencer(life, clock.New(0, life.log), new(event.Bus), 1)
 }
 
 func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {

@@ -25,7 +25,7 @@
 //   - A [Definition] holds a queue's settings and placement. The definitions on the home shard are the catalog, which
 //     every other shard copies. The unexported type catalog is unrelated: it holds one engine's loaded queues.
 //   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [settings.Routes] setting.
-//   - A [Claim] is a name that only one session in the cluster can hold, such as a client ID.
+//   - A [claim.Claim] is a name that only one session in the cluster can hold, such as a client ID.
 //
 // # Terms
 //
@@ -50,7 +50,7 @@
 //  5. meterTable.mu
 //
 // The locks of claim reservations and of package dedup are held while a transaction is submitted, so they come before
-// all of these. Take claimDirectory.mu before claimTable.mu. The engine calls the methods of [Placer] with its locks
+// all of these. Take claim.directory.mu before claim.Table.mu. The engine calls the methods of [Placer] with its locks
 // held, and all other methods of [Router] without them.
 //
 // Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the

@@ -18,8 +18,10 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -80,7 +82,7 @@ type Options struct {
 	// Interceptors run in order on every message that a client publishes.
 	Interceptors []Interceptor
 	// Observers receive an Event for each committed operation.
-	Observers []Observer
+	Observers []event.Observer
 	// Tracers follow each publish and delivery.
 	Tracers []Tracer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
@@ -128,13 +130,14 @@ type Engine struct {
 	router atomic.Pointer[Router] // nil unless the broker is sharded
 	home   settings.Placement     // shared by the queues that are only on the home shard
 
+	reservedTopics      []string // see Options.ReservedTopicPrefixes
 	reservedPrefixes    []string
 	virtualTopics       []match.VirtualTopic
 	interceptors        []Interceptor
 	interceptorPanics   atomic.Int64
 	interceptorPanicLog loglimit.Limiter
 	tracers             []Tracer
-	events              eventBus
+	events              eventSource
 
 	audit       *audit.Log
 	access      func() *access.Policy
@@ -160,7 +163,7 @@ type Engine struct {
 	retained  retainedStore
 	schedule  scheduler
 	producers producerHistory
-	claims    claimTable
+	claims    *claim.Table
 
 	quotas       quota.Ledger
 	queueUsage   queueUsage
@@ -190,9 +193,9 @@ func Open(o Options) (*Engine, error) {
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
 	e.bindings.maxBytes = o.BindingBytes
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
-	e.events.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
-	e.events.start(o.Observers, log)
-	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
+	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
+	e.events.open(o.Observers, log)
+	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
@@ -200,7 +203,7 @@ func Open(o Options) (*Engine, error) {
 	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
 	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
-	e.claims.init(e.Client(Principal{Broker: true}))
+	e.claims = claim.NewTable(claimHost{e.broker}, claimHost{e.broker}.awaitWatchers)
 	e.idle = newIdleExpirer(e, o.PermanentQueues)
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })
@@ -346,7 +349,7 @@ func (e *Engine) Close() error {
 	e.seq.close()
 	e.life.work.Wait()
 	e.seq.drain()
-	e.events.close()
+	e.events.Close()
 	return e.Err()
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
@@ -42,7 +43,7 @@ var (
 	ErrNoBinding       = errors.New("binding does not exist")
 	ErrTooManyBindings = errors.New("queue has too many bindings")
 	ErrRoute           = settings.ErrRoute
-	ErrForbidden       = errors.New("access is denied") // see Options.Access
+	ErrForbidden       = access.ErrForbidden // see Options.Access
 	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No message
 	// was stored or settled there. A change to a queue's definition may have been recorded, and is then applied when the
 	// shard returns.

@@ -1,6 +1,10 @@
 package core
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/event"
+)
 
 const (
 	backlogReportMS = 1000   // minimum interval between two reports that the same queue is full or stalled
@@ -8,7 +12,7 @@ const (
 	pollerPresentMS = 60_000 // how long a polling client, as in SQS, counts as a consumer after its last request
 )
 
-// backlogWatch holds one queue's state for EventQueueFull, EventSlowConsumer and EventNoConsumer. These conditions are
+// backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions are
 // checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
 	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
@@ -19,25 +23,25 @@ type backlogWatch struct {
 }
 
 // noteReceive records that a consumer is asking q for messages.
-func (b *eventBus) noteReceive(q *queue, o *ReceiveOptions) {
-	if b.backlogs {
+func (s *eventSource) noteReceive(q *queue, o *ReceiveOptions) {
+	if s.backlogs {
 		q.backlog.unreadSince.Store(0)
 	}
-	if b.unconsumed && o.Owner == nil {
+	if s.unconsumed && o.Owner == nil {
 		q.backlog.polledAt.Store(q.engine.Now())
 	}
 }
 
 // checkBacklog emits events when messages are published to a queue that is full or has stalled consumers. These events
 // do not wait for a commit, because the publish may be refused and never commit. The caller holds q.mu.
-func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
-	if !b.backlogs {
+func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
+	if !s.backlogs {
 		return
 	}
 	var n, size int64
 	var last []byte
 	for i := range pending {
-		if d := &pending[i]; d.original == nil && d.sameAs == nil && !b.reserved(recordTopic(d.rec)) {
+		if d := &pending[i]; d.original == nil && d.sameAs == nil && !q.engine.reservedTopic(recordTopic(d.rec)) {
 			n, size, last = n+1, size+d.counted, d.rec
 		}
 	}
@@ -55,41 +59,41 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	}
 	report := func(kind string) {
 		w.reportedAt = now
-		b.emit(Event{Kind: kind, Queue: q.name, Topic: eventName(recordTopic(last)), At: now})
+		s.Emit(event.Event{Kind: kind, Queue: q.name, Topic: eventName(recordTopic(last)), At: now})
 	}
 	full := q.wouldExceedLocked(n, size)
 	if full {
-		report(EventQueueFull)
+		report(event.QueueFull)
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
 	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0
-	if full && q.engine.reservedQueue(q.name) || stalled && b.subscribed(q) {
-		report(EventSlowConsumer)
+	if full && q.engine.reservedQueue(q.name) || stalled && s.subscribed(q) {
+		report(event.SlowConsumer)
 	}
 }
 
-// checkConsumers records EventNoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds
+// checkConsumers records event.NoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds
 // the sequencer lock.
-func (b *eventBus) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
+func (s *eventSource) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
 	e := q.engine
-	if b.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !b.subscribed(q) {
-		e.recordEvent(batch, EventNoConsumer, q.name, rec)
+	if s.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
+		e.recordEvent(batch, event.NoConsumer, q.name, rec)
 	}
 }
 
 // subscribed reports whether a client of any shard has a subscription to q.
-func (b *eventBus) subscribed(q *queue) bool {
-	return q.use.forwarded.Load() > 0 || b.consumers.ofQueue(q.name) > 0
+func (s *eventSource) subscribed(q *queue) bool {
+	return q.use.forwarded.Load() > 0 || s.consumers.ofQueue(q.name) > 0
 }
 
-// reportUnrouted emits EventNoConsumer for the messages of a topic publish that matches no binding.
-func (b *eventBus) reportUnrouted(f *fanout) {
-	if !b.unconsumed || b.reserved(f.publish.Topic) {
+// reportUnrouted emits event.NoConsumer for the messages of a topic publish that matches no binding.
+func (s *eventSource) reportUnrouted(f *fanout) {
+	if !s.unconsumed || f.engine.reservedTopic(f.publish.Topic) {
 		return
 	}
 	for i := range f.msgs {
 		if m := &f.msgs[i]; !m.Internal && m.Delay <= 0 {
-			b.emit(Event{Kind: EventNoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at})
+			s.Emit(event.Event{Kind: event.NoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at})
 		}
 	}
 }

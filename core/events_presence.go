@@ -3,18 +3,14 @@ package core
 import (
 	"strconv"
 	"sync"
-)
 
-// Peer identifies the connection that an [Event] concerns. Observers must not modify it.
-type Peer struct {
-	ID                         string // unique across restarts and nodes
-	Protocol, ClientID, Remote string
-}
+	"github.com/leasemq/broker/core/event"
+)
 
 // Presence reports one connection and its subscriptions to observers. It is not safe for concurrent use.
 type Presence struct {
 	client    *Client
-	peer      *Peer
+	peer      *event.Peer
 	consumers map[Target][]string // consumer IDs by queue or topic filter
 	started   int                 // number of consumer IDs assigned so far
 }
@@ -23,12 +19,12 @@ type Presence struct {
 // frontend need not call [Client.Connected].
 func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
 
-// Connected assigns peer.ID and emits EventConnected. A frontend calls it after it has accepted a login, and must close
+// Connected assigns peer.ID and emits event.Connected. A frontend calls it after it has accepted a login, and must close
 // the returned Presence when the connection ends.
-func (c *Client) Connected(peer Peer) *Presence {
+func (c *Client) Connected(peer event.Peer) *Presence {
 	peer.ID, peer.ClientID = NewMessageID().String(), eventName(peer.ClientID)
 	p := &Presence{client: c, peer: &peer}
-	p.emit(Event{Kind: EventConnected})
+	p.emit(event.Event{Kind: event.Connected})
 	return p
 }
 
@@ -43,41 +39,41 @@ func (p *Presence) SetSubscriptions(targets []Target) {
 		} else {
 			p.started++
 			id = p.peer.ID + ":" + strconv.Itoa(p.started)
-			p.count(EventConsumerStarted, t, id, 1)
+			p.count(event.ConsumerStarted, t, id, 1)
 		}
 		current[t] = append(current[t], id)
 	}
 	for t, ids := range p.consumers {
 		for _, id := range ids {
-			p.count(EventConsumerStopped, t, id, -1)
+			p.count(event.ConsumerStopped, t, id, -1)
 		}
 	}
 	p.consumers = current
 }
 
-// Close ends the remaining subscriptions and emits EventDisconnected.
+// Close ends the remaining subscriptions and emits event.Disconnected.
 func (p *Presence) Close() {
 	p.SetSubscriptions(nil)
-	p.emit(Event{Kind: EventDisconnected})
+	p.emit(event.Event{Kind: event.Disconnected})
 }
 
 func (p *Presence) count(kind string, t Target, id string, delta int) {
-	if bus := &p.client.engine.events; !bus.reserved(t.Topic) {
-		elsewhere := p.client.engine.subscribersElsewhere(t.Queue)
-		bus.consumers.add(t, delta, func(total int) {
-			p.emit(Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total + elsewhere})
+	if e := p.client.engine; !e.reservedTopic(t.Topic) {
+		elsewhere := e.subscribersElsewhere(t.Queue)
+		e.events.consumers.add(t, delta, func(total int) {
+			p.emit(event.Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total + elsewhere})
 		})
 	}
 }
 
-func (p *Presence) emit(event Event) {
+func (p *Presence) emit(ev event.Event) {
 	e := p.client.engine
-	event.Peer, event.User, event.At = p.peer, eventName(p.client.principal.Name), e.Now()
-	e.events.emit(event)
+	ev.Peer, ev.User, ev.At = p.peer, eventName(p.client.principal.Name), e.Now()
+	e.events.Emit(ev)
 }
 
 // consumerCounts counts the subscriptions of connected clients for each queue or topic filter. It supplies
-// Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer falls
+// event.Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer falls
 // behind.
 type consumerCounts struct {
 	mu     sync.RWMutex

@@ -69,7 +69,8 @@ type HookStats struct{ InterceptorPanics, ObserverPanics, DroppedEvents int64 }
 
 // HookStats returns the current counts.
 func (e *Engine) HookStats() HookStats {
-	return HookStats{e.interceptorPanics.Load(), e.events.panics.Load(), e.events.dropped.Load()}
+	dropped, panics := e.events.Failures()
+	return HookStats{e.interceptorPanics.Load(), panics, dropped}
 }
 
 // intercept runs the interceptors on a batch of messages and returns edited copies of the messages. The batch is

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -51,7 +52,7 @@ func requireOK(t *testing.T, err error) {
 }
 
 // openHookNode opens a node whose client is the user ann. Each queue is bound to the topic of the same name.
-func openHookNode(t *testing.T, observers ...core.Observer) *node {
+func openHookNode(t *testing.T, observers ...event.Observer) *node {
 	t.Helper()
 	policy, err := access.Parse(strings.NewReader("user ann\nqueue all *\ntopic #\nqueue deny secret\ntopic deny secret"))
 	requireOK(t, err)
@@ -204,14 +205,14 @@ func TestInterceptorRerouteKeepsAsyncOrderAndRetain(t *testing.T) {
 	}
 }
 
-type observerFunc func(core.Event)
+type observerFunc func(event.Event)
 
-func (f observerFunc) Observe(e core.Event) { f(e) }
+func (f observerFunc) Observe(e event.Event) { f(e) }
 
 func TestObserverSeesCommittedEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		events := make(chan string, 100)
-		n := openHookNode(t, observerFunc(func(e core.Event) { events <- fmt.Sprintf("%s %s %s %d", e.Kind, e.Queue, e.User, e.ID[0]) }))
+		n := openHookNode(t, observerFunc(func(e event.Event) { events <- fmt.Sprintf("%s %s %s %d", e.Kind, e.Queue, e.User, e.ID[0]) }))
 		c, ctx := n.client, t.Context()
 		take := func() (got []string) {
 			for synctest.Wait(); len(events) > 0; {
@@ -267,7 +268,7 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 		var stuck sync.WaitGroup
 		stuck.Add(1)
 		defer stuck.Done()
-		n := openHookNode(t, observerFunc(func(core.Event) { stuck.Wait() }), observerFunc(func(core.Event) { panic("test") }))
+		n := openHookNode(t, observerFunc(func(event.Event) { stuck.Wait() }), observerFunc(func(event.Event) { panic("test") }))
 		for range 17 {
 			_, err := n.client.Publish(t.Context(), "a", make([]core.Message, 1000), nil)
 			requireOK(t, err)

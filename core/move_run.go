@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -433,7 +434,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		if p.to == nil {
 			q.meter.expired.Add(1)
 			e.discards.Add(discard.Expired, q.name, 1)
-			e.recordEvent(batch, EventExpired, q.name, p.rec)
+			e.recordEvent(batch, event.Expired, q.name, p.rec)
 			continue
 		}
 		moved++

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -428,7 +429,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		d.seq = q.engine.seq.takeSeq()
 		q.journal.putMessage(batch, d)
 		delta.published++
-		q.engine.recordEvent(batch, EventPublished, q.name, d.rec)
+		q.engine.recordEvent(batch, event.Published, q.name, d.rec)
 		q.engine.events.checkConsumers(batch, q, d.rec)
 		delta.tail = d.seq
 		if d.hasID {

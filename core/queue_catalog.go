@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
@@ -245,7 +246,7 @@ func (e *Engine) storeNew(user string, rec *record.Queue, bound []*binding) (Que
 	}
 	qid := QID(e.seq.takeSeq())
 	rec.ID = qid
-	e.recordEvent(g, EventQueueCreated, name, nil)
+	e.recordEvent(g, event.QueueCreated, name, nil)
 	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(rec)})
 	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
 	e.sources.put(g, name, "", rec.Config.Redelivery.DeadLetterQueue)
@@ -498,7 +499,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
 		q.engine.sources.put(g, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
-		e.recordEvent(g, EventQueueDeleted, name, nil)
+		e.recordEvent(g, event.QueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.bindings.removeQueue(g, q.id)
 		done = g.done
@@ -565,7 +566,7 @@ func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, er
 		if err != nil {
 			return err
 		}
-		e.recordEvent(g, EventQueuePurged, name, nil)
+		e.recordEvent(g, event.QueuePurged, name, nil)
 		e.discards.Add(discard.Purged, name, q.journal.state.Messages)
 		old := q.journal.reapTask(g.done)
 		q.journal.endIncarnation(g)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -173,7 +174,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 		return
 	}
 	q.meter.deadLettered.Add(1)
-	q.engine.recordEvent(batch, EventDeadLettered, q.name, rec)
+	q.engine.recordEvent(batch, event.DeadLettered, q.name, rec)
 	now := q.engine.clock.Now()
 	if s.DeadLetter.FirstAt == 0 {
 		s.DeadLetter.FirstAt = now

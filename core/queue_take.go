@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -211,7 +212,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
 	}
 	for i := range picks {
-		if p := &picks[i]; p.drop && (q.engine.events.wants(EventExpired) || q.engine.events.wants(EventDiscarded)) {
+		if p := &picks[i]; p.drop && (q.engine.events.Wants(event.Expired) || q.engine.events.Wants(event.Discarded)) {
 			p.rec, _ = q.readLocked(&q.leases.Slab[p.index]) // if the read fails, the event has no message ID
 		}
 	}

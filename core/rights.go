@@ -19,6 +19,16 @@ func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue
 
 func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
 
+// reservedTopic reports whether a topic or filter falls under one of Options.ReservedTopicPrefixes. The engine emits no
+// events for activity on reserved topics.
+//
+// Reserving the prefix "a/" also reserves the topic "a", because the filter "a/#" matches that topic too.
+func (e *Engine) reservedTopic(topic string) bool {
+	return slices.ContainsFunc(e.reservedTopics, func(prefix string) bool {
+		return strings.HasPrefix(topic, prefix) || topic == strings.TrimSuffix(prefix, "/")
+	})
+}
+
 func hasAnyPrefix(name string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
@@ -71,7 +81,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 // CheckTopic returns ErrForbidden unless the client has every permission in v on every topic that the filter matches.
 // Unlike AuthorizeTopic, it does not record a denial in the audit log.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
-	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.events.reserved(filter) {
+	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
 		return &denial{c.principal.Name, "topic", v, filter}
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/repair"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
@@ -168,7 +169,7 @@ func TestRepairKeepsTheUsersOfABinding(t *testing.T) {
 	n := newACLNode(t, "user ann; queue all q; topic read a")
 	n.bindAs("ann", "#", "q")
 	n.ok(n.engine.Close())
-	_, err := core.Repair(&storage.Salvage{DB: n.db})
+	_, err := repair.Repair(&storage.Salvage{DB: n.db})
 	n.ok(errors.Join(err, n.db.Close()))
 	n.open()
 	n.collects("a")

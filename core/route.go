@@ -96,7 +96,7 @@ func (r *router) publish(routes *settings.Routes) error {
 		return err
 	}
 	p := TopicPublish{Topic: to.Topic, Messages: []Message{to.Message}, Retain: to.Retain, Unreliable: to.Unreliable}
-	if r.engine.events.reserved(p.Topic) {
+	if r.engine.reservedTopic(p.Topic) {
 		return fmt.Errorf("%w: the topic %.100q is reserved", ErrRoute, p.Topic)
 	}
 	f, err := r.engine.addCopies(r.parts, &p, noOp)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -250,7 +251,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
 	// size and, for observers, its ID. Dead-lettering needs the whole message.
-	if (le.Size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action.mayDeadLetter() {
+	if (le.Size < 0 || q.engine.events.Wants(event.Deleted)) && s.Action == SettleDelete || s.Action.mayDeadLetter() {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err
@@ -365,7 +366,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 		case d.action == SettleDelete:
 			q.markDeletingLocked(d.index)
 			q.meter.acknowledged.Add(1)
-			q.engine.recordEvent(batch, EventDeleted, q.name, d.rec)
+			q.engine.recordEvent(batch, event.Deleted, q.name, d.rec)
 			q.journal.putDrop(batch, le)
 			q.leases.ReleaseCursor(le)
 		case d.dead != DeadLetterNone:

@@ -190,7 +190,7 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	}
 	var buf [16]*binding
 	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
-	if e.events.reserved(p.Topic) {
+	if e.reservedTopic(p.Topic) {
 		// A filter that starts with a wildcard never matches a topic reserved by a plugin. MQTT has the same rule for
 		// topics that start with '$'.
 		bindings = slices.DeleteFunc(bindings, func(b *binding) bool { return b.Filter[0] == '#' || b.Filter[0] == '+' })

@@ -8,7 +8,7 @@ import (
 // errRolledBack is the outcome that a Tracer sees for a publish in a transaction that was rolled back.
 var errRolledBack = errors.New("transaction rolled back")
 
-// A Tracer follows individual publishes and deliveries, for example to record spans. Unlike an [Observer], it sees the
+// A Tracer follows individual publishes and deliveries, for example to record spans. Unlike an [event.Observer], it sees the
 // message itself, and it also sees publishes that fail.
 //
 // Its methods run concurrently while a client waits, so they must not block. They must not modify their arguments or
@@ -84,7 +84,7 @@ func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
 		queue = ""
 	}
 	for _, d := range deliveries { // passing a copy to the tracers lets callers keep their slice on the stack
-		if e.events.reserved(string(d.Topic)) {
+		if e.reservedTopic(string(d.Topic)) {
 			continue
 		}
 		for _, tracer := range e.tracers {
@@ -97,7 +97,7 @@ func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
 func (e *Engine) guardTracer(call func()) {
 	defer func() {
 		if v := recover(); v != nil {
-			e.events.reportPanic("tracer panicked", v)
+			e.events.ReportPanic("tracer panicked", v)
 		}
 	}()
 	call()

@@ -101,12 +101,12 @@ func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c co
 
 // Acquire implements core.ClaimSession.
 func (s *claimSession) Acquire(ctx context.Context, c core.Claim) error {
-	return s.call(ctx, acquireMethod, c, func(held *heldClaims) { held.claims[c.ClaimKey] = c })
+	return s.call(ctx, acquireMethod, c, func(held *heldClaims) { held.claims[c.Key] = c })
 }
 
 // Reserve implements core.ClaimSession. A reservation is stored, so the end of the link only starts its expiry.
 func (s *claimSession) Reserve(ctx context.Context, key core.ClaimKey) error {
-	return s.call(ctx, reserveMethod, core.Claim{ClaimKey: key}, func(*heldClaims) {})
+	return s.call(ctx, reserveMethod, core.Claim{Key: key}, func(*heldClaims) {})
 }
 
 // Release implements core.ClaimSession.
@@ -128,7 +128,7 @@ func (s *claimSession) Release(key core.ClaimKey) {
 		s.router.broker.Claims().Mirror(c, false)
 	}
 	if held != nil {
-		releaseClaimMethod.notify(k, s.router.broker, claimCall{s.id, core.Claim{ClaimKey: key}})
+		releaseClaimMethod.notify(k, s.router.broker, claimCall{s.id, core.Claim{Key: key}})
 	}
 }
 
@@ -226,11 +226,11 @@ func serveClaimCall(f func(core.ClaimSession, context.Context, core.Claim) error
 func handleClaims(h handlers) {
 	acquireMethod.handle(h, serveClaimCall(core.ClaimSession.Acquire))
 	reserveMethod.handle(h, serveClaimCall(func(s core.ClaimSession, ctx context.Context, c core.Claim) error {
-		return s.Reserve(ctx, c.ClaimKey)
+		return s.Reserve(ctx, c.Key)
 	}))
 	releaseClaimMethod.handle(h, func(s *inbound, _ *core.Client, in claimCall, _ func(none, error)) error {
 		if served := s.claims[in.Session]; served != nil {
-			served.Release(in.Claim.ClaimKey)
+			served.Release(in.Claim.Key)
 		}
 		return nil
 	})

@@ -60,7 +60,7 @@ func (s *inbound) completeDirectory() {
 	claims := s.router.broker.Claims()
 	var stale []core.Claim
 	stop := claims.Watch(func(c core.Claim, _ bool) {
-		if _, ok := s.directory.received[c.ClaimKey]; !ok {
+		if _, ok := s.directory.received[c.Key]; !ok {
 			stale = append(stale, c)
 		}
 	})
@@ -89,7 +89,7 @@ func handleDirectory(h handlers) {
 			if d.received == nil {
 				d.received = map[core.ClaimKey]struct{}{}
 			}
-			d.received[in.Claim.ClaimKey] = struct{}{}
+			d.received[in.Claim.Key] = struct{}{}
 		}
 		return nil
 	})

@@ -13,6 +13,9 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
+// ErrForbidden means that a user lacks a permission.
+var ErrForbidden = errors.New("access is denied")
+
 // Verb is a bit set of permissions.
 type Verb uint8
 

@@ -50,7 +50,7 @@ func (c *Conn) ClaimClientID(id string) error {
 		key.Name += "/" + c.user
 	}
 	optional := c.options.GeneratedID
-	err := c.takeOver(core.Claim{ClaimKey: key, Value: id, Optional: optional})
+	err := c.takeOver(core.Claim{Key: key, Value: id, Optional: optional})
 	if optional && errors.Is(err, core.ErrShardUnavailable) {
 		err = nil
 	}
@@ -67,7 +67,7 @@ func (c *Conn) requireClientID() error {
 	if !c.idOptional.Load() {
 		return nil
 	}
-	err := c.takeOver(core.Claim{ClaimKey: core.ClaimKey{Space: clientIDSpace, Name: c.clientKey}, Value: c.clientID})
+	err := c.takeOver(core.Claim{Key: core.ClaimKey{Space: clientIDSpace, Name: c.clientKey}, Value: c.clientID})
 	if err == nil {
 		c.idOptional.Store(false)
 	}
@@ -90,7 +90,7 @@ func (c *Conn) takeOver(claim core.Claim) error {
 			t.ResumeID = []byte(c.options.ResumeID)
 		}
 		request, _ := json.Marshal(t) // never fails
-		ending, err := c.client.Claims().Challenge(ctx, claim.ClaimKey, string(request), claimPollInterval)
+		ending, err := c.client.Claims().Challenge(ctx, claim.Key, string(request), claimPollInterval)
 		if err != nil {
 			return err
 		}

@@ -105,7 +105,7 @@ func (c *Conn) addSubscriber(queue string) error {
 	}
 	c.durables[queue]++
 	c.mu.Unlock()
-	err := c.claims.Acquire(c.conn.Context(), core.Claim{ClaimKey: c.subscriberKey(queue)})
+	err := c.claims.Acquire(c.conn.Context(), core.Claim{Key: c.subscriberKey(queue)})
 	if err != nil {
 		c.removeSubscriber(queue)
 	}

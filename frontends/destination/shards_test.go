@@ -70,7 +70,7 @@ func TestFailoverWaitsForTheClaimsOfASilentShard(t *testing.T) {
 
 func TestLostLinkEndsHoldersBeforeItsClaimsAreReleased(t *testing.T) {
 	s := newShards(t, 2)
-	claim, stillHeld := core.Claim{ClaimKey: core.ClaimKey{Space: "test/", Name: "a"}}, make(chan []string, 1)
+	claim, stillHeld := core.Claim{Key: core.ClaimKey{Space: "test/", Name: "a"}}, make(chan []string, 1)
 	lost := func(error) {
 		time.Sleep(100 * time.Millisecond) // gives the home shard time to release the claim too early
 		names, _ := s.Client(0).Claims().List(t.Context(), claim.Space)

@@ -80,7 +80,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 
 // declareTemporary creates the queue or topic behind a temporary destination, and then announces the destination.
 func (c *Conn) declareTemporary(n Name) (Target, error) {
-	claim := core.Claim{ClaimKey: n.claimKey(), Announced: true}
+	claim := core.Claim{Key: n.claimKey(), Announced: true}
 	if n.Kind == TempTopic {
 		// The core lets anyone publish to a temporary topic. A secret name forces senders through temporaryTarget.
 		claim.Value = TemporaryTopicPrefix + NewToken()

@@ -1,4 +1,4 @@
-package core
+package claim_test
 
 import (
 	"context"
@@ -12,15 +12,19 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/storage"
 )
 
+const space = "test/"
+
 // reservationNode holds reservations, limited to two per user, on an engine that can restart.
 type reservationNode struct {
-	*reservations
-	t    *testing.T
-	fs   *vfs.MemFS
-	stop func()
+	engine *core.Engine
+	t      *testing.T
+	fs     *vfs.MemFS
+	stop   func()
 }
 
 func withReservations(t *testing.T, test func(n *reservationNode)) {
@@ -46,24 +50,32 @@ func (n *reservationNode) restart() {
 		Dir: "data", FS: n.fs, Logger: quiet, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
 	n.want(err, nil)
-	engine, err := Open(Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
+	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
 	n.want(err, nil)
-	n.reservations = &reservations{client: engine.Client(Principal{Broker: true}), prefix: "test/", limit: 2}
+	n.engine = engine
+	claim.LimitReservations(n.open(""), space, 2)
 	n.stop = func() { n.want(errors.Join(engine.Close(), db.Close()), nil) }
 }
 
-func (n *reservationNode) try(id, user string, target error) *reservation {
-	n.t.Helper()
-	r, err := n.acquire(n.t.Context(), id, user)
-	n.want(err, target)
-	return r
+func (n *reservationNode) open(user string) claim.Session {
+	return n.engine.Client(core.Principal{Name: user}).Claims().NewSession(claim.Holder{})
 }
+
+// try reserves a name in a new session.
+func (n *reservationNode) try(id, user string, target error) claim.Session {
+	n.t.Helper()
+	s := n.open(user)
+	n.want(s.Reserve(n.t.Context(), claim.Key{Space: space, Name: id}), target)
+	return s
+}
+
+func (n *reservationNode) idleFor(d time.Duration) { claim.AgeReservations(n.open(""), space, d) }
 
 func (n *reservationNode) wantStored(ids ...string) {
 	n.t.Helper()
 	var got []string
-	n.want(n.client.Records(n.t.Context(), n.prefix, "", func(name string, _ []byte) bool {
-		got = append(got, name[len(n.prefix):])
+	n.want(n.engine.Client(core.Principal{}).Records(n.t.Context(), space, "", func(name string, _ []byte) bool {
+		got = append(got, name[len(space):])
 		return true
 	}), nil)
 	if !slices.Equal(got, ids) {
@@ -76,8 +88,8 @@ func TestReservationSurvivesRestart(t *testing.T) {
 		n.try("a", "ann", nil)
 		n.try("anonymous", "", nil)
 		n.restart()
-		n.try("a", "eve", ErrForbidden)
-		n.try("a", "", ErrForbidden)
+		n.try("a", "eve", core.ErrForbidden)
+		n.try("a", "", core.ErrForbidden)
 		n.try("a", "ann", nil)
 		n.wantStored("a")
 	})
@@ -86,33 +98,26 @@ func TestReservationSurvivesRestart(t *testing.T) {
 func TestReservationExpiresAfterItsLastConnection(t *testing.T) {
 	withReservations(t, func(n *reservationNode) {
 		n.try("held", "ann", nil)
-		n.release(n.try("held", "ann", nil))
+		n.try("held", "ann", nil).Close()
 		r := n.try("gone", "ann", nil)
-		n.idleFor(reservationTTL)
-		n.release(r)
-		n.try("gone", "eve", ErrForbidden)
-		n.idleFor(reservationTTL - time.Second)
-		n.try("gone", "eve", ErrForbidden)
+		n.idleFor(claim.ReservationTTL)
+		r.Close()
+		n.try("gone", "eve", core.ErrForbidden)
+		n.idleFor(claim.ReservationTTL - time.Second)
+		n.try("gone", "eve", core.ErrForbidden)
 		n.idleFor(time.Second)
-		n.try("held", "eve", ErrForbidden)
+		n.try("held", "eve", core.ErrForbidden)
 		n.wantStored("held")
 		n.try("gone", "eve", nil)
 	})
 }
 
-// idleFor ages the reservations. Sleeping instead would run the engine's timers for a whole day of fake time.
-func (n *reservationNode) idleFor(d time.Duration) {
-	for _, r := range n.byID {
-		r.idleSince = r.idleSince.Add(-d)
-	}
-}
-
 func TestUserAtTheLimitLosesOnlyOwnIdleReservations(t *testing.T) {
 	withReservations(t, func(n *reservationNode) {
-		n.release(n.try("a", "ann", nil))
+		n.try("a", "ann", nil).Close()
 		n.try("e1", "eve", nil)
 		for _, id := range []string{"e2", "e3", "e4"} {
-			n.release(n.try(id, "eve", nil))
+			n.try(id, "eve", nil).Close()
 		}
 		n.wantStored("a", "e1", "e4")
 	})
@@ -120,22 +125,19 @@ func TestUserAtTheLimitLosesOnlyOwnIdleReservations(t *testing.T) {
 
 func TestClosingASessionReleasesItsClaimsButKeepsItsReservations(t *testing.T) {
 	withReservations(t, func(n *reservationNode) {
-		open := func(user string) ClaimSession {
-			return n.client.engine.Client(Principal{Name: user}).Claims().NewSession(ClaimHolder{})
-		}
-		ann, eve, key := open("ann"), open("eve"), ClaimKey{Space: n.prefix, Name: "a"}
-		claim := Claim{ClaimKey: key, Announced: true}
+		ann, eve, key := n.open("ann"), n.open("eve"), claim.Key{Space: space, Name: "a"}
+		wanted := claim.Claim{Key: key, Announced: true}
 		var seen []string
-		defer n.client.Claims().Watch(func(c Claim, held bool) { seen = append(seen, fmt.Sprint(c.User, " ", held)) })()
+		defer n.engine.Client(core.Principal{}).Claims().Watch(func(c claim.Claim, held bool) { seen = append(seen, fmt.Sprint(c.User, " ", held)) })()
 		n.want(ann.Reserve(n.t.Context(), key), nil)
-		n.want(ann.Acquire(n.t.Context(), claim), nil)
-		n.want(ann.Acquire(n.t.Context(), claim), nil)
+		n.want(ann.Acquire(n.t.Context(), wanted), nil)
+		n.want(ann.Acquire(n.t.Context(), wanted), nil)
 		eve.Release(key)
-		n.want(eve.Acquire(n.t.Context(), claim), ErrClaimed)
+		n.want(eve.Acquire(n.t.Context(), wanted), claim.ErrClaimed)
 		ann.Close()
-		n.want(ann.Acquire(n.t.Context(), claim), context.Canceled)
-		n.want(eve.Acquire(n.t.Context(), claim), nil)
-		n.want(eve.Reserve(n.t.Context(), key), ErrForbidden)
+		n.want(ann.Acquire(n.t.Context(), wanted), context.Canceled)
+		n.want(eve.Acquire(n.t.Context(), wanted), nil)
+		n.want(eve.Reserve(n.t.Context(), key), core.ErrForbidden)
 		n.wantStored("a")
 		if want := []string{"ann true", "ann false", "eve true"}; !slices.Equal(seen, want) {
 			t.Errorf("the watcher saw %q, want %q", seen, want)

@@ -1,12 +1,13 @@
-package core
+package claim
 
 import (
-	"cmp"
 	"container/list"
 	"context"
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/leasemq/broker/core/access"
 )
 
 const (
@@ -19,14 +20,14 @@ const (
 	expiryBatch         = 256 // maximum number of expired reservations that one commit deletes
 )
 
-// reservations records which user owns each reserved name of one space; see ClaimSession.Reserve. Reservations are
+// reservations records which user owns each reserved name of one space; see Session.Reserve. Reservations are
 // stored, so they survive a restart or failover.
 type reservations struct {
-	client *Client
+	store  Store
 	prefix string // a record is named prefix followed by the reserved name, and its value is the user name
 	limit  int    // maxUserReservations, except in tests
 
-	// mu is held until the engine has accepted a write, so the records change in the same order as byID.
+	// mu is held until the store has accepted a write, so the records change in the same order as byID.
 	mu      sync.Mutex
 	byID    map[string]*reservation // nil until the records are loaded
 	perUser map[string]int
@@ -79,7 +80,7 @@ func (all *reservations) hold(ctx context.Context, id, user string, committed ch
 	r := all.byID[id]
 	switch {
 	case r != nil && r.user != user:
-		return nil, fmt.Errorf("%w: %.300q is reserved for another user", ErrForbidden, id)
+		return nil, fmt.Errorf("%w: %.300q is reserved for another user", access.ErrForbidden, id)
 	case user == "":
 		return nil, nil
 	case r != nil && r.durable:
@@ -89,12 +90,8 @@ func (all *reservations) hold(ctx context.Context, id, user string, committed ch
 		if r == nil && all.perUser[user] >= all.limit {
 			replaced = all.oldestIdleLocked(user)
 		}
-		tx := all.client.Begin()
-		if err := tx.PutRecord(all.prefix+id, []byte(user)); err != nil {
-			tx.Rollback()
-			return nil, err
-		}
-		if err := all.commitLocked(tx, replaced, func(err error) { committed <- err }); err != nil {
+		put := map[string][]byte{all.prefix + id: []byte(user)}
+		if err := all.commitLocked(put, replaced, func(err error) { committed <- err }); err != nil {
 			return nil, err
 		}
 		if r == nil {
@@ -126,7 +123,7 @@ func (all *reservations) loadLocked(ctx context.Context) error {
 		return nil
 	}
 	all.byID, all.perUser = map[string]*reservation{}, map[string]int{}
-	err := all.client.Records(ctx, all.prefix, "", func(name string, user []byte) bool {
+	err := all.store.Load(ctx, all.prefix, func(name string, user []byte) bool {
 		all.addLocked(name[len(all.prefix):], string(user)).durable = true
 		return true
 	})
@@ -167,22 +164,18 @@ func (all *reservations) expireLocked() {
 		expired = append(expired, r)
 	}
 	if len(expired) > 0 {
-		_ = all.commitLocked(all.client.Begin(), expired, func(error) {}) // after an error, the next call tries again
+		_ = all.commitLocked(nil, expired, func(error) {}) // after an error, the next call tries again
 	}
 }
 
-// commitLocked commits tx together with the deletion of some idle reservations. If commitLocked returns nil, done
+// commitLocked stores some records and deletes some idle reservations. If commitLocked returns nil, done
 // receives the result of the commit.
-func (all *reservations) commitLocked(tx *Tx, drop []*reservation, done func(error)) error {
-	var err error
-	for _, r := range drop {
-		err = cmp.Or(err, tx.DropRecord(all.prefix+r.id))
+func (all *reservations) commitLocked(put map[string][]byte, drop []*reservation, done func(error)) error {
+	names := make([]string, len(drop))
+	for i, r := range drop {
+		names[i] = all.prefix + r.id
 	}
-	if err != nil {
-		tx.Rollback()
-		return err
-	}
-	if err := tx.CommitAsync(func(_ []Published, err error) { done(err) }); err != nil {
+	if err := all.store.Commit(put, names, done); err != nil {
 		return err
 	}
 	for _, r := range drop {

@@ -1,4 +1,5 @@
-package core
+// Package repair makes a store consistent again after the salvage of a damaged one. It runs offline, without an engine.
+package repair
 
 import (
 	"cmp"
@@ -14,32 +15,32 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// repairBatchEdits is the number of edits that Repair commits at a time.
-const repairBatchEdits = 1024
+// batchEdits is the number of edits that Repair commits at a time.
+const batchEdits = 1024
 
-// SalvagedStore holds the records that could be read from a damaged store. Any record may be missing or outdated. The
+// Store holds the records that could be read from a damaged store. Any record may be missing or outdated. The
 // records for lanes and body segments are always missing; Repair rebuilds them.
-type SalvagedStore interface {
-	Store
+type Store interface {
+	change.Store
 	// Scan visits every record of one type in key order. The type is identified by the kind of edit that writes it.
-	Scan(kind change.EditKind, visit func(r Ref, value []byte) error) error
+	Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error
 	Commit(edits []change.Edit) error
 }
 
-// RepairedQueue describes a queue after Repair.
-type RepairedQueue struct {
+// Queue describes a queue after Repair.
+type Queue struct {
 	Name         string `json:"name"`
 	Messages     int64  `json:"messages"`
 	Expected     *int64 `json:"expected"` // message count stored before the repair; nil if it was lost
 	SettingsLost bool   `json:"settings_lost"`
 }
 
-// repair holds the progress of Repair.
-type repair struct {
-	store    SalvagedStore
-	queues   map[QID]*queueRepair
-	current  map[string]QID // newest QID found for each queue name
-	segments map[QID]int64  // reference counts of the body segments
+// repairer holds the progress of Repair.
+type repairer struct {
+	store    Store
+	queues   map[change.QID]*queueRepair
+	current  map[string]change.QID // newest QID found for each queue name
+	segments map[change.QID]int64  // reference counts of the body segments
 	edits    []change.Edit
 	err      error // the first commit error
 }
@@ -52,10 +53,10 @@ type queueRepair struct {
 	kind    settings.QueueKind
 	removed bool // this QID belongs to a deleted queue or was replaced by a purge
 	state   record.QueueState
-	lanes   map[Place]record.Lane
+	lanes   map[change.Place]record.Lane
 	// stopped holds the lanes in which the repair has found a message that was never received. The rebuilt cursor of
 	// such a lane must not advance any further.
-	stopped map[Place]bool
+	stopped map[change.Place]bool
 }
 
 // Repair makes a salvaged store consistent:
@@ -64,18 +65,18 @@ type queueRepair struct {
 //   - It recreates lost queues with default settings and unlimited retention.
 //
 // It returns the queues sorted by name. The store must not be in use by an engine.
-func Repair(store SalvagedStore) ([]RepairedQueue, error) {
-	rp := &repair{store: store, queues: map[QID]*queueRepair{}, current: map[string]QID{}, segments: map[QID]int64{}}
+func Repair(store Store) ([]Queue, error) {
+	rp := &repairer{store: store, queues: map[change.QID]*queueRepair{}, current: map[string]change.QID{}, segments: map[change.QID]int64{}}
 	err := errors.Join(
 		rp.loadQueues(),
-		store.Scan(change.EditPutBody, func(r Ref, _ []byte) error {
+		store.Scan(change.EditPutBody, func(r change.Ref, _ []byte) error {
 			// Start each body segment's reference count at zero. The reaper later removes any segment whose count stays
 			// zero.
 			rp.segments[r.QID] = 0
 			return nil
 		}),
 		store.Scan(change.EditPutMessage, rp.countMessage),
-		store.Scan(change.EditPutState, func(r Ref, _ []byte) error {
+		store.Scan(change.EditPutState, func(r change.Ref, _ []byte) error {
 			rec, err := store.Message(r)
 			if rec == nil {
 				rp.put(change.Edit{Kind: change.EditDropState, Ref: r})
@@ -89,40 +90,40 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 		}),
 	)
 	for id, references := range rp.segments {
-		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: Ref{QID: id}, Value: record.AppendSegment(nil, references)})
+		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: record.AppendSegment(nil, references)})
 	}
-	var all []RepairedQueue
+	var all []Queue
 	for _, qid := range slices.Sorted(maps.Keys(rp.queues)) {
 		if q := rp.queues[qid]; !q.removed {
 			all = append(all, rp.writeQueue(qid, q))
 			continue
 		}
 		for _, kind := range []change.EditKind{change.EditDropQueue, change.EditReapQueue, change.EditDropReap} {
-			rp.put(change.Edit{Kind: kind, Ref: Ref{QID: qid}})
+			rp.put(change.Edit{Kind: kind, Ref: change.Ref{QID: qid}})
 		}
 	}
-	slices.SortFunc(all, func(a, b RepairedQueue) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b Queue) int { return cmp.Compare(a.Name, b.Name) })
 	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding))
 	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
 }
 
-func (rp *repair) put(e change.Edit) {
-	if rp.edits = append(rp.edits, e); len(rp.edits) == repairBatchEdits {
+func (rp *repairer) put(e change.Edit) {
+	if rp.edits = append(rp.edits, e); len(rp.edits) == batchEdits {
 		rp.err, rp.edits = cmp.Or(rp.err, rp.store.Commit(rp.edits)), nil
 	}
 }
 
-func (rp *repair) queue(qid QID) *queueRepair {
+func (rp *repairer) queue(qid change.QID) *queueRepair {
 	if rp.queues[qid] == nil {
-		rp.queues[qid] = &queueRepair{lanes: map[Place]record.Lane{}, stopped: map[Place]bool{}}
+		rp.queues[qid] = &queueRepair{lanes: map[change.Place]record.Lane{}, stopped: map[change.Place]bool{}}
 	}
 	return rp.queues[qid]
 }
 
 // loadQueues finds the queues in the store. Each queue has a configuration record and an entry in the name index.
 // Either one is enough if the other was lost.
-func (rp *repair) loadQueues() error {
-	setName := func(name string, qid QID) {
+func (rp *repairer) loadQueues() error {
+	setName := func(name string, qid change.QID) {
 		if other := rp.current[name]; other != 0 && other != qid {
 			// Two QIDs have the same queue name. The lower QID is older, and is left over from before a deletion or
 			// purge.
@@ -131,19 +132,19 @@ func (rp *repair) loadQueues() error {
 		rp.queue(qid).name, rp.current[name] = name, max(qid, rp.current[name])
 	}
 	return errors.Join(
-		rp.store.Scan(change.EditPutQueue, func(r Ref, value []byte) error {
+		rp.store.Scan(change.EditPutQueue, func(r change.Ref, value []byte) error {
 			if rec, err := record.DecodeQueue(value); err == nil {
 				rp.queue(r.QID).rec = rec
 				setName(rec.Name, r.QID)
 			}
 			return nil
 		}),
-		rp.store.Names("", "", func(name string, qid QID) bool {
+		rp.store.Names("", "", func(name string, qid change.QID) bool {
 			setName(name, qid)
 			rp.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)}) // writeQueue rebuilds this index
 			return true
 		}),
-		rp.store.Reaps(func(qid QID) bool {
+		rp.store.Reaps(func(qid change.QID) bool {
 			rp.queue(qid).removed = true
 			return true
 		}),
@@ -151,12 +152,12 @@ func (rp *repair) loadQueues() error {
 }
 
 // countMessage adds a message to the counts of its queue, or deletes the message if its body is lost.
-func (rp *repair) countMessage(r Ref, rec []byte) error {
+func (rp *repairer) countMessage(r change.Ref, rec []byte) error {
 	q := rp.queue(r.QID)
 	if q.removed {
 		return nil
 	}
-	var m Stored
+	var m message.Stored
 	readable := message.CheckRecord(rec) == nil && message.Decode(rec, &m) == nil
 	if ref := m.BodyRef(); readable && ref != nil {
 		body, err := rp.store.Body(ref.Segment(), ref.Seq())
@@ -177,9 +178,9 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 	q.add(r, received)
 	q.state.Bytes += message.CountedBytes(rec)
 	q.state.OldestAt = min(cmp.Or(q.state.OldestAt, m.EnqueuedAt), m.EnqueuedAt)
-	if r.Place.Kind == PlacePriority {
+	if r.Place.Kind == change.PlacePriority {
 		q.kind = settings.KindPriority
-	} else if r.Place.Kind == PlaceGroup && len(m.DedupID) > 0 {
+	} else if r.Place.Kind == change.PlaceGroup && len(m.DedupID) > 0 {
 		q.kind = settings.KindFIFO
 	}
 	return err
@@ -187,12 +188,12 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 
 // add counts the next message of a lane and rebuilds the lane's cursor. The cursor ends up at the first message that
 // has never been received.
-func (q *queueRepair) add(r Ref, received bool) {
+func (q *queueRepair) add(r change.Ref, received bool) {
 	q.state.Messages++
 	if received {
 		q.state.Received++
 	}
-	if r.Place.Kind == PlaceDelayed {
+	if r.Place.Kind == change.PlaceDelayed {
 		if !received {
 			q.state.Delayed++
 		} else if q.state.Delayed == 0 {
@@ -211,13 +212,13 @@ func (q *queueRepair) add(r Ref, received bool) {
 }
 
 // writeQueue writes the record, indexes, lanes and counts of a queue.
-func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
+func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	if q.name == "" {
 		if q.name = fmt.Sprintf("salvaged-%x", uint64(qid)); q.kind == settings.KindFIFO {
 			q.name += ".fifo" // SQS requires this suffix
 		}
 	}
-	result := RepairedQueue{Name: q.name, Messages: q.state.Messages, SettingsLost: q.rec == nil}
+	result := Queue{Name: q.name, Messages: q.state.Messages, SettingsLost: q.rec == nil}
 	if q.rec == nil {
 		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
 			q.kind = settings.KindFIFO
@@ -229,14 +230,14 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	if err == nil && old != (record.QueueState{}) {
 		result.Expected = &old.Messages
 	}
-	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
-	delete(q.lanes, Place{})
+	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[change.Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
+	delete(q.lanes, change.Place{})
 	for place, lane := range q.lanes {
-		rp.put(change.Edit{Kind: change.EditPutLane, Ref: Ref{QID: qid, Place: place}, Value: lane.Append(nil)})
+		rp.put(change.Edit{Kind: change.EditPutLane, Ref: change.Ref{QID: qid, Place: place}, Value: lane.Append(nil)})
 	}
-	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(q.rec)})
-	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
-	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.Append(nil)})
+	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: change.Ref{QID: qid}, Value: record.EncodeQueue(q.rec)})
+	rp.put(change.Edit{Kind: change.EditPutName, Ref: change.Ref{QID: qid}, Key: []byte(q.name)})
+	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: change.Ref{QID: qid}, Value: q.state.Append(nil)})
 	if deadLetter := settings.DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
 		rp.put(record.PutSource(deadLetter, q.name))
 	}
@@ -245,7 +246,7 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 
 // repairBinding updates the queue ID in a stored binding, because the repair may have changed that ID. It finds the
 // queue by name, and deletes the binding if the queue no longer exists.
-func (rp *repair) repairBinding(name string, value []byte) bool {
+func (rp *repairer) repairBinding(name string, value []byte) bool {
 	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
 	if b, err := record.DecodeBinding(name, value); err == nil {
 		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
