@@ -18,7 +18,7 @@ type queueOps struct {
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	routed    bool // some pending messages arrived through Routes
+	forwarded bool // some pending messages arrived through Routes
 	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
@@ -110,7 +110,7 @@ func checkOps(parts []queueOps) error {
 			return fmt.Errorf("queue %q: %w", parts[i].q.name, err)
 		}
 	}
-	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
+	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.forwarded }) {
 		// Do not route copies of a duplicate send. This must happen before checkSkipped. The copy of the original send
 		// may have filled the route's target queue, and that must not make the duplicate send fail.
 		skipDuplicateCopies(parts)

@@ -73,7 +73,7 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 }
 
 func TestCatalogKeepsRecreatedQueue(t *testing.T) {
-	c := newCatalog()
+	c := newLoadedQueues()
 	deleted, recreated := &queue{name: "q"}, &queue{name: "q"}
 	c.add(deleted)
 	c.add(recreated)

@@ -45,7 +45,7 @@
 //
 //  1. Engine.loadMu
 //  2. queue.mu; lock several queues in ID order
-//  3. one of catalog.mu, Owner.mu and sequencer.mu
+//  3. one of loadedQueues.mu, Owner.mu and sequencer.mu
 //  4. moveTable.mu, bindingTable.mu and Consumer.mu
 //  5. meterTable.mu
 //

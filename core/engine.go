@@ -142,14 +142,14 @@ type Engine struct {
 	audit       *audit.Log
 	access      func() *access.Policy
 	hasUser     func(name string) bool
-	epoch       atomic.Pointer[accessEpoch]
+	aclVersion  atomic.Pointer[aclVersion]
 	blockReason atomic.Pointer[error]
 
 	loadMu        sync.Mutex  // serializes loading and creating queues
 	memoryConfigs configCache // guarded by loadMu
 
 	life      *lifecycle
-	queues    catalog
+	queues    loadedQueues
 	meters    meterTable
 	resolver  resolver
 	sources   *sourceIndex
@@ -176,7 +176,7 @@ func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
 		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
-		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
+		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newLoadedQueues(),
 	}
 	e.shard, e.home = o.Shard, settings.HomePlacement()
 	e.hasUser, e.life.confirmLease = o.HasUser, o.ConfirmLease
@@ -188,7 +188,7 @@ func Open(o Options) (*Engine, error) {
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
 	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
-	e.epoch.Store(newAccessEpoch())
+	e.aclVersion.Store(newACLVersion())
 	e.discards = discard.NewCounter(log)
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
 	e.bindings.maxBytes = o.BindingBytes

@@ -168,7 +168,7 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 			return nil, nil, err
 		}
 		if !q.config().Routes.Empty() {
-			pending, done, err := e.publishRouted(c, q, msgs, async)
+			pending, done, err := e.publishForwarded(c, q, msgs, async)
 			if err != errEvicted {
 				return pending, done, err
 			}

@@ -64,7 +64,7 @@ type queue struct {
 // isNew argument is true for a queue that is being created, and false for a queue that was read from storage.
 func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNew bool) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
-	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Share: lanes.NewQueueShare(rec), Timer: q, DurableTail: e.seq.lastSeq()}
+	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Usage: lanes.NewQueueShare(rec), Timer: q, DurableTail: e.seq.lastSeq()}
 	q.dispatch.Init(&q.lanes, e.clock)
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}
 	q.setRecordLocked(e.resolver.resolve(rec))

@@ -16,37 +16,37 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
+// loadedQueues holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
 //
 // A queue that is being created or deleted stays in the catalog until the creation or deletion is durable. Until then,
 // a lookup in storage could miss the new queue or still find the deleted one.
-type catalog struct {
+type loadedQueues struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
 	limit    int           // size above which idle queues are evicted
 	trimWake chan struct{} // signaled when limit is exceeded
 }
 
-func newCatalog() catalog {
-	return catalog{byName: make(map[string]*queue), limit: minCatalogLimit, trimWake: make(chan struct{}, 1)}
+func newLoadedQueues() loadedQueues {
+	return loadedQueues{byName: make(map[string]*queue), limit: minLoadedLimit, trimWake: make(chan struct{}, 1)}
 }
 
 // get returns the named queue, or nil if it is not loaded.
-func (c *catalog) get(name string) *queue {
+func (c *loadedQueues) get(name string) *queue {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.byName[name]
 }
 
 // all returns the loaded queues in a new slice, so that the caller can lock them without holding c.mu.
-func (c *catalog) all() []*queue {
+func (c *loadedQueues) all() []*queue {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return slices.Collect(maps.Values(c.byName))
 }
 
 // add inserts q and requests eviction of idle queues if the catalog is over its limit.
-func (c *catalog) add(q *queue) {
+func (c *loadedQueues) add(q *queue) {
 	c.mu.Lock()
 	c.byName[q.name] = q
 	large := len(c.byName) > c.limit
@@ -60,7 +60,7 @@ func (c *catalog) add(q *queue) {
 }
 
 // remove removes q, unless a newer queue has taken its name.
-func (c *catalog) remove(q *queue) {
+func (c *loadedQueues) remove(q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byName[q.name] == q {
@@ -69,10 +69,10 @@ func (c *catalog) remove(q *queue) {
 }
 
 // resetLimit postpones the next eviction of idle queues until the catalog has grown by an eighth.
-func (c *catalog) resetLimit() {
+func (c *loadedQueues) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.limit = max(minCatalogLimit, len(c.byName)+len(c.byName)/8)
+	c.limit = max(minLoadedLimit, len(c.byName)+len(c.byName)/8)
 }
 
 // queue returns the named queue, loading it if necessary. The queue may already be marked as deleted.

@@ -18,9 +18,9 @@ const sweepInterval = time.Minute
 // memory.
 const evictAfter = 2
 
-// minCatalogLimit is the lowest value of catalog.limit. When the number of loaded queues exceeds catalog.limit, the
+// minLoadedLimit is the lowest value of loadedQueues.limit. When the number of loaded queues exceeds loadedQueues.limit, the
 // engine unloads idle queues without waiting for the next sweep.
-const minCatalogLimit = 16 << 10
+const minLoadedLimit = 16 << 10
 
 // These constants set the minimum pause between on-demand expiry scans of a queue. A scan visits every lane, so the
 // pause grows with the queue: one second, plus another second per 1000 lanes.

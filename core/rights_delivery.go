@@ -9,24 +9,24 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// accessEpoch is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
+// aclVersion is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
 // period. Access epochs are unrelated to the cluster's epochs.
-type accessEpoch struct {
+type aclVersion struct {
 	ended     chan struct{}
 	unlimited bindingAccess // the "allow every topic" decision, shared by all unrestricted bindings
 }
 
-func newAccessEpoch() *accessEpoch {
-	epoch := &accessEpoch{ended: make(chan struct{})}
-	epoch.unlimited.epoch = epoch
+func newACLVersion() *aclVersion {
+	epoch := &aclVersion{ended: make(chan struct{})}
+	epoch.unlimited.version = epoch
 	return epoch
 }
 
 // Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result
 // of Options.Access or Options.HasUser may have changed.
 func (e *Engine) Reauthorize() {
-	close(e.epoch.Swap(newAccessEpoch()).ended)
-	if e.policy() == nil {
+	close(e.aclVersion.Swap(newACLVersion()).ended)
+	if e.acl() == nil {
 		return
 	}
 	for _, q := range e.queues.all() {
@@ -40,8 +40,8 @@ func (e *Engine) Reauthorize() {
 	}
 }
 
-// policy returns the current ACL, or nil if there is none.
-func (e *Engine) policy() *access.Policy {
+// acl returns the current ACL, or nil if there is none.
+func (e *Engine) acl() *access.Policy {
 	if e.access == nil {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (e *Engine) policy() *access.Policy {
 }
 
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
-func (c *Client) AccessChanged() <-chan struct{} { return c.engine.epoch.Load().ended }
+func (c *Client) AccessChanged() <-chan struct{} { return c.engine.aclVersion.Load().ended }
 
 // AuthorizeSubscribe allows a subscription if c may read at least one topic that the filter matches. Otherwise it
 // returns ErrForbidden. If the filter also matches forbidden topics, the client receives neither live nor retained

@@ -8,11 +8,11 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// maxRouteQueues limits how many queues one message may pass through. Routes to further queues are skipped.
-const maxRouteQueues = 64
+// maxForwardingQueues limits how many queues one message may pass through. Routes to further queues are skipped.
+const maxForwardingQueues = 64
 
-// router follows the routes for one message.
-type router struct {
+// forwarder follows the routes for one message.
+type forwarder struct {
 	engine  *Engine
 	parts   *queueOpsList
 	fan     *fanout // creates the copies of this one message
@@ -20,20 +20,20 @@ type router struct {
 	visited []*queue
 }
 
-// route follows the routes for a message sent to q, adds the resulting operations to the list, and returns
+// forward follows the routes for a message sent to q, adds the resulting operations to the list, and returns
 // the message ID.
-func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
+func (e *Engine) forward(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
 	if err := checkMessage(m, q.config()); err != nil {
 		return MessageID{}, fmt.Errorf("queue %q: %w", q.name, err)
 	}
 	f := e.newFanout([]Message{*m}, q.name)
-	r := &router{engine: e, parts: l, fan: f, op: op}
+	r := &forwarder{engine: e, parts: l, fan: f, op: op}
 	return f.msgs[0].ID, r.follow(q, true)
 }
 
 // follow applies the routes of q to the message. The main argument is true if the original message is being routed, and
 // false if it is a copy made by a CopyTo route.
-func (r *router) follow(q *queue, main bool) error {
+func (r *forwarder) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
 	// A message that q only forwards still counts as a publish to q, so it restarts q's idle period.
@@ -70,14 +70,14 @@ func (r *router) follow(q *queue, main bool) error {
 
 // next returns the named queue, which is the destination of a route. It returns nil if the route must be skipped; see
 // Routes for the reasons.
-func (r *router) next(name string, isCopy bool) (*queue, error) {
+func (r *forwarder) next(name string, isCopy bool) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
 		return nil, err
 	case err == nil && slices.Contains(r.visited, q):
 		return nil, nil
-	case err == nil && len(r.visited) < maxRouteQueues:
+	case err == nil && len(r.visited) < maxForwardingQueues:
 		if !q.isDeleted() && q.memory == nil {
 			return q, nil
 		}
@@ -90,7 +90,7 @@ func (r *router) next(name string, isCopy bool) (*queue, error) {
 }
 
 // publish adds a copy of the message for each queue that is bound to the topic in settings.Routes.PublishTopic.
-func (r *router) publish(routes *settings.Routes) error {
+func (r *forwarder) publish(routes *settings.Routes) error {
 	to, err := routes.ToTopic(&r.fan.msgs[0])
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (r *router) publish(routes *settings.Routes) error {
 const noOp = -1 << 20
 
 // put adds the message to q.
-func (r *router) put(q *queue, cfg *settings.QueueConfig, main bool) error {
+func (r *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 	d := r.fan.copyFor(0, cfg)
 	if e := r.engine; cfg.Kind == settings.KindFIFO && e.currentRouter() != nil {
 		if owner := e.placement(q.shared.Load()).ShardOfHash(d.lane.N); owner != e.shard {
@@ -128,13 +128,13 @@ func (r *router) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 	}
 	p := r.parts.of(q)
 	p.pending = append(p.pending, d)
-	p.routed = true
+	p.forwarded = true
 	return r.parts.count(len(d.rec))
 }
 
-// publishRouted follows the routes of q and adds msgs to the open commit batch, once for each destination. It returns
+// publishForwarded follows the routes of q and adds msgs to the open commit batch, once for each destination. It returns
 // the commit to wait for. The optional async callback runs when that commit completes.
-func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
@@ -143,7 +143,7 @@ func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([
 	out := make([]pendingMessage, len(msgs))
 	for i := range msgs {
 		var err error
-		if out[i].id, err = e.route(&l, q, &msgs[i], int32(i)); err != nil {
+		if out[i].id, err = e.forward(&l, q, &msgs[i], int32(i)); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -20,7 +20,7 @@ const maxBindingUsers = 64
 // checks: c is the broker itself, or c is anonymous and there is no ACL.
 func (c *Client) bindingUsers() []record.BindingUser {
 	p, e := &c.principal, c.engine
-	if p.Broker || p.Name == "" && e.policy() == nil {
+	if p.Broker || p.Name == "" && e.acl() == nil {
 		return nil
 	}
 	// If a user marked as "listed" is removed, the user's bindings are disabled. A user is marked in two cases:
@@ -48,7 +48,7 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 
 // withUser returns b's users, with u added or updated.
 func (b *binding) withUser(c *Client, u record.BindingUser) []record.BindingUser {
-	policy := c.engine.policy()
+	policy := c.engine.acl()
 	users := slices.Clone(b.users)
 	for i, have := range users {
 		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
@@ -69,8 +69,8 @@ func (b *binding) withUser(c *Client, u record.BindingUser) []record.BindingUser
 
 // bindingAccess caches an ACL decision: the topics whose messages a binding may copy to its queue.
 type bindingAccess struct {
-	epoch  *accessEpoch
-	rights []*access.Rights // one entry for each user who may read some topics of the filter
+	version *aclVersion
+	rights  []*access.Rights // one entry for each user who may read some topics of the filter
 }
 
 // authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
@@ -83,8 +83,8 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if b.users == nil {
 		return true
 	}
-	epoch, a := e.epoch.Load(), b.access.Load()
-	if a == nil || a.epoch != epoch {
+	epoch, a := e.aclVersion.Load(), b.access.Load()
+	if a == nil || a.version != epoch {
 		a = b.evaluate(e, epoch)
 		b.access.Store(a)
 	}
@@ -102,7 +102,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 
 // evaluate works out which topics b may copy under the current ACL. It combines the permissions of b's users, ignoring
 // any user who has been removed.
-func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
+func (b *binding) evaluate(e *Engine, epoch *aclVersion) *bindingAccess {
 	var rights []*access.Rights
 	for _, u := range b.users {
 		if u.Listed && e.hasUser != nil && !e.hasUser(u.Name) {
@@ -120,7 +120,7 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 			rights = append(rights, r)
 		}
 	}
-	return &bindingAccess{epoch: epoch, rights: rights}
+	return &bindingAccess{version: epoch, rights: rights}
 }
 
 // ResumeBindings records c as a user of every binding of the named internal queue. Call it when a client resumes a

@@ -347,7 +347,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		cfg := q.config()
 		if op.msg != nil && !cfg.Routes.Empty() {
 			var err error
-			if out[sends].ID, err = e.route(&l, q, op.msg, sends); err != nil {
+			if out[sends].ID, err = e.forward(&l, q, op.msg, sends); err != nil {
 				return nil, nil, err
 			}
 			sends++

@@ -28,8 +28,8 @@ func NewLimit(bytes int64) *Limit {
 	return &Limit{all: semaphore.NewWeighted(bytes), userBytes: bytes - bytes/4, users: make(map[string]*userLimit)}
 }
 
-// Claim is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.
-type Claim struct {
+// Share is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.
+type Share struct {
 	bytes int64
 	user  *userLimit // nil if the claim is empty or has no account
 }
@@ -37,13 +37,13 @@ type Claim struct {
 // TryResize grows or shrinks claim c to the given size, and reports whether there was enough memory. Shrinking always
 // succeeds. The claim counts toward the share of the account's user. If the account is nil, only the overall limit
 // applies.
-func (l *Limit) TryResize(c *Claim, a *Account, size int64) bool {
+func (l *Limit) TryResize(c *Share, a *Account, size int64) bool {
 	return l.resize(c, a, size, (*semaphore.Weighted).TryAcquire)
 }
 
 // Resize grows or shrinks claim c to the given size, and reports whether it succeeded. Unlike TryResize, it waits for
 // memory to become free. It gives up when ctx ends or after 10 seconds.
-func (l *Limit) Resize(ctx context.Context, c *Claim, a *Account, size int64) bool {
+func (l *Limit) Resize(ctx context.Context, c *Share, a *Account, size int64) bool {
 	if l.TryResize(c, a, size) {
 		return true
 	}
@@ -52,7 +52,7 @@ func (l *Limit) Resize(ctx context.Context, c *Claim, a *Account, size int64) bo
 	return l.resize(c, a, size, func(s *semaphore.Weighted, n int64) bool { return s.Acquire(waiting, n) == nil })
 }
 
-func (l *Limit) resize(c *Claim, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
+func (l *Limit) resize(c *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
 	more := size - c.bytes
 	if more == 0 {
 		return true
@@ -99,7 +99,7 @@ func (l *Limit) join(a *Account) *userLimit {
 	return u
 }
 
-func (l *Limit) leaveIfEmpty(c *Claim) {
+func (l *Limit) leaveIfEmpty(c *Share) {
 	if c.bytes > 0 || c.user == nil {
 		return
 	}

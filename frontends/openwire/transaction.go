@@ -31,7 +31,7 @@ type transaction struct {
 	ops       int
 	bytes     int          // size of the sends
 	memory    int          // memory of the sends
-	claim     budget.Claim // reserves that memory in server.txMemory
+	claim     budget.Share // reserves that memory in server.txMemory
 	// failure is the first error of an operation whose result the client did not wait for. It makes the commit fail.
 	failure error
 }

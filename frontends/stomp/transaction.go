@@ -28,7 +28,7 @@ type transaction struct {
 	acks      []txAck
 	bytes     int                    // total message size
 	memory    int                    // bytes of memory held by the transaction's SEND frames
-	claim     budget.Claim           // reserves that memory in server.txMemory, the node-wide limit
+	claim     budget.Share           // reserves that memory in server.txMemory, the node-wide limit
 	queues    map[string]destination // destination queues, by name
 }
 

@@ -29,7 +29,7 @@ type Budget struct {
 	// they exist only in storage.
 	ReturnedMax atomic.Int64
 
-	groups, leases budget.Ledger // count message groups and timed leases
+	groups, leases budget.Counter // count message groups and timed leases
 
 	// NoDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
 	NoDelays delayedLane
@@ -62,15 +62,15 @@ func (m *Budget) pageBytes() int {
 // queueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
 // leases with a visibility timeout.
 type queueShare struct {
-	owner          budget.Owner
+	payer          budget.Payer
 	groups, leases budget.Entry
 }
 
 func NewQueueShare(rec *record.Queue) queueShare {
 	if rec.Creator != nil && *rec.Creator != "" {
-		return queueShare{owner: budget.Owner{User: *rec.Creator}}
+		return queueShare{payer: budget.Payer{User: *rec.Creator}}
 	}
-	return queueShare{owner: budget.Owner{Queue: rec.Name}}
+	return queueShare{payer: budget.Payer{Queue: rec.Name}}
 }
 
 // countGroups tells the node's memory budget that the queue now has n message groups or priorities in memory.
@@ -78,7 +78,7 @@ func (ls *Set) countGroups(n int) {
 	if ls.Closed {
 		n = 0
 	}
-	ls.Budget.groups.Set(&ls.Share.groups, ls.Share.owner, n)
+	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.payer, n)
 }
 
 // AdmitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for another group.
@@ -88,7 +88,7 @@ func (ls *Set) AdmitGroup(p change.Place, started *int) error {
 	if p.Kind != change.PlaceGroup || ls.ByPlace[p] != nil {
 		return nil
 	}
-	if *started++; ls.Budget.groups.Allows(&ls.Share.groups, ls.Share.owner, len(ls.ByPlace)+*started) {
+	if *started++; ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.payer, len(ls.ByPlace)+*started) {
 		return nil
 	}
 	return fmt.Errorf("too many message groups: %w", ls.Budget.Refuse())
@@ -100,9 +100,9 @@ func (ls *Set) AdmitGroup(p change.Place, started *int) error {
 // the queue has held, not the current number, because the lease table frees its memory only when it becomes empty.
 func (ls *Set) AdmitLease() bool {
 	held := int(ls.Leases.Held())
-	ls.Budget.leases.Grow(&ls.Share.leases, ls.Share.owner, held)
-	return ls.Leases.InFlight < MaxInFlight && ls.Budget.leases.Allows(&ls.Share.leases, ls.Share.owner, held+1)
+	ls.Budget.leases.Grow(&ls.Usage.leases, ls.Usage.payer, held)
+	return ls.Leases.InFlight < MaxInFlight && ls.Budget.leases.Allows(&ls.Usage.leases, ls.Usage.payer, held+1)
 }
 
 // ReleaseLeases undoes AdmitLease: it removes this queue's leases from the node's memory budget.
-func (ls *Set) ReleaseLeases() { ls.Budget.leases.Set(&ls.Share.leases, ls.Share.owner, 0) }
+func (ls *Set) ReleaseLeases() { ls.Budget.leases.Set(&ls.Usage.leases, ls.Usage.payer, 0) }
