@@ -190,7 +190,7 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 		return false, err
 	}
 	a.paused, a.standby = false, nil
-	// A shard without a partition can hold stranded messages (see Placer), but does not know all subscribers. It must
+	// A shard without a partition can hold stranded messages (see Router.Stranded), but does not know all subscribers. It must
 	// not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
 	if r := q.ranking; !a.closed.Load() &&
 		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {

@@ -8,19 +8,6 @@ import (
 	"github.com/leasemq/broker/core/claim"
 )
 
-// ClaimRouter is the part of a [Router] that implements [Claims] across shards.
-type ClaimRouter interface {
-	NewClaimSession(c *Client, h claim.Holder) claim.Session
-	ListClaims(ctx context.Context, space string) ([]string, error)
-	Challenge(ctx context.Context, key claim.Key, request string, wait time.Duration) (bool, error)
-	// AwaitDirectory waits for a limited time for a link to the home shard. It returns an error unless this shard's
-	// directory, which is its copy of the announced claims, is current.
-	AwaitDirectory(ctx context.Context) error
-	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the only
-	// method that is used on the home shard.
-	AwaitWatchers(ctx context.Context)
-}
-
 // Claims gives access to the claims of all sessions.
 type Claims struct{ client *Client }
 

@@ -73,10 +73,15 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	if r := c.homeRouter(); r != nil {
 		return r.Record(ctx, c, name)
 	}
-	if err := c.engine.readBarrier(ctx); err != nil {
+	return c.engine.clientRecord(ctx, name)
+}
+
+// clientRecord implements Client.Record on this shard.
+func (e *Engine) clientRecord(ctx context.Context, name string) ([]byte, error) {
+	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
-	v, err := c.engine.store.Record(clientRecordPrefix + name)
+	v, err := e.store.Record(clientRecordPrefix + name)
 	if err != nil || v == nil {
 		return nil, err
 	}
@@ -91,14 +96,19 @@ func (c *Client) Records(ctx context.Context, prefix, after string, visit func(n
 	if r := c.homeRouter(); r != nil {
 		return r.Records(ctx, c, prefix, after, visit)
 	}
-	if err := c.engine.readBarrier(ctx); err != nil {
+	return c.engine.clientRecords(ctx, prefix, after, visit)
+}
+
+// clientRecords implements Client.Records on this shard.
+func (e *Engine) clientRecords(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
+	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
 	if after != "" {
 		after = clientRecordPrefix + after
 	}
 	var bad error
-	err := walkRecords(c.engine.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
+	err := walkRecords(e.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
 		if v, bad = recordValue(v); bad != nil {
 			return false
 		}

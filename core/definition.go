@@ -198,7 +198,7 @@ func (q *queue) replaceDefinition(rec record.Queue) error {
 // reports whether the queue is gone.
 func (d Definitions) Remove(name string, condition func(uid QID, messages int64) bool) (bool, error) {
 	e := d.engine
-	_, err := e.broker.deleteIf(name, func(q *queue) bool { return condition(e.uid(q.rec), q.journal.state.Messages) })
+	_, err := e.deleteIf(e.broker, name, func(q *queue) bool { return condition(e.uid(q.rec), q.journal.state.Messages) })
 	switch err {
 	case nil, ErrNoQueue:
 		return true, nil
@@ -211,7 +211,7 @@ func (d Definitions) Remove(name string, condition func(uid QID, messages int64)
 // DeleteHomeOnly runs on the home shard. It is like Client.Delete, but if the queue has a partition on another shard, it
 // changes nothing and returns false.
 func (d Definitions) DeleteHomeOnly(ctx context.Context, c *Client, name string) (deleted bool, err error) {
-	err = c.Local().deleteLocal(ctx, name, func(q *queue) bool { return d.engine.placement(q.rec).HomeOnly() })
+	err = d.engine.delete(ctx, c.Local(), name, func(q *queue) bool { return d.engine.placement(q.rec).HomeOnly() })
 	if err == errInUse {
 		return false, nil
 	}

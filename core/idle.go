@@ -44,7 +44,7 @@ type idleRule struct {
 
 // idleExpirer deletes queues that have been unused for as long as their idleRule allows.
 type idleExpirer struct {
-	client    *Client // acts as the broker itself
+	engine    *Engine
 	permanent map[string]bool
 	startedAt int64
 	wake      chan struct{}
@@ -59,7 +59,7 @@ type idleExpirer struct {
 
 func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 	return &idleExpirer{
-		client: e.broker, permanent: permanent, startedAt: e.clock.Now(),
+		engine: e, permanent: permanent, startedAt: e.clock.Now(),
 		wake: make(chan struct{}, 1), checkAt: make(map[string]int64), stale: true,
 	}
 }
@@ -69,14 +69,14 @@ func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 	switch c := rec.Config; {
 	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == settings.KindMemory:
 		return idleRule{}
-	case rec.Placement != nil || x.client.engine.shard != HomeShard:
+	case rec.Placement != nil || x.engine.shard != HomeShard:
 		return idleRule{} // this shard does not see every use of the queue
 	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
 		return idleRule{}
-	case c.OrphanExpiry > 0 && Seq(rec.ID).Term() < x.client.engine.boot.Term:
+	case c.OrphanExpiry > 0 && Seq(rec.ID).Term() < x.engine.boot.Term:
 		return idleRule{after: c.OrphanExpiry, discard: true}
 	default:
-		subscription := !c.ForDeadLetters && x.client.ReservedQueue(rec.Name)
+		subscription := !c.ForDeadLetters && x.engine.reservedQueue(rec.Name)
 		return idleRule{after: c.IdleExpiry, discard: subscription || c.DiscardIdle && c.InheritedFrom("idle_expiry") == ""}
 	}
 }
@@ -84,7 +84,7 @@ func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 // deadline returns the time at which a queue will expire if it stays unused. The time of the queue's last use may be
 // unknown. In that case, deadline returns a time in the past, so that the queue is checked at once.
 func (x *idleExpirer) deadline(rec *record.Queue, rule idleRule) int64 {
-	if rule.needsStart(rec, x.client.engine.clock.Now()) {
+	if rule.needsStart(rec, x.engine.clock.Now()) {
 		return x.startedAt
 	}
 	return max(rec.UsedUntil+ceilMS(rule.after), x.startedAt+ceilMS(min(rule.after/10, maxIdleGrace)))
@@ -124,7 +124,7 @@ func (x *idleExpirer) signal() {
 }
 
 func (x *idleExpirer) run() {
-	e := x.client.engine
+	e := x.engine
 	for !e.life.stopped() && !e.life.isDraining() {
 		x.mu.Lock()
 		stale, next, queues := x.stale, x.next, len(x.checkAt)
@@ -171,7 +171,7 @@ func (x *idleExpirer) takeDue(now int64) (names []string) {
 
 // scan schedules an idle check for every stored queue that can expire. It does not load the queues into memory.
 func (x *idleExpirer) scan() error {
-	e := x.client.engine
+	e := x.engine
 	for after := ""; !e.life.stopped(); {
 		var page []QID
 		err := e.store.Names("", after, func(name string, qid QID) bool {
@@ -189,7 +189,7 @@ func (x *idleExpirer) scan() error {
 }
 
 func (x *idleExpirer) scanQueue(qid QID) {
-	e := x.client.engine
+	e := x.engine
 	b, readErr := e.store.QueueRecord(qid)
 	rec, err := record.DecodeQueue(b)
 	if cmp.Or(readErr, err) != nil {
@@ -214,8 +214,8 @@ func (x *idleExpirer) scanQueue(qid QID) {
 // check deletes the named queue if it has expired. It holds the queue lock from the decision until the deletion, so no
 // message or consumer can arrive in between.
 func (x *idleExpirer) check(name string) {
-	e := x.client.engine
-	_, err := x.client.deleteIf(name, x.expiredLocked)
+	e := x.engine
+	_, err := e.deleteIf(e.broker, name, x.expiredLocked)
 	switch {
 	case err == nil:
 		e.life.log.Info("idle queue deleted", "queue", name)

@@ -47,10 +47,15 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if err := c.checkMove(&o); err != nil {
 		return MoveTask{}, err
 	}
+	return c.engine.startMove(ctx, c, o)
+}
+
+// startMove starts a task that has passed Client.checkMove, and waits until it is durable.
+func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error) {
 	var started MoveTask
 	var done *commit
-	err := c.engine.withQueue(o.Source, func(q *queue) (err error) {
-		started, done, err = q.startMoveLocked(c.engine.newMove(o))
+	err := e.withQueue(o.Source, func(q *queue) (err error) {
+		started, done, err = q.startMoveLocked(e.newMove(o))
 		return err
 	})
 	if err != nil {
@@ -161,10 +166,14 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 	if r := c.router(); r != nil {
 		return r.CancelMove(ctx, c, source, id)
 	}
-	e := c.engine
 	if err := c.authorize(access.Manage, source); err != nil {
 		return 0, err
 	}
+	return c.engine.cancelMoveByID(ctx, c, source, id)
+}
+
+// cancelMoveByID implements Client.CancelMove on this shard.
+func (e *Engine) cancelMoveByID(ctx context.Context, c *Client, source string, id Seq) (int64, error) {
 	var moved int64
 	var done *commit
 	err := e.withQueue(source, func(q *queue) (err error) {
@@ -211,13 +220,18 @@ func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]Mov
 	if err := c.authorize(0, source); err != nil {
 		return nil, err
 	}
+	return c.engine.moveTasks(ctx, source, limit)
+}
+
+// moveTasks implements Client.MoveTasks on this shard.
+func (e *Engine) moveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
 	var out []MoveTask
-	err := c.engine.withQueue(source, func(q *queue) error {
-		out = c.engine.moves.list(q.id, limit)
+	err := e.withQueue(source, func(q *queue) error {
+		out = e.moves.list(q.id, limit)
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return out, wait(ctx, c.engine.seq.barrier())
+	return out, wait(ctx, e.seq.barrier())
 }

@@ -77,13 +77,18 @@ func (o *Owner) forget(q *queue) {
 // The "failed" argument is an optional callback. It is given the key of each requeued message, and reports
 // whether that message's delivery counts as a failure.
 func (c *Client) ReleaseOwner(o *Owner, failed func(MessageKey) bool) error {
+	if r := c.router(); r != nil {
+		defer r.ReleaseOwner(o, failed)
+	}
+	return o.release(failed)
+}
+
+// release ends the session on this shard; see Client.ReleaseOwner.
+func (o *Owner) release(failed func(MessageKey) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
 	o.leases, o.queues, o.released = nil, nil, true
 	o.mu.Unlock()
-	if r := c.router(); r != nil {
-		defer r.ReleaseOwner(o, failed)
-	}
 	for _, q := range queues {
 		q.deleteMemory()
 	}

@@ -19,7 +19,7 @@ func PartitionOf(c *Client, name string) Partition { return Partition{c.Local(),
 // which is a value of Engine.Now.
 func (p Partition) Purge(ctx context.Context, qid QID, deadline int64) error {
 	e := p.client.engine
-	return p.purgeIf(ctx, func(q *queue) (bool, error) {
+	return e.purgeIf(ctx, p.client, p.name, func(q *queue) (bool, error) {
 		if q.journal.qid == qid && e.Now() > deadline {
 			return false, fmt.Errorf("%w: the purge reached shard %d too late", ErrShardUnavailable, e.shard)
 		}

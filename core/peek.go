@@ -24,7 +24,12 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 	if r := c.routerFor(name); r != nil {
 		return r.Peek(ctx, c, name, after, limit)
 	}
-	shard, start := uint16(c.engine.shard), after
+	return c.engine.peek(name, after, limit)
+}
+
+// peek implements Client.Peek for this shard's partition.
+func (e *Engine) peek(name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
+	shard, start := uint16(e.shard), after
 	if after.Shard > shard {
 		return nil, after, nil // the position is in a partition that is listed later
 	}
@@ -42,7 +47,7 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 		}
 		return len(out) < limit && bytes < MaxPeekBytes
 	}
-	err := c.engine.withQueue(name, func(q *queue) error {
+	err := e.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
 			q.memory.Peek(&q.lanes.Tail.Window, start.Seq, q.lanes.DurableTail, func(s Seq, rec []byte) bool {
 				pos = PeekPos{Shard: shard, Seq: s + 1}

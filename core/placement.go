@@ -94,3 +94,32 @@ func (e *Engine) describe(rec *record.Queue) Queue {
 		Creator: rec.Creator, Placement: e.placement(rec),
 	}
 }
+
+// checkGroupShard returns an error if a forwarded message would enter a FIFO group's lane on a shard that does not store
+// the group. The group would then have consumers on two shards.
+func (e *Engine) checkGroupShard(q *queue, cfg *settings.QueueConfig, lane Place) error {
+	if cfg.Kind != settings.KindFIFO || e.currentRouter() == nil {
+		return nil
+	}
+	if owner := e.placement(q.shared.Load()).ShardOfHash(lane.N); owner != e.shard {
+		return wrongShard(q, e.shard, owner)
+	}
+	return nil
+}
+
+// policiesChanged tells the router that the settings of any queue may have changed.
+func (e *Engine) policiesChanged() {
+	if r := e.currentRouter(); r != nil {
+		r.PoliciesChanged()
+	}
+}
+
+// splitsGroups reports whether a queue may store different message groups on different shards.
+func (e *Engine) splitsGroups(name string) bool {
+	q, err := e.queue(name)
+	if err != nil {
+		return e.shard != HomeShard // the definition may not have reached this shard yet
+	}
+	rec := q.shared.Load()
+	return rec.Config.Kind == settings.KindFIFO && len(e.placement(rec).Sends) > 1
+}

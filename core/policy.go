@@ -94,9 +94,7 @@ func (e *Engine) SetPolicies(p settings.Policies) {
 		e.resolver.refresh(q)
 	}
 	e.idle.rescan()
-	if r := e.currentRouter(); r != nil {
-		r.PoliciesChanged()
-	}
+	e.policiesChanged()
 }
 
 // refresh applies the current policies to a queue that is loaded in memory.

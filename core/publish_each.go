@@ -7,7 +7,6 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/settings"
 )
 
 // PublishEach is like Publish for a batch that need not be atomic. It appends one entry per message to both out and
@@ -97,16 +96,6 @@ func (b *splitBatch) split() (parts [][]int) {
 		parts[index[key]] = append(parts[index[key]], i)
 	}
 	return parts
-}
-
-// splitsGroups reports whether a queue may store different message groups on different shards.
-func (e *Engine) splitsGroups(name string) bool {
-	q, err := e.queue(name)
-	if err != nil {
-		return e.shard != HomeShard // the definition may not have reached this shard yet
-	}
-	rec := q.shared.Load()
-	return rec.Config.Kind == settings.KindFIFO && len(e.placement(rec).Sends) > 1
 }
 
 // publishPart atomically publishes the messages at the given positions, and records their results.

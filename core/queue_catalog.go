@@ -153,7 +153,6 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 	if r := c.router(); r != nil {
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}
-	e := c.engine
 	if !settings.ValidQueueName(name) {
 		return Queue{}, false, ErrInvalidName
 	}
@@ -167,6 +166,11 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
 		return exists, false, err
 	}
+	return c.engine.declare(ctx, c, name, cfg, bindings)
+}
+
+// declare creates a queue on behalf of c, unless it exists. The caller has validated and authorized the request.
+func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	bound, err := newBindings(name, bindings, c.bindingUsers())
 	if err == nil && len(bound) > 0 {
 		err = e.bindings.awaitLoaded()
@@ -280,10 +284,14 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*settings
 	if r := c.router(); r != nil {
 		return r.Configure(ctx, c, name, edit)
 	}
-	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
 		return Queue{}, err
 	}
+	return c.engine.configure(ctx, c, name, edit)
+}
+
+// configure implements Client.Configure on this shard. It authorizes the edit for c.
+func (e *Engine) configure(ctx context.Context, c *Client, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
 	var info Queue
 	var done *commit
 	// deadLetters holds the names of the queue's old and new dead-letter queue. It ignores names from policies.
@@ -409,9 +417,14 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 	if err := c.authorize(0, name); err != nil {
 		return Queue{}, err
 	}
+	return c.engine.lookUp(ctx, name)
+}
+
+// lookUp returns the description of a queue once its configuration is durable.
+func (e *Engine) lookUp(ctx context.Context, name string) (Queue, error) {
 	var info Queue
 	for {
-		q, err := c.engine.queue(name)
+		q, err := e.queue(name)
 		if err != nil {
 			return Queue{}, err
 		}
@@ -425,7 +438,7 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 		case deleted:
 			return Queue{}, ErrNoQueue
 		}
-		return info, wait(ctx, c.engine.seq.commitOf(n))
+		return info, wait(ctx, e.seq.commitOf(n))
 	}
 }
 
@@ -435,11 +448,16 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 	if r := c.homeRouter(); r != nil {
 		return r.Queues(ctx, c, prefix, after, max)
 	}
-	if err := c.engine.readBarrier(ctx); err != nil {
+	return c.engine.queueNames(ctx, c, prefix, after, max)
+}
+
+// queueNames lists up to max queues that c may see; see Client.Queues.
+func (e *Engine) queueNames(ctx context.Context, c *Client, prefix, after string, max int) ([]string, error) {
+	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	var names []string
-	err := c.engine.store.Names(prefix, after, func(name string, _ QID) bool {
+	err := e.store.Names(prefix, after, func(name string, _ QID) bool {
 		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
@@ -453,31 +471,30 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	if r := c.router(); r != nil {
 		return r.Delete(ctx, c, name)
 	}
-	return c.deleteLocal(ctx, name, func(*queue) bool { return true })
+	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
 }
 
-// deleteLocal is like deleteIf, but also authorizes the client and waits for the commit.
-func (c *Client) deleteLocal(ctx context.Context, name string, condition func(*queue) bool) error {
+// delete is like deleteIf, but also authorizes the client and waits for the commit.
+func (e *Engine) delete(ctx context.Context, c *Client, name string, condition func(*queue) bool) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var deadLetter string
-	done, err := c.deleteIf(name, func(q *queue) bool {
+	done, err := e.deleteIf(c, name, func(q *queue) bool {
 		deadLetter = q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue
 		return condition(q)
 	})
 	if err != nil {
 		return err
 	}
-	defer c.engine.resolver.sourcesChanged(name, deadLetter)
+	defer e.resolver.sourcesChanged(name, deadLetter)
 	return wait(ctx, done)
 }
 
-// deleteIf locks the named queue and deletes it if condition returns true. The result is the commit to wait for, or nil
+// deleteIf locks the named queue and deletes it for c if condition returns true. The result is the commit to wait for, or nil
 // for a memory queue. If condition returns false, the error is errInUse.
-func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
+func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
-	e := c.engine
 	// Wait until the bindings are loaded, because the queue's bindings must be deleted too. A failed load does not
 	// prevent the deletion, because all bindings are then disabled anyway.
 	<-e.bindings.ready
@@ -541,17 +558,15 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 		}
 		return r.Purge(ctx, c, name)
 	}
-	return Partition{c, name}.purgeIf(ctx, func(*queue) (bool, error) { return true, nil })
+	return c.engine.purgeIf(ctx, c, name, func(*queue) (bool, error) { return true, nil })
 }
 
-// purgeIf locks the queue and purges it if condition returns true.
-func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, error)) error {
-	c, name := p.client, p.name
+// purgeIf authorizes c, locks the named queue and purges it if condition returns true.
+func (e *Engine) purgeIf(ctx context.Context, c *Client, name string, condition func(*queue) (bool, error)) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var done *commit
-	e := c.engine
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
 	err := e.withQueue(name, func(q *queue) error {

@@ -50,7 +50,11 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 	if r := c.homeRouter(); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}
-	e := c.engine
+	return c.engine.declareMemory(name, cfg, o, closed)
+}
+
+// declareMemory implements Client.DeclareMemory on this shard.
+func (e *Engine) declareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if !settings.ValidQueueName(name) {
 		return Queue{}, ErrInvalidName
 	}

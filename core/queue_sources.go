@@ -94,18 +94,23 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	if err := c.authorize(0, name); err != nil {
 		return nil, err
 	}
-	if err := c.engine.readBarrier(ctx); err != nil {
+	return c.engine.sourceNames(ctx, c, name, after, max)
+}
+
+// sourceNames lists the sources of a dead-letter queue that c may see; see Client.Sources.
+func (e *Engine) sourceNames(ctx context.Context, c *Client, name, after string, max int) ([]string, error) {
+	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	prefix := record.SourcePrefix(name)
 	var names []string
-	err := c.engine.store.Records(prefix, prefix+after, func(key string, _ []byte) bool {
+	err := e.store.Records(prefix, prefix+after, func(key string, _ []byte) bool {
 		if source := key[len(prefix):]; c.check(0, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
 	})
-	inheriting, policyErr := c.engine.resolver.inheritingSources(c, name, after, max)
+	inheriting, policyErr := e.resolver.inheritingSources(c, name, after, max)
 	names = slices.Compact(slices.Sorted(slices.Values(append(names, inheriting...))))
 	return names[:min(len(names), max)], cmp.Or(err, policyErr)
 }
@@ -115,7 +120,12 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 //
 // The list is sorted by name length, then bytewise. It holds up to max names, starting after the given name.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
-	if err := c.engine.readBarrier(ctx); err != nil {
+	return c.engine.deadLetterNames(ctx, c, after, max)
+}
+
+// deadLetterNames lists the dead-letter queues that c may see; see Client.DeadLetterQueues.
+func (e *Engine) deadLetterNames(ctx context.Context, c *Client, after string, max int) ([]string, error) {
+	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	var names []string
@@ -125,7 +135,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 	}
 	for len(names) < max {
 		name := ""
-		err := c.engine.store.Records(record.SourceRecords, from, func(key string, _ []byte) bool {
+		err := e.store.Records(record.SourceRecords, from, func(key string, _ []byte) bool {
 			name = record.DeadLetterOf(key)
 			return false
 		})
@@ -140,5 +150,5 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		}
 		from = record.AfterSources(name) // continue with the next dead-letter queue
 	}
-	return c.engine.resolver.addDeadLetterQueues(c, names, after, max)
+	return e.resolver.addDeadLetterQueues(c, names, after, max)
 }

@@ -105,15 +105,20 @@ func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 	if r := c.homeRouter(); r != nil {
 		return r.Touch(ctx, c, name)
 	}
-	err := c.authorize(0, name)
-	if err == nil {
-		err = c.engine.withQueue(name, func(q *queue) error {
-			q.use.touch(q, nil)
-			return nil
-		})
+	if err := c.authorize(0, name); err != nil {
+		return Queue{}, err
 	}
+	return c.engine.touch(ctx, name)
+}
+
+// touch restarts the idle period of a queue and returns its description.
+func (e *Engine) touch(ctx context.Context, name string) (Queue, error) {
+	err := e.withQueue(name, func(q *queue) error {
+		q.use.touch(q, nil)
+		return nil
+	})
 	if err != nil {
 		return Queue{}, err
 	}
-	return c.Queue(ctx, name)
+	return e.lookUp(ctx, name)
 }

@@ -79,7 +79,12 @@ func (t *Tx) countExternal() (n int) {
 // BindingCounts returns how many bindings each internal queue has, for the queues whose names start with prefix. It
 // does not load the queues into memory.
 func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
-	t := &c.engine.bindings
+	return c.engine.bindingCounts(prefix)
+}
+
+// bindingCounts implements Client.BindingCounts.
+func (e *Engine) bindingCounts(prefix string) (map[string]int, error) {
+	t := &e.bindings
 	if err := t.awaitLoaded(); err != nil {
 		return nil, err
 	}
@@ -87,7 +92,7 @@ func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 	defer t.mu.Unlock()
 	counts := make(map[string]int)
 	for _, bindings := range t.byQueue {
-		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && c.ReservedQueue(name) {
+		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && e.reservedQueue(name) {
 			counts[name] = len(bindings)
 		}
 	}

@@ -57,31 +57,39 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			received, err := c.receiveVia(ctx, r, name, o)
 			return append(out, received...), err
 		}
-		q, err := c.engine.queue(name)
-		if err != nil {
+		var err error
+		if out, err = c.engine.receive(ctx, name, &o, out); err != errEvicted {
 			return out, err
 		}
-		c.engine.events.noteReceive(q, &o)
-		n := len(out)
-		out, err = q.receiveOrReplay(ctx, &o, out)
-		// The queue may have gained a partition on another shard just before the Watch was registered.
-		if err == errEvicted || err == nil && len(out) == n && o.Watch != nil && c.routerFor(name) != nil {
-			continue
-		}
-		if err == nil && len(out) > n {
-			// Check that this node is still the primary. After a failover, the old and the new primary could otherwise
-			// both deliver these messages.
-			err = c.engine.life.checkServing()
-		}
-		if err == nil {
-			q.meter.countDeliveries(out[n:])
-			c.emitDelivered(name, out[n:])
-			if len(c.engine.tracers) > 0 {
-				c.traceDeliveries(name, out[n:])
-			}
-		}
+	}
+}
+
+// receive leases messages of this shard's queue to o.client. It returns errEvicted if the caller must start again.
+func (e *Engine) receive(ctx context.Context, name string, o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
+	q, err := e.queue(name)
+	if err != nil {
 		return out, err
 	}
+	e.events.noteReceive(q, o)
+	n := len(out)
+	out, err = q.receiveOrReplay(ctx, o, out)
+	switch {
+	case err != nil:
+	case len(out) > n:
+		// Check that this node is still the primary. After a failover, the old and the new primary could otherwise both
+		// deliver these messages.
+		err = e.life.checkServing()
+	case o.Watch != nil && o.client.routerFor(name) != nil:
+		err = errEvicted // the queue gained a partition on another shard just before the Watch was registered
+	}
+	if err == nil {
+		q.meter.countDeliveries(out[n:])
+		o.client.emitDelivered(name, out[n:])
+		if len(e.tracers) > 0 {
+			o.client.traceDeliveries(name, out[n:])
+		}
+	}
+	return out, err
 }
 
 func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []Delivery) ([]Delivery, error) {

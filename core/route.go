@@ -113,10 +113,8 @@ const noOp = -1 << 20
 // put adds the message to q.
 func (r *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 	d := r.fan.copyFor(0, cfg)
-	if e := r.engine; cfg.Kind == settings.KindFIFO && e.currentRouter() != nil {
-		if owner := e.placement(q.shared.Load()).ShardOfHash(d.lane.N); owner != e.shard {
-			return wrongShard(q, e.shard, owner) // the message group would have consumers on two shards
-		}
+	if err := r.engine.checkGroupShard(q, cfg, d.lane); err != nil {
+		return err
 	}
 	if main {
 		if q != r.visited[0] && d.tooLarge(cfg) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -17,19 +18,9 @@ import (
 // Publishes have already been traced, authorized and intercepted. To perform an operation on its own shard, the router
 // uses [Client.Local].
 type Router interface {
-	MessageRouter
-	SessionRouter
-	SubscriberRouter
-	QueueRouter
-	BacklogRouter
-	HomeRouter
-	ClaimRouter
-	Placer
-}
+	// Messages. A method with a done callback behaves like the asynchronous Client method; its context limits only the
+	// wait for a shard.
 
-// MessageRouter is the part of a [Router] that carries messages. A method with a done callback behaves like the
-// asynchronous Client method; its context limits only the wait for a shard.
-type MessageRouter interface {
 	Publish(ctx context.Context, c *Client, name string, msgs []Message, done func([]Published, error)) error
 	PublishTopic(ctx context.Context, c *Client, p TopicPublish, done func([]TopicResult, error)) error
 	// Receive does not wait for messages. If it finds none and o.Watch is set, the watch covers every partition.
@@ -41,21 +32,18 @@ type MessageRouter interface {
 	Commit(ctx context.Context, c *Client, tx *StagedTx, done func(TxResult, error)) error
 	// ReceiptKey returns the key of another shard from which this node has received messages.
 	ReceiptKey(shard int) message.ReceiptKey
-}
 
-// SessionRouter is the part of a [Router] that maintains a session's state on other shards. The engine takes care of
-// the state on its own shard.
-type SessionRouter interface {
+	// A session's state on other shards. The engine takes care of the state on its own shard.
+
 	DeclareMemory(c *Client, name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error)
 	ReleaseOwner(o *Owner, failed func(MessageKey) bool)
 	CancelWatch(w *Watch)
 	CloseConsumer(k *Consumer)
 	CloseGroup(k *Consumer, r Receipt)
-}
 
-// SubscriberRouter is the part of a [Router] that attaches subscribers to the partitions on other shards. The engine
-// attaches them to its own queue. MessageRouter.Receive must also attach a subscriber that the router has not seen.
-type SubscriberRouter interface {
+	// Subscribers of the partitions on other shards. The engine attaches them to its own queue. Receive must also attach
+	// a subscriber that the router has not seen.
+
 	// Attach returns the queue's prefetch setting. Detach is called later, even if Attach fails.
 	Attach(c *Client, name string, a *Attachment) (prefetch int, err error)
 	Pause(a *Attachment)
@@ -65,30 +53,27 @@ type SubscriberRouter interface {
 	Detach(a *Attachment, lastHere bool) (last bool)
 	// Subscribers calls Engine.Subscribers on a shard. It does not wait for a shard that is unreachable.
 	Subscribers(name string, shard int) (SubscriberCount, error)
-}
 
-// QueueRouter is the part of a [Router] that manages queues.
-type QueueRouter interface {
+	// Queue management.
+
 	DeclareBound(ctx context.Context, c *Client, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error)
 	Configure(ctx context.Context, c *Client, name string, edit func(*settings.QueueConfig) error) (Queue, error)
 	Delete(ctx context.Context, c *Client, name string) error
 	Queue(ctx context.Context, c *Client, name string) (Queue, error)
 	Touch(ctx context.Context, c *Client, name string) (Queue, error)
 	Queues(ctx context.Context, c *Client, prefix, after string, max int) ([]string, error)
-}
 
-// BacklogRouter is the part of a [Router] that acts on the messages in all partitions of a queue.
-type BacklogRouter interface {
+	// Operations on the messages in all partitions of a queue.
+
 	Stats(ctx context.Context, c *Client, name string) (QueueStats, error)
 	Purge(ctx context.Context, c *Client, name string) error
 	Peek(ctx context.Context, c *Client, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error)
 	StartMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error)
 	CancelMove(ctx context.Context, c *Client, source string, id Seq) (int64, error)
 	MoveTasks(ctx context.Context, c *Client, source string, limit int) ([]MoveTask, error)
-}
 
-// HomeRouter is the part of a [Router] that reaches the state on the home shard. It is not used on that shard.
-type HomeRouter interface {
+	// The state on the home shard. These methods are not used on that shard.
+
 	Bind(ctx context.Context, c *Client, b Binding) error
 	Unbind(ctx context.Context, c *Client, filter, name string) error
 	Bindings(ctx context.Context, c *Client, name, after string, limit int) ([]Binding, error)
@@ -97,11 +82,22 @@ type HomeRouter interface {
 	IsRetained(c *Client, topic string, id MessageID) (bool, error)
 	Record(ctx context.Context, c *Client, name string) ([]byte, error)
 	Records(ctx context.Context, c *Client, prefix, after string, visit func(string, []byte) bool) error
-}
 
-// Placer is the part of a [Router] that maintains the catalog. Its methods run with engine locks held. They must not
-// block, and must not call the engine except for [Definitions.Describe].
-type Placer interface {
+	// [Claims] across shards.
+
+	NewClaimSession(c *Client, h claim.Holder) claim.Session
+	ListClaims(ctx context.Context, space string) ([]string, error)
+	Challenge(ctx context.Context, key claim.Key, request string, wait time.Duration) (bool, error)
+	// AwaitDirectory waits for a limited time for a link to the home shard. It returns an error unless this shard's
+	// directory, which is its copy of the announced claims, is current.
+	AwaitDirectory(ctx context.Context) error
+	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the only
+	// method that is used on the home shard.
+	AwaitWatchers(ctx context.Context)
+
+	// The catalog. These methods run with engine locks held. They must not block, and must not call the engine except
+	// for [Definitions.Describe].
+
 	// Place runs on the home shard. It returns the placement of q, or refuses q's settings. The argument "before"
 	// describes the queue as it is now, and is nil for a new queue.
 	Place(q Queue, before *Queue) (settings.Placement, error)

@@ -13,14 +13,18 @@ import (
 // The counters of a partitioned queue are sums. If a partition cannot be reached, Stats returns the sums of the other
 // partitions together with ErrShardUnavailable.
 func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
-	var st QueueStats
 	if err := c.authorize(0, name); err != nil {
-		return st, err
+		return QueueStats{}, err
 	}
 	if r := c.routerFor(name); r != nil {
 		return r.Stats(ctx, c, name)
 	}
-	err := c.engine.withQueue(name, func(q *queue) error {
+	return c.engine.stats(name)
+}
+
+// stats loads a queue and returns its counters on this shard.
+func (e *Engine) stats(name string) (st QueueStats, err error) {
+	err = e.withQueue(name, func(q *queue) error {
 		delayed, err := q.countDelayedLocked()
 		if err != nil {
 			return err

@@ -313,13 +313,17 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 	if r := c.homeRouter(); r != nil {
 		return r.Bind(ctx, c, b)
 	}
-	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
 		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
 			return nil
 		}
 		return c.auditDenial(err)
 	}
+	return c.engine.bind(ctx, c, b)
+}
+
+// bind creates or replaces a binding that c is authorized to create.
+func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	fresh, err := newBindings(b.Queue, []Binding{b}, c.bindingUsers())
 	if err != nil {
 		return err
@@ -412,10 +416,14 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	if r := c.homeRouter(); r != nil {
 		return r.Unbind(ctx, c, filter, name)
 	}
-	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
+	return c.engine.unbind(ctx, c, filter, name)
+}
+
+// unbind removes a binding that c is authorized to remove.
+func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) error {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return err
 	}
@@ -460,10 +468,14 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 	if r := c.homeRouter(); r != nil {
 		return r.Bindings(ctx, c, name, after, limit)
 	}
-	e := c.engine
 	if err := c.authorize(0, name); err != nil {
 		return nil, err
 	}
+	return c.engine.listBindings(ctx, name, after, limit)
+}
+
+// listBindings implements Client.Bindings on the home shard.
+func (e *Engine) listBindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	if name != "" && !isClosed(e.bindings.ready) {
 		return e.storedBindings(name, after, limit)
 	}

@@ -133,7 +133,12 @@ func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	if r := c.homeRouter(); r != nil {
 		return r.ResumeBindings(ctx, c, name)
 	}
-	e, self := c.engine, c.bindingUsers()
+	return c.engine.resumeBindings(ctx, c, name)
+}
+
+// resumeBindings implements Client.ResumeBindings on the home shard.
+func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) error {
+	self := c.bindingUsers()
 	if self == nil || !c.ReservedQueue(name) {
 		return nil
 	}

@@ -98,13 +98,17 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if r := c.homeRouter(); r != nil {
 		return r.RetainedAfter(ctx, c, filter, after, visit)
 	}
-	e := c.engine
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
 	}
 	if err := c.AuthorizeSubscribe(filter); err != nil {
 		return err
 	}
+	return c.engine.visitRetained(ctx, c, filter, after, visit)
+}
+
+// visitRetained implements Client.RetainedAfter on the home shard. It skips the topics that c may not read.
+func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after string, visit func(topic string, m *Stored) bool) error {
 	e.retained.fence.wait()
 	if err := e.readBarrier(ctx); err != nil {
 		return err
@@ -152,10 +156,15 @@ func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	if r := c.homeRouter(); r != nil {
 		return r.IsRetained(c, topic, id)
 	}
-	if err := c.engine.life.checkServing(); err != nil {
+	return c.engine.isRetained(topic, id)
+}
+
+// isRetained implements Client.IsRetained on the home shard.
+func (e *Engine) isRetained(topic string, id MessageID) (bool, error) {
+	if err := e.life.checkServing(); err != nil {
 		return false, err
 	}
-	rec, err := c.engine.store.Record(retainedPrefix + topic)
+	rec, err := e.store.Record(retainedPrefix + topic)
 	if err != nil || rec == nil {
 		return false, err
 	}

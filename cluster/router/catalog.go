@@ -38,7 +38,7 @@ type adoptCall struct {
 	Encoded []byte
 }
 
-// catalog keeps the placement of queues current. It implements core.Placer.
+// catalog keeps the placement of queues current. It implements the catalog methods of core.Router.
 type catalog struct {
 	router   *Router
 	wake     chan struct{} // wakes maintain; capacity 1
@@ -50,7 +50,7 @@ type catalog struct {
 
 	mu         sync.Mutex // taken under engine locks
 	tombstones map[string]*tombstone
-	stranded   map[string]struct{} // queues that may have stranded messages; see core.Placer
+	stranded   map[string]struct{} // queues that may have stranded messages; see core.Router.Stranded
 	misplaced  map[string]error    // why a queue could not be placed as its policy asks
 }
 

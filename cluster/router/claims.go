@@ -28,7 +28,7 @@ type holderReply struct {
 	Yields  bool
 }
 
-// claimRouter implements core.ClaimRouter. All claims are held on the home shard, and directory.go copies the announced
+// claimRouter implements core.Claims across shards. All claims are held on the home shard, and directory.go copies the announced
 // ones to the other shards.
 type claimRouter struct{ router *Router }
 

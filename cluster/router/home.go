@@ -37,7 +37,7 @@ type isRetainedCall struct {
 	ID    core.MessageID
 }
 
-// homeRouter implements core.HomeRouter by sending each call to the home shard.
+// homeRouter sends the calls about topics and records to the home shard.
 type homeRouter struct{ router *Router }
 
 // Bind implements core.Router.

@@ -114,7 +114,7 @@ func (m *moveRecord) rateOf(i int) int {
 	return 0
 }
 
-// mover implements the move tasks of core.BacklogRouter. The home shard stores each task, and keeps asking the
+// mover implements the move tasks of core.Router. The home shard stores each task, and keeps asking the
 // partitions to run their shares until all have finished.
 type mover struct {
 	router *Router

@@ -89,7 +89,7 @@ func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (
 	return lookUpResult{UID: route.UID}, r.peers.all()[s.peer.Remote().Shard].copier.awaitSynced(ctx, name)
 }
 
-// queueRouter implements core.QueueRouter. The home shard makes every change, and waits until the partitions have it.
+// queueRouter manages queues across shards. The home shard makes every change, and waits until the partitions have it.
 type queueRouter struct{ router *Router }
 
 // DeclareBound implements core.Router.

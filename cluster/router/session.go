@@ -265,7 +265,7 @@ type declareMemoryCall struct {
 	Owner  uint64
 }
 
-// sessionRouter implements core.SessionRouter.
+// sessionRouter maintains the state of sessions on other shards.
 type sessionRouter struct{ router *Router }
 
 // eachConn calls f for every open link, with the link's state locked.

@@ -44,7 +44,7 @@ type linkedSubscriber struct {
 	paused bool
 }
 
-// subscriberRouter implements core.SubscriberRouter.
+// subscriberRouter attaches subscribers to the partitions on other shards.
 //
 // A subscriber is attached to each reachable partition when it subscribes, and again whenever a link is replaced. Every
 // receive also names its subscriber, which covers the partitions that were added later. Each partition ranks its own

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Limit bounds the memory for one purpose, such as uploads. To leave room for other users, each user may claim at most
+// Limit bounds the memory for one purpose, such as uploads. To leave room for other users, each user may take at most
 // three quarters of that memory. A Limit is safe for concurrent use.
 type Limit struct {
 	all       *semaphore.Weighted
@@ -20,7 +20,7 @@ type Limit struct {
 type userLimit struct {
 	*semaphore.Weighted
 	name   string
-	claims int // guarded by Limit.mu
+	shares int // guarded by Limit.mu
 }
 
 // NewLimit returns a limit of the given size.
@@ -31,49 +31,49 @@ func NewLimit(bytes int64) *Limit {
 // Share is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.
 type Share struct {
 	bytes int64
-	user  *userLimit // nil if the claim is empty or has no account
+	user  *userLimit // nil if the share is empty or has no account
 }
 
-// TryResize grows or shrinks claim c to the given size, and reports whether there was enough memory. Shrinking always
-// succeeds. The claim counts toward the share of the account's user. If the account is nil, only the overall limit
+// TryResize grows or shrinks s to the given size, and reports whether there was enough memory. Shrinking always
+// succeeds. The memory counts toward the limit of the account's user. If the account is nil, only the overall limit
 // applies.
-func (l *Limit) TryResize(c *Share, a *Account, size int64) bool {
-	return l.resize(c, a, size, (*semaphore.Weighted).TryAcquire)
+func (l *Limit) TryResize(s *Share, a *Account, size int64) bool {
+	return l.resize(s, a, size, (*semaphore.Weighted).TryAcquire)
 }
 
-// Resize grows or shrinks claim c to the given size, and reports whether it succeeded. Unlike TryResize, it waits for
+// Resize grows or shrinks s to the given size, and reports whether it succeeded. Unlike TryResize, it waits for
 // memory to become free. It gives up when ctx ends or after 10 seconds.
-func (l *Limit) Resize(ctx context.Context, c *Share, a *Account, size int64) bool {
-	if l.TryResize(c, a, size) {
+func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bool {
+	if l.TryResize(s, a, size) {
 		return true
 	}
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
-	return l.resize(c, a, size, func(s *semaphore.Weighted, n int64) bool { return s.Acquire(waiting, n) == nil })
+	return l.resize(s, a, size, func(s *semaphore.Weighted, n int64) bool { return s.Acquire(waiting, n) == nil })
 }
 
-func (l *Limit) resize(c *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
-	more := size - c.bytes
+func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
+	more := size - s.bytes
 	if more == 0 {
 		return true
 	}
-	if c.bytes == 0 && a != nil {
-		c.user = l.join(a)
+	if s.bytes == 0 && a != nil {
+		s.user = l.join(a)
 	}
-	defer l.leaveIfEmpty(c)
+	defer l.leaveIfEmpty(s)
 	switch {
 	case more < 0:
 		l.all.Release(-more)
-		c.user.release(-more)
+		s.user.release(-more)
 	// Acquire from the user's own limit before the overall limit. A user who is waiting at their own limit then holds
 	// up no other user.
-	case c.user != nil && !acquire(c.user.Weighted, more):
+	case s.user != nil && !acquire(s.user.Weighted, more):
 		return false
 	case !acquire(l.all, more):
-		c.user.release(more)
+		s.user.release(more)
 		return false
 	}
-	c.bytes = size
+	s.bytes = size
 	return true
 }
 
@@ -95,18 +95,18 @@ func (l *Limit) join(a *Account) *userLimit {
 		u = &userLimit{Weighted: semaphore.NewWeighted(l.userBytes), name: name}
 		l.users[name] = u
 	}
-	u.claims++
+	u.shares++
 	return u
 }
 
-func (l *Limit) leaveIfEmpty(c *Share) {
-	if c.bytes > 0 || c.user == nil {
+func (l *Limit) leaveIfEmpty(s *Share) {
+	if s.bytes > 0 || s.user == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c.user.claims--; c.user.claims == 0 {
-		delete(l.users, c.user.name)
+	if s.user.shares--; s.user.shares == 0 {
+		delete(l.users, s.user.name)
 	}
-	c.user = nil
+	s.user = nil
 }

@@ -31,7 +31,7 @@ type transaction struct {
 	ops       int
 	bytes     int          // size of the sends
 	memory    int          // memory of the sends
-	claim     budget.Share // reserves that memory in server.txMemory
+	share     budget.Share // reserves that memory in server.txMemory
 	// failure is the first error of an operation whose result the client did not wait for. It makes the commit fail.
 	failure error
 }
@@ -137,7 +137,7 @@ func (c *conn) bufferSend(t *transaction, o outgoing, size int) error {
 	// Count the frame's size again, because the message may hold both its original and its converted form.
 	memory := size + c.reader.FrameBytes() + int(unsafe.Sizeof(o)) + len(o.targets)*int(unsafe.Sizeof(destination.Target{})) +
 		cap(o.msg.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
-	if !c.server.txMemory.TryResize(&t.claim, c.Account, int64(t.memory+memory)) {
+	if !c.server.txMemory.TryResize(&t.share, c.Account, int64(t.memory+memory)) {
 		c.Account.CountRefusal()
 		return throw(classResourceAllocation, "open transactions have reached the memory limit of this user or node")
 	}
@@ -195,7 +195,7 @@ func (c *conn) tryCommit(t *transaction, done func(error)) (err error) {
 func (c *conn) endTx(id int64, committed bool) {
 	t := c.txs[id]
 	delete(c.txs, id)
-	c.server.txMemory.TryResize(&t.claim, c.Account, 0)
+	c.server.txMemory.TryResize(&t.share, c.Account, 0)
 	c.Account.Add(-t.memory - txBytes)
 	if committed {
 		c.server.counters.commits.Add(1)

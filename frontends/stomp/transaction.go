@@ -28,7 +28,7 @@ type transaction struct {
 	acks      []txAck
 	bytes     int                    // total message size
 	memory    int                    // bytes of memory held by the transaction's SEND frames
-	claim     budget.Share           // reserves that memory in server.txMemory, the node-wide limit
+	share     budget.Share           // reserves that memory in server.txMemory, the node-wide limit
 	queues    map[string]destination // destination queues, by name
 }
 
@@ -73,7 +73,7 @@ func (c *conn) transact(f *frame.Frame) *fault {
 
 // freeTx returns a finished transaction's memory to the server-wide budget.
 func (c *conn) freeTx(tx *transaction) {
-	c.server.txMemory.TryResize(&tx.claim, c.Account, 0)
+	c.server.txMemory.TryResize(&tx.share, c.Account, 0)
 	c.Account.Add(-tx.memory - tx.nameBytes)
 }
 
@@ -109,7 +109,7 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 		return noTransaction(name)
 	}
 	bad := c.checkTxLimitsLocked(len(parts), size)
-	if bad == nil && !c.server.txMemory.TryResize(&tx.claim, c.Account, int64(tx.memory+memory)) {
+	if bad == nil && !c.server.txMemory.TryResize(&tx.share, c.Account, int64(tx.memory+memory)) {
 		c.Account.CountRefusal()
 		bad = fail("Too many transactions", "Open transactions have reached the memory limit of this user or node.")
 	}
