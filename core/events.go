@@ -3,7 +3,10 @@ package core
 import (
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/leasemq/broker/core/event"
@@ -73,15 +76,171 @@ func discardEvent(expired bool) string {
 	return event.Discarded
 }
 
-// emitDelivered emits an event.Delivered for each delivery. It does not wait for a commit, because a receive may write
-// nothing to storage.
-func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
-	if e := c.engine; e.events.Wants(event.Delivered) {
-		for i := range deliveries {
-			if topic := deliveries[i].Topic; e.reservedTopic(unsafe.String(unsafe.SliceData(topic), len(topic))) {
-				continue
-			}
-			e.events.Emit(event.Event{Kind: event.Delivered, Queue: queue, User: c.principal.Name, ID: deliveries[i].ID, At: e.Now()})
+const (
+	backlogReportMS = 1000   // minimum interval between two reports that the same queue is full or stalled
+	stalledAfterMS  = 5000   // how long subscribers may leave ready messages untouched before they count as slow
+	pollerPresentMS = 60_000 // how long a polling client, as in SQS, counts as a consumer after its last request
+)
+
+// backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions are
+// checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
+type backlogWatch struct {
+	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
+	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
+	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
+	unreadSince atomic.Int64
+	reportedAt  int64 // when the queue was last reported as full or stalled; guarded by the queue lock
+}
+
+// noteReceive records that a consumer is asking q for messages.
+func (s *eventSource) noteReceive(q *queue, o *ReceiveOptions) {
+	if s.backlogs {
+		q.backlog.unreadSince.Store(0)
+	}
+	if s.unconsumed && o.Owner == nil {
+		q.backlog.polledAt.Store(q.engine.Now())
+	}
+}
+
+// checkBacklog emits events when messages are published to a queue that is full or has stalled consumers. These events
+// do not wait for a commit, because the publish may be refused and never commit. The caller holds q.mu.
+func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
+	if !s.backlogs {
+		return
+	}
+	var n, size int64
+	var last []byte
+	for i := range pending {
+		if d := &pending[i]; d.original == nil && d.sameAs == nil && !q.engine.reservedTopic(recordTopic(d.rec)) {
+			n, size, last = n+1, size+d.counted, d.rec
 		}
 	}
+	if n == 0 {
+		return
+	}
+	w, now := &q.backlog, q.engine.Now()
+	since := w.unreadSince.Load()
+	if since == 0 {
+		since = now
+		w.unreadSince.Store(now)
+	}
+	if now-w.reportedAt < backlogReportMS {
+		return
+	}
+	report := func(kind string) {
+		w.reportedAt = now
+		s.Emit(event.Event{Kind: kind, Queue: q.name, Topic: eventName(recordTopic(last)), At: now})
+	}
+	full := q.wouldExceedLocked(n, size)
+	if full {
+		report(event.QueueFull)
+	}
+	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
+	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0
+	if full && q.engine.reservedQueue(q.name) || stalled && s.subscribed(q) {
+		report(event.SlowConsumer)
+	}
+}
+
+// checkConsumers records event.NoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds
+// the sequencer lock.
+func (s *eventSource) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
+	e := q.engine
+	if s.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
+		e.recordEvent(batch, event.NoConsumer, q.name, rec)
+	}
+}
+
+// subscribed reports whether a client of any shard has a subscription to q.
+func (s *eventSource) subscribed(q *queue) bool {
+	return q.use.forwarded.Load() > 0 || s.consumers.ofQueue(q.name) > 0
+}
+
+// reportUnrouted emits event.NoConsumer for the messages of a topic publish that matches no binding.
+func (s *eventSource) reportUnrouted(f *fanout) {
+	if !s.unconsumed || f.engine.reservedTopic(f.publish.Topic) {
+		return
+	}
+	for i := range f.msgs {
+		if m := &f.msgs[i]; !m.Internal && m.Delay <= 0 {
+			s.Emit(event.Event{Kind: event.NoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at})
+		}
+	}
+}
+
+// Presence reports one connection and its subscriptions to observers. It is not safe for concurrent use.
+type Presence struct {
+	client    *Client
+	peer      *event.Peer
+	consumers map[Target][]string // consumer IDs by queue or topic filter
+	started   int                 // number of consumer IDs assigned so far
+}
+
+// SetSubscriptions replaces the connection's list of subscriptions, and emits an event for each one added or removed.
+// If several subscriptions have the same queue or topic filter, list that target once for each.
+func (p *Presence) SetSubscriptions(targets []Target) {
+	current := make(map[Target][]string, len(targets))
+	for _, t := range targets {
+		var id string
+		if ids := p.consumers[t]; len(ids) > 0 {
+			id, p.consumers[t] = ids[0], ids[1:]
+		} else {
+			p.started++
+			id = p.peer.ID + ":" + strconv.Itoa(p.started)
+			p.count(event.ConsumerStarted, t, id, 1)
+		}
+		current[t] = append(current[t], id)
+	}
+	for t, ids := range p.consumers {
+		for _, id := range ids {
+			p.count(event.ConsumerStopped, t, id, -1)
+		}
+	}
+	p.consumers = current
+}
+
+// Close ends the remaining subscriptions and emits event.Disconnected.
+func (p *Presence) Close() {
+	p.SetSubscriptions(nil)
+	p.emit(event.Event{Kind: event.Disconnected})
+}
+
+func (p *Presence) count(kind string, t Target, id string, delta int) {
+	if e := p.client.engine; !e.reservedTopic(t.Topic) {
+		elsewhere := e.subscribersElsewhere(t.Queue)
+		e.events.consumers.add(t, delta, func(total int) {
+			p.emit(event.Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total + elsewhere})
+		})
+	}
+}
+
+func (p *Presence) emit(ev event.Event) {
+	e := p.client.engine
+	ev.Peer, ev.User, ev.At = p.peer, eventName(p.client.principal.Name), e.Now()
+	e.events.Emit(ev)
+}
+
+// consumerCounts counts the subscriptions of connected clients for each queue or topic filter. It supplies
+// event.Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer falls
+// behind.
+type consumerCounts struct {
+	mu     sync.RWMutex
+	totals map[Target]int
+}
+
+// add changes the number of consumers of t by delta and passes the new total to report. It holds the lock during that
+// call, so that totals are reported in order.
+func (c *consumerCounts) add(t Target, delta int, report func(total int)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.totals[t] += delta; c.totals[t] == 0 {
+		delete(c.totals, t)
+	}
+	report(c.totals[t])
+}
+
+func (c *consumerCounts) ofQueue(name string) int {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.totals[Target{Queue: name}]
 }

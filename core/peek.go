@@ -1,31 +1,33 @@
 package core
 
 import (
-	"context"
-
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 )
 
+// PeekPos is a pagination cursor for Peek. The zero value starts at the oldest message.
+type PeekPos struct {
+	Shard uint16
+	Place Place
+	Seq   Seq
+}
+
+// Peeked is a message returned by Peek.
+type Peeked struct {
+	Stored
+	State    MessageState // zero if never received
+	Place    Place
+	InFlight bool // leased, or released with a delay that has not elapsed
+	// Receipt lets the caller delete the message without receiving it first. FIFO queues are an exception: they accept
+	// the receipt only while the message is in flight. For a message in a memory queue, Receipt is the zero value.
+	Receipt Receipt
+	// Expired is set if the message has expired but has not been removed yet. Hide such messages from consumers.
+	Expired bool
+}
+
 // MaxPeekBytes limits the total size of the message bodies that one Peek returns. The last message may take the total
 // over the limit.
 const MaxPeekBytes = 4 << 20
-
-// Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed
-// messages last. A partitioned queue is listed one partition after another.
-//
-// To get the next page, pass the returned position as the "after" argument of the next call. If no messages remain,
-// Peek returns the position that it was given.
-func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
-	if err := c.authorize(access.Read, name); err != nil {
-		return nil, after, err
-	}
-	if r := c.routerFor(name); r != nil {
-		return r.Peek(ctx, c, name, after, limit)
-	}
-	return c.engine.peek(name, after, limit)
-}
 
 // peek implements Client.Peek for this shard's partition.
 func (e *Engine) peek(name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {

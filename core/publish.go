@@ -1,15 +1,11 @@
 package core
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
-	"slices"
 	"time"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
@@ -58,75 +54,6 @@ const (
 // tooLarge reports whether the message exceeds the queue's size limit.
 func (d *pendingMessage) tooLarge(cfg *settings.QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
-}
-
-// Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
-// the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
-// to a topic, that message's Published.Seq is zero.
-func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
-	if c.traced() {
-		var trace publishTrace
-		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
-		defer func() { trace.end(err) }()
-	}
-	if err := c.authorize(access.Write, name); err != nil {
-		return out, err
-	}
-	msgs, tx, err := c.interceptBatch(ctx, name, TopicPublish{}, msgs)
-	if err != nil {
-		return out, err
-	}
-	if tx != nil {
-		published, err := tx.Commit(ctx)
-		return append(out, published...), err
-	}
-	if r := c.routerFor(name); r != nil {
-		published, err := c.publishVia(ctx, r, name, msgs)
-		return append(out, published...), err
-	}
-	pending, done, err := c.engine.publish(c, name, msgs, nil)
-	if err != nil {
-		return out, err
-	}
-	if done != nil {
-		if err := c.engine.awaitAck(ctx, done); err != nil {
-			return out, err
-		}
-	}
-	return appendPublished(out, pending), nil
-}
-
-// PublishAsync sends messages to a queue, as Publish does, without waiting for the commit. If it returns nil, the done
-// callback runs exactly once, when the messages are durable or the node has failed. Callbacks must not block. They
-// run in commit order, except that commits on different shards have no order.
-//
-// If the messages go to another shard, an error such as ErrQueueFull can arrive through the callback.
-func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) (err error) {
-	if c.traced() {
-		var trace publishTrace
-		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
-		done = endBefore(trace, done)
-		defer func() {
-			if err != nil && !errors.Is(err, ErrNoQueue) {
-				trace.end(err)
-			}
-		}()
-	}
-	if err := c.authorize(access.Write, name); err != nil {
-		return err
-	}
-	msgs, tx, err := c.interceptBatch(context.Background(), name, TopicPublish{}, msgs)
-	if err != nil {
-		return err
-	}
-	if tx != nil {
-		return tx.CommitAsync(done)
-	}
-	if r := c.routerFor(name); r != nil {
-		return r.Publish(context.Background(), c, name, slices.Clone(msgs), done)
-	}
-	_, _, err = c.engine.publish(c, name, msgs, done)
-	return err
 }
 
 func appendPublished(out []Published, pending []pendingMessage) []Published {

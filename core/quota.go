@@ -1,12 +1,17 @@
 package core
 
 import (
+	"bytes"
 	"cmp"
+	"hash/maphash"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -22,38 +27,6 @@ func chargedResource(cfg *settings.QueueConfig) quota.Resource {
 // Quotas returns the usage of all users.
 func (e *Engine) Quotas() *quota.Ledger { return &e.quotas }
 
-// Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
-// zero Account, which has no limits.
-func (c *Client) Account() quota.Account {
-	if c.principal.Broker {
-		return quota.Account{}
-	}
-	return c.engine.quotas.Account(c.principal.Name)
-}
-
-// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. To give the quota
-// back, the frontend uses [Client.Account].
-//
-// The core itself counts the other resources: stored queues, retained messages and publishes.
-func (c *Client) TakeQuota(r quota.Resource) error {
-	if c.principal.Broker {
-		return nil
-	}
-	if err := c.engine.queueUsage.loadFor(c, r); err != nil {
-		return err
-	}
-	return c.engine.quotas.Take(c.principal.Name, r)
-}
-
-// limitRate counts n published messages toward the user's publish rate. It returns ErrQuota if they exceed the user's
-// rate limit.
-func (c *Client) limitRate(n int) error {
-	if c.principal.Broker {
-		return nil
-	}
-	return c.engine.quotas.Publish(c.principal.Name, n)
-}
-
 // countExternal returns how many of the messages come from a client. It skips messages with Internal set, which the
 // broker generated itself or copied from an earlier publish.
 func countExternal(msgs []Message) (n int) {
@@ -63,23 +36,6 @@ func countExternal(msgs []Message) (n int) {
 		}
 	}
 	return n
-}
-
-func (t *Tx) countExternal() (n int) {
-	for i := range t.ops {
-		if op := &t.ops[i]; op.topic != nil {
-			n += countExternal(op.topic.Messages)
-		} else if op.msg != nil && !op.msg.Internal {
-			n++
-		}
-	}
-	return n
-}
-
-// BindingCounts returns how many bindings each internal queue has, for the queues whose names start with prefix. It
-// does not load the queues into memory.
-func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
-	return c.engine.bindingCounts(prefix)
 }
 
 // bindingCounts implements Client.BindingCounts.
@@ -161,4 +117,151 @@ func (u *queueUsage) add(rec *record.Queue, n int64) {
 	if u.loaded.Load() && rec.Charged() {
 		u.ledger.Add(*rec.Creator, chargedResource(rec.Config), n)
 	}
+}
+
+// The name of the user who published a retained message is stored in a record of its own, next to the message. This
+// publisher record holds a version byte, the message ID and the user name. A publisher that no quota applies to
+// can replace the message without updating the publisher record (see putRetainedBy). The record is therefore valid only
+// if its ID matches the topic's current retained message.
+const (
+	retainedByPrefix  = "retained-by/"
+	retainedByVersion = 1
+	retainedByHeader  = 1 + len(MessageID{})
+)
+
+// retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
+const retainedOverhead = 128
+
+// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only the messages of users
+// who have a quota, so the quotas also bound its memory use. When the quotas change, it counts the stored messages
+// again.
+type retainedUsage struct {
+	ledger *quota.Ledger
+	seed   maphash.Seed
+	// This lock keeps the retained messages from changing while they are counted. Counting takes the write lock,
+	// whereas storing or deleting a retained message takes the read lock. Acquire it before any other engine lock.
+	changing sync.RWMutex
+	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
+	// topics holds the cost of each topic's retained message, keyed by a hash of the topic. There are two ways to lock
+	// this map: hold the write lock of u.changing, or hold both its read lock and the sequencer lock.
+	topics map[uint64]retainedCharge
+}
+
+// retainedCharge is the cost of one retained message. The zero value means that the message is not counted.
+type retainedCharge struct {
+	user  string
+	bytes int64
+}
+
+func chargeFor(user, topic string, rec []byte) retainedCharge {
+	return retainedCharge{user, int64(len(topic) + len(rec) + retainedOverhead)}
+}
+
+// loadFor scans the stored retained messages to compute each user's usage. It does so only if c has a quota on retained
+// bytes and no scan has run since the quotas last changed.
+func (u *retainedUsage) loadFor(c *Client) error {
+	if u.policy.Load() == u.ledger.Policy() || !c.Account().Limited(quota.RetainedBytes) {
+		return nil
+	}
+	u.changing.Lock()
+	defer u.changing.Unlock()
+	e, policy := c.engine, u.ledger.Policy()
+	if err := e.life.checkServing(); err != nil || u.policy.Load() == policy {
+		return err
+	}
+	e.seq.flush()
+	for key := range u.topics {
+		u.set(key, retainedCharge{})
+	}
+	var readErr error
+	err := walkRecords(e.store, retainedByPrefix, "", func(name string, v []byte) bool {
+		if len(v) < retainedByHeader || v[0] != retainedByVersion {
+			return true
+		}
+		topic, user := name[len(retainedByPrefix):], string(v[retainedByHeader:])
+		var rec []byte
+		if policy.Limit(user, quota.RetainedBytes) > 0 {
+			rec, readErr = e.store.Record(retainedPrefix + topic)
+		}
+		if rec != nil && message.CheckRecord(rec) == nil {
+			if id := message.RecordID(rec); bytes.Equal(id[:], v[1:retainedByHeader]) {
+				u.set(u.key(topic), chargeFor(user, topic, rec))
+			}
+		}
+		return readErr == nil && !e.life.stopped()
+	})
+	if err = cmp.Or(err, readErr); err == nil {
+		u.policy.Store(policy)
+	}
+	return err
+}
+
+func (u *retainedUsage) key(topic string) uint64 { return maphash.String(u.seed, topic) }
+
+// set records who owns a topic's retained message and how large it is, and updates the quota usage of the old and new
+// owners. It does not check the limit.
+func (u *retainedUsage) set(key uint64, next retainedCharge) {
+	if old, ok := u.topics[key]; ok {
+		u.ledger.Add(old.user, quota.RetainedBytes, -old.bytes)
+		delete(u.topics, key)
+	}
+	if next.bytes > 0 {
+		u.ledger.Add(next.user, quota.RetainedBytes, next.bytes)
+		u.topics[key] = next
+	}
+}
+
+// take counts the retained messages of one publish or transaction toward their publishers' quotas. If any message would
+// exceed a quota, none are counted and the result is ErrQuota.
+//
+// The exception is a message published on behalf of a disconnected client, such as an MQTT will, because nobody could
+// handle the error. If such a message exceeds the quota, it is delivered but not retained.
+func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
+	policy := u.policy.Load()
+	if policy == nil {
+		return nil
+	}
+	previous := make([]retainedCharge, 0, 1)
+	for _, f := range publishes {
+		key, by := u.key(f.publish.Topic), &f.publisher(c).principal
+		old, next := u.topics[key], retainedCharge{}
+		if previous = append(previous, old); len(f.msgs) == 0 {
+			continue
+		}
+		if rec := f.retainedRecord(); rec != nil && !by.Broker && policy.Limit(by.Name, quota.RetainedBytes) > 0 {
+			next = chargeFor(by.Name, f.publish.Topic, rec)
+		}
+		growth := next.bytes
+		if old.user == next.user {
+			growth -= old.bytes
+		}
+		switch err := u.ledger.Check(next.user, quota.RetainedBytes, growth); {
+		case err == nil:
+			u.set(key, next)
+		case f.publisher(c) != c:
+			f.publish.Retain = false
+		default:
+			for i, old := range slices.Backward(previous) {
+				u.set(u.key(publishes[i].publish.Topic), old)
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+// putRetainedBy stores the name of the user who published a retained message, so that the message can be counted toward
+// that user's quota. It stores nothing for an anonymous client that has no quota on retained bytes. This saves a write
+// on brokers without authentication.
+func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
+	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
+		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedByPrefix + topic), Value: value})
+	}
+}
+
+// dropRetained deletes a retained message and the record of its publisher.
+func (batch *commitBatch) dropRetained(topic string) {
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedByPrefix + topic)})
 }

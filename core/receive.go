@@ -1,16 +1,69 @@
 package core
 
 import (
-	"cmp"
 	"context"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 )
+
+// ReceiveOptions controls which messages are received and how they are leased. The zero value takes one message without
+// waiting, and leases it for the queue's visibility timeout.
+type ReceiveOptions struct {
+	Max      int   // maximum number of messages; 0 means 1
+	MaxBytes int64 // limit on total size, or 0 for none; the first message is returned even if it is larger
+	// Visibility is the visibility timeout, up to MaxVisibility. If it is not positive, the queue's timeout applies. With
+	// Immediately, the messages stay available to other receives.
+	Visibility time.Duration
+	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
+	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls Alive before it
+	// leases any message. If Alive returns false, the receive fails with context.Canceled, and the message goes to the
+	// next waiting receive.
+	Alive func() bool
+	// Watch, if set, replaces waiting with a callback: the receive ignores Wait and returns at once. If it found no
+	// message, the Watch's callback runs later, when a message may have become available. Do not pass the Watch to
+	// another receive until its callback has run.
+	Watch *Watch
+	// MoreCredit applies to a receive with a Watch. It means that the consumer has room for more than Max messages. The
+	// queue then still counts the consumer as ready after this receive has returned Max messages. Being ready matters
+	// for messages with TTLImmediate, which are delivered only if a consumer is ready when they arrive.
+	MoreCredit bool
+	// Grant, if set, lets the caller end the receive early, for example when the caller has no room for more messages.
+	// The receive calls Grant before it takes each message, with engine locks held. The argument is the message's size,
+	// or 0 if the size is unknown. Grant returns false to refuse the message.
+	//
+	// The first message of a receive is a special case. If Owner is set and Grant refuses that message, the receive
+	// fails with context.Canceled. If Owner is nil, the receive returns the first message even if Grant refuses it.
+	Grant func(bytes int64) bool
+	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
+	// receipts.
+	AttemptID string
+	// ReplayOnly makes the receive return only the messages of an earlier receive with the same AttemptID.
+	ReplayOnly bool
+	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
+	Owner *Owner
+	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first message
+	// does not match.
+	//
+	// A queue supports 1,024 different selectors at a time. A receive that would exceed this limit fails with
+	// ErrOverLimit.
+	Selector *selector.Selector
+	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
+	Consumer *Consumer
+	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while an exclusive
+	// or priority subscriber has precedence. Use it together with Watch.
+	Attachment *Attachment
+
+	client *Client // set by Receive, so that a long poll can check the ACL again
+}
 
 // pick is a message that a receive has chosen.
 type pick struct {
@@ -36,32 +89,6 @@ func (o *ReceiveOptions) demand() lanes.Demand {
 		d.Holder = &o.Consumer.groups
 	}
 	return d
-}
-
-// Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is
-// available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
-// messages.
-func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.Max = cmp.Or(o.Max, 1); o.Max < 1 || o.Visibility > MaxVisibility {
-		return out, ErrInvalidArgument
-	}
-	if err := c.authorize(access.Read, name); err != nil {
-		return out, err
-	}
-	o.client = c
-	if o.Owner != nil && c.engine.life.isDraining() {
-		return out, c.engine.life.checkServing()
-	}
-	for {
-		if r := c.routerFor(name); r != nil {
-			received, err := c.receiveVia(ctx, r, name, o)
-			return append(out, received...), err
-		}
-		var err error
-		if out, err = c.engine.receive(ctx, name, &o, out); err != errEvicted {
-			return out, err
-		}
-	}
 }
 
 // receive leases messages of this shard's queue to o.client. It returns errEvicted if the caller must start again.
@@ -444,4 +471,448 @@ func (q *queue) prefetchLocked(l *lanes.Lane) {
 			q.degradeLocked(err)
 		}
 	})
+}
+
+// chooseLocked leases messages for a receive without reading storage. The selector cursor and the Consumer may each be
+// nil. It returns:
+//   - the chosen messages
+//   - the messages to dead-letter
+//   - the reason it stopped
+//   - the lane to read next, if that reason is lanes.NeedPage
+func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCursor, to *lanes.GroupHolder, deadLetters bool, picks []pick) ([]pick, []Seq, lanes.FindResult, lanes.Candidate) {
+	const maxDrops, maxDead = 512, 100
+	var dead []Seq
+	now := q.engine.clock.Now()
+	size, taken, drops := int64(0), 0, 0
+	left := lanes.FairShare{Rest: limit}
+	if to != nil {
+		left.Groups = q.dispatch.Sticky.Share()
+	}
+	var last *lanes.Lane
+	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
+		if o.Owner == nil && !q.lanes.AdmitLease() || v != nil && q.leases.Len() >= lanes.MaxLeases {
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
+			break
+		}
+		var c lanes.Candidate
+		var f lanes.FindResult
+		if v != nil {
+			c, f = q.dispatch.Selectors.Next(v, now)
+		} else {
+			c, f = q.dispatch.Next(now, to, left)
+		}
+		if f != lanes.FoundOne {
+			return picks, dead, f, c
+		}
+		shared := to == nil || c.Lane == nil || c.Lane == q.lanes.Tail
+		if q.lanes.Fifo() {
+			shared = c.Lane != last
+		}
+		if shared && left.Rest <= 0 {
+			break
+		}
+		bytes := q.leases.CandidateBytes(&c)
+		if o.MaxBytes > 0 && taken > 0 && size+bytes > o.MaxBytes {
+			break
+		}
+		if deadLetters && q.shouldDeadLetterLocked(&c, now) {
+			var record []pick // passing &picks instead would move the caller's buffer to the heap in every receive
+			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &record))
+			picks = append(picks, record...)
+			if c.Index >= 0 && q.rec.Config.Redelivery.OnDemand() {
+				// Block the rest of the message's FIFO group. If dead-lettering fails, the message is requeued, and
+				// later messages must not have overtaken it.
+				q.lanes.BlockGroup(&q.leases.Slab[c.Index])
+			}
+			q.dispatch.Rotate(&c, to, false)
+			continue
+		}
+		if o.Grant != nil && !o.Grant(bytes) && (taken > 0 || o.Owner != nil) {
+			if taken == 0 {
+				return picks, dead, lanes.NoCredit, c
+			}
+			break
+		}
+		p := q.leaseLocked(&c, o, now)
+		if p.drop {
+			drops++
+		} else {
+			taken++
+			size += bytes
+			last = c.Lane
+			if shared {
+				left.Rest--
+			}
+		}
+		if p.first = q.dispatch.Rotate(&c, to, !p.drop); p.first {
+			left.Groups--
+		}
+		picks = append(picks, p)
+	}
+	q.prefetchLocked(q.lanes.Tail)
+	return picks, dead, lanes.FoundNone, lanes.Candidate{}
+}
+
+// shouldDeadLetterLocked reports whether to dead-letter a message instead of delivering it. There are two reasons:
+//   - The message has reached MaxReceives.
+//   - The message has expired, and the queue has ExpiredToDLQ set.
+func (q *queue) shouldDeadLetterLocked(c *lanes.Candidate, now int64) bool {
+	cfg := q.rec.Config
+	if c.Index < 0 {
+		return cfg.ExpiredToDLQ && q.lanes.Expired(&c.Entry, now)
+	}
+	return cfg.Redelivery.Exhausted(q.leases.Slab[c.Index].Failures) && now >= q.deadLetterRetryAt.Load()
+}
+
+// takeLocked marks message c as no longer ready and returns the index of c's lease, creating a lease if needed. The
+// caller must set the lease's status.
+func (q *queue) takeLocked(c *lanes.Candidate) int32 {
+	q.dispatch.Take(c)
+	if c.Index >= 0 {
+		return c.Index
+	}
+	i, le := q.leases.Add(c.Entry.Seq)
+	le.Lane = c.Lane
+	le.SetRecordInfo(c.Entry.Record)
+	if q.memory != nil {
+		q.memory.AddLeased(&c.Entry)
+	}
+	le.Place = Place{Kind: PlaceDelayed, N: c.Entry.Due}
+	if c.Lane != nil {
+		le.Place = c.Lane.Place
+	}
+	return i
+}
+
+// leaseLocked leases c, the message chosen for delivery. If the message has expired, it is marked for deletion instead.
+func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pick {
+	i := q.takeLocked(c)
+	le := &q.leases.Slab[i]
+	rec := c.Entry.Record
+	if q.memory != nil {
+		rec, q.memory.TakenAt = q.memory.Leased[le.Seq], now
+	}
+	if le.Receives == 0 {
+		le.FirstReceived = now
+	}
+	if c.Index < 0 {
+		if q.lanes.Expired(&c.Entry, now) && !(q.rec.Config.InOrder && !le.Recorded && q.maybeDeliveredLocked(le.Seq)) {
+			return q.dropPickLocked(i)
+		}
+	}
+	le.Receives++
+	le.ReceivedAt = now
+	le.Nonce = rand.Uint32()
+	q.leases.Hold(le, lanes.LeaseInFlight)
+	p := pick{ref: le.Ref(q.journal.qid), rec: rec, index: i, requeued: c.Index >= 0}
+	// A delivery record with a receive count of 0, as SettleUnseen writes, does not rule out an earlier delivery. A
+	// crash may have lost the record of that delivery.
+	p.redelivered = le.Receives > 1 || q.maybeDeliveredLocked(le.Seq)
+	if o.Owner != nil {
+		q.leaseToSessionLocked(i, o.Owner, now, &p)
+		return p
+	}
+	le.Failures++
+	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
+	until := now + visibility.Milliseconds()
+	if visibility > 0 {
+		until += q.rec.Config.Redelivery.DelayAfterTimeout(le.Failures)
+	}
+	p.state, p.setState = le.StateAt(until), true
+	if visibility == 0 {
+		// With a visibility timeout of 0, the message is ready again at once. Leave the requeuing to writePicksLocked,
+		// so that the current receive cannot take the message twice.
+		p.zeroVisibility = true
+		return p
+	}
+	q.leases.Schedule(i, until)
+	if q.journal.canDefer(le) {
+		p.setState, p.deferred = false, true
+		q.journal.deferRecord(le, now)
+	}
+	return p
+}
+
+// maybeDeliveredLocked reports whether message s may have been delivered before a crash, even though it has no delivery
+// record. See record.QueueState.Watermark.
+func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
+
+// reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
+//
+// The broker may crash before the message reaches the dead-letter queue. If the lane's stored cursor has already passed
+// the message, recovery can find the message only through a delivery record. If that record does not exist yet, this
+// method requests it by appending an entry to picks.
+func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
+	le := &q.leases.Slab[i]
+	le.Status = lanes.LeaseDead
+	if !le.Recorded {
+		*picks = append(*picks, pick{
+			ref: le.Ref(q.journal.qid), index: i, state: le.StateAt(now), setState: true, deadLetter: true,
+		})
+	}
+	return le.Seq
+}
+
+// dropPickLocked starts deleting the message of lease i. Pass the result to writePicksLocked, which deletes the message
+// from storage.
+func (q *queue) dropPickLocked(i int32) pick {
+	le := &q.leases.Slab[i]
+	le.Status = lanes.LeaseDeleting
+	return pick{ref: le.Ref(q.journal.qid), index: i, drop: true}
+}
+
+// writePicksLocked adds the delivery records and deletions of the chosen messages to the open batch. It returns the
+// commit that the response must wait for, or nil.
+func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
+	if !slices.ContainsFunc(picks, func(p pick) bool {
+		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
+	}) {
+		// Nothing needs writing now. The timer writes the delivery records later if the messages are still unsettled.
+		q.ArmLocked()
+		if owner == nil || q.journal.belowDurableWatermark(picks) {
+			return nil, nil
+		}
+		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
+	}
+	for i := range picks {
+		if p := &picks[i]; p.drop && (q.engine.events.Wants(event.Expired) || q.engine.events.Wants(event.Discarded)) {
+			p.rec, _ = q.readLocked(&q.leases.Slab[p.index]) // if the read fails, the event has no message ID
+		}
+	}
+	batch, err := q.engine.seq.begin()
+	if err != nil {
+		return nil, err
+	}
+	for i := range picks {
+		p := &picks[i]
+		le := &q.leases.Slab[p.index]
+		switch {
+		case p.drop:
+			if p.dropReason == discard.Expired {
+				q.meter.expired.Add(1)
+			}
+			q.engine.discards.Add(p.dropReason, q.name, 1)
+			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().Expired(p.rec, q.engine.Now())), q.name, p.rec)
+			q.journal.putDrop(batch, le)
+		case p.setState:
+			q.journal.putState(batch, le, p.state)
+		}
+		q.journal.touchLane(batch, le.Lane)
+		if p.zeroVisibility {
+			q.leases.Unhold(le)
+			q.returnLeaseLocked(p.index)
+		}
+	}
+	wait := q.rec.Config.DeliveryRecords == settings.DeliveryRecordsSync && owner == nil ||
+		q.journal.raiseWatermark(batch, picks, owner != nil, q.engine.seq.durableBatch())
+	q.journal.snapshot(batch)
+	done := batch.done
+	q.engine.seq.end()
+	q.ArmLocked()
+	if !wait {
+		done = nil
+	}
+	return done, nil
+}
+
+// blockGroupsLocked stops further deliveries from the FIFO groups of the picked messages.
+//
+// It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
+func (q *queue) blockGroupsLocked(picks []pick) {
+	if !q.lanes.Fifo() {
+		return
+	}
+	for i := range picks {
+		if le := &q.leases.Slab[picks[i].index]; le.Status == lanes.LeaseInFlight {
+			q.lanes.BlockGroup(le)
+		}
+	}
+	q.dispatch.SkipBlocked()
+}
+
+// maxAttempts is how many receive results a FIFO queue keeps for retries (see ReceiveOptions.AttemptID). The oldest
+// result is dropped first.
+const maxAttempts = 1000
+
+// attempt is the result of a FIFO receive that set ReceiveOptions.AttemptID. If the response is lost, the client can
+// retry with the same ID and get the same messages. Attempts are kept only in memory.
+type attempt struct {
+	id     string
+	at     int64
+	leases []attemptLease
+}
+
+type attemptLease struct {
+	seq      Seq
+	receives uint32
+	nonce    uint32
+	deadline int64
+}
+
+// attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
+type attemptCache []*attempt
+
+// replayAttempt handles a retried FIFO receive. If the result for o.AttemptID is cached, it returns the same deliveries
+// again and restarts their visibility timeouts.
+func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
+	q.mu.Lock()
+	if err := q.usableLocked(); err != nil {
+		q.mu.Unlock()
+		return out, false, err
+	}
+	now := q.engine.clock.Now()
+	a := q.attempts.find(&q.leases, o.AttemptID, now)
+	if a == nil {
+		q.mu.Unlock()
+		return out, false, nil
+	}
+	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
+	var picks []pick
+	for i := range a.leases {
+		index, le := q.leases.Find(a.leases[i].seq)
+		q.leases.Schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.DelayAfterTimeout(le.Failures))
+		a.leases[i].deadline = le.Deadline
+		picks = append(picks, pick{
+			ref: le.Ref(q.journal.qid), index: index, state: le.State(), setState: true,
+			redelivered: le.Receives > 1,
+		})
+	}
+	done, err := q.writePicksLocked(picks, nil)
+	q.mu.Unlock()
+	if err == nil && done != nil {
+		err = done.wait()
+	}
+	if err != nil {
+		return out, false, err
+	}
+	return q.deliver(picks, out), true, nil
+}
+
+// find returns the cached result of the receive with the given attempt ID. It returns nil in these cases:
+//   - No result is cached.
+//   - The result has expired.
+//   - The lease of one of its messages has changed since that receive.
+func (c attemptCache) find(leases *lanes.LeaseTable, id string, now int64) *attempt {
+	for _, a := range c {
+		if a.id != id {
+			continue
+		}
+		if now-a.at >= dedupWindow.Milliseconds() {
+			return nil
+		}
+		for _, g := range a.leases {
+			_, le := leases.Find(g.seq)
+			if le == nil || le.Status != lanes.LeaseInFlight || le.Receives != g.receives || le.Nonce != g.nonce || le.Deadline != g.deadline {
+				return nil
+			}
+		}
+		return a
+	}
+	return nil
+}
+
+// add caches the result of a receive under its attempt ID.
+//
+// It caches nothing if one of the leases has already ended. A purge or a timeout can end a lease while the receive
+// waits for its commit.
+func (c *attemptCache) add(leases *lanes.LeaseTable, id string, deliveries []Delivery, now int64) {
+	a := &attempt{id: id, at: now}
+	for i := range deliveries {
+		_, le := leases.Find(deliveries[i].Seq)
+		if le == nil || le.Status != lanes.LeaseInFlight || le.Nonce != deliveries[i].State.Nonce {
+			return
+		}
+		a.leases = append(a.leases, attemptLease{seq: le.Seq, receives: le.Receives, nonce: le.Nonce, deadline: le.Deadline})
+	}
+	kept := (*c)[:0]
+	for _, old := range *c {
+		if old.id != id && now-old.at < dedupWindow.Milliseconds() {
+			kept = append(kept, old)
+		}
+	}
+	if len(kept) >= maxAttempts {
+		kept = kept[1:]
+	}
+	*c = append(kept, a)
+}
+
+// Watch waits for messages with a callback instead of a blocked goroutine. See ReceiveOptions.Watch.
+type Watch struct {
+	w lanes.Waiter
+	q *queue // queue on which the watch is waiting, or on which it last fired
+
+	attachment *Attachment // subscriber of the latest receive, or nil
+	returning  *queue      // see setReturning
+	router     Router      // set while the watch may be waiting on other shards
+}
+
+// NewWatch returns a Watch to pass in ReceiveOptions.
+//
+// After a receive finds no message, the Watch calls ready() as soon as a message may be available or the queue is
+// deleted. The callback runs at most once per receive, and might not run at all after Engine.Drain. The caller may
+// receive again without waiting for the callback.
+//
+// The callback runs with engine locks held. It must not block or call the engine.
+func NewWatch(ready func()) *Watch { return &Watch{w: lanes.Waiter{Ready: ready}} }
+
+// Wake runs the callback. A Router calls it when a message may be available on another shard, so the callback of such a
+// Watch can run several times per receive.
+func (w *Watch) Wake() { w.w.Ready() }
+
+// Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.
+// Cancel must not be called during a receive that uses w.
+func (w *Watch) Cancel() {
+	if r := w.router; r != nil {
+		w.router = nil
+		r.CancelWatch(w)
+	}
+	w.cancelLocal()
+}
+
+func (w *Watch) cancelLocal() {
+	w.setReturning(nil)
+	if q := w.q; q != nil {
+		w.q = nil
+		if q.unpark(&w.w, w.attachment) {
+			q.forwardWakeup(&w.w)
+		}
+		w.w.Woken = false
+	}
+}
+
+// receiveOrWatch takes the available messages. If there are none, it registers o.Watch to fire when some arrive.
+func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
+	w, n := o.Watch, len(out)
+	if w.q != nil && w.q != q {
+		// The watch still refers to a different queue object, such as an earlier instance of this queue that was
+		// evicted from memory.
+		w.cancelLocal()
+	}
+	w.q, w.attachment = q, o.Attachment
+	out, err := q.receive(o, &w.w, out)
+	if got := len(out) - n; err != nil || got == 0 || got == o.Max && !o.MoreCredit {
+		w.setReturning(nil)
+	}
+	switch {
+	case err != nil && w.w.Woken:
+		q.forwardWakeup(&w.w)
+		fallthrough
+	case err != nil, len(out) > n:
+		w.q, w.w.Woken = nil, false
+	}
+	return out, err
+}
+
+// setReturning records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
+// so that TTLImmediate messages do not expire between the two receives. Pass nil to stop counting the consumer.
+func (w *Watch) setReturning(q *queue) {
+	if w.returning == q {
+		return
+	}
+	if w.returning != nil {
+		w.returning.dispatch.Returning.Add(-1)
+	}
+	if w.returning = q; q != nil {
+		q.dispatch.Returning.Add(1)
+	}
 }

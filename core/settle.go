@@ -1,16 +1,75 @@
 package core
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"time"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 )
+
+// SettleAction is the outcome that a consumer chooses for a delivery.
+type SettleAction uint8
+
+// Settle actions.
+const (
+	SettleDelete     SettleAction = iota // acknowledge; the message is never delivered again
+	SettleExtend                         // set the visibility timeout to Delay from now; 0 ends the lease
+	SettleRelease                        // requeue at the original position after Delay, without counting a failure
+	SettleReject                         // count a failure and apply the queue's redelivery policy
+	SettleDeadLetter                     // move to the dead-letter queue, or drop if none is configured
+	// SettlePoison moves a message that the consumer cannot process to the queue's dead-letter queue. If none is
+	// configured, the message moves to Settlement.Fallback. Only settings.Redelivery.PersistentOnly can discard the message.
+	//
+	// In these cases, the message stays in its queue and is ready again after 10 seconds:
+	//   - The destination is unusable, or is the message's own queue.
+	//   - The message is already a dead letter, and its queue has no dead-letter queue. Moving the message to the
+	//     fallback would erase the name of its source queue, which a redrive needs.
+	SettlePoison
+	// SettleExpired removes a message that the consumer found to be expired, even if the broker's clock disagrees. The
+	// message is dead-lettered if the queue has ExpiredToDLQ set, and is otherwise discarded and counted as expired.
+	SettleExpired
+	// SettleUnseen requeues a message that never reached the application, such as a prefetched one. It differs from
+	// SettleRelease by undoing the delivery: the receive count, the failure count and the redelivered flag return to
+	// their earlier values. When a session ends, settle its unseen messages before calling Client.ReleaseOwner.
+	SettleUnseen
+
+	numSettleActions
+)
+
+// mayDeadLetter reports whether the action can move a message to a dead-letter queue.
+func (a SettleAction) mayDeadLetter() bool { return a >= SettleReject && a <= SettleExpired }
+
+// Settlement applies an action to one delivery.
+type Settlement struct {
+	Handle  string  // receipt in text form
+	Receipt Receipt // used if Handle is empty
+	Action  SettleAction
+	// mustHold is set by Tx.SettleHeld.
+	mustHold bool
+	// Delay depends on the action. For SettleExtend, it is the new visibility timeout. For an action that requeues the
+	// message, it is the time until the message is ready again. With SettleReject, the delay from the queue's
+	// redelivery policy takes precedence.
+	Delay time.Duration
+	// Fallback is required for SettlePoison. It names the dead-letter queue to use if the message's queue has none. If
+	// the message's queue is a FIFO queue, ".fifo" is appended to the name. All settlements in one call or transaction
+	// must use the same name.
+	//
+	// The broker creates the fallback on demand, without checking the client's permissions or quota. The name must
+	// therefore come from the frontend, never from the client.
+	Fallback string
+	// Cause optionally explains why the message is dead-lettered. The dead letter carries the first 1 KiB of the text
+	// in the user attribute [message.HeaderFailureCause].
+	Cause string
+}
+
+// valid reports whether the settlement's action and arguments are in range.
+func (s *Settlement) valid() bool {
+	return s.Delay >= 0 && s.Delay <= MaxVisibility && s.Action < numSettleActions &&
+		(s.Action != SettlePoison || settings.ValidQueueName(s.Fallback+".fifo") && s.Fallback != "")
+}
 
 // errEvicted means that an operation holds an outdated reference to a queue and must look the queue up again. It is
 // never returned to clients.
@@ -29,45 +88,6 @@ type decision struct {
 	rec    []byte // message record, if it had to be read
 	to     *queue // destination of a dead letter; nil if the message is discarded
 	cause  string // see Settlement.Cause
-}
-
-// Settle acknowledges, extends, releases, rejects or dead-letters deliveries from one queue. It returns once the result
-// is durable.
-//
-// Settle appends one entry per settlement to errs, either an error or nil, and returns the extended slice. It returns a
-// separate error if the whole call fails.
-func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
-	if err := c.authorize(access.Read, name); err != nil {
-		return errs, err
-	}
-	if r := c.routerFor(name); r != nil {
-		results, err := c.settleVia(ctx, r, name, settlements)
-		return append(errs, results...), err
-	}
-	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
-	if err == nil && done != nil {
-		err = c.engine.awaitAck(ctx, done)
-	}
-	return errs, err
-}
-
-// SettleAsync settles deliveries, as Settle does, without waiting for the commit. If it returns nil, the done callback
-// runs exactly once, when the result is durable or the node has failed.
-//
-// Callbacks must not block. They run in commit order, except that commits on different shards have no order. If there
-// is nothing to commit, the callback may run before SettleAsync returns.
-func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
-	if err := c.authorize(access.Read, name); err != nil {
-		return err
-	}
-	if r := c.routerFor(name); r != nil {
-		return r.Settle(context.Background(), c, name, slices.Clone(settlements), done)
-	}
-	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
-	if err == nil && pending == nil {
-		done(errs, nil)
-	}
-	return err
 }
 
 // settleIn applies settlements to the named queue and returns the commit to wait for, or nil. The async

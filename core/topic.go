@@ -2,7 +2,6 @@ package core
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 
@@ -45,90 +44,6 @@ type TopicResult struct {
 	// Full is the number of queues that were skipped because they are full. It counts only queues with settings.OverflowReject.
 	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
-}
-
-// PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
-// per message to the out slice.
-//
-// It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
-// settings.OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
-//
-// A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
-// queues are not known yet, TopicResult.Matched is 1 for a delayed message.
-//
-// A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
-// missing, the message is treated as unique, unless the queue uses content-based deduplication.
-func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) (_ []TopicResult, err error) {
-	if c.traced() {
-		var trace publishTrace
-		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
-		defer func() { trace.end(err) }()
-	}
-	if err := c.authorizePublish(&p); err != nil {
-		return out, err
-	}
-	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
-	if err != nil {
-		return out, err
-	}
-	if tx != nil {
-		if _, err := tx.Commit(ctx); err != nil {
-			return out, err
-		}
-		return append(out, tx.Topics()...), nil
-	}
-	p.Messages = msgs
-	if r := c.homeRouter(); r != nil {
-		results, err := c.publishTopicVia(ctx, r, p)
-		return append(out, results...), err
-	}
-	results, done, err := c.engine.publishTopic(c, &p, nil)
-	if err != nil {
-		return out, err
-	}
-	if done != nil {
-		if err := c.engine.awaitAck(ctx, done); err != nil {
-			return out, err
-		}
-	}
-	return append(out, results...), nil
-}
-
-// PublishTopicAsync publishes to a topic, as PublishTopic does, without waiting for the commit. It calls the done
-// callback as [Client.PublishAsync] does.
-func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) (err error) {
-	if c.traced() {
-		var trace publishTrace
-		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
-		done = endBefore(trace, done)
-		defer func() {
-			if err != nil {
-				trace.end(err)
-			}
-		}()
-	}
-	if err := c.authorizePublish(&p); err != nil {
-		return err
-	}
-	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
-	if err != nil {
-		return err
-	}
-	if tx != nil {
-		// Capture a copy of done. The parameter is reassigned above, so capturing it would allocate in every call.
-		done := done
-		return tx.CommitAsync(func(_ []Published, err error) {
-			if done != nil {
-				done(tx.Topics(), err)
-			}
-		})
-	}
-	p.Messages = msgs
-	if r := c.homeRouter(); r != nil {
-		return r.PublishTopic(context.Background(), c, p, done)
-	}
-	_, _, err = c.engine.publishTopic(c, &p, done)
-	return err
 }
 
 func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {

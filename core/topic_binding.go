@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
@@ -304,24 +305,6 @@ func (batch *commitBatch) dropBinding(b *binding) {
 	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.recordName())})
 }
 
-// Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
-// are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
-//
-// Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
-// already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
-func (c *Client) Bind(ctx context.Context, b Binding) error {
-	if r := c.homeRouter(); r != nil {
-		return r.Bind(ctx, c, b)
-	}
-	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
-			return nil
-		}
-		return c.auditDenial(err)
-	}
-	return c.engine.bind(ctx, c, b)
-}
-
 // bind creates or replaces a binding that c is authorized to create.
 func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	fresh, err := newBindings(b.Queue, []Binding{b}, c.bindingUsers())
@@ -345,11 +328,6 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 		c.auditChange("binding.create", b.Queue)
 	}
 	return wait(ctx, done)
-}
-
-func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
-	exists, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
-	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
 // awaitBindings blocks until the stored bindings have been loaded at startup.
@@ -411,17 +389,6 @@ func (b *binding) same(o *Binding) bool {
 		x.Selector == y.Selector && x.FallbackFor == y.FallbackFor && string(x.Data) == string(y.Data)
 }
 
-// Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
-func (c *Client) Unbind(ctx context.Context, filter, name string) error {
-	if r := c.homeRouter(); r != nil {
-		return r.Unbind(ctx, c, filter, name)
-	}
-	if err := c.authorize(access.Manage, name); err != nil {
-		return err
-	}
-	return c.engine.unbind(ctx, c, filter, name)
-}
-
 // unbind removes a binding that c is authorized to remove.
 func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) error {
 	if err := e.bindings.awaitLoaded(); err != nil {
@@ -455,23 +422,6 @@ func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) err
 		c.auditChange("binding.delete", name)
 	}
 	return wait(ctx, done)
-}
-
-// Bindings returns one page of up to limit durable bindings.
-//
-// If name is set, it lists that queue's bindings, sorted by filter. For the next page, set the after argument to the
-// last filter returned.
-//
-// If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
-// After method.
-func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Bindings(ctx, c, name, after, limit)
-	}
-	if err := c.authorize(0, name); err != nil {
-		return nil, err
-	}
-	return c.engine.listBindings(ctx, name, after, limit)
 }
 
 // listBindings implements Client.Bindings on the home shard.
@@ -523,4 +473,206 @@ func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, e
 		return bad == nil && len(out) < limit
 	})
 	return out, cmp.Or(err, bad)
+}
+
+// A binding remembers the users who created it. A message is copied to the bound queue only if at least one of those
+// users may read the message's topic.
+
+// maxBindingUsers limits how many users one binding remembers.
+const maxBindingUsers = 64
+
+// inheritUsers is called when client c replaces the old binding with b. It copies the old binding's users to b. A queue
+// gets only messages that one of the binding's users may read. If c became the only user, the queue would stop getting
+// the messages that only the earlier users may read.
+func (b *binding) inheritUsers(c *Client, old *binding) {
+	switch {
+	case old == nil || b.users == nil:
+	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
+		// The client changed which messages the binding selects, so drop the earlier users. Otherwise the client could
+		// use those users' permissions to get messages that its own permissions forbid.
+	case old.users == nil:
+		b.users = nil
+	default:
+		b.users = old.withUser(c, b.users[0])
+	}
+}
+
+// withUser returns b's users, with u added or updated.
+func (b *binding) withUser(c *Client, u record.BindingUser) []record.BindingUser {
+	policy := c.engine.acl()
+	users := slices.Clone(b.users)
+	for i, have := range users {
+		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
+			users[i].Groups, users[i].Listed = u.Groups, u.Listed
+			return users
+		}
+	}
+	switch {
+	case len(users) < maxBindingUsers:
+		return append(users, u)
+	case c.ReservedQueue(b.Queue):
+		// The list of users is full. For an internal queue, return no users, which lets the binding copy all topics.
+		// That is safe because the frontend checks the ACL for each delivery from such a queue.
+		return nil
+	}
+	return append(users[1:], u)
+}
+
+// bindingAccess caches an ACL decision: the topics whose messages a binding may copy to its queue.
+type bindingAccess struct {
+	version *aclVersion
+	rights  []*access.Rights // one entry for each user who may read some topics of the filter
+}
+
+// authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
+func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
+	// authorizePublish sets ownerOnly for a reply topic. Check the topic's prefix again, because an interceptor may
+	// have changed the topic since then.
+	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) {
+		return b.ownsReplyTopic(p.Topic)
+	}
+	if b.users == nil {
+		return true
+	}
+	epoch, a := e.aclVersion.Load(), b.access.Load()
+	if a == nil || a.version != epoch {
+		a = b.evaluate(e, epoch)
+		b.access.Store(a)
+	}
+	if a == &epoch.unlimited {
+		return true
+	}
+	for _, r := range a.rights {
+		if r.Topic(access.Read, p.Topic) {
+			return true
+		}
+	}
+	e.refused[refusedDenied].Add(int64(len(p.Messages)))
+	return false
+}
+
+// evaluate works out which topics b may copy under the current ACL. It combines the permissions of b's users, ignoring
+// any user who has been removed.
+func (b *binding) evaluate(e *Engine, epoch *aclVersion) *bindingAccess {
+	var rights []*access.Rights
+	for _, u := range b.users {
+		if u.Listed && e.hasUser != nil && !e.hasUser(u.Name) {
+			continue
+		}
+		c := Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups}}
+		r := c.rights()
+		if r != nil && !c.ReservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
+			continue
+		}
+		if r == nil || r.Topic(access.Read, b.Filter) {
+			return &epoch.unlimited
+		}
+		if r = r.Subscription(b.Filter); r != nil {
+			rights = append(rights, r)
+		}
+	}
+	return &bindingAccess{version: epoch, rights: rights}
+}
+
+// resumeBindings implements Client.ResumeBindings on the home shard.
+func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) error {
+	self := c.bindingUsers()
+	if self == nil || !c.ReservedQueue(name) {
+		return nil
+	}
+	// At startup, loading all bindings can be slow. Do not wait for the load if this user is already recorded.
+	if !isClosed(e.bindings.ready) && hasStoredUser(e.store, name, self[0]) {
+		return nil
+	}
+	if err := e.awaitBindings(name); err != nil {
+		return err
+	}
+	var done *commit
+	err := e.withQueue(name, func(q *queue) (err error) {
+		for _, old := range e.bindings.list(q.id) {
+			if slices.ContainsFunc(old.users, self[0].Equal) {
+				continue
+			}
+			b := &binding{Binding: old.Binding, sel: old.sel, users: old.withUser(c, self[0])}
+			if done, err = q.bindLocked(b); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return wait(ctx, done)
+}
+
+// hasStoredUser reports whether u is already recorded in storage as a user of the queue's bindings. The result is true
+// if at least one binding lists users and u is in all such lists.
+func hasStoredUser(store change.Catalog, queue string, u record.BindingUser) (found bool) {
+	err := store.Records(record.BindingName(queue, ""), "", func(name string, value []byte) bool {
+		stored, err := record.DecodeBinding(name, value)
+		if err == nil && stored.Users == nil {
+			return true
+		}
+		found = slices.ContainsFunc(stored.Users, u.Equal)
+		return found
+	})
+	return err == nil && found
+}
+
+// ownsReplyTopic reports whether b is the binding that delivers replies to the owner of the given reply topic. That
+// binding is recognized by two properties: its filter is exactly the topic, and it lists no users because the broker
+// created it.
+func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b.Filter == topic }
+
+// Estimates of the memory that the core and a frontend together use for each object, in bytes.
+const (
+	memoryQueueBytes = 2 << 10
+	bindingBytes     = 256
+	filterLevelBytes = 128
+
+	// largeBindingBytes is the size above which a binding may be refused when memory is short. Typical bindings are
+	// smaller.
+	largeBindingBytes = 2 << 10
+)
+
+// memoryBytes estimates the memory that the binding uses. It counts the filter twice, because the frontend keeps its
+// own copy.
+func (b *binding) memoryBytes() int {
+	return bindingBytes + 2*len(b.Filter) + filterLevelBytes*strings.Count(b.Filter, "/") +
+		len(b.Options.NoLocal) + len(b.Options.Data) + b.sel.MemoryBytes()
+}
+
+// charge updates the memory usage when binding b is added (sign = 1) or removed (sign = -1).
+func (t *bindingTable) charge(b *binding, sign int) {
+	if b.session != nil {
+		b.session.Account.Add(sign * b.memoryBytes())
+	} else {
+		t.storedBytes.Add(int64(sign * b.memoryBytes()))
+	}
+}
+
+// admitStored returns an error if the given bindings do not fit in the memory budget for stored bindings. A stricter
+// limit applies to a binding larger than largeBindingBytes: half of the budget must still be free after adding it. This
+// keeps large bindings from crowding out ordinary ones.
+func (e *Engine) admitStored(bindings ...*binding) error {
+	used := e.bindings.storedBytes.Load()
+	for _, b := range bindings {
+		size, limit := int64(b.memoryBytes()), e.bindings.maxBytes
+		if size > largeBindingBytes {
+			limit /= 2
+		}
+		if used += size; limit > 0 && used > limit {
+			return e.budget.Refuse()
+		}
+	}
+	return nil
+}
+
+// admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
+func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
+	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
+		return e.budget.Refuse()
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
@@ -82,31 +83,6 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 	}
 }
 
-// Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
-// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
-// that the client may not read.
-//
-// A client that calls Bind and then Retained cannot miss a retained message that is published at the same time. It gets
-// the message through the binding, from Retained, or both.
-func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
-	return c.RetainedAfter(ctx, filter, "", visit)
-}
-
-// RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
-// Topics are visited in name order.
-func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
-	if r := c.homeRouter(); r != nil {
-		return r.RetainedAfter(ctx, c, filter, after, visit)
-	}
-	if match.CheckFilter(filter) != nil {
-		return ErrInvalidTopic
-	}
-	if err := c.AuthorizeSubscribe(filter); err != nil {
-		return err
-	}
-	return c.engine.visitRetained(ctx, c, filter, after, visit)
-}
-
 // visitRetained implements Client.RetainedAfter on the home shard. It skips the topics that c may not read.
 func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after string, visit func(topic string, m *Stored) bool) error {
 	e.retained.fence.wait()
@@ -148,15 +124,6 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 		return nil
 	}
 	return e.retained.walk(literal, after, show)
-}
-
-// IsRetained reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
-// does see every retained message that has already been delivered to a subscriber.
-func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.IsRetained(c, topic, id)
-	}
-	return c.engine.isRetained(topic, id)
 }
 
 // isRetained implements Client.IsRetained on the home shard.
@@ -258,4 +225,42 @@ func (t *retainedStore) drop(topic string, durable uint64) error {
 		t.usage.set(t.usage.key(topic), retainedCharge{})
 	}
 	return nil
+}
+
+// publishFence keeps a new subscriber from missing an update of a retained message.
+//
+// A publish first looks up the topic's bindings and then joins a commit batch. A client that subscribes between those
+// two steps is too late to get a copy, but too early to read the new retained message. The fence lets the client wait
+// for the publishes in progress before it reads the retained message.
+type publishFence struct {
+	waiting sync.Mutex // serializes calls of wait
+	// Each publish holds a read lock. There are two locks so that new publishes never block: they use one lock while
+	// f.wait waits for the readers of the other.
+	locks   [2]sync.RWMutex
+	current atomic.Uint32 // index of the lock for new publishes
+}
+
+// enter registers a publish as in progress. Call it before looking up the bindings for a message that may be retained.
+// Call RUnlock on the result once the publish has joined a commit batch or failed.
+func (f *publishFence) enter() *sync.RWMutex {
+	for {
+		if lock := &f.locks[f.current.Load()]; lock.TryRLock() {
+			return lock
+		}
+	}
+}
+
+// wait blocks until every publish that has already called enter has either been added to a commit batch or failed.
+func (f *publishFence) wait() {
+	f.waiting.Lock()
+	defer f.waiting.Unlock()
+	for i := range f.locks {
+		f.drain(i)
+	}
+}
+
+func (f *publishFence) drain(i int) {
+	f.current.Store(uint32(1 - i))
+	f.locks[i].Lock()
+	defer f.locks[i].Unlock()
 }

@@ -1,10 +1,16 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/dedup"
 )
 
 // MaxTxOps limits the number of operations in a transaction.
@@ -45,9 +51,6 @@ type txOp struct {
 	// converted is set if an interceptor rerouted the message from a queue to a topic or the reverse.
 	converted bool
 }
-
-// Begin starts a transaction.
-func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
 // add appends op to the transaction, and counts op as n operations toward the MaxTxOps limit.
 func (t *Tx) add(op txOp, n int) error {
@@ -282,32 +285,6 @@ func (t *Tx) bytes() (n int) {
 	return n
 }
 
-// queueOpsList groups operations by queue.
-type queueOpsList struct {
-	publisher *Client
-	parts     []queueOps
-	index     map[*queue]int
-	retain    []*fanout // topic publishes with Retain set
-	bytes     int       // total size of all messages
-	rounds    int       // number of times that excludeSubscriptions has run
-}
-
-func newQueueOpsList(publisher *Client) queueOpsList {
-	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
-}
-
-// of returns the operations for q, adding an empty entry to the list if q has none. The next call may reallocate the
-// list, which invalidates the returned pointer.
-func (l *queueOpsList) of(q *queue) *queueOps {
-	i, ok := l.index[q]
-	if !ok {
-		i = len(l.parts)
-		l.index[q] = i
-		l.parts = append(l.parts, queueOps{q: q})
-	}
-	return &l.parts[i]
-}
-
 // parts groups the transaction's operations by queue. Its second result lists the topic publishes that have Retain set.
 //
 // If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
@@ -402,4 +379,363 @@ func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fano
 		}
 	}
 	return f, l.count(storedBytes(parts))
+}
+
+// staged records the result of adding a traced publish to the transaction.
+func (t *Tx) staged(trace publishTrace, err error) {
+	if err != nil {
+		trace.end(err)
+		return
+	}
+	t.trace = append(t.trace, trace...)
+}
+
+// takeTrace removes and returns the trace of the transaction's publishes, so that the trace ends only once.
+func (t *Tx) takeTrace() publishTrace {
+	trace := t.trace
+	t.trace = nil
+	return trace
+}
+
+func (t *Tx) countExternal() (n int) {
+	for i := range t.ops {
+		if op := &t.ops[i]; op.topic != nil {
+			n += countExternal(op.topic.Messages)
+		} else if op.msg != nil && !op.msg.Internal {
+			n++
+		}
+	}
+	return n
+}
+
+// ProducerSeq identifies a transaction that its producer may send again. The zero value identifies none.
+type ProducerSeq struct {
+	Key dedup.Key
+	Seq int64
+}
+
+// Deduplicate makes the transaction take effect only once, even if the client sends it again after reconnecting. The
+// producer's ID must stay the same across connections, and seq is the producer's number for the transaction. Each user
+// has separate producer IDs.
+//
+// The commit of a duplicate applies nothing, and succeeds once the original is durable. A transaction that fails is not
+// remembered. Package dedup describes the limits of the history.
+func (t *Tx) Deduplicate(producer string, seq int64) {
+	t.producer = ProducerSeq{dedup.MakeKey(t.client.principal.Name, producer), seq}
+}
+
+// Duplicate reports whether the transaction repeated an earlier one; see Deduplicate. It is valid after Commit. The
+// results of a duplicate's publishes are zero values.
+func (t *Tx) Duplicate() bool { return t.duplicate || t.routed != nil && t.routed.Duplicate }
+
+// applyOnce implements commit for a transaction that has a producer.
+func (t *Tx) applyOnce(async func([]Published, error)) (out []Published, done *commit, err error) {
+	store, err := t.client.engine.producers.load(t.client.engine)
+	if err != nil {
+		return nil, nil, err
+	}
+	err = store.Commit(t.producer.Key, t.producer.Seq, func(r dedup.Record, duplicate bool) (err error) {
+		if t.duplicate = duplicate; duplicate {
+			t.ops, t.records, t.rerouted = nil, nil, false
+		}
+		t.records = append(t.records, txRecord{r.Name, r.Value})
+		out, done, err = t.apply(async)
+		return err
+	})
+	return out, done, err
+}
+
+// ImportProducers adds another shard's producer history to this shard's, and waits until the result is durable. The
+// records are those whose names start with dedup.RecordPrefix.
+func (e *Engine) ImportProducers(ctx context.Context, records []dedup.Record) error {
+	store, err := e.producers.load(e)
+	if err == nil {
+		err = store.Import(records)
+	}
+	if err != nil {
+		return err
+	}
+	return e.readBarrier(ctx)
+}
+
+// producerHistory loads an engine's dedup.Store on first use.
+type producerHistory struct {
+	loading sync.Mutex
+	store   atomic.Pointer[dedup.Store]
+}
+
+func (h *producerHistory) load(e *Engine) (*dedup.Store, error) {
+	if s := h.store.Load(); s != nil {
+		return s, nil
+	}
+	h.loading.Lock()
+	defer h.loading.Unlock()
+	if s := h.store.Load(); s != nil {
+		return s, nil
+	}
+	var records []dedup.Record
+	err := e.broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
+		records = append(records, dedup.Record{Name: name, Value: value})
+		return true
+	})
+	if err != nil {
+		return nil, fmt.Errorf("load producer history: %w", err)
+	}
+	s, err := dedup.Open(records, func(changes []dedup.Record) error {
+		tx := e.broker.Begin()
+		for _, r := range changes {
+			tx.records = append(tx.records, txRecord{r.Name, r.Value})
+		}
+		_, _, err := tx.apply(nil)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("load producer history: %w", err)
+	}
+	h.store.Store(s)
+	return s, nil
+}
+
+// StagedTx is the content of a transaction after tracing and interception. It can be encoded with encoding/gob and
+// committed on another engine.
+type StagedTx struct {
+	Ops      []StagedOp
+	Records  []StagedRecord
+	Producer ProducerSeq // see Tx.Deduplicate
+}
+
+// StagedOp is a queue publish, a topic publish or a settlement. Exactly one of Message, Topic and Settlement is set.
+type StagedOp struct {
+	Queue      string // empty for a topic publish
+	Message    *Message
+	Topic      *TopicPublish
+	Settlement *Settlement
+	// Publisher is set if Tx.PublishTopicAs named another client. Its fields Remote and Valid are nil.
+	Publisher *Principal
+	MustHold  bool // the settlement comes from Tx.SettleHeld
+	// Converted is set if an interceptor rerouted the message from a queue to a topic or the reverse.
+	Converted bool
+}
+
+// StagedRecord writes or deletes a record.
+type StagedRecord struct {
+	Name  string
+	Value []byte
+	Drop  bool
+}
+
+// TxResult is the result of committing a StagedTx.
+type TxResult struct {
+	Published []Published   // see Tx.Commit
+	Topics    []TopicResult // see Tx.Topics
+	Duplicate bool          // see Tx.Duplicate
+}
+
+// Staged returns the transaction's content. The result shares the messages and record values with the transaction.
+func (t *Tx) Staged() *StagedTx {
+	s := &StagedTx{Ops: make([]StagedOp, len(t.ops)), Producer: t.producer}
+	for i := range t.ops {
+		op := &t.ops[i]
+		s.Ops[i] = StagedOp{Queue: op.queue, Message: op.msg, Topic: op.topic, Converted: op.converted}
+		switch {
+		case op.msg == nil && op.topic == nil:
+			s.Ops[i].Settlement, s.Ops[i].MustHold = &op.settle, op.settle.mustHold
+		case op.topic != nil && op.topic.by != nil && op.topic.by != t.client:
+			p := op.topic.by.principal
+			p.Remote, p.Valid = nil, nil
+			s.Ops[i].Publisher = &p
+		}
+	}
+	for _, r := range t.records {
+		s.Records = append(s.Records, StagedRecord{Name: r.name, Value: r.value, Drop: r.value == nil})
+	}
+	return s
+}
+
+// Commit commits the transaction on the engine of c, as [Tx.CommitAsync] does. It authorizes the operations for c, but
+// calls no tracer or interceptor.
+func (s *StagedTx) Commit(c *Client, done func(TxResult, error)) error {
+	t := &Tx{client: c, producer: s.Producer, ops: make([]txOp, 0, len(s.Ops))}
+	for i := range s.Ops {
+		if err := t.restore(&s.Ops[i]); err != nil {
+			return err
+		}
+	}
+	for _, r := range s.Records {
+		var err error
+		if r.Drop {
+			err = t.DropRecord(r.Name)
+		} else {
+			err = t.PutRecord(r.Name, r.Value)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	_, pending, err := t.commit(func(out []Published, err error) { done(TxResult{out, t.topics, t.duplicate}, err) })
+	if err == nil && pending == nil {
+		done(TxResult{}, nil)
+	}
+	return err
+}
+
+// restore authorizes a staged operation and adds it to the transaction. After an error, the transaction is unusable.
+func (t *Tx) restore(op *StagedOp) error {
+	t.rerouted = t.rerouted || op.Converted
+	switch {
+	case op.Message != nil:
+		t.sends++
+		return cmp.Or(t.client.authorize(access.Write, op.Queue), t.add(txOp{queue: op.Queue, msg: op.Message, converted: op.Converted}, 1))
+	case op.Topic != nil && (!op.Converted || len(op.Topic.Messages) == 1):
+		p := *op.Topic
+		if p.by = t.client; op.Publisher != nil {
+			p.by = t.client.engine.Client(*op.Publisher)
+		}
+		t.copies += len(p.Messages)
+		return cmp.Or(p.by.authorizePublish(&p), t.add(txOp{topic: &p, converted: op.Converted}, len(p.Messages)))
+	case op.Settlement != nil:
+		s := *op.Settlement
+		s.mustHold = op.MustHold
+		return t.Settle(op.Queue, s)
+	}
+	return ErrInvalidArgument
+}
+
+// Limits on the key-value records that frontends store.
+const (
+	MaxRecordNameBytes  = 1 << 10
+	MaxRecordValueBytes = 256 << 10
+)
+
+// The storage name of a frontend's record is clientRecordPrefix followed by the name that the frontend chose. The
+// stored value is the byte clientRecordVersion followed by the frontend's value.
+const (
+	clientRecordPrefix  = "client/"
+	clientRecordVersion = 1
+)
+
+// Page size limits for walkRecords.
+const (
+	recordPage      = 256
+	recordPageBytes = 1 << 20
+)
+
+// txRecord is a pending record write. A nil value deletes the record.
+type txRecord struct {
+	name  string
+	value []byte
+}
+
+// PutRecord creates or replaces an opaque key-value record, such as session state. The caller must not modify the value
+// before Commit. If the transaction writes or drops a record more than once, the last operation wins.
+//
+// All frontends share one namespace, so each must start its record names with its own name and a slash, as in "mqtt/".
+func (t *Tx) PutRecord(name string, value []byte) error {
+	if value == nil {
+		value = []byte{}
+	}
+	return t.addRecord(txRecord{name: name, value: value})
+}
+
+// DropRecord deletes a record if it exists.
+func (t *Tx) DropRecord(name string) error { return t.addRecord(txRecord{name: name}) }
+
+func (t *Tx) addRecord(r txRecord) error {
+	switch {
+	case r.name == "" || len(r.name) > MaxRecordNameBytes || len(r.value) > MaxRecordValueBytes:
+		return ErrInvalidArgument
+	case t.done || t.size+1 > MaxTxOps:
+		return ErrInvalidArgument
+	}
+	t.size++
+	t.records = append(t.records, r)
+	return nil
+}
+
+// write appends the record's edit to batch.
+func (r *txRecord) write(batch *commitBatch) {
+	e := change.Edit{Kind: change.EditDropRecord, Key: []byte(clientRecordPrefix + r.name)}
+	if r.value != nil {
+		e.Kind, e.Value = change.EditPutRecord, slices.Concat([]byte{clientRecordVersion}, r.value)
+	}
+	batch.put(e)
+}
+
+// clientRecord implements Client.Record on this shard.
+func (e *Engine) clientRecord(ctx context.Context, name string) ([]byte, error) {
+	if err := e.readBarrier(ctx); err != nil {
+		return nil, err
+	}
+	v, err := e.store.Record(clientRecordPrefix + name)
+	if err != nil || v == nil {
+		return nil, err
+	}
+	return recordValue(v)
+}
+
+// clientRecords implements Client.Records on this shard.
+func (e *Engine) clientRecords(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
+	if err := e.readBarrier(ctx); err != nil {
+		return err
+	}
+	if after != "" {
+		after = clientRecordPrefix + after
+	}
+	var bad error
+	err := walkRecords(e.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
+		if v, bad = recordValue(v); bad != nil {
+			return false
+		}
+		if !visit(name[len(clientRecordPrefix):], v) {
+			return false
+		}
+		bad = ctx.Err()
+		return bad == nil
+	})
+	return cmp.Or(err, bad)
+}
+
+func recordValue(v []byte) ([]byte, error) {
+	if len(v) == 0 || v[0] != clientRecordVersion {
+		return nil, ErrCorrupt
+	}
+	return v[1:], nil
+}
+
+// readBarrier waits until all accepted operations are durable, so that a later read from storage sees their effects.
+func (e *Engine) readBarrier(ctx context.Context) error {
+	if err := e.life.checkServing(); err != nil {
+		return err
+	}
+	return wait(ctx, e.seq.barrier())
+}
+
+// walkRecords visits the stored records whose names have the prefix, starting after the given name. It copies a page of
+// records at a time, so that no iterator is open while the callback runs.
+func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
+	type record struct {
+		name  string
+		value []byte
+	}
+	for {
+		var page []record
+		size := 0
+		err := store.Records(prefix, after, func(name string, v []byte) bool {
+			page = append(page, record{name, slices.Clone(v)})
+			size += len(v)
+			return len(page) < recordPage && size < recordPageBytes
+		})
+		if err != nil {
+			return err
+		}
+		for _, r := range page {
+			if !visit(r.name, r.value) {
+				return nil
+			}
+		}
+		if len(page) < recordPage && size < recordPageBytes {
+			return nil
+		}
+		after = page[len(page)-1].name
+	}
 }

@@ -3,11 +3,155 @@ package core
 import (
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
 )
+
+// Owner holds the leases of one session, such as a STOMP connection. Session leases have no deadline: they
+// end when they are settled or the owner is released.
+type Owner struct {
+	// Account, if set, records the memory used by the session's leases and memory queues. Set it before using the
+	// Owner.
+	Account *budget.Account
+
+	queued atomic.Int64 // total size of the messages in the session's memory queues
+
+	mu       sync.Mutex
+	leases   map[*queue]*lanes.SessionLeases
+	queues   []*queue // memory queues that are deleted when the session ends
+	released bool
+}
+
+// lock locks the owner so that leases can be added. If the owner was already released, lock returns false
+// without holding the lock.
+func (o *Owner) lock() bool {
+	o.mu.Lock()
+	if o.released {
+		o.mu.Unlock()
+		return false
+	}
+	return true
+}
+
+// Released reports whether the session has ended.
+func (o *Owner) Released() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.released
+}
+
+// leasesIn returns the session's leases in q. The caller holds o.mu.
+func (o *Owner) leasesIn(q *queue) *lanes.SessionLeases {
+	held := o.leases[q]
+	if held == nil {
+		if o.leases == nil {
+			o.leases = make(map[*queue]*lanes.SessionLeases)
+		}
+		held = lanes.NewSessionLeases(o.Account)
+		o.leases[q] = held
+	}
+	return held
+}
+
+// forget removes the owner's references to a memory queue that Client.Delete has deleted.
+func (o *Owner) forget(q *queue) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.queues = slices.DeleteFunc(o.queues, func(have *queue) bool { return have == q })
+	if held := o.leases[q]; held != nil {
+		held.Forget()
+		delete(o.leases, q)
+	}
+}
+
+// release ends the session on this shard; see Client.ReleaseOwner.
+func (o *Owner) release(failed func(MessageKey) bool) error {
+	o.mu.Lock()
+	leases, queues := o.leases, o.queues
+	o.leases, o.queues, o.released = nil, nil, true
+	o.mu.Unlock()
+	for _, q := range queues {
+		q.deleteMemory()
+	}
+	for q, held := range leases {
+		if err := q.release(held, failed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// release requeues the leases of a session that has ended.
+func (q *queue) release(held *lanes.SessionLeases, failed func(MessageKey) bool) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	seqs := held.Sorted()
+	if len(seqs) == 0 || q.deleted || q.evicted {
+		return nil
+	}
+	return q.requeueLocked(seqs, func(le *lanes.Lease) bool {
+		if le.Session != held {
+			return false
+		}
+		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.Seq}) {
+			le.Failures++
+		}
+		return true
+	})
+}
+
+// requeueLocked returns the leased messages in seqs to their original positions in the queue. It skips any lease for
+// which selected returns false.
+func (q *queue) requeueLocked(seqs []Seq, selected func(*lanes.Lease) bool) error {
+	batch, err := q.engine.seq.begin()
+	if err != nil {
+		return err
+	}
+	now := q.engine.clock.Now()
+	n := 0
+	for _, s := range seqs {
+		i, le := q.leases.Find(s)
+		if le == nil || !selected(le) {
+			continue
+		}
+		q.journal.putState(batch, le, le.StateAt(now)) // call before detachLocked, because stateAt reads le.Session
+		q.detachLocked(i)
+		q.returnLeaseLocked(i)
+		q.journal.touchLane(batch, le.Lane)
+		n++
+	}
+	q.journal.snapshot(batch)
+	q.engine.seq.end()
+	q.dispatch.Wake(n)
+	return nil
+}
+
+// leaseToSessionLocked gives lease i to the session o.
+//
+// It also makes sure that the message is found after a restart. That requires either a delivery record, or a stored
+// cursor that has not passed the message. Normally the engine postpones the delivery record and holds back the lane's
+// cursor until the record is written. The cursor of the delayed lane cannot be held back, so a delayed message gets its
+// delivery record immediately.
+func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
+	le := &q.leases.Slab[i]
+	o.leasesIn(q).Add(le)
+	p.state = le.StateAt(0)
+	if q.memory != nil {
+		return
+	}
+	if le.Lane == nil {
+		p.setState = true
+		return
+	}
+	q.journal.deferRecord(le, now)
+}
 
 // AttachOptions describes a subscriber; see [Client.Attach].
 //
@@ -42,29 +186,6 @@ type Attachment struct {
 	// Guarded by q.mu.
 	paused  bool   // see Pause
 	standby func() // callback of the Watch whose receive was refused because another subscriber has precedence
-}
-
-// Attach registers a subscriber of the named queue. Pass the result in ReceiveOptions.Attachment.
-func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error) {
-	if err := c.check(0, name); err != nil {
-		return nil, err
-	}
-	a, r := &Attachment{options: o, forwarded: c.isLocal}, c.routerFor(name)
-	if r != nil {
-		a.router.Store(c.engine.router.Load())
-		a.prefetch, err = r.Attach(c, name, a)
-	}
-	if err == nil {
-		err = c.engine.withQueue(name, a.attachLocked)
-		if err == ErrNoQueue && c.homeRouter() != nil {
-			err = nil // the router has found the queue, so it exists only on the home shard
-		}
-	}
-	if err != nil {
-		a.Close()
-		return nil, err
-	}
-	return a, nil
 }
 
 func (a *Attachment) attachLocked(q *queue) error {
@@ -228,22 +349,6 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 	return n
 }
 
-// subscribersElsewhere returns how many subscribers of the named queue are connected to other shards. It may have to ask
-// another shard, and returns 0 if that fails.
-func (e *Engine) subscribersElsewhere(name string) int {
-	r := e.currentRouter()
-	if r == nil || name == "" {
-		return 0
-	}
-	here := e.Subscribers(name)
-	route, err := e.Definitions().Route(name)
-	if err != nil || slices.Contains(route.Partitions, e.shard) {
-		return here.Forwarded
-	}
-	there, _ := r.Subscribers(name, route.Partitions[0])
-	return max(0, there.All-here.All)
-}
-
 // follows reports whether a may receive alongside the result of ranking.leader.
 func (a *Attachment) follows(leader *Attachment) bool {
 	return leader == nil || leader == a || !leader.options.Exclusive && a.options.Priority >= leader.options.Priority
@@ -306,4 +411,85 @@ func (r *ranking) wakeFollowers(leader *Attachment) {
 			ready()
 		}
 	}
+}
+
+// Consumer identifies a receiver for sticky message groups on a standard queue. Once a Consumer receives a message of a
+// group, no other Consumer gets that group's messages. This rule does not apply to:
+//   - receives with a selector
+//   - receives without a Consumer
+//   - delayed messages
+//   - queues that have an exclusive or priority subscriber; see AttachOptions
+//
+// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
+// is safe to call concurrently.
+type Consumer struct {
+	mu     sync.Mutex // must be taken after all other engine locks
+	q      *queue     // queue that the consumer last joined
+	closed bool
+
+	router atomic.Pointer[Router] // set once the consumer has received through a router
+
+	groups lanes.GroupHolder // guarded by q.mu
+}
+
+// Close makes the consumer's message groups available to other consumers. To keep each group in order, settle the
+// consumer's in-flight messages, or release the Owner that holds them, before calling Close.
+func (c *Consumer) Close() {
+	c.mu.Lock()
+	q := c.q
+	c.q, c.closed = nil, true
+	c.mu.Unlock()
+	if r := c.router.Load(); r != nil {
+		(*r).CloseConsumer(c)
+	}
+	if q != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.dispatch.LeaveGroups(&c.groups)
+	}
+}
+
+// Closed reports whether Close has been called.
+func (c *Consumer) Closed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.closed
+}
+
+// CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
+// The receipt r identifies a delivery from that group.
+func (c *Consumer) CloseGroup(r Receipt) {
+	if router := c.router.Load(); router != nil {
+		(*router).CloseGroup(c, r)
+	}
+	c.mu.Lock()
+	q := c.q
+	c.mu.Unlock()
+	if q == nil || int(r.Shard) != q.engine.shard {
+		return
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if g := q.dispatch.Sticky; g != nil && q.journal.qid == r.Ref.QID && g.Unassign(&c.groups, r.Ref.Place) {
+		q.dispatch.Schedule(q.lanes.Get(r.Ref.Place))
+	}
+}
+
+// stickyConsumerLocked makes o.Consumer eligible for the queue's message groups, and returns the state of its
+// groups. It returns nil if this receive does not use sticky groups.
+func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *lanes.GroupHolder {
+	c := o.Consumer
+	if c == nil || o.Selector != nil || q.rec.Config.Kind != settings.KindStandard || q.ranking.suspendsStickyGroups() {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil
+	}
+	if c.q != q || !c.groups.Joined() {
+		c.q = q
+		q.dispatch.JoinGroups(&c.groups)
+	}
+	return &c.groups
 }

@@ -302,3 +302,45 @@ func (c *Client) receiveVia(ctx context.Context, r Router, name string, o Receiv
 		}
 	}
 }
+
+// router returns the router if the commit may involve another shard.
+func (t *Tx) router() Router {
+	c := t.client
+	r := c.router()
+	if r == nil || t.done || t.size == 0 {
+		return nil
+	}
+	if c.engine.shard != HomeShard || t.producer != (ProducerSeq{}) || slices.ContainsFunc(t.ops, func(op txOp) bool {
+		return op.topic == nil && (op.settle.Receipt.Shard != HomeShard || c.routerFor(op.queue) != nil)
+	}) {
+		return r
+	}
+	return nil
+}
+
+// commitVia starts the commit through a router. The done callback may be nil.
+func (t *Tx) commitVia(ctx context.Context, r Router, done func([]Published, error)) error {
+	routed := new(TxResult)
+	t.done, t.routed = true, routed
+	return r.Commit(ctx, t.client, t.Staged(), func(result TxResult, err error) {
+		if *routed = result; done != nil {
+			done(result.Published, err)
+		}
+	})
+}
+
+// subscribersElsewhere returns how many subscribers of the named queue are connected to other shards. It may have to ask
+// another shard, and returns 0 if that fails.
+func (e *Engine) subscribersElsewhere(name string) int {
+	r := e.currentRouter()
+	if r == nil || name == "" {
+		return 0
+	}
+	here := e.Subscribers(name)
+	route, err := e.Definitions().Route(name)
+	if err != nil || slices.Contains(route.Partitions, e.shard) {
+		return here.Forwarded
+	}
+	there, _ := r.Subscribers(name, route.Partitions[0])
+	return max(0, there.All-here.All)
+}

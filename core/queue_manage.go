@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -15,6 +16,24 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
+
+// Queue describes a queue.
+type Queue struct {
+	Name string
+	// ID identifies the queue permanently. It is the QID that the queue was created with.
+	ID QID
+	// QID is the storage ID under which the messages are currently kept. Every purge assigns a new one.
+	QID        QID
+	CreatedAt  int64 // Unix milliseconds
+	ModifiedAt int64 // Unix milliseconds
+	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
+	Config settings.QueueConfig
+	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
+	// broker or its operator created the queue.
+	Creator *string
+	// Placement lists the shards that hold the queue's messages.
+	Placement settings.Placement
+}
 
 // loadedQueues holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
 //
@@ -139,36 +158,6 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	}
 }
 
-// Declare creates a queue if it does not exist and reports whether it was created. An existing queue is
-// returned unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the configured
-// dead-letter queue does not allow this queue as a source.
-func (c *Client) Declare(ctx context.Context, name string, cfg settings.QueueConfig) (Queue, bool, error) {
-	return c.DeclareBound(ctx, name, cfg)
-}
-
-// DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
-// are ignored.
-func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding) (Queue, bool, error) {
-	cfg.FillDefaults()
-	if r := c.router(); r != nil {
-		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
-	}
-	if !settings.ValidQueueName(name) {
-		return Queue{}, false, ErrInvalidName
-	}
-	if cfg.Kind == settings.KindMemory {
-		return Queue{}, false, fmt.Errorf("%w: a memory queue needs an owner", ErrInvalidConfig)
-	}
-	if err := cfg.Validate(name); err != nil {
-		return Queue{}, false, err
-	}
-	bindings = c.appendVirtualBindings(bindings, name)
-	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
-		return exists, false, err
-	}
-	return c.engine.declare(ctx, c, name, cfg, bindings)
-}
-
 // declare creates a queue on behalf of c, unless it exists. The caller has validated and authorized the request.
 func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	bound, err := newBindings(name, bindings, c.bindingUsers())
@@ -272,22 +261,6 @@ func (e *Engine) storeNew(user string, rec *record.Queue, bound []*binding) (Que
 	e.definitionChanged(rec)
 	q.use.touch(q, nil)
 	return q.infoLocked(), done, nil
-}
-
-// Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
-// stores the result. The copy does not include the settings that policies supply.
-//
-// The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
-//
-// Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
-func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
-	if r := c.router(); r != nil {
-		return r.Configure(ctx, c, name, edit)
-	}
-	if err := c.authorize(access.Manage, name); err != nil {
-		return Queue{}, err
-	}
-	return c.engine.configure(ctx, c, name, edit)
 }
 
 // configure implements Client.Configure on this shard. It authorizes the edit for c.
@@ -409,17 +382,6 @@ func (q *queue) applyRecordLocked(rec *record.Queue) {
 	q.dispatch.RecheckDelays()
 }
 
-// Queue returns the description of a queue, or ErrNoQueue.
-func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Queue(ctx, c, name)
-	}
-	if err := c.authorize(0, name); err != nil {
-		return Queue{}, err
-	}
-	return c.engine.lookUp(ctx, name)
-}
-
 // lookUp returns the description of a queue once its configuration is durable.
 func (e *Engine) lookUp(ctx context.Context, name string) (Queue, error) {
 	var info Queue
@@ -442,15 +404,6 @@ func (e *Engine) lookUp(ctx context.Context, name string) (Queue, error) {
 	}
 }
 
-// Queues lists up to max queue names that start with prefix and sort after the given name. It omits queues that the
-// client has no permission to see.
-func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Queues(ctx, c, prefix, after, max)
-	}
-	return c.engine.queueNames(ctx, c, prefix, after, max)
-}
-
 // queueNames lists up to max queues that c may see; see Client.Queues.
 func (e *Engine) queueNames(ctx context.Context, c *Client, prefix, after string, max int) ([]string, error) {
 	if err := e.readBarrier(ctx); err != nil {
@@ -464,14 +417,6 @@ func (e *Engine) queueNames(ctx context.Context, c *Client, prefix, after string
 		return len(names) < max
 	})
 	return names, err
-}
-
-// Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
-func (c *Client) Delete(ctx context.Context, name string) error {
-	if r := c.router(); r != nil {
-		return r.Delete(ctx, c, name)
-	}
-	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
 }
 
 // delete is like deleteIf, but also authorizes the client and waits for the commit.
@@ -544,23 +489,6 @@ func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (
 	return done, nil
 }
 
-// Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
-//
-// Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
-// deleted in the background.
-//
-// A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error is
-// ErrOutcomeUnknown.
-func (c *Client) Purge(ctx context.Context, name string) error {
-	if r := c.routerFor(name); r != nil {
-		if err := c.authorize(access.Manage, name); err != nil {
-			return err
-		}
-		return r.Purge(ctx, c, name)
-	}
-	return c.engine.purgeIf(ctx, c, name, func(*queue) (bool, error) { return true, nil })
-}
-
 // purgeIf authorizes c, locks the named queue and purges it if condition returns true.
 func (e *Engine) purgeIf(ctx context.Context, c *Client, name string, condition func(*queue) (bool, error)) error {
 	if err := c.authorize(access.Manage, name); err != nil {
@@ -606,20 +534,117 @@ func (e *Engine) purgeIf(ctx context.Context, c *Client, name string, condition 
 	return wait(ctx, done)
 }
 
-// Queue describes a queue.
-type Queue struct {
-	Name string
-	// ID identifies the queue permanently. It is the QID that the queue was created with.
-	ID QID
-	// QID is the storage ID under which the messages are currently kept. Every purge assigns a new one.
-	QID        QID
-	CreatedAt  int64 // Unix milliseconds
-	ModifiedAt int64 // Unix milliseconds
-	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
-	Config settings.QueueConfig
-	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
-	// broker or its operator created the queue.
-	Creator *string
-	// Placement lists the shards that hold the queue's messages.
-	Placement settings.Placement
+// Memory queue limits.
+const (
+	DefaultMemoryMessages = lanes.DefaultMemoryMessages // default settings.QueueConfig.MaxMessages
+	DefaultMemoryBytes    = 16 << 20                    // default settings.QueueConfig.MaxBytes
+)
+
+// configCache lets memory queues share one settings.QueueConfig. A frontend declares thousands of memory queues with the same
+// settings.
+type configCache struct {
+	recent [8]*settings.QueueConfig // newest first
+	wanted settings.QueueConfig     // copy of the argument of share; passing the argument itself to reflect would allocate
+}
+
+// share returns a copy of cfg that other queues may also use. The copy must not be modified.
+func (c *configCache) share(cfg settings.QueueConfig) *settings.QueueConfig {
+	c.wanted = cfg
+	for _, cached := range c.recent {
+		if reflect.DeepEqual(cached, &c.wanted) {
+			return cached
+		}
+	}
+	copy(c.recent[1:], c.recent[:])
+	c.recent[0] = new(cfg.Clone())
+	return c.recent[0]
+}
+
+// declareMemory implements Client.DeclareMemory on this shard.
+func (e *Engine) declareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
+	if !settings.ValidQueueName(name) {
+		return Queue{}, ErrInvalidName
+	}
+	if cfg.MaxMessages == 0 {
+		cfg.MaxMessages = DefaultMemoryMessages
+	}
+	if cfg.MaxBytes == 0 {
+		cfg.MaxBytes = DefaultMemoryBytes
+	}
+	if cfg.Kind != settings.KindMemory {
+		return Queue{}, fmt.Errorf("%w: kind %v is not a memory queue", ErrInvalidConfig, cfg.Kind)
+	}
+	if err := cfg.Validate(name); err != nil {
+		return Queue{}, err
+	}
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
+	if _, err := e.loadQueue(name); err != ErrNoQueue {
+		if err == nil {
+			err = ErrQueueExists
+		}
+		return Queue{}, err
+	}
+	if _, err := e.seq.begin(); err != nil {
+		return Queue{}, err
+	}
+	qid := QID(e.seq.takeSeq())
+	e.seq.end()
+	now := e.clock.Now()
+	rec := &record.Queue{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: e.memoryConfigs.share(cfg)}
+	q := e.newQueue(rec, qid, record.QueueState{}, true)
+	notify := func() {
+		if closed != nil {
+			e.life.background(closed)
+		}
+	}
+	q.owner, q.memory = o, lanes.NewMemoryBuffer(e.budget.Pool, o.Account, &o.queued, notify)
+	info := q.infoLocked()
+	o.Account.Add(memoryQueueBytes)
+	e.queues.add(q)
+	if !o.lock() {
+		q.deleteMemory()
+		return Queue{}, context.Canceled // the session has ended
+	}
+	o.queues = append(o.queues, q)
+	o.mu.Unlock()
+	return info, nil
+}
+
+// deleteMemory deletes a memory queue with its messages and bindings.
+func (q *queue) deleteMemory() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.deleted {
+		return
+	}
+	q.engine.bindings.removeQueue(nil, q.id)
+	q.clearMemoryLocked(discard.SubscriptionEnded)
+	q.deleted, q.lanes.Closed = true, true
+	q.wakeAllLocked()
+	q.engine.meters.remove(q.name, q.meter)
+	q.engine.queues.remove(q)
+	q.owner.Account.Add(-memoryQueueBytes)
+}
+
+// clearMemoryLocked discards all messages.
+func (q *queue) clearMemoryLocked(reason discard.Reason) {
+	q.engine.discards.Add(reason, q.name, q.journal.state.Messages)
+	q.memory.Clear(q.lanes.Tail)
+	q.journal.state = record.QueueState{Ordinal: q.journal.state.Ordinal}
+	q.resetLocked()
+}
+
+// purgeMemoryLocked purges a memory queue. It gives the queue a new QID, which invalidates earlier receipts.
+func (q *queue) purgeMemoryLocked() error {
+	e := q.engine
+	if _, err := e.seq.begin(); err != nil {
+		return err
+	}
+	q.journal.qid = QID(e.seq.takeSeq())
+	e.seq.end()
+	q.journal.deltaBatch = 0
+	q.clearMemoryLocked(discard.Purged)
+	q.lanes.DurableTail = Seq(q.journal.qid)
+	return q.loadLocked()
 }

@@ -1,0 +1,437 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unsafe"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
+//
+// Operations on such a queue fail with ErrForbidden unless the client's plugin owns the name; see Principal.OwnedPrefixes.
+// The ACL does not apply to these queues, so their owner must reject any request in which a client names one.
+func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
+
+func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
+
+// reservedTopic reports whether a topic or filter falls under one of Options.ReservedTopicPrefixes. The engine emits no
+// events for activity on reserved topics.
+//
+// Reserving the prefix "a/" also reserves the topic "a", because the filter "a/#" matches that topic too.
+func (e *Engine) reservedTopic(topic string) bool {
+	return slices.ContainsFunc(e.reservedTopics, func(prefix string) bool {
+		return strings.HasPrefix(topic, prefix) || topic == strings.TrimSuffix(prefix, "/")
+	})
+}
+
+func hasAnyPrefix(name string, prefixes []string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+}
+
+// cachedRights caches a client's rights under one version of the ACL.
+type cachedRights struct {
+	policy *access.Policy
+	rights *access.Rights
+}
+
+// rights returns the client's rights, or nil if it is unrestricted.
+func (c *Client) rights() *access.Rights {
+	if c.engine.access == nil || c.principal.Broker {
+		return nil
+	}
+	p := c.engine.access()
+	if p == nil {
+		return nil
+	}
+	held := c.cached.Load()
+	if held == nil || held.policy != p {
+		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
+		c.cached.Store(held)
+	}
+	return held.rights
+}
+
+// AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
+// any one permission is enough. A denial is recorded in the audit log.
+func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
+	return c.auditDenial(c.CheckQueue(v, name))
+}
+
+// CheckQueue returns ErrForbidden unless the client has every permission in v on the queue. Unlike AuthorizeQueue, it
+// does not record a denial in the audit log. Use it where a denial does not fail the client's request.
+func (c *Client) CheckQueue(v access.Verb, name string) error {
+	if r := c.rights(); r != nil && !r.Queue(v, name) {
+		return &denial{c.principal.Name, "queue", v, name}
+	}
+	return nil
+}
+
+// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches. A
+// denial is recorded in the audit log. Topics that a plugin has reserved are a special case: the Write permission on
+// them is always denied, whatever the ACL says.
+func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
+	return c.auditDenial(c.CheckTopic(v, filter))
+}
+
+// CheckTopic returns ErrForbidden unless the client has every permission in v on every topic that the filter matches.
+// Unlike AuthorizeTopic, it does not record a denial in the audit log.
+func (c *Client) CheckTopic(v access.Verb, filter string) error {
+	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
+		return &denial{c.principal.Name, "topic", v, filter}
+	}
+	return nil
+}
+
+// authorize checks the client's permissions on a queue, and records any denial in the audit log. For an internal queue
+// (see ReservedQueue), it checks ownership instead, because the queue's frontend does its own access checks.
+func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
+
+// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial
+// is not recorded in the audit log.
+func (c *Client) check(v access.Verb, name string) error {
+	if c.ReservedQueue(name) {
+		return c.checkOwner(v, name)
+	}
+	return c.CheckQueue(v, name)
+}
+
+// checkOwner returns ErrForbidden if name is reserved and the client may not use it in the way that v says. Any Broker
+// principal may see that an internal queue exists.
+func (c *Client) checkOwner(v access.Verb, name string) error {
+	switch p := &c.principal; {
+	case hasAnyPrefix(name, p.OwnedPrefixes), p.Broker && (v == 0 || p.Operator && v&access.Write == 0), !c.ReservedQueue(name):
+		return nil
+	}
+	return fmt.Errorf("%w: the name is reserved for internal queues", &denial{c.principal.Name, "queue", v, name})
+}
+
+// Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
+// permissions needed to forward by hand: Read on the source and Write on the destination.
+
+// authorizeBind checks that c may bind the queue to the given topic filter. If permission is denied, the caller must
+// record that in the audit log.
+func (c *Client) authorizeBind(filter, name string) error {
+	if err := c.check(access.Manage|access.Write, name); err != nil {
+		return err
+	}
+	return c.checkSubscribe(filter)
+}
+
+// authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
+// original queues, and needs only the Manage permission on the source queue. Any other task also needs Read on the
+// source and Write on the destination.
+func (c *Client) authorizeMove(o *MoveOptions) error {
+	if o.Destination == "" {
+		return c.authorize(access.Manage, o.Source)
+	}
+	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil {
+		return err
+	}
+	return c.authorize(access.Write, o.Destination)
+}
+
+// authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
+// permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
+// must record that in the audit log.
+func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig) error {
+	targets := func(cfg *settings.QueueConfig) []string {
+		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
+	}
+	had := targets(from)
+	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })
+	topic := to.Routes.PublishTopic
+	if topic == from.Routes.PublishTopic {
+		topic = ""
+	}
+	if len(fresh) == 0 && topic == "" {
+		return nil
+	}
+	err := c.check(access.Read, name)
+	for _, target := range fresh {
+		if err == nil {
+			err = c.check(access.Write, target)
+		}
+	}
+	if err == nil && topic != "" {
+		err = c.CheckTopic(access.Write, to.Routes.TopicFilter())
+	}
+	return err
+}
+
+// authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
+// permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
+// create it, authorizeDeclare returns that queue and a nil error.
+func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding) (exists Queue, err error) {
+	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
+		return Queue{}, c.auditDenial(err)
+	}
+	err = c.check(access.Manage, name)
+	if err == nil {
+		err = c.authorizeConfigure(name, new(settings.QueueConfig), cfg)
+	}
+	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
+	// fail. There are two such cases:
+	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.
+	//   - Its queue is FIFO. FIFO queues do not share message bodies, so a publish to many such queues can exceed
+	//     maxFanoutBytes.
+	if err == nil && cfg.Charge == settings.ChargeSubscription && (cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO) {
+		err = c.AuthorizeQueue(access.Manage, name)
+	}
+	for i := range bindings {
+		if err == nil {
+			err = c.authorizeBind(bindings[i].Filter, name)
+		}
+	}
+	if err == nil {
+		return Queue{}, nil
+	}
+	if c.check(0, name) != nil {
+		return Queue{}, c.auditDenial(err)
+	}
+	exists, missing := c.Touch(ctx, name)
+	if errors.Is(missing, ErrNoQueue) {
+		return Queue{}, c.auditDenial(err)
+	}
+	return exists, missing
+}
+
+// AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
+func (c *Client) AccessChanged() <-chan struct{} { return c.engine.aclVersion.Load().ended }
+
+// AuthorizeSubscribe allows a subscription if c may read at least one topic that the filter matches. Otherwise it
+// returns ErrForbidden. If the filter also matches forbidden topics, the client receives neither live nor retained
+// messages from those topics.
+func (c *Client) AuthorizeSubscribe(filter string) error {
+	return c.auditDenial(c.checkSubscribe(filter))
+}
+
+func (c *Client) checkSubscribe(filter string) error {
+	if r := c.rights(); r == nil || r.Topic(access.Read, filter) || r.Subscription(filter) != nil {
+		return nil
+	}
+	return c.CheckTopic(access.Read, filter)
+}
+
+// mayRead reports whether c may read a topic. A message without a topic is not subject to topic rules.
+func (c *Client) mayRead(topic string) bool {
+	r := c.rights()
+	return r == nil || topic == "" || r.Topic(access.Read, topic)
+}
+
+// AdmitDelivery checks, just before a subscription delivers d, that the subscriber c may still read the message's
+// topic. The ACL may have changed since the message was queued. If the result is false, the message has been counted as
+// discarded, and the caller must delete it.
+//
+// AdmitDelivery takes no engine locks.
+func (c *Client) AdmitDelivery(d *Delivery) bool {
+	if c.mayRead(unsafe.String(unsafe.SliceData(d.Topic), len(d.Topic))) {
+		return true
+	}
+	c.engine.refused[refusedDenied].Add(1)
+	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
+	// The client may not read the topic. Call AuthorizeTopic anyway, because it records the denial in the audit log.
+	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil
+}
+
+// ReadableSelector returns a selector that matches only messages whose topics c may read. It returns nil if c may read
+// every topic that the filter matches.
+//
+// Use the selector when users with different permissions share a subscription. Messages that c may not read then stay
+// in the queue for the other users.
+//
+// The result is valid until the channel from [Client.AccessChanged] is closed.
+func (c *Client) ReadableSelector(filter string) *selector.Selector {
+	r := c.rights()
+	if r == nil || r.Topic(access.Read, filter) {
+		return nil
+	}
+	if r = r.Subscription(filter); r == nil {
+		r = new(access.Rights)
+	}
+	return selector.ByTopic(r.Key(), func(topic string) bool { return r.Topic(access.Read, topic) })
+}
+
+// replyTopicPrefix starts the name of a temporary reply topic.
+const replyTopicPrefix = "$temp/"
+
+// authorizePublish checks that c may publish p.
+//
+// A client needs no permission to publish to a temporary reply topic that is still in use. Knowing the topic's name is
+// enough. Such a publish has two restrictions if the ACL would have denied it: it cannot set Retain, and it reaches
+// only the client that owns the topic.
+func (c *Client) authorizePublish(p *TopicPublish) error {
+	if c.principal.Broker && countExternal(p.Messages) == 0 {
+		return nil // the broker's own messages may use reserved topics
+	}
+	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain {
+		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
+			p.ownerOnly = true
+			return nil
+		}
+	}
+	return c.AuthorizeTopic(access.Write, p.Topic)
+}
+
+func (c *Client) isLiveReplyTopic(topic string) bool {
+	var buf [4]*binding
+	for _, b := range c.engine.bindings.tree.Append(buf[:0], topic) {
+		if b.ownsReplyTopic(topic) && c.ReservedQueue(b.Queue) {
+			return true
+		}
+	}
+	return false
+}
+
+// aclVersion is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
+// period. Access epochs are unrelated to the cluster's epochs.
+type aclVersion struct {
+	ended     chan struct{}
+	unlimited bindingAccess // the "allow every topic" decision, shared by all unrestricted bindings
+}
+
+func newACLVersion() *aclVersion {
+	epoch := &aclVersion{ended: make(chan struct{})}
+	epoch.unlimited.version = epoch
+	return epoch
+}
+
+// Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result
+// of Options.Access or Options.HasUser may have changed.
+func (e *Engine) Reauthorize() {
+	close(e.aclVersion.Swap(newACLVersion()).ended)
+	if e.acl() == nil {
+		return
+	}
+	for _, q := range e.queues.all() {
+		q.mu.Lock()
+		// Wake the waiting receives, so that they check their permissions again. Skip queues that belong to a single
+		// session: there can be very many, and their messages are checked against the ACL on delivery anyway.
+		if q.memory == nil && !q.rec.Config.InOrder {
+			q.wakeAllLocked()
+		}
+		q.mu.Unlock()
+	}
+}
+
+// acl returns the current ACL, or nil if there is none.
+func (e *Engine) acl() *access.Policy {
+	if e.access == nil {
+		return nil
+	}
+	return e.access()
+}
+
+// Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
+// zero Account, which has no limits.
+func (c *Client) Account() quota.Account {
+	if c.principal.Broker {
+		return quota.Account{}
+	}
+	return c.engine.quotas.Account(c.principal.Name)
+}
+
+// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. To give the quota
+// back, the frontend uses [Client.Account].
+//
+// The core itself counts the other resources: stored queues, retained messages and publishes.
+func (c *Client) TakeQuota(r quota.Resource) error {
+	if c.principal.Broker {
+		return nil
+	}
+	if err := c.engine.queueUsage.loadFor(c, r); err != nil {
+		return err
+	}
+	return c.engine.quotas.Take(c.principal.Name, r)
+}
+
+// limitRate counts n published messages toward the user's publish rate. It returns ErrQuota if they exceed the user's
+// rate limit.
+func (c *Client) limitRate(n int) error {
+	if c.principal.Broker {
+		return nil
+	}
+	return c.engine.quotas.Publish(c.principal.Name, n)
+}
+
+// bindingUsers returns the users to record in a new binding that c creates. It returns nil if the binding needs no ACL
+// checks: c is the broker itself, or c is anonymous and there is no ACL.
+func (c *Client) bindingUsers() []record.BindingUser {
+	p, e := &c.principal, c.engine
+	if p.Broker || p.Name == "" && e.acl() == nil {
+		return nil
+	}
+	// If a user marked as "listed" is removed, the user's bindings are disabled. A user is marked in two cases:
+	//   - Options.HasUser knows the user. The removal of any other user cannot be detected.
+	//   - The user's credential is no longer valid, so the user may have been removed just before this call.
+	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
+	return []record.BindingUser{{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: listed}}
+}
+
+// A denial is an ErrForbidden that names the missing permission.
+type denial struct {
+	user     string
+	kind     string // "queue" or "topic"
+	verb     access.Verb
+	resource string
+}
+
+func (d *denial) Error() string {
+	return fmt.Sprintf("%v: user %q, %s %q", ErrForbidden, d.user, d.kind, d.resource)
+}
+
+func (*denial) Unwrap() error { return ErrForbidden }
+
+// action returns the action name for the audit log, such as "queue.write". If the operation needed several permissions,
+// the name reflects the strongest one.
+func (d *denial) action() string {
+	switch {
+	case d.verb&access.Manage != 0:
+		return d.kind + ".manage"
+	case d.verb&access.Write != 0:
+		return d.kind + ".write"
+	case d.verb&access.Read != 0:
+		return d.kind + ".read"
+	}
+	return d.kind + ".access"
+}
+
+// Audit lets a frontend write an audit log entry for an event that the core does not see. The entry includes the
+// client's user, protocol and address.
+//
+// Audit does nothing for a client that acts as the broker itself (Principal.Broker). The admin API uses such a client,
+// and writes its audit log entries without this method.
+func (c *Client) Audit(kind audit.Kind, action, resource string) {
+	if p := &c.principal; !p.Broker {
+		c.engine.audit.Record(audit.Entry{
+			Kind: kind, Protocol: p.Protocol, User: p.Name, Remote: p.Remote, Action: action, Resource: resource,
+		})
+	}
+}
+
+// auditDenial writes an audit log entry if err reports a missing permission. It returns err unchanged.
+func (c *Client) auditDenial(err error) error {
+	if d, ok := errors.AsType[*denial](err); ok {
+		c.Audit(audit.Denied, d.action(), d.resource)
+	}
+	return err
+}
+
+// auditChange writes an audit log entry for a change to a queue. It skips the internal queues of frontends. Call it
+// before waiting for the change to commit. If the client stops waiting, the change still takes effect and must still be
+// logged.
+func (c *Client) auditChange(action, queue string) {
+	if !c.ReservedQueue(queue) {
+		c.Audit(audit.Changed, action, queue)
+	}
+}

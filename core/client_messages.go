@@ -1,0 +1,336 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
+)
+
+// Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
+// the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
+// to a topic, that message's Published.Seq is zero.
+func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
+	if c.traced() {
+		var trace publishTrace
+		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
+		defer func() { trace.end(err) }()
+	}
+	if err := c.authorize(access.Write, name); err != nil {
+		return out, err
+	}
+	msgs, tx, err := c.interceptBatch(ctx, name, TopicPublish{}, msgs)
+	if err != nil {
+		return out, err
+	}
+	if tx != nil {
+		published, err := tx.Commit(ctx)
+		return append(out, published...), err
+	}
+	if r := c.routerFor(name); r != nil {
+		published, err := c.publishVia(ctx, r, name, msgs)
+		return append(out, published...), err
+	}
+	pending, done, err := c.engine.publish(c, name, msgs, nil)
+	if err != nil {
+		return out, err
+	}
+	if done != nil {
+		if err := c.engine.awaitAck(ctx, done); err != nil {
+			return out, err
+		}
+	}
+	return appendPublished(out, pending), nil
+}
+
+// PublishAsync sends messages to a queue, as Publish does, without waiting for the commit. If it returns nil, the done
+// callback runs exactly once, when the messages are durable or the node has failed. Callbacks must not block. They
+// run in commit order, except that commits on different shards have no order.
+//
+// If the messages go to another shard, an error such as ErrQueueFull can arrive through the callback.
+func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) (err error) {
+	if c.traced() {
+		var trace publishTrace
+		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
+		done = endBefore(trace, done)
+		defer func() {
+			if err != nil && !errors.Is(err, ErrNoQueue) {
+				trace.end(err)
+			}
+		}()
+	}
+	if err := c.authorize(access.Write, name); err != nil {
+		return err
+	}
+	msgs, tx, err := c.interceptBatch(context.Background(), name, TopicPublish{}, msgs)
+	if err != nil {
+		return err
+	}
+	if tx != nil {
+		return tx.CommitAsync(done)
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Publish(context.Background(), c, name, slices.Clone(msgs), done)
+	}
+	_, _, err = c.engine.publish(c, name, msgs, done)
+	return err
+}
+
+// PublishEach is like Publish for a batch that need not be atomic. It appends one entry per message to both out and
+// errs. A message was published if its entry in errs is nil. If the whole call fails, PublishEach appends nothing and
+// returns a separate error.
+//
+// The batch is split only if its messages may belong on different shards. Messages with the same destination and
+// message group are always stored together and in order, or not at all.
+func (c *Client) PublishEach(ctx context.Context, name string, msgs []Message, out []Published, errs []error) ([]Published, []error, error) {
+	if r := c.router(); r != nil && len(msgs) > 1 {
+		b := splitBatch{client: c, router: r, queue: name, msgs: slices.Clone(msgs)}
+		if err := b.publish(ctx); err != nil {
+			return out, errs, err
+		}
+		return append(out, b.published...), append(errs, b.errs...), nil
+	}
+	out, err := c.Publish(ctx, name, msgs, out)
+	if err != nil {
+		return out, errs, err
+	}
+	return out, append(errs, make([]error, len(msgs))...), nil
+}
+
+// Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is
+// available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
+// messages.
+func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
+	if o.Max = cmp.Or(o.Max, 1); o.Max < 1 || o.Visibility > MaxVisibility {
+		return out, ErrInvalidArgument
+	}
+	if err := c.authorize(access.Read, name); err != nil {
+		return out, err
+	}
+	o.client = c
+	if o.Owner != nil && c.engine.life.isDraining() {
+		return out, c.engine.life.checkServing()
+	}
+	for {
+		if r := c.routerFor(name); r != nil {
+			received, err := c.receiveVia(ctx, r, name, o)
+			return append(out, received...), err
+		}
+		var err error
+		if out, err = c.engine.receive(ctx, name, &o, out); err != errEvicted {
+			return out, err
+		}
+	}
+}
+
+// Settle acknowledges, extends, releases, rejects or dead-letters deliveries from one queue. It returns once the result
+// is durable.
+//
+// Settle appends one entry per settlement to errs, either an error or nil, and returns the extended slice. It returns a
+// separate error if the whole call fails.
+func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
+	if err := c.authorize(access.Read, name); err != nil {
+		return errs, err
+	}
+	if r := c.routerFor(name); r != nil {
+		results, err := c.settleVia(ctx, r, name, settlements)
+		return append(errs, results...), err
+	}
+	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
+	if err == nil && done != nil {
+		err = c.engine.awaitAck(ctx, done)
+	}
+	return errs, err
+}
+
+// SettleAsync settles deliveries, as Settle does, without waiting for the commit. If it returns nil, the done callback
+// runs exactly once, when the result is durable or the node has failed.
+//
+// Callbacks must not block. They run in commit order, except that commits on different shards have no order. If there
+// is nothing to commit, the callback may run before SettleAsync returns.
+func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
+	if err := c.authorize(access.Read, name); err != nil {
+		return err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Settle(context.Background(), c, name, slices.Clone(settlements), done)
+	}
+	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
+	if err == nil && pending == nil {
+		done(errs, nil)
+	}
+	return err
+}
+
+// Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed
+// messages last. A partitioned queue is listed one partition after another.
+//
+// To get the next page, pass the returned position as the "after" argument of the next call. If no messages remain,
+// Peek returns the position that it was given.
+func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
+	if err := c.authorize(access.Read, name); err != nil {
+		return nil, after, err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Peek(ctx, c, name, after, limit)
+	}
+	return c.engine.peek(name, after, limit)
+}
+
+// AppendHandle encodes a receipt as text and appends it to dst. The text is ReceiptHandleBytes long, or three
+// bytes longer for a shard other than HomeShard.
+func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
+	if router := c.engine.currentRouter(); router != nil && int(r.Shard) != c.engine.shard {
+		return router.ReceiptKey(int(r.Shard)).AppendHandle(dst, r)
+	}
+	return c.engine.receipts.AppendHandle(dst, r)
+}
+
+// Attach registers a subscriber of the named queue. Pass the result in ReceiveOptions.Attachment.
+func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error) {
+	if err := c.check(0, name); err != nil {
+		return nil, err
+	}
+	a, r := &Attachment{options: o, forwarded: c.isLocal}, c.routerFor(name)
+	if r != nil {
+		a.router.Store(c.engine.router.Load())
+		a.prefetch, err = r.Attach(c, name, a)
+	}
+	if err == nil {
+		err = c.engine.withQueue(name, a.attachLocked)
+		if err == ErrNoQueue && c.homeRouter() != nil {
+			err = nil // the router has found the queue, so it exists only on the home shard
+		}
+	}
+	if err != nil {
+		a.Close()
+		return nil, err
+	}
+	return a, nil
+}
+
+// NewConsumer returns a consumer with no message groups assigned to it.
+func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
+
+// NewOwner returns an owner for one session.
+func (c *Client) NewOwner() *Owner { return &Owner{} }
+
+// ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes the
+// session's memory queues.
+//
+// The "failed" argument is an optional callback. It is given the key of each requeued message, and reports
+// whether that message's delivery counts as a failure.
+func (c *Client) ReleaseOwner(o *Owner, failed func(MessageKey) bool) error {
+	if r := c.router(); r != nil {
+		defer r.ReleaseOwner(o, failed)
+	}
+	return o.release(failed)
+}
+
+// Begin starts a transaction.
+func (c *Client) Begin() *Tx { return &Tx{client: c} }
+
+// CountDiscarded records that a frontend discarded n messages for the named queue or topic. It takes no engine locks.
+// Do not call it for messages that the core discards, such as those of a deleted queue: they are already counted.
+func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int64) {
+	c.engine.discards.Add(reason, destination, n)
+}
+
+// splitBatch is a call of PublishEach on a sharded broker. Its slices have one entry per message.
+type splitBatch struct {
+	client    *Client
+	router    Router
+	queue     string
+	msgs      []Message
+	rerouted  []txOp // nil unless an interceptor has changed a destination
+	published []Published
+	errs      []error
+}
+
+func (b *splitBatch) publish(ctx context.Context) (err error) {
+	c := b.client
+	b.published, b.errs = make([]Published, len(b.msgs)), make([]error, len(b.msgs))
+	if c.traced() {
+		traces := make([]publishTrace, len(b.msgs))
+		for i := range b.msgs {
+			var one []Message
+			one, traces[i] = c.tracePublish(Target{Queue: b.queue}, b.msgs[i:i+1])
+			b.msgs[i] = one[0]
+		}
+		defer func() {
+			for i, trace := range traces {
+				trace.end(cmp.Or(err, b.errs[i]))
+			}
+		}()
+	}
+	if err := c.authorize(access.Write, b.queue); err != nil {
+		return err
+	}
+	if b.msgs, b.rerouted, err = c.intercept(ctx, b.queue, TopicPublish{}, b.msgs); err != nil {
+		return err
+	}
+	parts := b.split()
+	// Publish the parts concurrently, so that waiting for one shard does not delay the others.
+	var others sync.WaitGroup
+	for _, part := range parts[1:] {
+		others.Go(func() { b.publishPart(ctx, part) })
+	}
+	b.publishPart(ctx, parts[0])
+	if others.Wait(); len(parts) == 1 {
+		return b.errs[0]
+	}
+	return nil
+}
+
+// split divides the positions of the messages into parts that each go to one shard.
+func (b *splitBatch) split() (parts [][]int) {
+	type partKey struct{ queue, topic, group string }
+	index := make(map[partKey]int)
+	for i := range b.msgs {
+		key := partKey{queue: b.queue}
+		if b.rerouted != nil {
+			if key.queue = b.rerouted[i].queue; key.queue == "" {
+				key.topic = b.rerouted[i].topic.Topic
+			}
+		}
+		if key.queue != "" && b.client.engine.splitsGroups(key.queue) {
+			key.group = b.msgs[i].Group
+		}
+		if _, known := index[key]; !known {
+			index[key], parts = len(parts), append(parts, nil)
+		}
+		parts[index[key]] = append(parts[index[key]], i)
+	}
+	return parts
+}
+
+// publishPart atomically publishes the messages at the given positions, and records their results.
+func (b *splitBatch) publishPart(ctx context.Context, part []int) {
+	var published []Published
+	var err error
+	if b.rerouted == nil {
+		published, err = b.client.publishVia(ctx, b.router, b.queue, elementsAt(b.msgs, part))
+	} else {
+		tx := b.client.Begin()
+		if err = tx.addRerouted(elementsAt(b.rerouted, part)); err == nil {
+			published, err = tx.Commit(ctx)
+		}
+	}
+	for n, i := range part {
+		if b.errs[i] = err; err == nil {
+			b.published[i] = published[n]
+		}
+	}
+}
+
+func elementsAt[T any](all []T, positions []int) []T {
+	elements := make([]T, len(positions))
+	for n, i := range positions {
+		elements[n] = all[i]
+	}
+	return elements
+}

@@ -1,0 +1,215 @@
+package core
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// Declare creates a queue if it does not exist and reports whether it was created. An existing queue is
+// returned unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the configured
+// dead-letter queue does not allow this queue as a source.
+func (c *Client) Declare(ctx context.Context, name string, cfg settings.QueueConfig) (Queue, bool, error) {
+	return c.DeclareBound(ctx, name, cfg)
+}
+
+// DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
+// are ignored.
+func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding) (Queue, bool, error) {
+	cfg.FillDefaults()
+	if r := c.router(); r != nil {
+		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
+	}
+	if !settings.ValidQueueName(name) {
+		return Queue{}, false, ErrInvalidName
+	}
+	if cfg.Kind == settings.KindMemory {
+		return Queue{}, false, fmt.Errorf("%w: a memory queue needs an owner", ErrInvalidConfig)
+	}
+	if err := cfg.Validate(name); err != nil {
+		return Queue{}, false, err
+	}
+	bindings = c.appendVirtualBindings(bindings, name)
+	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
+		return exists, false, err
+	}
+	return c.engine.declare(ctx, c, name, cfg, bindings)
+}
+
+// DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
+// returns ErrQueueExists if the name is taken.
+//
+// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is settings.OverflowClose, the
+// first overflow calls closed() in a new goroutine.
+func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
+	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
+		return Queue{}, c.auditDenial(err)
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.DeclareMemory(c, name, cfg, o, closed)
+	}
+	return c.engine.declareMemory(name, cfg, o, closed)
+}
+
+// Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
+// stores the result. The copy does not include the settings that policies supply.
+//
+// The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
+//
+// Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
+func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
+	if r := c.router(); r != nil {
+		return r.Configure(ctx, c, name, edit)
+	}
+	if err := c.authorize(access.Manage, name); err != nil {
+		return Queue{}, err
+	}
+	return c.engine.configure(ctx, c, name, edit)
+}
+
+// Queue returns the description of a queue, or ErrNoQueue.
+func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Queue(ctx, c, name)
+	}
+	if err := c.authorize(0, name); err != nil {
+		return Queue{}, err
+	}
+	return c.engine.lookUp(ctx, name)
+}
+
+// Touch looks up a queue by name and restarts its idle period. Use it to find a queue that the client is about to use,
+// so that the queue does not expire in between.
+func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Touch(ctx, c, name)
+	}
+	if err := c.authorize(0, name); err != nil {
+		return Queue{}, err
+	}
+	return c.engine.touch(ctx, name)
+}
+
+// Queues lists up to max queue names that start with prefix and sort after the given name. It omits queues that the
+// client has no permission to see.
+func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Queues(ctx, c, prefix, after, max)
+	}
+	return c.engine.queueNames(ctx, c, prefix, after, max)
+}
+
+// Stats loads a queue and returns its counters. The counters include operations that are not committed yet. To count
+// the delayed messages, Stats scans at most 100,000 of them, so QueueStats.Delayed may be inexact if there are more.
+//
+// The counters of a partitioned queue are sums. If a partition cannot be reached, Stats returns the sums of the other
+// partitions together with ErrShardUnavailable.
+func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
+	if err := c.authorize(0, name); err != nil {
+		return QueueStats{}, err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Stats(ctx, c, name)
+	}
+	return c.engine.stats(name)
+}
+
+// Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
+//
+// Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
+// deleted in the background.
+//
+// A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error is
+// ErrOutcomeUnknown.
+func (c *Client) Purge(ctx context.Context, name string) error {
+	if r := c.routerFor(name); r != nil {
+		if err := c.authorize(access.Manage, name); err != nil {
+			return err
+		}
+		return r.Purge(ctx, c, name)
+	}
+	return c.engine.purgeIf(ctx, c, name, func(*queue) (bool, error) { return true, nil })
+}
+
+// Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
+func (c *Client) Delete(ctx context.Context, name string) error {
+	if r := c.router(); r != nil {
+		return r.Delete(ctx, c, name)
+	}
+	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
+}
+
+// Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names
+// that the client may see, starting after the given name.
+func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
+	if err := c.authorize(0, name); err != nil {
+		return nil, err
+	}
+	return c.engine.sourceNames(ctx, c, name, after, max)
+}
+
+// DeadLetterQueues lists the names of all configured dead-letter queues, including ones that do not currently exist. It
+// omits names that the client may not see.
+//
+// The list is sorted by name length, then bytewise. It holds up to max names, starting after the given name.
+func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
+	return c.engine.deadLetterNames(ctx, c, after, max)
+}
+
+// StartMove starts a task that moves the currently ready messages, oldest first. They go to o.Destination or, if that
+// is empty, back to the queues they were dead-lettered from.
+//
+// A moved message gets a new ID, a new enqueue time and a receive count of zero. In-flight and delayed messages stay
+// where they are. So do the messages behind them in a FIFO group.
+//
+// StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the source),
+// ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
+//
+// In a sharded broker, each partition of the source moves its messages to the destination's partition on the same shard.
+// The error is ErrCrossShard if the destination lacks such a partition.
+func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
+	if r := c.router(); r != nil {
+		return r.StartMove(ctx, c, o)
+	}
+	if err := c.checkMove(&o); err != nil {
+		return MoveTask{}, err
+	}
+	return c.engine.startMove(ctx, c, o)
+}
+
+// checkMove checks the options of a new task and the client's permissions.
+func (c *Client) checkMove(o *MoveOptions) error {
+	if o.Rate < 0 || o.Rate > MaxMoveRate {
+		return ErrInvalidArgument
+	}
+	if err := c.authorizeMove(o); err != nil || o.Destination == "" {
+		return err
+	}
+	return c.engine.checkMoveTarget(o.Source, o.Destination)
+}
+
+// CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,
+// because the task finishes its current step. CancelMove returns ErrNoMove if the task is not running.
+func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
+	if r := c.router(); r != nil {
+		return r.CancelMove(ctx, c, source, id)
+	}
+	if err := c.authorize(access.Manage, source); err != nil {
+		return 0, err
+	}
+	return c.engine.cancelMoveByID(ctx, c, source, id)
+}
+
+// MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
+func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
+	if r := c.router(); r != nil {
+		return r.MoveTasks(ctx, c, source, limit)
+	}
+	if err := c.authorize(0, source); err != nil {
+		return nil, err
+	}
+	return c.engine.moveTasks(ctx, source, limit)
+}

@@ -1,0 +1,229 @@
+package core
+
+import (
+	"context"
+	"slices"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
+// per message to the out slice.
+//
+// It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
+// settings.OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
+//
+// A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
+// queues are not known yet, TopicResult.Matched is 1 for a delayed message.
+//
+// A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
+// missing, the message is treated as unique, unless the queue uses content-based deduplication.
+func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) (_ []TopicResult, err error) {
+	if c.traced() {
+		var trace publishTrace
+		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
+		defer func() { trace.end(err) }()
+	}
+	if err := c.authorizePublish(&p); err != nil {
+		return out, err
+	}
+	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
+	if err != nil {
+		return out, err
+	}
+	if tx != nil {
+		if _, err := tx.Commit(ctx); err != nil {
+			return out, err
+		}
+		return append(out, tx.Topics()...), nil
+	}
+	p.Messages = msgs
+	if r := c.homeRouter(); r != nil {
+		results, err := c.publishTopicVia(ctx, r, p)
+		return append(out, results...), err
+	}
+	results, done, err := c.engine.publishTopic(c, &p, nil)
+	if err != nil {
+		return out, err
+	}
+	if done != nil {
+		if err := c.engine.awaitAck(ctx, done); err != nil {
+			return out, err
+		}
+	}
+	return append(out, results...), nil
+}
+
+// PublishTopicAsync publishes to a topic, as PublishTopic does, without waiting for the commit. It calls the done
+// callback as [Client.PublishAsync] does.
+func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) (err error) {
+	if c.traced() {
+		var trace publishTrace
+		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
+		done = endBefore(trace, done)
+		defer func() {
+			if err != nil {
+				trace.end(err)
+			}
+		}()
+	}
+	if err := c.authorizePublish(&p); err != nil {
+		return err
+	}
+	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
+	if err != nil {
+		return err
+	}
+	if tx != nil {
+		// Capture a copy of done. The parameter is reassigned above, so capturing it would allocate in every call.
+		done := done
+		return tx.CommitAsync(func(_ []Published, err error) {
+			if done != nil {
+				done(tx.Topics(), err)
+			}
+		})
+	}
+	p.Messages = msgs
+	if r := c.homeRouter(); r != nil {
+		return r.PublishTopic(context.Background(), c, p, done)
+	}
+	_, _, err = c.engine.publishTopic(c, &p, done)
+	return err
+}
+
+// Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
+// are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
+//
+// Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
+// already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
+func (c *Client) Bind(ctx context.Context, b Binding) error {
+	if r := c.homeRouter(); r != nil {
+		return r.Bind(ctx, c, b)
+	}
+	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
+		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
+			return nil
+		}
+		return c.auditDenial(err)
+	}
+	return c.engine.bind(ctx, c, b)
+}
+
+func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
+	exists, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
+	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
+}
+
+// Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
+func (c *Client) Unbind(ctx context.Context, filter, name string) error {
+	if r := c.homeRouter(); r != nil {
+		return r.Unbind(ctx, c, filter, name)
+	}
+	if err := c.authorize(access.Manage, name); err != nil {
+		return err
+	}
+	return c.engine.unbind(ctx, c, filter, name)
+}
+
+// Bindings returns one page of up to limit durable bindings.
+//
+// If name is set, it lists that queue's bindings, sorted by filter. For the next page, set the after argument to the
+// last filter returned.
+//
+// If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
+// After method.
+func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Bindings(ctx, c, name, after, limit)
+	}
+	if err := c.authorize(0, name); err != nil {
+		return nil, err
+	}
+	return c.engine.listBindings(ctx, name, after, limit)
+}
+
+// ResumeBindings records c as a user of every binding of the named internal queue. Call it when a client resumes a
+// stored subscription. The stored user may be outdated, because the user's groups can change. It may also be missing,
+// because the subscription was created anonymously while there was no ACL.
+func (c *Client) ResumeBindings(ctx context.Context, name string) error {
+	if err := c.checkOwner(access.Write, name); err != nil {
+		return c.auditDenial(err)
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.ResumeBindings(ctx, c, name)
+	}
+	return c.engine.resumeBindings(ctx, c, name)
+}
+
+// BindingCounts returns how many bindings each internal queue has, for the queues whose names start with prefix. It
+// does not load the queues into memory.
+func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
+	return c.engine.bindingCounts(prefix)
+}
+
+// VirtualBindings returns the bindings that a queue gets because its name matches a rule in Options.VirtualTopics.
+//
+// Declare creates these bindings together with the queue. A frontend should still pass them to Bind whenever a client
+// subscribes, because the queue may be older than the rule.
+//
+// Calling Bind also records the client as one of the binding's creators. The queue gets messages only from topics that
+// the creators may read.
+func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
+
+// ApplyVirtualDefaults keeps an absent consumer of a virtual topic from blocking publishers. If the new queue consumes
+// a virtual topic, its default overflow policy becomes settings.OverflowDropOldest. Otherwise, cfg is unchanged.
+//
+// A frontend calls ApplyVirtualDefaults before applying the operator's and the client's settings.
+func (c *Client) ApplyVirtualDefaults(queue string, cfg *settings.QueueConfig) {
+	if len(c.VirtualBindings(queue)) > 0 {
+		cfg.Overflow = settings.OverflowDropOldest
+		cfg.SaveDefaults()
+	}
+}
+
+func (c *Client) appendVirtualBindings(bindings []Binding, queue string) []Binding {
+	for _, rule := range c.engine.virtualTopics {
+		filter := rule.Filter(queue)
+		known := slices.ContainsFunc(bindings, func(b Binding) bool { return b.Filter == filter })
+		if filter != "" && !known && !c.ReservedQueue(queue) {
+			bindings = append(slices.Clip(bindings), Binding{Filter: filter, Queue: queue})
+		}
+	}
+	return bindings
+}
+
+// Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
+// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
+// that the client may not read.
+//
+// A client that calls Bind and then Retained cannot miss a retained message that is published at the same time. It gets
+// the message through the binding, from Retained, or both.
+func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
+	return c.RetainedAfter(ctx, filter, "", visit)
+}
+
+// RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
+// Topics are visited in name order.
+func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
+	if r := c.homeRouter(); r != nil {
+		return r.RetainedAfter(ctx, c, filter, after, visit)
+	}
+	if match.CheckFilter(filter) != nil {
+		return ErrInvalidTopic
+	}
+	if err := c.AuthorizeSubscribe(filter); err != nil {
+		return err
+	}
+	return c.engine.visitRetained(ctx, c, filter, after, visit)
+}
+
+// IsRetained reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
+// does see every retained message that has already been delivered to a subscriber.
+func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.IsRetained(c, topic, id)
+	}
+	return c.engine.isRetained(topic, id)
+}
