@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -268,7 +269,7 @@ func (w *coreSim) produce() {
 		if f == nil {
 			continue
 		}
-		if _, _, err := f.client.Declare(w.ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := f.client.Declare(w.ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			continue
 		}
 		w.mu.Lock()

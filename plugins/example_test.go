@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -21,7 +22,7 @@ type Audit struct {
 var _ interface {
 	plugins.Authenticator
 	core.Interceptor
-	core.Observer
+	event.Observer
 } = (*Audit)(nil)
 
 func (a *Audit) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
@@ -46,8 +47,8 @@ func (a *Audit) BeforePublish(_ context.Context, p core.Principal, to *core.Targ
 	return nil
 }
 
-func (a *Audit) Observe(e core.Event) {
-	if e.Kind == core.EventDeadLettered {
+func (a *Audit) Observe(e event.Event) {
+	if e.Kind == event.DeadLettered {
 		a.log.Warn("message dead-lettered", "queue", e.Queue, "id", e.ID)
 	}
 }

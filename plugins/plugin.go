@@ -1,7 +1,7 @@
 // Package plugins defines the API for extending the broker. The built-in protocols use only this API.
 //
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
-// [core.Interceptor], [core.Observer] or [core.Tracer].
+// [core.Interceptor], [event.Observer] or [core.Tracer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
 // [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
@@ -68,7 +69,7 @@ type Host struct {
 	Memory *budget.Pool
 	// NewQueue applies the auto_create_queue settings to a queue configuration. Call it before automatically creating a
 	// queue that a client uses for the first time.
-	NewQueue func(name string, c *core.QueueConfig)
+	NewQueue func(name string, c *settings.QueueConfig)
 	// Shared is the same for all plugins of the node. Use it through [Share].
 	Shared *Shared
 }
@@ -167,9 +168,9 @@ type FileChecker interface {
 // The methods must work without Init, because the node calls them even when the plugin is disabled.
 type QueuePolicy interface {
 	// SetAttributes validates the attributes and applies them to the queue's configuration.
-	SetAttributes(*core.QueueConfig, map[string]string) error
+	SetAttributes(*settings.QueueConfig, map[string]string) error
 	// AllowDeadLetter reports whether the queue named source may use dlq as its dead-letter queue.
-	AllowDeadLetter(dlq *core.QueueConfig, source string) bool
+	AllowDeadLetter(dlq *settings.QueueConfig, source string) bool
 }
 
 // A QueueReserver is a plugin that reserves queue names for internal use, for example to store persistent sessions.

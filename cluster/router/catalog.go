@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -197,7 +198,7 @@ func (c *catalog) review(ctx context.Context) error {
 			return err
 		}
 		misplaced[name] = err
-		return r.definitions.Reassign(name, func(q core.Queue) (core.Placement, error) {
+		return r.definitions.Reassign(name, func(q core.Queue) (settings.Placement, error) {
 			return withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
 		})
 	})

@@ -13,10 +13,11 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
-func withDeadLetters(cfg core.QueueConfig, queue string) core.QueueConfig {
-	cfg.Redelivery = core.Redelivery{DeadLetterQueue: queue, MaxReceives: 1}
+func withDeadLetters(cfg settings.QueueConfig, queue string) settings.QueueConfig {
+	cfg.Redelivery = settings.Redelivery{DeadLetterQueue: queue, MaxReceives: 1}
 	return cfg
 }
 
@@ -28,8 +29,8 @@ func (f *fixture) wantPlacement(via int, queue string, sends, partitions []int) 
 	})
 }
 
-func (f *fixture) configure(via int, queue string, edit func(*core.QueueConfig)) error {
-	_, err := f.Client(via).Configure(f.t.Context(), queue, func(cfg *core.QueueConfig) error {
+func (f *fixture) configure(via int, queue string, edit func(*settings.QueueConfig)) error {
+	_, err := f.Client(via).Configure(f.t.Context(), queue, func(cfg *settings.QueueConfig) error {
 		edit(cfg)
 		return nil
 	})
@@ -54,27 +55,27 @@ func TestSettingsThatCannotWorkAcrossShardsAreRefused(t *testing.T) {
 	f.declare("all", standard())
 	f.declare("remote", standard(2))
 	f.declare("all.fifo", fifo())
-	edit := func(cfg core.QueueConfig, change func(*core.QueueConfig)) core.QueueConfig {
+	edit := func(cfg settings.QueueConfig, change func(*settings.QueueConfig)) settings.QueueConfig {
 		change(&cfg)
 		return cfg
 	}
-	for name, cfg := range map[string]core.QueueConfig{
-		"deduplication by queue":         edit(fifo(), func(c *core.QueueConfig) { c.DedupScope = core.DedupQueue }),
+	for name, cfg := range map[string]settings.QueueConfig{
+		"deduplication by queue":         edit(fifo(), func(c *settings.QueueConfig) { c.DedupScope = settings.DedupQueue }),
 		"dead letters on fewer shards":   withDeadLetters(standard(), "home"),
 		"dead letters on another shard":  withDeadLetters(standard(0), "remote"),
 		"FIFO dead letters, other list":  withDeadLetters(fifo(0, 1), "all.fifo"),
-		"copy to fewer shards":           edit(standard(), func(c *core.QueueConfig) { c.Routes.CopyTo = []string{"all", "home"} }),
-		"move to a partitioned FIFO":     edit(standard(), func(c *core.QueueConfig) { c.Routes.MoveTo = "all.fifo" }),
-		"topic off the home shard":       edit(standard(), func(c *core.QueueConfig) { c.Routes.PublishTopic = "t" }),
-		"idle expiry off the home shard": edit(standard(1), func(c *core.QueueConfig) { c.IdleExpiry = time.Hour }),
+		"copy to fewer shards":           edit(standard(), func(c *settings.QueueConfig) { c.Routes.CopyTo = []string{"all", "home"} }),
+		"move to a partitioned FIFO":     edit(standard(), func(c *settings.QueueConfig) { c.Routes.MoveTo = "all.fifo" }),
+		"topic off the home shard":       edit(standard(), func(c *settings.QueueConfig) { c.Routes.PublishTopic = "t" }),
+		"idle expiry off the home shard": edit(standard(1), func(c *settings.QueueConfig) { c.IdleExpiry = time.Hour }),
 	} {
 		if err := f.tryDeclare(1, "new", cfg); !errors.Is(err, core.ErrCrossShard) {
 			t.Errorf("%s: got %v, want ErrCrossShard", name, err)
 		}
 	}
 	f.wantError(f.tryDeclare(1, "new", standard(7)), core.ErrNoShard)
-	f.wantError(f.configure(1, "all", func(c *core.QueueConfig) { *c = withDeadLetters(*c, "home") }), core.ErrCrossShard)
-	f.wantError(f.configure(1, "all.fifo", func(c *core.QueueConfig) { c.Shards = core.ShardSet{List: []int{0}} }), core.ErrInvalidConfig)
+	f.wantError(f.configure(1, "all", func(c *settings.QueueConfig) { *c = withDeadLetters(*c, "home") }), core.ErrCrossShard)
+	f.wantError(f.configure(1, "all.fifo", func(c *settings.QueueConfig) { c.Shards = settings.ShardSet{List: []int{0}} }), core.ErrInvalidConfig)
 	for _, queue := range []string{"remote", "all.fifo"} {
 		f.wantError(f.Client(1).Bind(t.Context(), core.Binding{Filter: "t", Queue: queue}), core.ErrCrossShard)
 	}
@@ -156,7 +157,7 @@ func TestChangesAreCompletedWhenAShardReturns(t *testing.T) {
 	f.stop(2)
 	f.must(f.tryDeclare(1, "unaffected", standard(0, 1)))
 	f.wantError(f.tryDeclare(1, "created", standard()), core.ErrShardUnavailable)
-	f.wantError(f.configure(1, "changed", func(c *core.QueueConfig) { c.Delay = time.Minute }), core.ErrShardUnavailable)
+	f.wantError(f.configure(1, "changed", func(c *settings.QueueConfig) { c.Delay = time.Minute }), core.ErrShardUnavailable)
 	f.wantError(f.Client(1).Delete(t.Context(), "deleted"), core.ErrShardUnavailable)
 
 	// The name stays taken, also for the next primary of the home shard.
@@ -223,7 +224,7 @@ func TestConcurrentChangesOfSettingsAreAllKept(t *testing.T) {
 	var changing sync.WaitGroup
 	for i, tag := range numbered("tag", 9) {
 		changing.Go(func() {
-			err := f.configure(i%3, "q", func(c *core.QueueConfig) {
+			err := f.configure(i%3, "q", func(c *settings.QueueConfig) {
 				tags := map[string]string{tag: "x"}
 				maps.Copy(tags, c.Tags)
 				c.Tags = tags
@@ -269,7 +270,7 @@ func TestMovedQueueKeepsItsEarlierPartitions(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("q", standard(1))
 	f.send(0, "q", "old")
-	f.must(f.configure(1, "q", func(c *core.QueueConfig) { c.Shards.List = []int{2} }))
+	f.must(f.configure(1, "q", func(c *settings.QueueConfig) { c.Shards.List = []int{2} }))
 	f.wantPlacement(0, "q", []int{2}, []int{1, 2})
 	f.send(1, "q", "new")
 	f.wantStored("q", 0, 1, 1)
@@ -327,7 +328,7 @@ func TestOwningShardAuthorizesTheForwardedUser(t *testing.T) {
 	_, err = c.Publish(t.Context(), "q", []core.Message{{}}, nil)
 	f.wantError(err, core.ErrForbidden)
 	f.wantError(c.Delete(t.Context(), "q"), core.ErrForbidden)
-	_, err = c.Configure(t.Context(), "q", func(*core.QueueConfig) error { return nil })
+	_, err = c.Configure(t.Context(), "q", func(*settings.QueueConfig) error { return nil })
 	f.wantError(err, core.ErrForbidden)
 	if got, err := c.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Wait: time.Minute}, nil); len(got) != 1 {
 		t.Errorf("a member of the group got %d messages (error %v), want 1", len(got), err)

@@ -8,16 +8,17 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 )
 
 type claimCall struct {
 	Session uint64
-	Claim   core.Claim
+	Claim   claim.Claim
 }
 
 // challenge carries the arguments of core.Claims.Challenge, first to the home shard and then to the claim's holder.
 type challenge struct {
-	Key     core.ClaimKey
+	Key     claim.Key
 	Request string
 	Wait    time.Duration // only in a call
 	Session uint64        // the holder; only in an event
@@ -33,7 +34,7 @@ type holderReply struct {
 type claimRouter struct{ router *Router }
 
 // NewClaimSession implements core.Router.
-func (v claimRouter) NewClaimSession(c *core.Client, h core.ClaimHolder) core.ClaimSession {
+func (v claimRouter) NewClaimSession(c *core.Client, h claim.Holder) claim.Session {
 	return &claimSession{router: v.router, client: c, holder: h, id: v.router.lastID.Add(1)}
 }
 
@@ -43,15 +44,15 @@ func (v claimRouter) ListClaims(ctx context.Context, space string) ([]string, er
 }
 
 // Challenge implements core.Router.
-func (v claimRouter) Challenge(ctx context.Context, key core.ClaimKey, request string, wait time.Duration) (bool, error) {
+func (v claimRouter) Challenge(ctx context.Context, key claim.Key, request string, wait time.Duration) (bool, error) {
 	return challengeMethod.query(ctx, v.router, core.HomeShard, v.router.broker, challenge{Key: key, Request: request, Wait: wait})
 }
 
-// claimSession is the calling side of a core.ClaimSession on the home shard. Its claims belong to the current link.
+// claimSession is the calling side of a claim.Session on the home shard. Its claims belong to the current link.
 type claimSession struct {
 	router *Router
 	client *core.Client
-	holder core.ClaimHolder
+	holder claim.Holder
 	id     uint64
 	ended  atomic.Bool // the session is closed, or has lost a claim that was not optional
 }
@@ -64,11 +65,11 @@ type linkClaims struct {
 
 type heldClaims struct {
 	session *claimSession
-	claims  map[core.ClaimKey]core.Claim
+	claims  map[claim.Key]claim.Claim
 }
 
 // call sends a call that is safe to repeat on a new link. If the call succeeds, "record" runs with linkClaims.mu held.
-func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c core.Claim, record func(*heldClaims)) error {
+func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c claim.Claim, record func(*heldClaims)) error {
 	peers := &s.router.peers
 	for range 2 {
 		if c.Optional && peers.leastBusy(core.HomeShard) == nil {
@@ -99,23 +100,23 @@ func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c co
 	return unavailable(core.HomeShard)
 }
 
-// Acquire implements core.ClaimSession.
-func (s *claimSession) Acquire(ctx context.Context, c core.Claim) error {
+// Acquire implements claim.Session.
+func (s *claimSession) Acquire(ctx context.Context, c claim.Claim) error {
 	return s.call(ctx, acquireMethod, c, func(held *heldClaims) { held.claims[c.Key] = c })
 }
 
-// Reserve implements core.ClaimSession. A reservation is stored, so the end of the link only starts its expiry.
-func (s *claimSession) Reserve(ctx context.Context, key core.ClaimKey) error {
-	return s.call(ctx, reserveMethod, core.Claim{Key: key}, func(*heldClaims) {})
+// Reserve implements claim.Session. A reservation is stored, so the end of the link only starts its expiry.
+func (s *claimSession) Reserve(ctx context.Context, key claim.Key) error {
+	return s.call(ctx, reserveMethod, claim.Claim{Key: key}, func(*heldClaims) {})
 }
 
-// Release implements core.ClaimSession.
-func (s *claimSession) Release(key core.ClaimKey) {
+// Release implements claim.Session.
+func (s *claimSession) Release(key claim.Key) {
 	k := s.homeConn()
 	if k == nil {
 		return
 	}
-	var c core.Claim
+	var c claim.Claim
 	k.claims.mu.Lock()
 	held := k.claims.byID[s.id]
 	if held != nil {
@@ -128,11 +129,11 @@ func (s *claimSession) Release(key core.ClaimKey) {
 		s.router.broker.Claims().Mirror(c, false)
 	}
 	if held != nil {
-		releaseClaimMethod.notify(k, s.router.broker, claimCall{s.id, core.Claim{Key: key}})
+		releaseClaimMethod.notify(k, s.router.broker, claimCall{s.id, claim.Claim{Key: key}})
 	}
 }
 
-// Close implements core.ClaimSession.
+// Close implements claim.Session.
 func (s *claimSession) Close() {
 	s.ended.Store(true)
 	if k := s.homeConn(); k != nil {
@@ -152,7 +153,7 @@ func (l *linkClaims) joinLocked(s *claimSession) *heldClaims {
 		l.byID = map[uint64]*heldClaims{}
 	}
 	if l.byID[s.id] == nil {
-		l.byID[s.id] = &heldClaims{s, map[core.ClaimKey]core.Claim{}}
+		l.byID[s.id] = &heldClaims{s, map[claim.Key]claim.Claim{}}
 	}
 	return l.byID[s.id]
 }
@@ -188,7 +189,7 @@ func (k *conn) onChallenge(in challenge) {
 
 // servedClaims is the home shard's side of a claimSession.
 type servedClaims struct {
-	core.ClaimSession
+	claim.Session
 	pending atomic.Int64 // challenges that await the holder's reply
 	refused atomic.Bool  // the holder's latest reply
 }
@@ -199,7 +200,7 @@ func (s *inbound) claimSession(c *core.Client, id uint64) *servedClaims {
 		return served
 	}
 	served := new(servedClaims)
-	served.ClaimSession = c.Claims().NewSession(core.ClaimHolder{Challenged: func(key core.ClaimKey, request string) bool {
+	served.Session = c.Claims().NewSession(claim.Holder{Challenged: func(key claim.Key, request string) bool {
 		// This callback must not wait, so it returns the holder's reply to the previous challenge. If that reply is still
 		// missing, it returns true: the holder's shard may have failed, and the end of the link then releases the claim.
 		yields := !served.refused.Load()
@@ -215,7 +216,7 @@ func (s *inbound) claimSession(c *core.Client, id uint64) *servedClaims {
 }
 
 // serveClaimCall returns a handler that finds the session in the order of the calls, and then lets f wait.
-func serveClaimCall(f func(core.ClaimSession, context.Context, core.Claim) error) func(*inbound, *core.Client, claimCall, func(none, error)) error {
+func serveClaimCall(f func(claim.Session, context.Context, claim.Claim) error) func(*inbound, *core.Client, claimCall, func(none, error)) error {
 	return func(s *inbound, c *core.Client, in claimCall, respond func(none, error)) error {
 		session := s.claimSession(c, in.Session)
 		s.running.Go(func() { respond(none{}, f(session, s.peer.Context(), in.Claim)) })
@@ -224,8 +225,8 @@ func serveClaimCall(f func(core.ClaimSession, context.Context, core.Claim) error
 }
 
 func handleClaims(h handlers) {
-	acquireMethod.handle(h, serveClaimCall(core.ClaimSession.Acquire))
-	reserveMethod.handle(h, serveClaimCall(func(s core.ClaimSession, ctx context.Context, c core.Claim) error {
+	acquireMethod.handle(h, serveClaimCall(claim.Session.Acquire))
+	reserveMethod.handle(h, serveClaimCall(func(s claim.Session, ctx context.Context, c claim.Claim) error {
 		return s.Reserve(ctx, c.Key)
 	}))
 	releaseClaimMethod.handle(h, func(s *inbound, _ *core.Client, in claimCall, _ func(none, error)) error {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // interruptedDelete starts three shards. The returned function deletes the queue "q", and calls meanwhile when the
@@ -32,7 +33,7 @@ func TestDeletionCoversPartitionThatIsAddedMeanwhile(t *testing.T) {
 			f, deleteQueue := interruptedDelete(t)
 			f.declare("q", standard(shard))
 			f.wantError(deleteQueue(func() {
-				f.must(f.configure(0, "q", func(c *core.QueueConfig) { c.Shards.List = []int{2} }))
+				f.must(f.configure(0, "q", func(c *settings.QueueConfig) { c.Shards.List = []int{2} }))
 				f.send(2, "q", "old")
 				f.stop(2)
 			}), core.ErrShardUnavailable)

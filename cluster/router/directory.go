@@ -5,15 +5,16 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 )
 
-// The directory is the set of announced claims; see core.Claim. The home shard copies it to every other shard. On a new
+// The directory is the set of announced claims; see claim.Claim. The home shard copies it to every other shard. On a new
 // link, the home shard announces every claim, calls directoryCompleteMethod, and then announces each change. A shard
 // keeps its copy while there is no link.
 
 // announcement reports that an announced claim has been acquired or released.
 type announcement struct {
-	Claim core.Claim
+	Claim claim.Claim
 	Held  bool
 }
 
@@ -21,7 +22,7 @@ type announcement struct {
 // current until stop is called.
 func (k *conn) copyDirectory() (stop func()) {
 	broker := k.peer.router.broker
-	stop = broker.Claims().Watch(func(c core.Claim, held bool) { announceMethod.notify(k, broker, announcement{c, held}) })
+	stop = broker.Claims().Watch(func(c claim.Claim, held bool) { announceMethod.notify(k, broker, announcement{c, held}) })
 	directoryCompleteMethod.notify(k, broker, none{})
 	return stop
 }
@@ -52,14 +53,14 @@ func (v claimRouter) AwaitDirectory(ctx context.Context) error {
 // directoryCopy is the state of a link over which this shard receives the directory.
 type directoryCopy struct {
 	complete bool
-	received map[core.ClaimKey]struct{} // the claims that arrived before the copy was complete
+	received map[claim.Key]struct{} // the claims that arrived before the copy was complete
 }
 
 // completeDirectory removes the claims that were released while there was no link.
 func (s *inbound) completeDirectory() {
 	claims := s.router.broker.Claims()
-	var stale []core.Claim
-	stop := claims.Watch(func(c core.Claim, _ bool) {
+	var stale []claim.Claim
+	stop := claims.Watch(func(c claim.Claim, _ bool) {
 		if _, ok := s.directory.received[c.Key]; !ok {
 			stale = append(stale, c)
 		}
@@ -87,7 +88,7 @@ func handleDirectory(h handlers) {
 		c.Claims().Mirror(in.Claim, in.Held)
 		if d := &s.directory; !d.complete {
 			if d.received == nil {
-				d.received = map[core.ClaimKey]struct{}{}
+				d.received = map[claim.Key]struct{}{}
 			}
 			d.received[in.Claim.Key] = struct{}{}
 		}

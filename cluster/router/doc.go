@@ -13,7 +13,7 @@
 // Package core defines partitions, placements, definitions and claims. In addition:
 //
 //   - The route of a queue, core.Route, says where its partitions are. It always comes from the catalog.
-//   - A shard takes sends for a queue if it is listed in the queue's core.Placement.Sends.
+//   - A shard takes sends for a queue if it is listed in the queue's settings.Placement.Sends.
 //   - A refusal is an error that proves that the shard has applied nothing.
 //   - A send is diverted if it goes to another partition after a refusal. It is offloaded if it skips the local
 //     partition because that partition is slow.

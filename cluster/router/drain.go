@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // A shard leaves the cluster in three steps:
@@ -69,8 +70,8 @@ type drainer struct {
 }
 
 // dependsOn reports whether a queue could not take all of its sends without the shard.
-func (d *drainer) dependsOn(kind core.QueueKind, p core.Placement, shard int) bool {
-	return slices.Contains(p.Sends, shard) && (kind == core.KindFIFO ||
+func (d *drainer) dependsOn(kind settings.QueueKind, p settings.Placement, shard int) bool {
+	return slices.Contains(p.Sends, shard) && (kind == settings.KindFIFO ||
 		!slices.ContainsFunc(p.Sends, func(other int) bool { return other != shard && d.router.shards.state(other) == Active }))
 }
 
@@ -91,7 +92,7 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 		}
 		switch {
 		case err != nil || !d.dependsOn(def.Kind, def.Placement, shard):
-		case def.Kind == core.KindFIFO:
+		case def.Kind == settings.KindFIFO:
 			fifo = append(fifo, strconv.Quote(name))
 		default:
 			standard = append(standard, strconv.Quote(name))
@@ -127,10 +128,10 @@ func (d *drainer) checkCandidate(candidate *int, q, before *core.Queue) error {
 
 // withdraw removes the inactive shards from p.Sends, and the retired shards from p.Partitions. It leaves p.Sends
 // unchanged for a FIFO queue, or if no shard would remain.
-func (d *drainer) withdraw(kind core.QueueKind, p core.Placement) core.Placement {
+func (d *drainer) withdraw(kind settings.QueueKind, p settings.Placement) settings.Placement {
 	state := d.router.shards.state
 	sends := slices.DeleteFunc(slices.Clone(p.Sends), func(shard int) bool { return state(shard) != Active })
-	if len(sends) > 0 && kind != core.KindFIFO {
+	if len(sends) > 0 && kind != settings.KindFIFO {
 		p.Sends = sends
 	}
 	p.Partitions = slices.DeleteFunc(slices.Clone(p.Partitions), func(shard int) bool {

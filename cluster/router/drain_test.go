@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func (f *fixture) status(via int) router.Status {
@@ -322,11 +323,11 @@ func TestDrainUnderLoadLosesNoMessage(t *testing.T) {
 // topicPolicy forwards the messages of every queue to a topic, which works only for a queue on the home shard.
 type topicPolicy struct{}
 
-func (topicPolicy) ChooseKind(core.PolicyTarget, *core.QueueConfig) {}
-func (topicPolicy) DeadLetterQueues() []string                      { return nil }
-func (topicPolicy) Apply(_ core.PolicyTarget, cfg *core.QueueConfig) {
+func (topicPolicy) ChooseKind(settings.PolicyTarget, *settings.QueueConfig) {}
+func (topicPolicy) DeadLetterQueues() []string                              { return nil }
+func (topicPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
 	cfg.Routes.PublishTopic = "t"
-	cfg.Inherited = append(cfg.Inherited, core.InheritedSetting{Key: "publish_topic", Policy: ">"})
+	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "publish_topic", Policy: ">"})
 }
 
 func TestMisplacedQueueIsReportedAndStillLeavesRetiredShard(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
@@ -63,8 +64,8 @@ func sentinels() []error {
 		36: core.ErrOutcomeUnknown,
 		37: core.ErrCrossShard,
 		38: core.ErrNoShard,
-		39: core.ErrClaimed,
-		40: core.ErrNoClaim,
+		39: claim.ErrClaimed,
+		40: claim.ErrNoClaim,
 		41: quota.ErrRate,
 		42: budget.ErrExhausted,
 		43: selector.ErrSyntax,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // fixture is a cluster with shortcuts that fail the test on an error.
@@ -50,25 +51,25 @@ func (f *fixture) eventually(what string, condition func() bool) {
 }
 
 // standard returns the settings of a standard queue on the given shards. Without any, the queue is on all shards.
-func standard(shards ...int) core.QueueConfig {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Shards, cfg.VisibilityTimeout = core.ShardSet{All: len(shards) == 0, List: shards}, time.Hour
+func standard(shards ...int) settings.QueueConfig {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg.Shards, cfg.VisibilityTimeout = settings.ShardSet{All: len(shards) == 0, List: shards}, time.Hour
 	return cfg
 }
 
 // fifo is like standard, for a FIFO queue.
-func fifo(shards ...int) core.QueueConfig {
+func fifo(shards ...int) settings.QueueConfig {
 	cfg := standard(shards...)
-	cfg.Kind, cfg.DedupScope, cfg.ContentDedup = core.KindFIFO, core.DedupGroup, true
+	cfg.Kind, cfg.DedupScope, cfg.ContentDedup = settings.KindFIFO, settings.DedupGroup, true
 	return cfg
 }
 
-func (f *fixture) tryDeclare(via int, name string, cfg core.QueueConfig) error {
+func (f *fixture) tryDeclare(via int, name string, cfg settings.QueueConfig) error {
 	_, _, err := f.Client(via).Declare(f.t.Context(), name, cfg)
 	return err
 }
 
-func (f *fixture) declare(name string, cfg core.QueueConfig) {
+func (f *fixture) declare(name string, cfg settings.QueueConfig) {
 	f.t.Helper()
 	f.must(f.tryDeclare(core.HomeShard, name, cfg))
 	// A shard without a partition may be skipped if it is slow to respond.

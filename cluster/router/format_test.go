@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 var update = flag.Bool("update", false, "rewrite testdata/link.txt and testdata/link.gob")
@@ -209,7 +209,7 @@ func goldenFile(t *testing.T, path string, current []byte) []byte {
 
 // settingsJSON describes the JSON form of a queue's settings, which settingsMethod and configureMethod carry as bytes.
 func settingsJSON(t *testing.T) (lines []string) {
-	b, err := json.Marshal(sample(reflect.TypeFor[core.QueueConfig]()).Addr().Interface())
+	b, err := json.Marshal(sample(reflect.TypeFor[settings.QueueConfig]()).Addr().Interface())
 	var document any
 	if err == nil {
 		err = json.Unmarshal(b, &document)

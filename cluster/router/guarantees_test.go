@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // simulation is a fixture that runs on fake time. No link stalls unless the test causes it, and synctest.Wait returns
@@ -153,7 +154,7 @@ func TestFIFOSendIsNotDivertedFromAFullPartition(t *testing.T) {
 func TestPartitionedFIFOQueueKeepsDeduplicatingByGroup(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
 		s.declare("q", fifo())
-		s.wantError(s.configure(1, "q", func(c *core.QueueConfig) { c.DedupScope = core.DedupQueue }), core.ErrCrossShard)
+		s.wantError(s.configure(1, "q", func(c *settings.QueueConfig) { c.DedupScope = settings.DedupQueue }), core.ErrCrossShard)
 	})
 }
 
@@ -305,14 +306,14 @@ func TestOrderPriorityAndFairnessHoldWithinEachPartition(t *testing.T) {
 	simulate(t, 3, func(s *simulation) {
 		// The last message overtakes the others because of its priority, or because its group gets a turn.
 		for i, test := range []struct {
-			kind  core.QueueKind
+			kind  settings.QueueKind
 			first core.Message
 			last  core.Message
 			want  string
 		}{
-			{core.KindStandard, core.Message{}, core.Message{}, "abcd"},
-			{core.KindPriority, core.Message{Priority: 1}, core.Message{Priority: 9}, "dabc"},
-			{core.KindStandard, core.Message{Group: "noisy"}, core.Message{Group: "quiet"}, "adbc"},
+			{settings.KindStandard, core.Message{}, core.Message{}, "abcd"},
+			{settings.KindPriority, core.Message{Priority: 1}, core.Message{Priority: 9}, "dabc"},
+			{settings.KindStandard, core.Message{Group: "noisy"}, core.Message{Group: "quiet"}, "adbc"},
 		} {
 			queue, cfg := fmt.Sprint("q", i), standard(1, 2)
 			cfg.Kind = test.kind
@@ -351,7 +352,7 @@ func TestQueueIsNotChangedOrDeletedWithoutTheHomeShard(t *testing.T) {
 		s.declare("q", standard(1))
 		s.send(1, "q", "a")
 		s.stop(0)
-		s.wantError(s.configure(1, "q", func(c *core.QueueConfig) { c.Delay = time.Minute }), core.ErrShardUnavailable)
+		s.wantError(s.configure(1, "q", func(c *settings.QueueConfig) { c.Delay = time.Minute }), core.ErrShardUnavailable)
 		s.wantError(s.Client(1).Delete(s.t.Context(), "q"), core.ErrShardUnavailable)
 		if q, err := s.Client(1).Queue(s.t.Context(), "q"); err != nil || q.Config.Delay != 0 {
 			s.t.Errorf("got the delay %v and error %v, want an unchanged queue", q.Config.Delay, err)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // newSilenceable starts n shards. Locking the mutex holds back the responses of shard 1.
@@ -103,8 +104,8 @@ func TestLongPollThatIsStartingSeesANewPartition(t *testing.T) {
 		f.declare(name, standard(0))
 		var sender sync.WaitGroup
 		sender.Go(func() {
-			_, err := f.Client(0).Configure(t.Context(), name, func(cfg *core.QueueConfig) error {
-				cfg.Shards = core.ShardSet{List: []int{1}}
+			_, err := f.Client(0).Configure(t.Context(), name, func(cfg *settings.QueueConfig) error {
+				cfg.Shards = settings.ShardSet{List: []int{1}}
 				return nil
 			})
 			if err == nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/settings"
 )
 
 type cancelMoveCall struct {
@@ -193,7 +194,7 @@ func (v *mover) checkDestination(source *core.Queue, name string) error {
 	if err != nil {
 		return err
 	}
-	if source.Config.Kind == core.KindFIFO || v.router.broker.ReservedQueue(name) {
+	if source.Config.Kind == settings.KindFIFO || v.router.broker.ReservedQueue(name) {
 		return checkTarget(source, source.Placement.Partitions, &target)
 	}
 	// A shard that takes no sends, such as a draining one, cannot be added to the destination's settings. The destination

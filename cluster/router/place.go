@@ -7,15 +7,16 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Place implements core.Router.
-func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error) {
+func (c *catalog) Place(q core.Queue, before *core.Queue) (settings.Placement, error) {
 	if c.deleting(q.Name) {
 		if before != nil {
 			return before.Placement, nil
 		}
-		return core.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
+		return settings.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
 	}
 	p, err := c.place(q, before)
 	if err != nil && before == nil && q.Config.ForDeadLetters {
@@ -26,15 +27,15 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 }
 
 // place returns the placement that the queue's settings ask for.
-func (c *catalog) place(q core.Queue, before *core.Queue) (core.Placement, error) {
+func (c *catalog) place(q core.Queue, before *core.Queue) (settings.Placement, error) {
 	// Read the candidate before the states of the shards. Drain changes the two in the opposite order.
 	drainer := &c.router.drainer
 	candidate := drainer.candidate.Load()
 	sends, err := c.chooseSends(&q, before)
 	if err != nil {
-		return core.Placement{}, err
+		return settings.Placement{}, err
 	}
-	p := core.Placement{Sends: sends, Partitions: sends}
+	p := settings.Placement{Sends: sends, Partitions: sends}
 	if before != nil {
 		// A partition that takes no more messages stays until its shard retires, because it may hold earlier ones.
 		p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sends, before.Placement.Partitions))))
@@ -42,14 +43,14 @@ func (c *catalog) place(q core.Queue, before *core.Queue) (core.Placement, error
 	}
 	q.Placement = p
 	if err := cmp.Or(checkSettings(&q, before), drainer.checkCandidate(candidate, &q, before)); err != nil {
-		return core.Placement{}, err
+		return settings.Placement{}, err
 	}
 	gainsShard := slices.ContainsFunc(p.Sends, func(shard int) bool {
 		return shard != core.HomeShard && (before == nil || !slices.Contains(before.Placement.Sends, shard))
 	})
 	if gainsShard {
 		if err := c.checkTargetsIntact(&q, map[string]bool{q.Name: true}); err != nil {
-			return core.Placement{}, err
+			return settings.Placement{}, err
 		}
 	}
 	return p, c.checkTargets(&q, before)
@@ -79,7 +80,7 @@ func (c *catalog) checkTargetsIntact(q *core.Queue, seen map[string]bool) error 
 }
 
 // withChangedAt returns p, which replaces the earlier placement, with its ChangedAt field set.
-func withChangedAt(earlier, p core.Placement) core.Placement {
+func withChangedAt(earlier, p settings.Placement) settings.Placement {
 	if p.ChangedAt = earlier.ChangedAt; !slices.Equal(p.Sends, earlier.Sends) {
 		p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
 	}
@@ -91,11 +92,11 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 	cfg, shards := &q.Config, &c.router.shards
 	setting, explicit := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
 	switch {
-	case before != nil && cfg.Kind == core.KindFIFO:
+	case before != nil && cfg.Kind == settings.KindFIFO:
 		return before.Placement.Sends, nil
 	case expires(cfg) && !explicit:
 		return []int{core.HomeShard}, nil // a policy does not move a queue that can expire
-	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != core.KindFIFO:
+	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != settings.KindFIFO:
 		return shards.active(), nil
 	case setting.IsZero():
 		return []int{core.HomeShard}, nil
@@ -122,14 +123,14 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 }
 
 // expires reports whether the queue is deleted once it has been unused for some time.
-func expires(cfg *core.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.OrphanExpiry > 0 }
+func expires(cfg *settings.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.OrphanExpiry > 0 }
 
 // checkSettings refuses the settings that cannot work with the queue's placement.
 func checkSettings(q, before *core.Queue) error {
 	cfg, p := &q.Config, q.Placement
 	sendsHome := slices.Equal(p.Sends, []int{core.HomeShard})
 	switch {
-	case cfg.Kind == core.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != core.DedupGroup:
+	case cfg.Kind == settings.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != settings.DedupGroup:
 		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set dedup_scope to group "+
 			"(in SQS, DeduplicationScope to messageGroup)",
 			core.ErrCrossShard)
@@ -144,7 +145,7 @@ func checkSettings(q, before *core.Queue) error {
 // targets returns the queues to which a queue passes messages: its dead-letter queue and its forwarding targets.
 func targets(q *core.Queue) []string {
 	cfg := &q.Config
-	all := append([]string{core.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Routes.MoveTo}, cfg.Routes.CopyTo...)
+	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Routes.MoveTo}, cfg.Routes.CopyTo...)
 	return slices.DeleteFunc(all, func(name string) bool { return name == "" || name == q.Name })
 }
 
@@ -165,7 +166,7 @@ func (c *catalog) checkTargets(q, before *core.Queue) error {
 		if err != nil {
 			return err
 		}
-		deadLetters := name == core.DeadLetterName(q.Config.Redelivery.DeadLetterQueue, q.Name)
+		deadLetters := name == settings.DeadLetterName(q.Config.Redelivery.DeadLetterQueue, q.Name)
 		if deadLetters && (target.Config.ForDeadLetters || q.Config.InheritedFrom("dead_letter.queue") != "") {
 			continue
 		}
@@ -178,8 +179,8 @@ func (c *catalog) checkTargets(q, before *core.Queue) error {
 
 // checkTarget returns an error unless the source's partitions on the given shards can pass messages to the target.
 func checkTarget(source *core.Queue, shards []int, target *core.Queue) error {
-	if sends := target.Placement.Sends; target.Config.Kind == core.KindFIFO && len(sends) > 1 &&
-		(source.Config.Kind != core.KindFIFO || !slices.Equal(source.Placement.Sends, sends)) {
+	if sends := target.Placement.Sends; target.Config.Kind == settings.KindFIFO && len(sends) > 1 &&
+		(source.Config.Kind != settings.KindFIFO || !slices.Equal(source.Placement.Sends, sends)) {
 		return fmt.Errorf("%w: the FIFO queue %q is on shards %v, so only a FIFO queue on the same shards can pass messages to it",
 			core.ErrCrossShard, target.Name, sends)
 	}

@@ -8,9 +8,10 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 )
 
-func movingTo(cfg core.QueueConfig, queue string) core.QueueConfig {
+func movingTo(cfg settings.QueueConfig, queue string) settings.QueueConfig {
 	cfg.Routes.MoveTo = queue
 	return cfg
 }
@@ -54,9 +55,9 @@ func TestForwardingKeepsEachGroupOfLaterFIFOQueueOnItsShard(t *testing.T) {
 // spreadPolicy puts every queue on all shards.
 type spreadPolicy struct{ topicPolicy }
 
-func (spreadPolicy) Apply(_ core.PolicyTarget, cfg *core.QueueConfig) {
-	cfg.Shards = core.ShardSet{All: true}
-	cfg.Inherited = append(cfg.Inherited, core.InheritedSetting{Key: "shards", Policy: ">"})
+func (spreadPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
+	cfg.Shards = settings.ShardSet{All: true}
+	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "shards", Policy: ">"})
 }
 
 func TestPolicyCannotPreventOnDemandDeadLetterQueue(t *testing.T) {
@@ -141,7 +142,7 @@ func TestForbiddenUserCannotTellWhetherAQueueExists(t *testing.T) {
 				"describe":  last(c.Queue(ctx, name)),
 				"touch":     last(c.Touch(ctx, name)),
 				"count":     last(c.Stats(ctx, name)),
-				"configure": last(c.Configure(ctx, name, func(*core.QueueConfig) error { return nil })),
+				"configure": last(c.Configure(ctx, name, func(*settings.QueueConfig) error { return nil })),
 				"publish":   last(c.Publish(ctx, name, []core.Message{{}}, nil)),
 				"receive":   last(c.Receive(ctx, name, core.ReceiveOptions{Max: 1}, nil)),
 				"settle":    last(c.Settle(ctx, name, []core.Settlement{{Handle: "x"}}, nil)),

@@ -32,7 +32,7 @@ type producers struct {
 // movedQueue identifies a placement of a queue whose producers may have used other shards before.
 type movedQueue struct {
 	Queue     queueRef
-	ChangedAt int64 // see core.Placement
+	ChangedAt int64 // see settings.Placement
 }
 
 // readiness states that a shard has imported the history for a placement during its current term.

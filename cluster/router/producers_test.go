@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // produce sends a producer's message with the given sequence number, and reports whether it was a duplicate.
@@ -85,8 +86,8 @@ func TestProducerDoesNotMoveWhileItsShardHasTheOldPlacement(t *testing.T) {
 	f.declare("q", standard(1))
 	f.Network.Cut(0, 1)
 	f.AwaitLink(0, 1, false)
-	_, err := f.Client(0).Configure(t.Context(), "q", func(cfg *core.QueueConfig) error {
-		cfg.Shards = core.ShardSet{List: []int{2}}
+	_, err := f.Client(0).Configure(t.Context(), "q", func(cfg *settings.QueueConfig) error {
+		cfg.Shards = settings.ShardSet{List: []int{2}}
 		return nil
 	})
 	f.wantError(err, core.ErrShardUnavailable)

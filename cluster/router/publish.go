@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -47,7 +48,7 @@ func (p publisher) Publish(ctx context.Context, c *core.Client, name string, msg
 
 // sendShards returns the shards that may store a batch of messages. It returns one shard for a FIFO queue.
 func sendShards(name string, route core.Route, msgs []core.Message) ([]int, error) {
-	fifo := route.Config.Kind == core.KindFIFO
+	fifo := route.Config.Kind == settings.KindFIFO
 	for i := range msgs {
 		switch m := &msgs[i]; {
 		case fifo && len(route.Sends) > 1 && m.Group != msgs[0].Group:

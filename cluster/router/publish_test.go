@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestSendIsStoredOnlyByTheOwningShard(t *testing.T) {
@@ -188,7 +189,7 @@ func TestFIFOGroupStaysOnOneShard(t *testing.T) {
 
 // The hash decides where stored messages are, so it must be the same in every version.
 func TestGroupHashIsStable(t *testing.T) {
-	p, got := core.Placement{Sends: []int{0, 1, 2, 5}}, []int{}
+	p, got := settings.Placement{Sends: []int{0, 1, 2, 5}}, []int{}
 	for _, group := range []string{"a", "b", "c", "d", "orders", "customer-17"} {
 		got = append(got, p.ShardOf(group))
 	}
@@ -209,7 +210,7 @@ func TestSendsThatNeedOneShardAreRefused(t *testing.T) {
 	// The batch is refused even though both groups happen to be on one shard.
 	first := f.groupOn("fifo", 1)
 	for i := 0; ; i++ {
-		if other := fmt.Sprint("other", i); (core.Placement{Sends: []int{0, 1}}).ShardOf(other) == 1 {
+		if other := fmt.Sprint("other", i); (settings.Placement{Sends: []int{0, 1}}).ShardOf(other) == 1 {
 			f.wantError(publish("fifo", core.Message{Group: first}, core.Message{Group: other}), core.ErrCrossShard)
 			break
 		}
@@ -266,8 +267,8 @@ func TestSendsContinueWhileAQueueMoves(t *testing.T) {
 			var moving sync.WaitGroup
 			defer moving.Wait()
 			moving.Go(func() {
-				_, _ = f.Client(0).Configure(t.Context(), "q", func(cfg *core.QueueConfig) error {
-					cfg.Shards = core.ShardSet{List: []int{2}}
+				_, _ = f.Client(0).Configure(t.Context(), "q", func(cfg *settings.QueueConfig) error {
+					cfg.Shards = settings.ShardSet{List: []int{2}}
 					return nil
 				})
 			})

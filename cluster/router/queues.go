@@ -8,6 +8,7 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // maxConfigureAttempts limits how often a change of settings is repeated because another client changed them first.
@@ -20,7 +21,7 @@ type lookUpResult struct {
 
 type declareCall struct {
 	Name     string
-	Config   core.QueueConfig
+	Config   settings.QueueConfig
 	Bindings []core.Binding
 }
 
@@ -29,7 +30,7 @@ type declareResult struct {
 	Created bool
 }
 
-// configureCall replaces a queue's settings if they still equal Before. Both values are a core.QueueConfig in JSON.
+// configureCall replaces a queue's settings if they still equal Before. Both values are a settings.QueueConfig in JSON.
 type configureCall struct {
 	Name          string
 	Before, After []byte
@@ -83,7 +84,7 @@ func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (
 	if err != nil {
 		return lookUpResult{}, err
 	}
-	if route.Config.Kind == core.KindMemory {
+	if route.Config.Kind == settings.KindMemory {
 		return lookUpResult{UID: route.UID, Memory: true}, nil
 	}
 	return lookUpResult{UID: route.UID}, r.peers.all()[s.peer.Remote().Shard].copier.awaitSynced(ctx, name)
@@ -93,7 +94,7 @@ func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (
 type queueRouter struct{ router *Router }
 
 // DeclareBound implements core.Router.
-func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name string, cfg core.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
+func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
 	r := v.router
 	if r.isHome() {
 		q, created, err := c.Local().DeclareBound(ctx, name, cfg, bindings...)
@@ -118,7 +119,7 @@ func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name stri
 }
 
 // Configure implements core.Router.
-func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string, edit func(*core.QueueConfig) error) (core.Queue, error) {
+func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string, edit func(*settings.QueueConfig) error) (core.Queue, error) {
 	r := v.router
 	if r.isHome() {
 		q, err := c.Local().Configure(ctx, name, edit)
@@ -129,7 +130,7 @@ func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string,
 	}
 	for range maxConfigureAttempts {
 		in := configureCall{Name: name}
-		var cfg core.QueueConfig
+		var cfg settings.QueueConfig
 		var err error
 		if in.Before, err = settingsMethod.query(ctx, r, core.HomeShard, c, name); err == nil {
 			err = json.Unmarshal(in.Before, &cfg)
@@ -153,9 +154,9 @@ func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string,
 // errUnchanged makes Client.Configure return without storing anything.
 var errUnchanged = errors.New("settings were not changed")
 
-func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string) (settings []byte, err error) {
-	_, err = c.Configure(ctx, name, func(cfg *core.QueueConfig) (err error) {
-		if settings, err = json.Marshal(cfg); err != nil {
+func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string) (changes []byte, err error) {
+	_, err = c.Configure(ctx, name, func(cfg *settings.QueueConfig) (err error) {
+		if changes, err = json.Marshal(cfg); err != nil {
 			return err
 		}
 		return errUnchanged
@@ -163,15 +164,15 @@ func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string)
 	if err == errUnchanged {
 		err = nil
 	}
-	return settings, err
+	return changes, err
 }
 
 func serveConfigure(ctx context.Context, s *inbound, c *core.Client, in configureCall) (configureResult, error) {
-	q, err := queueRouter{s.router}.Configure(ctx, c, in.Name, func(cfg *core.QueueConfig) error {
+	q, err := queueRouter{s.router}.Configure(ctx, c, in.Name, func(cfg *settings.QueueConfig) error {
 		if current, err := json.Marshal(cfg); err != nil || !bytes.Equal(current, in.Before) {
 			return errUnchanged
 		}
-		*cfg = core.QueueConfig{}
+		*cfg = settings.QueueConfig{}
 		return json.Unmarshal(in.After, cfg)
 	})
 	if err == errUnchanged {

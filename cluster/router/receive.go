@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -142,7 +143,7 @@ var errSkipped = errors.New("partition skipped")
 func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.Delivery, error) {
 	var buf [8]int
 	order := t.order(buf[:0], p.router.shard, route.Partitions)
-	if p.options.AttemptID != "" && route.Config.Kind == core.KindFIFO && route.Partitioned() {
+	if p.options.AttemptID != "" && route.Config.Kind == settings.KindFIFO && route.Partitioned() {
 		// The first attempt may have entered at another node, and may have leased messages of any partition.
 		replay := *p
 		replay.options.ReplayOnly, replay.options.Watch = true, nil
@@ -205,7 +206,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	}
 	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
 	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, subscriber: p.subscriber, finished: make(chan struct{})}
-	pending.replayable = o.AttemptID != "" && route.Config.Kind == core.KindFIFO
+	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
 	if err := k.startReceive(pending, o); err != nil {
 		return nil, err
 	}

@@ -4,12 +4,13 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // The test follows the procedure in docs/operations.md.
 func TestOperatorCanRemovePartitionsThatARestoredShardBringsBack(t *testing.T) {
 	f := newFixture(t, 2)
-	queues := map[string]core.QueueConfig{"empty": standard(1), "full": standard(1), "full.fifo": fifo(1), "reused": fifo(1)}
+	queues := map[string]settings.QueueConfig{"empty": standard(1), "full": standard(1), "full.fifo": fifo(1), "reused": fifo(1)}
 	for name, cfg := range queues {
 		if f.declare(name, cfg); name != "empty" {
 			f.must(f.trySend(1, name, "group", "a"))

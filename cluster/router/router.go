@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // DefaultPatience is the default of Options.Patience. It is twice the default lease of a primary.
@@ -103,7 +104,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r := &Router{
 		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),
 		broker:    o.Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}}).Local(),
-		homeRoute: core.Route{Placement: core.Placement{Sends: home, Partitions: home}, Config: new(core.QueueConfig)},
+		homeRoute: core.Route{Placement: settings.Placement{Sends: home, Partitions: home}, Config: new(settings.QueueConfig)},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()

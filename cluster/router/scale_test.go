@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // meteredCommitter counts the bytes that a shard would append to its log.
@@ -35,7 +36,7 @@ const workloadMessages = 4000
 
 // runWorkload sends, receives and deletes messages in batches of 10. The producer function returns the shard through
 // which a batch is sent. Each message has its own group on a FIFO queue.
-func runWorkload(t *testing.T, shards int, cfg core.QueueConfig, producer func(batch int) int, consumer int) []shardWork {
+func runWorkload(t *testing.T, shards int, cfg settings.QueueConfig, producer func(batch int) int, consumer int) []shardWork {
 	logs := make([]atomic.Int64, shards)
 	f := &fixture{routertest.New(t, shards, func(o *core.Options) { o.Committer = meteredCommitter{o.Committer, &logs[o.Shard]} }), t}
 	f.declare("q", cfg)
@@ -46,7 +47,7 @@ func runWorkload(t *testing.T, shards int, cfg core.QueueConfig, producer func(b
 	for batch := range workloadMessages / 10 {
 		msgs := make([]core.Message, 10)
 		for i := range msgs {
-			if msgs[i].Body = make([]byte, 200); cfg.Kind == core.KindFIFO {
+			if msgs[i].Body = make([]byte, 200); cfg.Kind == settings.KindFIFO {
 				msgs[i].Group = fmt.Sprintf("group-%04d", 10*batch+i)
 			}
 		}
@@ -65,7 +66,7 @@ func runWorkload(t *testing.T, shards int, cfg core.QueueConfig, producer func(b
 
 func TestShardsShareTheWorkEvenly(t *testing.T) {
 	for name, c := range map[string]struct {
-		cfg     core.QueueConfig
+		cfg     settings.QueueConfig
 		oneNode bool
 	}{
 		"standard queue with producers at every shard": {standard(), false},
@@ -101,7 +102,7 @@ func TestShardsShareTheWorkEvenly(t *testing.T) {
 
 func TestOnlyTheOwningShardCommits(t *testing.T) {
 	t.Parallel()
-	for _, cfg := range []core.QueueConfig{standard(2), fifo(2)} {
+	for _, cfg := range []settings.QueueConfig{standard(2), fifo(2)} {
 		work := runWorkload(t, 3, cfg, func(batch int) int { return batch % 3 }, core.HomeShard)
 		if !slices.Equal(work[:2], []shardWork{{}, {}}) || work[2].messages != workloadMessages {
 			t.Errorf("work by shard: got %+v, want all of it on shard 2", work)

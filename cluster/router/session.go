@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -261,7 +262,7 @@ type closeGroupCall struct {
 
 type declareMemoryCall struct {
 	Name   string
-	Config core.QueueConfig
+	Config settings.QueueConfig
 	Owner  uint64
 }
 
@@ -330,7 +331,7 @@ func (v sessionRouter) CloseGroup(consumer *core.Consumer, r core.Receipt) {
 }
 
 // DeclareMemory implements core.Router.
-func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg core.QueueConfig, o *core.Owner, closed func()) (core.Queue, error) {
+func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg settings.QueueConfig, o *core.Owner, closed func()) (core.Queue, error) {
 	r := v.router
 	return core.Await(r.ctx, func(done func(core.Queue, error)) error {
 		return r.peers.withConn(r.ctx, core.HomeShard, func(k *conn) error {

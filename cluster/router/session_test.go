@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // connection is a client with a session, as a push frontend has.
@@ -138,7 +139,7 @@ func TestTopicsAndMemoryQueuesAreOnTheHomeShard(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("stored", standard())
 	c, overflowed := f.connect(1), make(chan struct{})
-	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, Overflow: core.OverflowClose}
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: 1, Overflow: settings.OverflowClose}
 	_, err := c.DeclareMemory("internal/m", cfg, c.owner, func() { close(overflowed) })
 	f.must(err)
 	for _, queue := range []string{"internal/m", "stored"} {

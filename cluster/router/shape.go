@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // An anchor is an operation that decides on which shard a transaction runs.
@@ -92,9 +93,9 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	}
 	a := anchor{what: "sending to", queue: op.Queue, shard: shards[0], isSend: true}
 	switch cfg := route.Config; {
-	case cfg.Kind == core.KindFIFO && len(route.Sends) > 1:
+	case cfg.Kind == settings.KindFIFO && len(route.Sends) > 1:
 		a.what, a.candidates, a.group = "sending a message group to", route.Sends, op.Message.Group
-	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && spreads(route):
+	case cfg.Kind != settings.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && spreads(route):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
 		}
@@ -184,12 +185,12 @@ func belongsOn(route core.Route, shard int) bool {
 // When a shard is added or a policy changes, the queues get their partitions one after another. The settings therefore
 // count too, so that no transaction is refused in between. A message that arrives early adds the partition; see
 // catalog.Stranded.
-func asksFor(cfg *core.QueueConfig, shard int) bool {
+func asksFor(cfg *settings.QueueConfig, shard int) bool {
 	return asksForAll(cfg) || slices.Contains(cfg.Shards.List, shard)
 }
 
 // asksForAll reports whether a standard queue's settings ask for a partition on every shard.
-func asksForAll(cfg *core.QueueConfig) bool {
+func asksForAll(cfg *settings.QueueConfig) bool {
 	return cfg.Shards.All || cfg.Shards.IsZero() && cfg.ForDeadLetters
 }
 

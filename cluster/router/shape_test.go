@@ -5,11 +5,12 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestTransactionIsAcceptedWhileAShardIsBeingAdded(t *testing.T) {
 	on := func(shards ...int) core.Route {
-		return core.Route{Placement: core.Placement{Sends: shards, Partitions: shards}, Config: &core.QueueConfig{Shards: core.ShardSet{All: true}}}
+		return core.Route{Placement: settings.Placement{Sends: shards, Partitions: shards}, Config: &settings.QueueConfig{Shards: settings.ShardSet{All: true}}}
 	}
 	tx := &core.StagedTx{Ops: []core.StagedOp{
 		{Queue: "in", Settlement: &core.Settlement{Receipt: core.Receipt{Shard: 1}}}, {Queue: "out", Message: &core.Message{}},
@@ -23,11 +24,13 @@ func TestTransactionIsAcceptedWhileAShardIsBeingAdded(t *testing.T) {
 // The placements of a transaction's queues change one after another. In each case, "in" has changed and "out" has not,
 // or the reverse.
 func TestTransactionIsAcceptedBetweenTwoChangesOfPlacement(t *testing.T) {
-	on := func(cfg core.QueueConfig, sends []int, earlier ...int) core.Route {
-		return core.Route{Placement: core.Placement{Sends: sends, Partitions: slices.Concat(earlier, sends)}, Config: &cfg}
+	on := func(cfg settings.QueueConfig, sends []int, earlier ...int) core.Route {
+		return core.Route{Placement: settings.Placement{Sends: sends, Partitions: slices.Concat(earlier, sends)}, Config: &cfg}
 	}
-	listed := func(shards ...int) core.QueueConfig { return core.QueueConfig{Shards: core.ShardSet{List: shards}} }
-	all := core.QueueConfig{Shards: core.ShardSet{All: true}}
+	listed := func(shards ...int) settings.QueueConfig {
+		return settings.QueueConfig{Shards: settings.ShardSet{List: shards}}
+	}
+	all := settings.QueueConfig{Shards: settings.ShardSet{All: true}}
 	copying := all
 	copying.Routes.CopyTo = []string{"audit"}
 	ack := core.StagedOp{Queue: "in", Settlement: &core.Settlement{Receipt: core.Receipt{Shard: 1}}}
@@ -38,7 +41,7 @@ func TestTransactionIsAcceptedBetweenTwoChangesOfPlacement(t *testing.T) {
 		want    int
 	}{
 		"added shard, queue with a route": {ack, on(all, []int{0, 1, 2}), on(copying, []int{0, 1}), 1},
-		"added shard, dead-letter queue":  {ack, on(all, []int{0, 1}), on(core.QueueConfig{ForDeadLetters: true}, []int{0}), 1},
+		"added shard, dead-letter queue":  {ack, on(all, []int{0, 1}), on(settings.QueueConfig{ForDeadLetters: true}, []int{0}), 1},
 		"longer list":                     {ack, on(listed(1, 2), []int{1, 2}), on(listed(1, 2), []int{1}), 1},
 		"moved queues":                    {ack, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 1},
 		"moved queues, only sends":        {send, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 2},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestStatusDescribesEveryShardFromAnyShard(t *testing.T) {
@@ -79,7 +80,7 @@ func TestCountsAreSumsAndNeverSilentlyPartial(t *testing.T) {
 	f.send(1, "q", "a")
 	f.send(2, "q", "bb", "cc")
 	f.receive(2, "q", 1)
-	f.must(f.tryDeclare(1, "internal/x", core.DefaultQueueConfig(core.KindStandard)))
+	f.must(f.tryDeclare(1, "internal/x", settings.DefaultQueueConfig(settings.KindStandard)))
 	f.send(1, "internal/x", "d")
 	oldest := min(f.local(1, "q").OldestAt, f.local(2, "q").OldestAt) // each shard has its own clock
 	for via := range 3 {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 const stressShards = 3
@@ -61,7 +62,7 @@ func TestRandomFaultsLoseAndRepeatNothing(t *testing.T) {
 		return rand.New(rand.NewPCG(seed, streams))
 	}
 	queues := []string{"all", "pair", "single", "fifo"}
-	for i, cfg := range []core.QueueConfig{standard(), standard(1, 2), standard(2), fifo()} {
+	for i, cfg := range []settings.QueueConfig{standard(), standard(1, 2), standard(2), fifo()} {
 		cfg.VisibilityTimeout = time.Second
 		s.declare(queues[i], cfg)
 	}

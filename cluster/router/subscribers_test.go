@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // subscriber is a push consumer's session with one ranked subscription.
@@ -92,7 +94,7 @@ func (f *fixture) awaitSubscribers(shard int, queue string, n int) {
 
 func (f *fixture) setShards(queue string, shards ...int) {
 	f.t.Helper()
-	f.must(f.configure(core.HomeShard, queue, func(cfg *core.QueueConfig) { cfg.Shards = core.ShardSet{List: shards} }))
+	f.must(f.configure(core.HomeShard, queue, func(cfg *settings.QueueConfig) { cfg.Shards = settings.ShardSet{List: shards} }))
 }
 
 func TestExclusiveSubscribersOnSeveralShardsTakeTurns(t *testing.T) {
@@ -172,7 +174,7 @@ func TestIdleSubscriberIsAttachedAgainAfterFailover(t *testing.T) {
 
 func TestSubscriberOnAnotherShardKeepsIdleQueue(t *testing.T) {
 	f := newFixture(t, 2)
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.IdleExpiry, cfg.Prefetch = time.Second, 7
 	f.must(f.tryDeclare(0, "internal/attached", cfg))
 	s := f.subscribe(1, "internal/attached", core.AttachOptions{})
@@ -262,21 +264,21 @@ func TestOneOfConcurrentSubscribersIsLastOnPartitionedQueue(t *testing.T) {
 }
 
 // eventLog collects the events of one shard that concern consumers.
-type eventLog chan core.Event
+type eventLog chan event.Event
 
-func (l eventLog) Observe(e core.Event) { l <- e }
+func (l eventLog) Observe(e event.Event) { l <- e }
 func (eventLog) EventKinds() []string {
-	return []string{core.EventConsumerStarted, core.EventNoConsumer}
+	return []string{event.ConsumerStarted, event.NoConsumer}
 }
 
 func TestEventsCountSubscribersOfOtherShards(t *testing.T) {
 	logs := []eventLog{make(eventLog, 10), make(eventLog, 10), make(eventLog, 10)}
-	f := newFixture(t, 3, func(o *core.Options) { o.Observers = []core.Observer{logs[o.Shard]} })
+	f := newFixture(t, 3, func(o *core.Options) { o.Observers = []event.Observer{logs[o.Shard]} })
 	f.declare("q", standard(2))
 	f.declare("unread", standard(2))
 	for via, log := range logs {
 		s := f.subscribe(via, "q", core.AttachOptions{})
-		s.client.Connected(core.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
+		s.client.Connected(event.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
 		if e := <-log; e.Consumers != via+1 {
 			t.Errorf("shard %d reported %d consumers, want %d", via, e.Consumers, via+1)
 		}
@@ -293,7 +295,7 @@ func TestEventsCountSubscribersOfOtherShards(t *testing.T) {
 func TestEachSubscriberCountsOnOneShard(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("q", standard(1, 2))
-	f.must(f.tryDeclare(0, "internal/q", core.DefaultQueueConfig(core.KindStandard)))
+	f.must(f.tryDeclare(0, "internal/q", settings.DefaultQueueConfig(settings.KindStandard)))
 	for _, queue := range []string{"q", "internal/q"} {
 		total := 0
 		for via := range 3 {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // txStep adds an operation to a transaction.
@@ -66,7 +67,7 @@ func TestTransactionIsRefusedByItsShape(t *testing.T) {
 	f := newFixture(t, 3)
 	forwarding := standard(0)
 	forwarding.Routes.PublishTopic = "news"
-	queues := map[string]core.QueueConfig{
+	queues := map[string]settings.QueueConfig{
 		"all": standard(), "one": standard(1), "two": standard(2), "pair": standard(1, 2), "fifo": fifo(), "forwarding": forwarding,
 	}
 	for name, cfg := range queues {
@@ -107,10 +108,10 @@ func TestTransactionIsRefusedByItsShape(t *testing.T) {
 
 func TestTransactionRunsOnItsAnchor(t *testing.T) {
 	f := newFixture(t, 3)
-	for name, cfg := range map[string]core.QueueConfig{"all": standard(), "one": standard(1), "pair": standard(0, 2), "fifo": fifo()} {
+	for name, cfg := range map[string]settings.QueueConfig{"all": standard(), "one": standard(1), "pair": standard(0, 2), "fifo": fifo()} {
 		f.declare(name, cfg)
 	}
-	f.must(f.tryDeclare(0, "internal/q", core.QueueConfig{}))
+	f.must(f.tryDeclare(0, "internal/q", settings.QueueConfig{}))
 	f.must(f.Client(0).Bind(t.Context(), core.Binding{Filter: "news", Queue: "internal/q"}))
 
 	tx := f.stage(f.Client(1), recordStep, topicStep("news"), sendStep("internal/q", ""), sendStep("all", ""))
@@ -141,7 +142,7 @@ func TestTransactionRunsOnItsAnchor(t *testing.T) {
 func TestCompositeSendMovesOnFromAFullPartition(t *testing.T) {
 	f := newFixture(t, 3)
 	small := standard()
-	small.MaxMessages, small.Overflow = 3, core.OverflowReject
+	small.MaxMessages, small.Overflow = 3, settings.OverflowReject
 	f.declare("small", small)
 	f.declare("large", standard())
 	for range 3 {
@@ -289,8 +290,8 @@ func TestTransactionIsRetryableWhileItsShardHasOlderDefinitions(t *testing.T) {
 	var changing sync.WaitGroup
 	defer changing.Wait()
 	changing.Go(func() {
-		_, _ = f.Client(0).Configure(t.Context(), "out", func(cfg *core.QueueConfig) error { // fails until shard 2 has the change
-			cfg.Shards = core.ShardSet{All: true}
+		_, _ = f.Client(0).Configure(t.Context(), "out", func(cfg *settings.QueueConfig) error { // fails until shard 2 has the change
+			cfg.Shards = settings.ShardSet{All: true}
 			return nil
 		})
 	})

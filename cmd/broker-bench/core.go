@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -57,12 +58,12 @@ func (d *coreDriver) setup(ctx context.Context) error {
 		return errors.Join(err, db.Close())
 	}
 	d.db, d.engine, d.client = db, engine, engine.Client(core.Principal{Broker: true})
-	kind := core.KindStandard
+	kind := settings.KindStandard
 	if d.o.FIFO {
-		kind = core.KindFIFO
+		kind = settings.KindFIFO
 	}
 	for i := range d.o.Destinations {
-		if _, _, err := d.client.Declare(ctx, d.o.destination(i), core.DefaultQueueConfig(kind)); err != nil {
+		if _, _, err := d.client.Declare(ctx, d.o.destination(i), settings.DefaultQueueConfig(kind)); err != nil {
 			return err
 		}
 	}

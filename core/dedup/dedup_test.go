@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -56,7 +57,7 @@ func (n *node) open() {
 	n.engine, err = core.Open(core.Options{Store: db, Committer: n, Boot: boot, Logger: quiet})
 	n.must(err)
 	n.client = n.engine.Client(core.Principal{})
-	_, _, err = n.client.Declare(n.t.Context(), "q", core.QueueConfig{})
+	_, _, err = n.client.Declare(n.t.Context(), "q", settings.QueueConfig{})
 	n.must(err)
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	internal "github.com/leasemq/broker/internal/node"
@@ -40,7 +41,7 @@ func fillStore(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 	c, ctx := e.Client(core.Principal{Broker: true}), context.Background()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	harness.Concurrently(stateSessions, func(i int) {
 		rec := state.Session{ClientID: fmt.Sprint("device-", i), Expiry: 3600, Deadline: time.Now().Add(time.Hour).UnixMilli()}
 		key, sub := state.Key(rec.ClientID), state.Sub{Filter: fmt.Sprintf("devices/%d/#", i), QoS: 1}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -121,7 +122,7 @@ func fillQueues(b *testing.B, dir string) {
 		case i >= monitoredQueues-200:
 			name = monitoredQueue(i%1000*10+9) + "-dead"
 		}
-		if _, _, err := c.Declare(b.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := c.Declare(b.Context(), name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			return err
 		}
 		messages := make([]core.Message, 1+i%3)

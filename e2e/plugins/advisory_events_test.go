@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -32,7 +34,7 @@ func withAdvisories(t *testing.T, events string, test func(f advisoryFixture)) {
 		_, metrics := plugintest.Init(t, p)
 		e := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.ReservedQueuePrefixes = []string{"sub/"} })
 		f := advisoryFixture{t, e.Client(core.Principal{Name: "ann"}), metrics}
-		f.declare("monitor", core.QueueConfig{}, core.Binding{Filter: advisoryPrefix + "#"})
+		f.declare("monitor", settings.QueueConfig{}, core.Binding{Filter: advisoryPrefix + "#"})
 		go func() { _ = p.Run(t.Context(), e) }()
 		test(f)
 	})
@@ -45,7 +47,7 @@ func (f advisoryFixture) check(err error) {
 	}
 }
 
-func (f advisoryFixture) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) {
+func (f advisoryFixture) declare(name string, cfg settings.QueueConfig, bindings ...core.Binding) {
 	_, _, err := f.client.DeclareBound(f.Context(), name, cfg, bindings...)
 	f.check(err)
 }
@@ -87,9 +89,9 @@ func (f advisoryFixture) expect(topics ...string) {
 
 func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 	withAdvisories(t, "queue-full expired dead-letter no-consumer slow-consumer", func(f advisoryFixture) {
-		cfg := core.QueueConfig{MaxMessages: 1, Retention: time.Minute}
+		cfg := settings.QueueConfig{MaxMessages: 1, Retention: time.Minute}
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
-		f.declare("dlq", core.QueueConfig{})
+		f.declare("dlq", settings.QueueConfig{})
 		f.declare("a.b", cfg)
 		// The queue "loop" is bound to the advisory topics, and has the same settings as the queue "a.b". Events on
 		// "loop", such as the queue filling up, must not produce advisories. Those advisories would be published to
@@ -119,12 +121,12 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 
 func TestSlowConsumerAdvisories(t *testing.T) {
 	withAdvisories(t, "slow-consumer no-consumer", func(f advisoryFixture) {
-		f.declare("sub/1", core.QueueConfig{MaxMessages: 1, Overflow: core.OverflowDropOldest}, core.Binding{Filter: "t/+"})
+		f.declare("sub/1", settings.QueueConfig{MaxMessages: 1, Overflow: settings.OverflowDropOldest}, core.Binding{Filter: "t/+"})
 		f.check(errors.Join(f.publish("t/1"), f.publish("t/2"), f.publish("t/3")))
 		f.expect("SlowConsumer/Topic/t/2")
 
-		f.declare("q", core.QueueConfig{})
-		f.client.Connected(core.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
+		f.declare("q", settings.QueueConfig{})
+		f.client.Connected(event.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
 		f.check(f.send("q"))
 		time.Sleep(10 * time.Second)
 		f.check(f.send("q"))
@@ -139,9 +141,9 @@ func TestSlowConsumerAdvisories(t *testing.T) {
 func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
 	withAdvisories(t, "destination consumer no-consumer", func(f advisoryFixture) {
 		f.expect("Queue")
-		f.declare("sub/secret", core.QueueConfig{})
+		f.declare("sub/secret", settings.QueueConfig{})
 		f.check(errors.Join(f.send("sub/secret"), f.publish("$temp/secret")))
-		c := f.client.Connected(core.Peer{})
+		c := f.client.Connected(event.Peer{})
 		c.SetSubscriptions([]core.Target{{Queue: "sub/secret"}, {Topic: "$temp/secret"}, {Topic: "a/#"}})
 		c.Close()
 		f.expect("Topic", "Consumer/Topic/a/>", "Topic", "Consumer/Topic/a/>")
@@ -151,7 +153,7 @@ func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
 func TestRoutesCannotForgeAdvisories(t *testing.T) {
 	withAdvisories(t, "connection", func(f advisoryFixture) {
 		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
-			f.declare("to "+topic, core.QueueConfig{Routes: core.Routes{PublishTopic: topic}})
+			f.declare("to "+topic, settings.QueueConfig{Routes: settings.Routes{PublishTopic: topic}})
 			if err := f.send("to " + topic); !errors.Is(err, core.ErrRoute) {
 				f.Errorf("a send to a queue that forwards to topic %s returned %v, want ErrRoute", topic, err)
 			}
@@ -164,7 +166,7 @@ func TestAdvisoryFloodIsLimitedAndSparesOtherEvents(t *testing.T) {
 		for range 100 {
 			f.check(f.publish("t"))
 		}
-		f.client.Connected(core.Peer{})
+		f.client.Connected(event.Peer{})
 		f.expect(append(slices.Repeat([]string{"NoConsumer/Topic/t"}, 10), "Connection")...)
 		families, err := f.metrics.Gather()
 		f.check(err)
@@ -182,7 +184,7 @@ func TestUnknownAdvisoryIsRejected(t *testing.T) {
 
 func TestLeadingWildcardsDoNotMatchAdvisories(t *testing.T) {
 	withAdvisories(t, "destination", func(f advisoryFixture) {
-		f.declare("all", core.QueueConfig{}, core.Binding{Filter: "#"}, core.Binding{Filter: "+/+/+"})
+		f.declare("all", settings.QueueConfig{}, core.Binding{Filter: "#"}, core.Binding{Filter: "+/+/+"})
 		f.expect("Queue", "Queue")
 		f.check(f.publish("ActiveMQ/AdvisoryBoard"))
 		if got := f.take("all", core.SettleDelete); len(got) != 1 {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/jsonschema"
@@ -31,7 +33,7 @@ type probe struct{}
 func (probe) Name() string            { return "probe" }
 func (probe) Config() any             { return nil }
 func (probe) Init(plugins.Host) error { return nil }
-func (probe) Observe(core.Event)      { panic("secret detail") }
+func (probe) Observe(event.Event)     { panic("secret detail") }
 
 func (probe) BeforePublish(_ context.Context, p core.Principal, _ *core.Target, m *core.Message) error {
 	if string(m.Body) == "panic" {
@@ -58,7 +60,7 @@ func startNode(t *testing.T) *broker.Node {
 		}))
 	check(t, err)
 	t.Cleanup(func() { check(t, n.Close()) })
-	_, _, err = n.Client().DeclareBound(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard), core.Binding{Filter: "orders"})
+	_, _, err = n.Client().DeclareBound(t.Context(), "orders", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "orders"})
 	check(t, err)
 	return n
 }

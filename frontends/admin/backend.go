@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // backend is a reference-counted handle to one engine. The server's engine can be replaced at any time (see SetEngine),
@@ -14,7 +15,7 @@ type backend struct {
 	engine        *core.Engine
 	client        *core.Client
 	sessions      sessions
-	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
+	setAttributes func(cfg *settings.QueueConfig, attributes map[string]string) error
 	shards        Shards // nil on a standalone node
 	shardClient   *http.Client
 	history       history

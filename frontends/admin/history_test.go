@@ -13,6 +13,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/openapitest"
 )
@@ -57,7 +58,7 @@ func (m monitored) get(status int, path string, out any) string {
 func (m monitored) send(queue string, published, acknowledged int) {
 	m.t.Helper()
 	ctx := m.t.Context()
-	_, _, err := m.client.Declare(ctx, queue, core.DefaultQueueConfig(core.KindStandard))
+	_, _, err := m.client.Declare(ctx, queue, settings.DefaultQueueConfig(settings.KindStandard))
 	for i := 0; i < published && err == nil; i++ {
 		_, err = m.client.Publish(ctx, queue, []core.Message{{Body: []byte("x")}}, nil)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
@@ -53,12 +54,12 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 
 // checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with routes
 // accepts both options, because it may forward the message to a queue that supports them.
-func checkSuitsQueue(m *core.Message, c *core.QueueConfig) error {
+func checkSuitsQueue(m *core.Message, c *settings.QueueConfig) error {
 	switch {
 	case !c.Routes.Empty():
-	case m.DedupID != "" && c.Kind != core.KindFIFO:
+	case m.DedupID != "" && c.Kind != settings.KindFIFO:
 		return fmt.Errorf("%w: dedup_id requires a FIFO queue", core.ErrInvalidArgument)
-	case m.Delay > 0 && (c.Kind == core.KindFIFO || c.Kind == core.KindMemory):
+	case m.Delay > 0 && (c.Kind == settings.KindFIFO || c.Kind == settings.KindMemory):
 		return fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay", core.ErrInvalidArgument)
 	}
 	return nil
@@ -216,7 +217,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		o.Visibility = core.Exactly(time.Duration(*req.Visibility))
 	}
 	if req.AttemptID != "" {
-		if q, err := a.client.Queue(r.Context(), r.PathValue("queue")); err == nil && q.Config.Kind != core.KindFIFO {
+		if q, err := a.client.Queue(r.Context(), r.PathValue("queue")); err == nil && q.Config.Kind != settings.KindFIFO {
 			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}

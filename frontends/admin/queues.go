@@ -14,6 +14,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -124,12 +125,12 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, new(jsontext.Value)); err != nil {
 		return 0, nil, err
 	}
-	settings, err := parseSettings(b)
+	changes, err := parseSettings(b)
 	if err != nil {
 		return 0, nil, err
 	}
-	edit := func(c *core.QueueConfig) error {
-		if err := settings.Apply(c, a.setAttributes); err != nil {
+	edit := func(c *settings.QueueConfig) error {
+		if err := changes.Apply(c, a.setAttributes); err != nil {
 			return err
 		}
 		if !c.Shards.IsZero() && a.client.ReservedQueue(name) {
@@ -162,9 +163,9 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 }
 
 // checkDeadLetterQueue checks that the dead-letter queue named in cfg exists and is of a compatible kind.
-func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
+func (a *backend) checkDeadLetterQueue(r *http.Request, cfg settings.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
-	if name == "" || strings.Contains(name, core.QueuePlaceholder) {
+	if name == "" || strings.Contains(name, settings.QueuePlaceholder) {
 		return nil
 	}
 	dlq, err := a.client.Queue(r.Context(), name)
@@ -173,7 +174,7 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) er
 		return fmt.Errorf("%w: queue %s does not exist; create it first", core.ErrDeadLetterQueue, name)
 	case err != nil:
 		return err
-	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):
+	case (dlq.Config.Kind == settings.KindFIFO) != (cfg.Kind == settings.KindFIFO):
 		return fmt.Errorf("%w: %s and its source must both be FIFO queues, or neither", core.ErrDeadLetterQueue, name)
 	}
 	return nil
@@ -232,13 +233,13 @@ func parseSettings(b []byte) (Settings, error) {
 //   - Memory queues cannot be configured.
 //   - Only FIFO queues may have deduplication settings.
 //   - FIFO queues always record deliveries synchronously.
-func checkKind(c core.QueueConfig) error {
+func checkKind(c settings.QueueConfig) error {
 	switch {
-	case c.Kind == core.KindMemory:
+	case c.Kind == settings.KindMemory:
 		return fmt.Errorf("%w: a memory queue belongs to a session and cannot be changed", core.ErrInvalidConfig)
-	case c.Kind == core.KindFIFO && c.DeliveryRecords != core.DeliveryRecordsSync:
+	case c.Kind == settings.KindFIFO && c.DeliveryRecords != settings.DeliveryRecordsSync:
 		return fmt.Errorf("%w: delivery_records must be sync for a FIFO queue", core.ErrInvalidConfig)
-	case c.Kind != core.KindFIFO && (c.ContentDedup || c.DedupScope != core.DedupQueue):
+	case c.Kind != settings.KindFIFO && (c.ContentDedup || c.DedupScope != settings.DedupQueue):
 		return fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
 	}
 	return nil

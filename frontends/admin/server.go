@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -48,7 +49,7 @@ type Options struct {
 	MetricQueues int
 	// SetAttributes validates and replaces a queue's protocol-specific attributes. If the function is nil, attributes
 	// are stored without validation.
-	SetAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
+	SetAttributes func(cfg *settings.QueueConfig, attributes map[string]string) error
 	// Profiles enables /debug/pprof. It is meant for development: profiling exposes internals and slows the
 	// process.
 	Profiles bool

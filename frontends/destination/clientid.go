@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/frontends"
 )
 
@@ -39,7 +40,7 @@ func (c *Conn) ClaimClientID(id string) error {
 	if len(id) > MaxClientIDBytes {
 		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
 	}
-	key := core.ClaimKey{Space: clientIDSpace, Name: escapeName(id) + "/"}
+	key := claim.Key{Space: clientIDSpace, Name: escapeName(id) + "/"}
 	// Only one connection can hold a client ID, so a user could lock out another user by taking the same ID first. To
 	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
 	//
@@ -50,7 +51,7 @@ func (c *Conn) ClaimClientID(id string) error {
 		key.Name += "/" + c.user
 	}
 	optional := c.options.GeneratedID
-	err := c.takeOver(core.Claim{Key: key, Value: id, Optional: optional})
+	err := c.takeOver(claim.Claim{Key: key, Value: id, Optional: optional})
 	if optional && errors.Is(err, core.ErrShardUnavailable) {
 		err = nil
 	}
@@ -67,7 +68,7 @@ func (c *Conn) requireClientID() error {
 	if !c.idOptional.Load() {
 		return nil
 	}
-	err := c.takeOver(core.Claim{Key: core.ClaimKey{Space: clientIDSpace, Name: c.clientKey}, Value: c.clientID})
+	err := c.takeOver(claim.Claim{Key: claim.Key{Space: clientIDSpace, Name: c.clientKey}, Value: c.clientID})
 	if err == nil {
 		c.idOptional.Store(false)
 	}
@@ -75,11 +76,11 @@ func (c *Conn) requireClientID() error {
 }
 
 // takeOver acquires the claim of a client ID, and challenges the claim's holder if there is one.
-func (c *Conn) takeOver(claim core.Claim) error {
+func (c *Conn) takeOver(held claim.Claim) error {
 	ctx := c.conn.Context()
 	var began time.Time
 	for {
-		if err := c.claims.Acquire(ctx, claim); !errors.Is(err, core.ErrClaimed) {
+		if err := c.claims.Acquire(ctx, held); !errors.Is(err, claim.ErrClaimed) {
 			return err
 		}
 		if began.IsZero() {
@@ -90,12 +91,12 @@ func (c *Conn) takeOver(claim core.Claim) error {
 			t.ResumeID = []byte(c.options.ResumeID)
 		}
 		request, _ := json.Marshal(t) // never fails
-		ending, err := c.client.Claims().Challenge(ctx, claim.Key, string(request), claimPollInterval)
+		ending, err := c.client.Claims().Challenge(ctx, held.Key, string(request), claimPollInterval)
 		if err != nil {
 			return err
 		}
 		if waited := time.Since(began); waited >= claimTimeout || waited >= claimGrace && !ending {
-			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, claim.Value)
+			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, held.Value)
 		}
 	}
 }

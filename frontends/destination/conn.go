@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/frontends/push"
 )
 
@@ -44,7 +45,7 @@ type Conn struct {
 	server  *Server
 	conn    *push.Conn
 	client  *core.Client
-	claims  core.ClaimSession
+	claims  claim.Session
 	options ConnOptions
 	user    string // empty if anonymous
 	session string
@@ -73,13 +74,13 @@ func (s *Server) NewConn(conn *push.Conn, client *core.Client, o ConnOptions) *C
 		server: s, conn: conn, client: client, options: o, user: client.Principal().Name,
 		session: session, publisher: publisherPrefix + "/" + session,
 	}
-	c.claims = client.Claims().NewSession(core.ClaimHolder{Challenged: c.challenged, Lost: o.End})
+	c.claims = client.Claims().NewSession(claim.Holder{Challenged: c.challenged, Lost: o.End})
 	return c
 }
 
 // challenged ends the connection if another connection may take its client ID, or if an operator has deleted one of its
 // durable subscriptions. It reports whether the connection is ending.
-func (c *Conn) challenged(key core.ClaimKey, request string) bool {
+func (c *Conn) challenged(key claim.Key, request string) bool {
 	if key.Space == clientIDSpace {
 		return c.yieldClientID(request)
 	}
@@ -105,7 +106,7 @@ func (c *Conn) addSubscriber(queue string) error {
 	}
 	c.durables[queue]++
 	c.mu.Unlock()
-	err := c.claims.Acquire(c.conn.Context(), core.Claim{Key: c.subscriberKey(queue)})
+	err := c.claims.Acquire(c.conn.Context(), claim.Claim{Key: c.subscriberKey(queue)})
 	if err != nil {
 		c.removeSubscriber(queue)
 	}
@@ -122,8 +123,8 @@ func (c *Conn) removeSubscriber(queue string) {
 	}
 }
 
-func (c *Conn) subscriberKey(queue string) core.ClaimKey {
-	return core.ClaimKey{Space: subscriberSpace + queue, Name: c.session}
+func (c *Conn) subscriberKey(queue string) claim.Key {
+	return claim.Key{Space: subscriberSpace + queue, Name: c.session}
 }
 
 func (c *Conn) subscribesTo(queue string) bool {

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Default limits of a durable subscription. The auto_create_queue settings override them.
@@ -82,7 +83,7 @@ func (c *Conn) DropReply(queue string, err error) bool {
 
 // ConfigureFunc adds the settings that a client requested to the configuration of a new queue. If it sets
 // Redelivery.ClientTarget, that dead-letter queue is created too, as by [Conn.EnsureQueue].
-type ConfigureFunc func(queue string, cfg *core.QueueConfig) error
+type ConfigureFunc func(queue string, cfg *settings.QueueConfig) error
 
 // EnsureQueue calls [Conn.CreateQueue] if an ordinary queue does not exist.
 func (c *Conn) EnsureQueue(name string) error {
@@ -106,7 +107,7 @@ func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
 }
 
 // declare creates a queue together with its bindings, and reports whether the queue is new.
-func (c *Conn) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) (created bool, err error) {
+func (c *Conn) declare(name string, cfg settings.QueueConfig, bindings ...core.Binding) (created bool, err error) {
 	_, created, err = c.client.DeclareBound(c.conn.Context(), name, cfg, bindings...)
 	if o := &c.server.options; created && err == nil {
 		o.Host.Logger.Info("queue created", "queue", name, "frontend", o.Name)
@@ -118,23 +119,23 @@ func (c *Conn) declare(name string, cfg core.QueueConfig, bindings ...core.Bindi
 // queue that the client named. Set bound if the queue will hold a topic subscription. The configure function is optional.
 //
 // A name ending in .fifo selects a FIFO queue. Messages never expire by default, as in ActiveMQ and RabbitMQ.
-func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (core.QueueConfig, error) {
-	kind := core.KindStandard
+func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (settings.QueueConfig, error) {
+	kind := settings.KindStandard
 	if strings.HasSuffix(name, ".fifo") {
-		kind = core.KindFIFO
+		kind = settings.KindFIFO
 	}
-	cfg := core.DefaultQueueConfig(kind)
-	cfg.ContentDedup, cfg.Retention = kind == core.KindFIFO, 0
+	cfg := settings.DefaultQueueConfig(kind)
+	cfg.ContentDedup, cfg.Retention = kind == settings.KindFIFO, 0
 	if bound {
 		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
 		// instead of blocking publishers.
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = maxDurableMessages, maxDurableBytes, core.OverflowDropOldest
+		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = maxDurableMessages, maxDurableBytes, settings.OverflowDropOldest
 	}
 	cfg.SaveDefaults()
 	c.client.ApplyVirtualDefaults(name, &cfg)
 	c.server.options.Host.NewQueue(name, &cfg)
 	if configure == nil {
-		configure = func(string, *core.QueueConfig) error { return nil }
+		configure = func(string, *settings.QueueConfig) error { return nil }
 	}
 	var err error
 	if strings.HasPrefix(name, DurablePrefix) {
@@ -143,7 +144,7 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (c
 		err = configure(name, &cfg)
 	}
 	if target := cfg.Redelivery.ClientTarget; err == nil && target != "" {
-		err = c.EnsureQueue(core.DeadLetterName(target, name))
+		err = c.EnsureQueue(settings.DeadLetterName(target, name))
 	}
 	return cfg, err
 }
@@ -152,9 +153,9 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (c
 //
 // Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
 // disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
-func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *core.QueueConfig) error {
+func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
 	messages, bytes := cmp.Or(cfg.MaxMessages, maxDurableMessages), cmp.Or(cfg.MaxBytes, maxDurableBytes)
-	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
+	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = settings.ChargeSubscription, settings.OverflowDropOldest, 0
 	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
 	cfg.SaveDefaults()
 	if err := configure(name, cfg); err != nil {
@@ -177,7 +178,7 @@ func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *core.
 }
 
 // SetAttribute sets a queue attribute. It copies cfg.Attributes first, because other configurations may share the map.
-func SetAttribute(cfg *core.QueueConfig, name, value string) {
+func SetAttribute(cfg *settings.QueueConfig, name, value string) {
 	cfg.Attributes = maps.Clone(cfg.Attributes)
 	if cfg.Attributes == nil {
 		cfg.Attributes = make(map[string]string)
@@ -188,11 +189,11 @@ func SetAttribute(cfg *core.QueueConfig, name, value string) {
 // DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the
 // settings that the client requested. If the queue overflows and Config.SlowSubscriber is "close", the connection ends
 // with a [*SlowConsumerError] that has the given label.
-func (c *Conn) DeclareMemory(name, label string, apply func(*core.QueueConfig) error) error {
+func (c *Conn) DeclareMemory(name, label string, apply func(*settings.QueueConfig) error) error {
 	o := &c.server.options.Settings
-	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest}
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: settings.OverflowDropOldest}
 	if o.SlowSubscriber == "close" {
-		cfg.Overflow = core.OverflowClose
+		cfg.Overflow = settings.OverflowClose
 	}
 	if apply != nil {
 		if err := apply(&cfg); err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
@@ -215,7 +216,7 @@ func (f *Frontend) DeleteSession(ctx context.Context, id string) error {
 	// Disconnect the subscribers explicitly. A subscriber at its prefetch limit does not read from the queue, and would
 	// never notice the deletion.
 	for _, session := range subscribers {
-		if _, err := claims.Challenge(ctx, core.ClaimKey{Space: subscriberSpace + id, Name: session}, "", 0); err != nil {
+		if _, err := claims.Challenge(ctx, claim.Key{Space: subscriberSpace + id, Name: session}, "", 0); err != nil {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
@@ -86,7 +87,7 @@ func (s *shards) startHome() {
 
 func (s *shards) declare(name string, on ...int) {
 	s.t.Helper()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.Shards.List = on
 	_, _, err := s.Client(0).Declare(s.t.Context(), name, cfg)
 	must(s.t, err)

@@ -10,6 +10,7 @@ import (
 	gostomp "github.com/go-stomp/stomp/v3"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
@@ -70,26 +71,26 @@ func TestFailoverWaitsForTheClaimsOfASilentShard(t *testing.T) {
 
 func TestLostLinkEndsHoldersBeforeItsClaimsAreReleased(t *testing.T) {
 	s := newShards(t, 2)
-	claim, stillHeld := core.Claim{Key: core.ClaimKey{Space: "test/", Name: "a"}}, make(chan []string, 1)
+	held, stillHeld := claim.Claim{Key: claim.Key{Space: "test/", Name: "a"}}, make(chan []string, 1)
 	lost := func(error) {
 		time.Sleep(100 * time.Millisecond) // gives the home shard time to release the claim too early
-		names, _ := s.Client(0).Claims().List(t.Context(), claim.Space)
+		names, _ := s.Client(0).Claims().List(t.Context(), held.Space)
 		stillHeld <- names
 	}
-	must(t, s.Client(1).Claims().NewSession(core.ClaimHolder{Lost: lost}).Acquire(t.Context(), claim))
+	must(t, s.Client(1).Claims().NewSession(claim.Holder{Lost: lost}).Acquire(t.Context(), held))
 	s.Network.DropFrames(1, 0, 1, true) // ends the link, but lets shard 1 tell the home shard
-	_, err := s.Client(1).Claims().List(t.Context(), claim.Space)
+	_, err := s.Client(1).Claims().List(t.Context(), held.Space)
 	must(t, err)
 	if names := <-stillHeld; len(names) != 1 {
 		t.Error("the claim was released before its holder was told")
 	}
-	must(t, s.Client(1).Claims().NewSession(core.ClaimHolder{Lost: func(error) {}}).Acquire(t.Context(), claim))
+	must(t, s.Client(1).Claims().NewSession(claim.Holder{Lost: func(error) {}}).Acquire(t.Context(), held))
 }
 
 func TestReservationAppliesOnEveryShard(t *testing.T) {
-	s, key := newShards(t, 2), core.ClaimKey{Space: "test/", Name: "a"}
+	s, key := newShards(t, 2), claim.Key{Space: "test/", Name: "a"}
 	reserve := func(shard int, user string) error {
-		session := s.Shard(shard).Engine.Client(core.Principal{Name: user}).Claims().NewSession(core.ClaimHolder{})
+		session := s.Shard(shard).Engine.Client(core.Principal{Name: user}).Claims().NewSession(claim.Holder{})
 		defer session.Close()
 		return session.Reserve(t.Context(), key)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/push"
 )
 
@@ -44,7 +45,7 @@ type SubscribeOptions struct {
 	// Configure, if set, adds the client's settings to a new stored queue.
 	Configure ConfigureFunc
 	// ConfigureBuffer, if set, adds the client's settings to the memory queue of a non-durable topic subscription.
-	ConfigureBuffer func(*core.QueueConfig) error
+	ConfigureBuffer func(*settings.QueueConfig) error
 }
 
 // SubscriptionType determines the lifetime of a subscription's queue.
@@ -285,7 +286,7 @@ func (c *Conn) newMemoryQueueName() string {
 }
 
 // QueueConfig returns the current configuration of the subscription's queue.
-func (s *Subscription) QueueConfig() (core.QueueConfig, error) {
+func (s *Subscription) QueueConfig() (settings.QueueConfig, error) {
 	q, err := s.conn.server.client.Queue(s.conn.conn.Context(), s.Queue)
 	return q.Config, err
 }

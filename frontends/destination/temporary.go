@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/quota"
 )
 
@@ -23,11 +24,11 @@ const namedPrefix = TemporaryPrefix + "jms/"
 const temporaryOverhead = 256
 
 // claimKey returns the key of a temporary destination's claim.
-func (n Name) claimKey() core.ClaimKey {
+func (n Name) claimKey() claim.Key {
 	if n.Kind == TempTopic {
-		return core.ClaimKey{Space: tempTopicSpace, Name: n.Text}
+		return claim.Key{Space: tempTopicSpace, Name: n.Text}
 	}
-	return core.ClaimKey{Space: tempQueueSpace, Name: n.Text}
+	return claim.Key{Space: tempQueueSpace, Name: n.Text}
 }
 
 // ValidTemporaryName reports whether a client may give this name to a temporary destination. ActiveMQ clients use the
@@ -53,7 +54,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 	if err := c.requireClientID(); err != nil {
 		return err
 	}
-	if err := c.claims.Reserve(c.conn.Context(), core.ClaimKey{Space: connectionSpace, Name: c.options.ResumeID}); err != nil {
+	if err := c.claims.Reserve(c.conn.Context(), claim.Key{Space: connectionSpace, Name: c.options.ResumeID}); err != nil {
 		return fmt.Errorf("reserve the connection ID: %w", err)
 	}
 	c.temporaryMu.Lock()
@@ -65,7 +66,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 		return fmt.Errorf("%w: a connection can have at most %d temporary destinations", ErrLimit, MaxTemporaries)
 	}
 	target, err := c.declareTemporary(n)
-	if errors.Is(err, core.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
+	if errors.Is(err, claim.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
 		return fmt.Errorf("%w: another connection has the temporary destination %.300q", ErrInUse, n.Text)
 	} else if err != nil {
 		return err
@@ -80,7 +81,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 
 // declareTemporary creates the queue or topic behind a temporary destination, and then announces the destination.
 func (c *Conn) declareTemporary(n Name) (Target, error) {
-	claim := core.Claim{Key: n.claimKey(), Announced: true}
+	claim := claim.Claim{Key: n.claimKey(), Announced: true}
 	if n.Kind == TempTopic {
 		// The core lets anyone publish to a temporary topic. A secret name forces senders through temporaryTarget.
 		claim.Value = TemporaryTopicPrefix + NewToken()
@@ -145,12 +146,12 @@ func (c *Conn) releaseTemporaries() {
 }
 
 // findTemporary returns the claim of any connection's temporary destination.
-func (c *Conn) findTemporary(n Name) (core.Claim, error) {
-	claim, err := c.client.Claims().Lookup(c.conn.Context(), n.claimKey())
-	if errors.Is(err, core.ErrNoClaim) {
+func (c *Conn) findTemporary(n Name) (claim.Claim, error) {
+	held, err := c.client.Claims().Lookup(c.conn.Context(), n.claimKey())
+	if errors.Is(err, claim.ErrNoClaim) {
 		err = fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
 	}
-	return claim, err
+	return held, err
 }
 
 // ownTemporary returns the queue or topic behind a temporary destination, if this connection created the destination.
@@ -200,7 +201,7 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 // The calls are never concurrent, and a new destination is reported before CreateTemporary returns. The notify
 // function may take a connection's lock, but must not block or call this package. Call stop without that lock.
 func (s *Server) WatchTemporaries(notify func(n Name, exists bool)) (stop func()) {
-	return s.client.Claims().Watch(func(c core.Claim, held bool) {
+	return s.client.Claims().Watch(func(c claim.Claim, held bool) {
 		switch c.Space {
 		case tempQueueSpace:
 			notify(Name{TempQueue, c.Name}, held)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -48,7 +49,7 @@ func WithPlugins(list ...any) func(*core.Options) {
 			if i, ok := p.(core.Interceptor); ok {
 				o.Interceptors = append(o.Interceptors, i)
 			}
-			if observer, ok := p.(core.Observer); ok {
+			if observer, ok := p.(event.Observer); ok {
 				o.Observers = append(o.Observers, observer)
 			}
 			if r, ok := p.(plugins.TopicReserver); ok {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -130,7 +131,7 @@ func (r *fixture) startTerm() {
 
 func (r *fixture) declare(name string) {
 	r.t.Helper()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.VisibilityTimeout = r.visibility
 	if r.Shards != nil {
 		cfg.Shards.List = []int{r.owner.Shard()}
@@ -250,9 +251,9 @@ func tooLarge(t *testing.T, r *fixture) {
 }
 
 // configure changes the settings of the suite's queue.
-func (r *fixture) configure(edit func(*core.QueueConfig)) {
+func (r *fixture) configure(edit func(*settings.QueueConfig)) {
 	r.t.Helper()
-	_, err := r.entry.Client(core.Principal{}).Configure(r.t.Context(), queue, func(cfg *core.QueueConfig) error {
+	_, err := r.entry.Client(core.Principal{}).Configure(r.t.Context(), queue, func(cfg *settings.QueueConfig) error {
 		edit(cfg)
 		return nil
 	})
@@ -264,7 +265,7 @@ func (r *fixture) configure(edit func(*core.QueueConfig)) {
 // queueSizeLimit checks that the queue's max_message_size applies, although the plugin's own limit is higher.
 func queueSizeLimit(t *testing.T, r *fixture) {
 	limit := min(1024, r.MaxMessageBytes/4)
-	r.configure(func(cfg *core.QueueConfig) { cfg.MaxMessageBytes = int64(limit) })
+	r.configure(func(cfg *settings.QueueConfig) { cfg.MaxMessageBytes = int64(limit) })
 	if err := r.dial().Send(queue, bytes.Repeat([]byte("x"), limit+1)); err == nil {
 		t.Error("a message above the queue's limit was accepted")
 	}
@@ -276,7 +277,7 @@ func queueSizeLimit(t *testing.T, r *fixture) {
 
 // queueDefaults checks that a message without options gets the default priority and the queue's delay.
 func queueDefaults(t *testing.T, r *fixture) {
-	r.configure(func(cfg *core.QueueConfig) { cfg.Delay = time.Hour })
+	r.configure(func(cfg *settings.QueueConfig) { cfg.Delay = time.Hour })
 	r.send(r.dial(), "plain")
 	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
 	if err != nil || len(got) != 1 {
@@ -291,7 +292,7 @@ func queueDefaults(t *testing.T, r *fixture) {
 func reservedQueue(t *testing.T, r *fixture) {
 	const name = foreignPrefix + "session"
 	owner := r.entry.Client(core.Principal{OwnedPrefixes: []string{foreignPrefix}})
-	if _, _, err := owner.Declare(t.Context(), name, core.QueueConfig{}); err != nil {
+	if _, _, err := owner.Declare(t.Context(), name, settings.QueueConfig{}); err != nil {
 		t.Fatalf("declare queue: %v", err)
 	}
 	_ = r.dial().Send(name, []byte("intruder")) // a protocol may take the name for that of a topic, and accept the message

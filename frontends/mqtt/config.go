@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/push"
 )
 
@@ -54,12 +54,12 @@ func (c *Config) Validate() error {
 }
 
 // sessionQueueConfig returns the default settings of a persistent session's queue.
-func (c *Config) sessionQueueConfig() core.QueueConfig {
-	q := core.DefaultQueueConfig(core.KindStandard)
+func (c *Config) sessionQueueConfig() settings.QueueConfig {
+	q := settings.DefaultQueueConfig(settings.KindStandard)
 	q.Retention = 0
-	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, core.OverflowDropOldest
+	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, settings.OverflowDropOldest
 	if c.SessionOverflow == "reject" {
-		q.Overflow = core.OverflowReject
+		q.Overflow = settings.OverflowReject
 	}
 	return q
 }

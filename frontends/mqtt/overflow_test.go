@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
@@ -17,7 +18,7 @@ func TestConfiguredLimitsApplyToExistingSessions(t *testing.T) {
 			o.QueueDefaults, o.ReservedQueuePrefixes = p.QueueDefaults, p.ReservedQueuePrefixes()
 		})
 		client := e.Client(core.Principal{Name: "ann"})
-		_, _, err := client.DeclareBound(t.Context(), "mqtt/a", core.QueueConfig{}, core.Binding{Filter: "t"})
+		_, _, err := client.DeclareBound(t.Context(), "mqtt/a", settings.QueueConfig{}, core.Binding{Filter: "t"})
 		must(t, err)
 		got, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: make([]core.Message, 2)}, nil)
 		if !errors.Is(err, want) || err == nil && got[1].Matched != 1 {

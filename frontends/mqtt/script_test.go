@@ -25,6 +25,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -315,7 +316,7 @@ func (w *testNode) core(what string, words []string) error {
 	ctx := w.t.Context()
 	switch what {
 	case "declare":
-		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		filter := ""
 		for _, word := range words[1:] {
 			switch name, value, _ := strings.Cut(word, "="); name {

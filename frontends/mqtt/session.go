@@ -10,6 +10,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -260,7 +261,7 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
 	cfg := s.store.config.sessionQueueConfig()
-	cfg.InOrder, cfg.Charge = true, core.ChargeNone
+	cfg.InOrder, cfg.Charge = true, settings.ChargeNone
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -26,7 +27,7 @@ func TestPublishToQueueOnAnotherShard(t *testing.T) {
 	plugin := New()
 	plugintest.Init(t, plugin)
 	shards := routertest.New(t, 2, frontendtest.WithPlugins(plugin))
-	cfg := core.DefaultQueueConfig(core.KindFIFO)
+	cfg := settings.DefaultQueueConfig(settings.KindFIFO)
 	cfg.Shards.List, cfg.MaxMessages = []int{1}, 2
 	_, _, err := shards.Client(0).Declare(t.Context(), "q.fifo", cfg)
 	must(t, err)

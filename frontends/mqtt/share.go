@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
@@ -97,9 +98,9 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	}
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.Retention = groupRetention
-	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, core.OverflowDropOldest
+	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -235,7 +236,7 @@ func (c *conn) undoOnError(r *subscribeRequest, err error) error {
 // bindQoS0 binds a filter to the QoS 0 queue, creating the queue on first use.
 func (c *conn) bindQoS0(sub *state.Sub) error {
 	if c.qos0Queue == "" {
-		queue, err := c.declareMemory("mqtt/~qos0/", core.OverflowDropOldest)
+		queue, err := c.declareMemory("mqtt/~qos0/", settings.OverflowDropOldest)
 		if err != nil {
 			return err
 		}
@@ -278,7 +279,7 @@ func (c *conn) openReliable() (err error) {
 	if c.session.persistent {
 		err = c.session.declareQueue(c.Context())
 	} else {
-		queue, err = c.declareMemory("mqtt/~reliable/", core.OverflowClose)
+		queue, err = c.declareMemory("mqtt/~reliable/", settings.OverflowClose)
 	}
 	if err == nil {
 		err = c.preferReliable(queue)
@@ -306,10 +307,10 @@ func (c *conn) preferReliable(queue string) error {
 }
 
 // declareMemory creates a uniquely named queue that is deleted when the connection closes.
-func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, error) {
+func (c *conn) declareMemory(prefix string, overflow settings.Overflow) (string, error) {
 	config, queue := c.server.config, prefix+strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
-	_, err := c.Client.DeclareMemory(queue, core.QueueConfig{
-		Kind: core.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
+	_, err := c.Client.DeclareMemory(queue, settings.QueueConfig{
+		Kind: settings.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
 	}, c.Owner, func() { c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full")) })
 	return queue, err
 }

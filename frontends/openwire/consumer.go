@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -100,10 +101,10 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 	k.subscription, err = k.conn.destinations.Subscribe(from, destination.SubscribeOptions{
 		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
 		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
-		ConfigureBuffer: func(cfg *core.QueueConfig) error {
+		ConfigureBuffer: func(cfg *settings.QueueConfig) error {
 			// As in ActiveMQ, the limit excludes prefetched messages.
 			if n := int64(pendingLimit + prefetch); pendingLimit > 0 && n <= cfg.MaxMessages {
-				cfg.MaxMessages, cfg.Overflow = n, core.OverflowDropOldest
+				cfg.MaxMessages, cfg.Overflow = n, settings.OverflowDropOldest
 			}
 			return nil
 		},
@@ -113,7 +114,7 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 	}
 	k.leased = !info.Browser && !k.nonDurable()
 	if k.nonDurable() {
-		var buffer core.QueueConfig
+		var buffer settings.QueueConfig
 		buffer, err = k.subscription.QueueConfig()
 		k.kept = newKeptList(&buffer, pendingLimit, prefetch)
 	}

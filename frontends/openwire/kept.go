@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -30,10 +31,10 @@ const keptBytes = deliveryBytes + 8
 
 // newKeptList returns a list that uses at most half of a subscription's buffer, or the part of the buffer that is
 // reserved for prefetched messages.
-func newKeptList(buffer *core.QueueConfig, pendingLimit, prefetch int) keptList {
+func newKeptList(buffer *settings.QueueConfig, pendingLimit, prefetch int) keptList {
 	l := keptList{maxMessages: max(int(buffer.MaxMessages)/2, 1), maxBytes: buffer.MaxBytes / 2}
 	switch {
-	case buffer.Overflow == core.OverflowDropOldest && buffer.InheritedFrom("max_messages") != "":
+	case buffer.Overflow == settings.OverflowDropOldest && buffer.InheritedFrom("max_messages") != "":
 		l.maxMessages = core.MaxInFlight / 2 // a policy's limit does not count messages in flight
 	case pendingLimit > 0 && int(buffer.MaxMessages) == pendingLimit+prefetch:
 		l.maxMessages = prefetch

@@ -5,14 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
 func TestQueueSizeLimitCoversBodyAndProperties(t *testing.T) {
 	f, q := start(t), openwiretest.Queue("q")
-	config := core.DefaultQueueConfig(core.KindStandard)
+	config := settings.DefaultQueueConfig(settings.KindStandard)
 	config.MaxMessageBytes = 1024
 	if _, _, err := f.core.Declare(context.Background(), "q", config); err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -99,7 +99,7 @@ func TestRefusedCommitOnAnotherShardKeepsItsDeliveries(t *testing.T) {
 	f, shards := startOnShard(t)
 	shards.Fill("in", []int{0, 2}, "m", "m")
 	shards.Fill("out", []int{0, 2})
-	tiny := core.QueueConfig{Shards: core.ShardSet{All: true}, MaxMessageBytes: 1}
+	tiny := settings.QueueConfig{Shards: settings.ShardSet{All: true}, MaxMessageBytes: 1}
 	if _, _, err := f.core.Declare(t.Context(), "tiny", tiny); err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +163,7 @@ func (c client) sendAsync(shards *routertest.Cluster, queues ...string) {
 	time.Sleep(20 * time.Millisecond)
 }
 
-func (f *fixture) declare(queue string, cfg core.QueueConfig) {
+func (f *fixture) declare(queue string, cfg settings.QueueConfig) {
 	f.t.Helper()
 	if _, _, err := f.core.Declare(f.t.Context(), queue, cfg); err != nil {
 		f.t.Fatal(err)
@@ -174,7 +174,7 @@ func TestRefusedAsynchronousSendDoesNotStopLaterSends(t *testing.T) {
 	f, shards := startOnShard(t)
 	for _, shard := range []int{1, 2} { // the client's own shard, and another
 		tiny, q := fmt.Sprint("tiny", shard), fmt.Sprint("q", shard)
-		f.declare(tiny, core.QueueConfig{Shards: core.ShardSet{List: []int{shard}}, MaxMessageBytes: 1})
+		f.declare(tiny, settings.QueueConfig{Shards: settings.ShardSet{List: []int{shard}}, MaxMessageBytes: 1})
 		shards.Fill(q, []int{shard})
 		for _, failover := range []bool{false, true} {
 			c := f.connectAs(wire.ConnectionInfo{FaultTolerant: failover})
@@ -193,8 +193,8 @@ func TestRefusedAsynchronousSendDoesNotStopLaterSends(t *testing.T) {
 func TestFailoverClientStoresNothingAfterAnUnavailableSend(t *testing.T) {
 	f, shards := startOnShard(t)
 	// Shard 2 refuses the sends to this queue as unavailable, because the target of its route is on shard 0.
-	f.declare("misrouted", core.QueueConfig{Shards: core.ShardSet{List: []int{2}}, Routes: core.Routes{MoveTo: "home.fifo"}})
-	f.declare("home.fifo", core.DefaultQueueConfig(core.KindFIFO))
+	f.declare("misrouted", settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}, Routes: settings.Routes{MoveTo: "home.fifo"}})
+	f.declare("home.fifo", settings.DefaultQueueConfig(settings.KindFIFO))
 	shards.Fill("q", []int{2})
 	c := f.connectAs(wire.ConnectionInfo{FaultTolerant: true})
 	c.sendAsync(shards, "misrouted", "q")

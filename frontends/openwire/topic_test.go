@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -73,7 +73,7 @@ func TestRetainProperty(t *testing.T) {
 
 func TestQueuePrefetchLowersTheClients(t *testing.T) {
 	f, q := start(t), openwiretest.Queue("q")
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.Prefetch = 2
 	if _, _, err := f.core.Declare(context.Background(), "q", cfg); err != nil {
 		t.Fatal(err)

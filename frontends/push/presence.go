@@ -1,6 +1,9 @@
 package push
 
-import "github.com/leasemq/broker/core"
+import (
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
+)
 
 // Announce reports the connection and its current subscriptions to observers. Call it after a successful login and
 // after each change of subscriptions, from the handler's goroutine and without the lock. The end of the connection is
@@ -11,7 +14,7 @@ func (c *Conn) Announce() {
 	}
 	info := c.Handler.Info()
 	if c.presence == nil {
-		c.presence = c.Client.Connected(core.Peer{Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
+		c.presence = c.Client.Connected(event.Peer{Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
 	}
 	targets := make([]core.Target, 0, len(info.Subscriptions))
 	for _, s := range info.Subscriptions {

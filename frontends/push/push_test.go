@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -35,7 +36,7 @@ func withServer(t *testing.T, test func(*testing.T, *fixture)) {
 			o.ConfirmLease = func() error { return f.confirm() }
 		})
 		f.client = f.engine.Client(core.Principal{})
-		if _, _, err := f.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := f.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		f.Server = NewServer(Options{

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
@@ -24,9 +25,9 @@ func TestActionsRequirePermissions(t *testing.T) {
 	broker := e.Client(core.Principal{Broker: true})
 	names := []string{"a", "hidden", "m", "r", "w"}
 	for _, name := range names {
-		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		if name != "r" {
-			cfg.Redelivery = core.Redelivery{DeadLetterQueue: "r", MaxReceives: 1}
+			cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "r", MaxReceives: 1}
 		}
 		if _, _, err := broker.Declare(t.Context(), name, cfg); err != nil {
 			t.Fatal(err)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // stubMessages replaces the core's publish, receive and settle operations with fixed results. Tests use it to inject
@@ -19,7 +20,7 @@ type stubMessages struct {
 // the stub instead of the core to publish, receive and settle messages.
 func (m *stubMessages) install(t testing.TB, s *server, queue string) *server {
 	t.Helper()
-	if _, _, err := s.anonymous.Declare(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := s.anonymous.Declare(t.Context(), queue, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	s.anonymous.messages = m

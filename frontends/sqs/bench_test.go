@@ -14,6 +14,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
@@ -79,7 +80,7 @@ func BenchmarkDecode(b *testing.B) {
 func benchDeliveries(b testing.TB, n int) []core.Delivery {
 	client := frontendtest.NewEngine(b).Client(core.Principal{})
 	ctx := context.Background()
-	if _, _, err := client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		b.Fatal(err)
 	}
 	attributes := []core.Attribute{{Name: "type", Type: "String", Value: []byte("order.created")}, {Name: "n", Type: "Number", Value: []byte("17")}}

@@ -14,6 +14,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
@@ -56,7 +57,7 @@ func TestContentTypeAttribute(t *testing.T) {
 func TestDigestUsesSanitizedNames(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	client := e.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	m := core.Message{
@@ -92,9 +93,9 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 func TestSequenceNumberDependsOnTheQueueKind(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	c, client := newSDKForEngine(t, e, Config{}), e.Client(core.Principal{})
-	for name, kind := range map[string]core.QueueKind{"ordered": core.KindFIFO, "fair": core.KindStandard} {
-		cfg := core.DefaultQueueConfig(kind)
-		cfg.ContentDedup = kind == core.KindFIFO
+	for name, kind := range map[string]settings.QueueKind{"ordered": settings.KindFIFO, "fair": settings.KindStandard} {
+		cfg := settings.DefaultQueueConfig(kind)
+		cfg.ContentDedup = kind == settings.KindFIFO
 		if _, _, err := client.Declare(t.Context(), name, cfg); err != nil {
 			t.Fatal(err)
 		}

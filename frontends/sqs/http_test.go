@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -335,7 +336,7 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
 	ctx := t.Context()
-	if _, _, err := client.Declare(ctx, "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -388,7 +389,7 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 func TestPipeliningIsNotADisconnect(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	conn, err := net.Dial("tcp", listen(t, newTestServer(t, engine, Config{})))
@@ -610,7 +611,7 @@ func TestMessagesFromOtherProtocols(t *testing.T) {
 	defer ranCases.note(t)
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{

@@ -12,6 +12,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // moveParams holds the parameters of the message move task actions.
@@ -135,7 +136,7 @@ func checkMove(source, destination *core.Queue) error {
 	switch {
 	case source.Name == destination.Name:
 		return fail(faultInvalidParameter, "Source queue arn and destination queue arn cannot be the same.")
-	case (source.Config.Kind == core.KindFIFO) != (destination.Config.Kind == core.KindFIFO):
+	case (source.Config.Kind == settings.KindFIFO) != (destination.Config.Kind == settings.KindFIFO):
 		return fail(faultInvalidParameter, "The source queue and destination queue must be of the same queue type.")
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // peekPath is LocalStack's endpoint for viewing messages without receiving them. It supports only
@@ -56,7 +57,7 @@ func peekMessages(req *request) error {
 		return err
 	}
 	wanted := nameAll
-	if q.Config.Kind != core.KindFIFO {
+	if q.Config.Kind != settings.KindFIFO {
 		wanted &^= nameSequenceNumber
 	}
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
@@ -127,7 +128,7 @@ func peekedState(q *core.Queue, p *core.Peeked, now int64) systemName {
 		return stateDelayed
 	case p.State.Receives > 0:
 		return stateReady
-	case q.Config.Kind == core.KindFIFO && p.EnqueuedAt+q.Config.Delay.Milliseconds() > now,
+	case q.Config.Kind == settings.KindFIFO && p.EnqueuedAt+q.Config.Delay.Milliseconds() > now,
 		p.Place.Kind == core.PlaceDelayed && p.Place.N > uint64(now):
 		return stateDelayed
 	}

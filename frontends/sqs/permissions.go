@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -104,7 +105,7 @@ func addPermission(req *request) error {
 		return err
 	}
 	s := req.statement(q.Name)
-	return req.configure("AddPermission", q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("AddPermission", q.Name, func(cfg *settings.QueueConfig) error {
 		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
@@ -134,7 +135,7 @@ func removePermission(req *request) error {
 	if len(req.params.label) == 0 {
 		return missing("Label")
 	}
-	return req.configure("RemovePermission", q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("RemovePermission", q.Name, func(cfg *settings.QueueConfig) error {
 		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
@@ -259,7 +260,7 @@ type policyMember struct {
 }
 
 // policyOf parses the named queue's policy, or returns an empty policy if it has none.
-func (req *request) policyOf(cfg *core.QueueConfig, name string) (*policy, error) {
+func (req *request) policyOf(cfg *settings.QueueConfig, name string) (*policy, error) {
 	document := cfg.Attributes[attrPolicy]
 	if document == "" {
 		id := appendQuoted(nil, bytesOf(req.server.config.arn(name)+"/SQSDefaultPolicy"))

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
 )
@@ -247,8 +248,8 @@ func TestInterceptorErrors(t *testing.T) {
 func TestCreateQueueRejectsKindMismatch(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
-	for name, kind := range map[string]core.QueueKind{"a": core.KindFIFO, "a.fifo": core.KindStandard} {
-		if _, _, err := client.Declare(t.Context(), name, core.DefaultQueueConfig(kind)); err != nil {
+	for name, kind := range map[string]settings.QueueKind{"a": settings.KindFIFO, "a.fifo": settings.KindStandard} {
+		if _, _, err := client.Declare(t.Context(), name, settings.DefaultQueueConfig(kind)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 const textQueueName = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
@@ -70,13 +71,13 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 // autoCreate creates a queue on first use. It is not called for DeleteQueue, for peeks or for actions that take an ARN,
 // because those would be pointless on a new queue.
 func (req *request) autoCreate(name string) (core.Queue, error) {
-	kind := core.KindStandard
+	kind := settings.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {
-		kind = core.KindFIFO
+		kind = settings.KindFIFO
 	}
-	cfg := core.DefaultQueueConfig(kind)
+	cfg := settings.DefaultQueueConfig(kind)
 	// Enable content-based deduplication on an auto-created FIFO queue, so that sends need no deduplication ID.
-	cfg.ContentDedup = kind == core.KindFIFO
+	cfg.ContentDedup = kind == settings.KindFIFO
 	if cfg.ContentDedup {
 		cfg.SaveDefaults()
 	}
@@ -124,8 +125,8 @@ func createQueue(req *request) error {
 //
 // This happens if something else created the queue, such as the configuration file or auto-creation. The application's
 // calls then matched the default values without making them explicit, so a later policy can change them.
-func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
-	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
+func (req *request) overridePolicies(q core.Queue, requested settings.QueueConfig) bool {
+	_, err := req.client.Configure(uncancelable(), q.Name, func(own *settings.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)
 		q.Config = *own
 		return req.compareConfig(&q, requested)
@@ -145,12 +146,12 @@ func (req *request) checkNamed() error {
 }
 
 // newConfig builds the configuration for a CreateQueue request.
-func (req *request) newConfig(name string) (core.QueueConfig, error) {
+func (req *request) newConfig(name string) (settings.QueueConfig, error) {
 	kind, err := req.requestedKind(name)
 	if err != nil {
-		return core.QueueConfig{}, err
+		return settings.QueueConfig{}, err
 	}
-	cfg := core.DefaultQueueConfig(kind)
+	cfg := settings.DefaultQueueConfig(kind)
 	req.client.ApplyVirtualDefaults(name, &cfg)
 	if err := req.applyAttributes(&cfg, name, true); err != nil {
 		return cfg, err
@@ -160,7 +161,7 @@ func (req *request) newConfig(name string) (core.QueueConfig, error) {
 
 // requestedKind reads the request's FifoQueue attribute to choose between a FIFO and a standard queue. It also checks
 // that the queue name is valid for that kind of queue.
-func (req *request) requestedKind(name string) (core.QueueKind, error) {
+func (req *request) requestedKind(name string) (settings.QueueKind, error) {
 	isFIFO := false
 	for _, a := range req.params.attributes {
 		if a.name.view() != attrFIFOQueue {
@@ -179,11 +180,11 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	case isFIFO && (!validQueueName(name) || !strings.HasSuffix(name, fifoSuffix)):
 		return 0, fail(faultInvalidParameter, "The name of a FIFO queue can only include alphanumeric characters, hyphens, or underscores, must end with .fifo suffix and be 1 to 80 in length.")
 	case isFIFO:
-		return core.KindFIFO, nil
+		return settings.KindFIFO, nil
 	case !validQueueName(name) || strings.HasSuffix(name, fifoSuffix):
 		return 0, fail(faultInvalidParameter, textQueueName)
 	}
-	return core.KindStandard, nil
+	return settings.KindStandard, nil
 }
 
 // compareConfig handles a CreateQueue request for a queue that already exists. It returns QueueAlreadyExists if any
@@ -191,9 +192,9 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 //
 // It also fails if the request and the existing queue disagree on whether the queue is FIFO. The same name does not
 // imply the same type, because a queue created outside SQS need not follow the ".fifo" naming rule.
-func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
+func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
-	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) && present.Config.KindPolicy == "" {
+	if (present.Config.Kind == settings.KindFIFO) != (wanted.Kind == settings.KindFIFO) && present.Config.KindPolicy == "" {
 		return fail(faultQueueExists, different, "attribute "+attrFIFOQueue)
 	}
 	w := core.Queue{Name: present.Name, Config: wanted}
@@ -366,14 +367,14 @@ func setQueueAttributes(req *request) error {
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err
 	}
-	return req.configure("SetQueueAttributes", q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("SetQueueAttributes", q.Name, func(cfg *settings.QueueConfig) error {
 		return req.setAttributes(cfg, false)
 	})
 }
 
 // configure applies edit to a queue's configuration and writes an empty success response. The action argument is the
 // name of the SQS action being handled.
-func (req *request) configure(action, queue string, edit func(*core.QueueConfig) error) error {
+func (req *request) configure(action, queue string, edit func(*settings.QueueConfig) error) error {
 	if _, err := req.client.Configure(uncancelable(), queue, edit); err != nil {
 		return err
 	}
@@ -566,7 +567,7 @@ func tagQueue(req *request) error {
 	if req.params.tagCount == 0 {
 		return missing("Tags")
 	}
-	return req.configure("TagQueue", q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("TagQueue", q.Name, func(cfg *settings.QueueConfig) error {
 		return req.addTags(cfg, q.Name)
 	})
 }
@@ -584,7 +585,7 @@ func untagQueue(req *request) error {
 			return err
 		}
 	}
-	return req.configure("UntagQueue", q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("UntagQueue", q.Name, func(cfg *settings.QueueConfig) error {
 		for _, key := range req.params.tagKeys {
 			delete(cfg.Tags, key.view())
 		}
@@ -609,7 +610,7 @@ func listQueueTags(req *request) error {
 }
 
 // addTags validates the request's tags and adds them to cfg, overwriting existing keys.
-func (req *request) addTags(cfg *core.QueueConfig, name string) error {
+func (req *request) addTags(cfg *settings.QueueConfig, name string) error {
 	tooMany := req.params.tagCount > maxTags
 	for _, t := range req.params.tags {
 		if err := checkTag(t); err != nil {

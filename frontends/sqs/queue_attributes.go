@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Queue attribute names.
@@ -36,7 +37,7 @@ const (
 	attrThroughput        = "FifoThroughputLimit"
 	attrRedriveAllow      = "RedriveAllowPolicy"
 	attrManagedEncryption = "SqsManagedSseEnabled"
-	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see core.Routes.PublishTopic
+	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see settings.Routes.PublishTopic
 )
 
 // attributeList returns the names of all queue attributes. AWS's come first, in the order of its API reference,
@@ -118,15 +119,15 @@ func count(stats *core.QueueStats, name string) string {
 //   - value: the attribute's value
 //   - ok: whether this queue is a FIFO queue
 //   - known: whether the name is that of a FIFO-only attribute
-func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
-	isFIFO := c.Kind == core.KindFIFO
+func fifoAttribute(c *settings.QueueConfig, name string) (value string, ok, known bool) {
+	isFIFO := c.Kind == settings.KindFIFO
 	switch name {
 	case attrFIFOQueue:
 		return "true", isFIFO, true
 	case attrContentDedup:
 		return strconv.FormatBool(c.ContentDedup), isFIFO, true
 	case attrDedupScope:
-		if c.DedupScope == core.DedupGroup {
+		if c.DedupScope == settings.DedupGroup {
 			return scopeGroup, isFIFO, true
 		}
 		return scopeQueue, isFIFO, true
@@ -141,7 +142,7 @@ func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bo
 
 // storedAttribute returns an attribute that is stored verbatim in QueueConfig.Attributes, and whether it is
 // set.
-func storedAttribute(c *core.QueueConfig, name string) (value string, ok bool) {
+func storedAttribute(c *settings.QueueConfig, name string) (value string, ok bool) {
 	value, ok = c.Attributes[name]
 	_, hasKey := c.Attributes[attrKMSKey]
 	switch {
@@ -172,7 +173,7 @@ func unknownAttribute(name string) error {
 
 // applyAttributes applies the request's attributes to cfg. Unlike setAttributes, it also checks that the queue may use
 // the dead-letter queue that a new RedrivePolicy names.
-func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create bool) error {
+func (req *request) applyAttributes(cfg *settings.QueueConfig, name string, create bool) error {
 	if err := req.setAttributes(cfg, create); err != nil {
 		return err
 	}
@@ -186,7 +187,7 @@ func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create b
 
 // setAttributes applies the request's attributes to cfg. It first clones cfg.Attributes, because that map may be shared
 // with other copies of the configuration.
-func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
+func (req *request) setAttributes(cfg *settings.QueueConfig, create bool) error {
 	cfg.Attributes = maps.Clone(cfg.Attributes)
 	var sse encryption
 	for _, a := range req.params.attributes {
@@ -226,7 +227,7 @@ func (e *encryption) record(name, value string) {
 
 // reconcile checks and adjusts attributes that depend on each other, such as the two types of encryption. Call it after
 // all attributes have been set.
-func reconcile(cfg *core.QueueConfig, asked encryption) error {
+func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 	switch {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
@@ -239,13 +240,13 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 		delete(cfg.Attributes, attrKMSKey)
 		delete(cfg.Attributes, attrKMSReuse)
 	}
-	if cfg.Attributes[attrThroughput] == perGroup && cfg.DedupScope != core.DedupGroup {
+	if cfg.Attributes[attrThroughput] == perGroup && cfg.DedupScope != settings.DedupGroup {
 		return invalidAttributeFor(attrThroughput, perGroup+" is allowed only when "+attrDedupScope+" is set to "+scopeGroup+".")
 	}
 	return nil
 }
 
-func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
+func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, create bool) error {
 	switch name {
 	case attrDelay:
 		return setSeconds(&cfg.Delay, name, value, 0, maxDelay)
@@ -292,8 +293,8 @@ func setSeconds(field *time.Duration, name, value string, low, high int64) error
 }
 
 // setFIFOAttribute validates and sets a FIFO-only attribute.
-func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
-	if cfg.Kind != core.KindFIFO {
+func setFIFOAttribute(cfg *settings.QueueConfig, name, value string, create bool) error {
+	if cfg.Kind != settings.KindFIFO {
 		if name == attrFIFOQueue || name == attrContentDedup {
 			return unknownAttribute(name)
 		}
@@ -314,9 +315,9 @@ func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) er
 	case attrContentDedup + "=false":
 		cfg.ContentDedup = false
 	case attrDedupScope + "=" + scopeQueue:
-		cfg.DedupScope = core.DedupQueue
+		cfg.DedupScope = settings.DedupQueue
 	case attrDedupScope + "=" + scopeGroup:
-		cfg.DedupScope = core.DedupGroup
+		cfg.DedupScope = settings.DedupGroup
 	case attrThroughput + "=" + perQueue, attrThroughput + "=" + perGroup:
 		storeAttribute(cfg, name, value)
 	default:
@@ -327,7 +328,7 @@ func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) er
 
 // setStoredAttribute validates and stores an attribute that has no field in QueueConfig. An empty value
 // removes the attribute.
-func setStoredAttribute(cfg *core.QueueConfig, name, value string) error {
+func setStoredAttribute(cfg *settings.QueueConfig, name, value string) error {
 	ok := false
 	switch name {
 	case attrPolicy:
@@ -359,7 +360,7 @@ func setStoredAttribute(cfg *core.QueueConfig, name, value string) error {
 	return nil
 }
 
-func storeAttribute(cfg *core.QueueConfig, name, value string) {
+func storeAttribute(cfg *settings.QueueConfig, name, value string) {
 	if cfg.Attributes == nil {
 		cfg.Attributes = make(map[string]string)
 	}
@@ -373,7 +374,7 @@ func isJSONObject(s string) bool {
 
 // AllowDeadLetter reports whether the source queue may use dlq as its dead-letter queue, according to dlq's
 // RedriveAllowPolicy. It implements [plugins.QueuePolicy].
-func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
+func (p *Plugin) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool {
 	return allowsDeadLetter(dlq, p.config.arn(source))
 }
 
@@ -388,7 +389,7 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 // The broker does not enforce the Policy attribute, so SetAttributes rejects a policy that has a Deny statement.
 // Unlike the SQS API, it does so even without access keys. Otherwise, a reload that adds keys would invalidate the
 // queues that the configuration declares.
-func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
+func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
 	var sse encryption

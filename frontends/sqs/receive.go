@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // ReceiveMessage limits.
@@ -72,7 +73,7 @@ func (req *request) receivedFromFIFO(name string) bool {
 		return false
 	}
 	q, err := req.client.Queue(uncancelable(), name)
-	return err == nil && q.Config.Kind == core.KindFIFO
+	return err == nil && q.Config.Kind == settings.KindFIFO
 }
 
 // growResponse preallocates the buffer for a large response. The buffer counts toward maxBufferedBytes.

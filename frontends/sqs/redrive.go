@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // redrivePolicy returns the queue's RedrivePolicy attribute. The formatting must match AWS exactly, because Terraform
@@ -21,7 +22,7 @@ func (s *server) redrivePolicy(q *core.Queue) (string, bool) {
 		return "", false
 	}
 	b := append([]byte(nil), `{"deadLetterTargetArn":`...)
-	b = appendQuoted(b, bytesOf(s.config.arn(core.DeadLetterName(c.Redelivery.DeadLetterQueue, q.Name))))
+	b = appendQuoted(b, bytesOf(s.config.arn(settings.DeadLetterName(c.Redelivery.DeadLetterQueue, q.Name))))
 	b = append(b, `,"maxReceiveCount":`...)
 	b = strconv.AppendInt(b, int64(c.Redelivery.MaxReceives), 10)
 	return string(append(b, '}')), true
@@ -38,7 +39,7 @@ const (
 
 // setRedrivePolicy parses a policy such as {"deadLetterTargetArn":"...","maxReceiveCount":3} and stores it in cfg.
 // maxReceiveCount may also be a JSON string. An empty value removes the policy.
-func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
+func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) error {
 	if value == "" {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "", 0
 		cfg.Redelivery.ClientTarget = ""
@@ -87,14 +88,14 @@ func unquoted(v jsontext.Value) string {
 //   - The dead-letter queue must exist.
 //   - Both queues must be FIFO, or neither.
 //   - The dead-letter queue's RedriveAllowPolicy must allow the named queue.
-func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value text) error {
+func (req *request) checkDeadLetterQueue(cfg *settings.QueueConfig, name string, value text) error {
 	dlq, err := req.client.Queue(uncancelable(), cfg.Redelivery.DeadLetterQueue)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
 		return invalid(value, attrRedrive, "Dead letter target does not exist.")
 	case err != nil:
 		return err
-	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):
+	case (dlq.Config.Kind == settings.KindFIFO) != (cfg.Kind == settings.KindFIFO):
 		return invalid(value, attrRedrive, "Dead-letter queue must be same type of queue as the source.")
 	}
 	if !allowsDeadLetter(&dlq.Config, req.server.config.arn(name)) {
@@ -106,7 +107,7 @@ func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, val
 
 // allowsDeadLetter reports whether a dead-letter queue's RedriveAllowPolicy accepts the source queue with the given
 // ARN.
-func allowsDeadLetter(deadLetter *core.QueueConfig, source string) bool {
+func allowsDeadLetter(deadLetter *settings.QueueConfig, source string) bool {
 	allow, err := parseRedriveAllow(deadLetter.Attributes[attrRedriveAllow])
 	switch {
 	case err != nil:
@@ -136,7 +137,7 @@ type redriveAllow struct {
 
 // setRedriveAllow validates a RedriveAllowPolicy and stores it in canonical form. If region is not empty, all
 // source queues must be in that region. An empty value removes the policy.
-func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
+func setRedriveAllow(cfg *settings.QueueConfig, value, region string) error {
 	if value == "" {
 		delete(cfg.Attributes, attrRedriveAllow)
 		return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/storage"
 )
@@ -188,7 +189,7 @@ func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 	const backlog, batch = 20_000, 100
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q.fifo", core.DefaultQueueConfig(core.KindFIFO)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q.fifo", settings.DefaultQueueConfig(settings.KindFIFO)); err != nil {
 		t.Fatal(err)
 	}
 	for i := 0; i < backlog; i += batch {
@@ -381,7 +382,7 @@ func TestInFlightLimit(t *testing.T) {
 	const batch = 1000
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	msgs := make([]core.Message, batch)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // maxDelay is the longest DelaySeconds.
@@ -36,7 +37,7 @@ func sendMessage(req *request) error {
 	if len(e.body) == 0 {
 		return missing("MessageBody")
 	}
-	if q.Config.Kind == core.KindFIFO && e.group == nil {
+	if q.Config.Kind == settings.KindFIFO && e.group == nil {
 		return missing("MessageGroupId")
 	}
 	if limit := messageLimit(&q); messageBytes(e) > limit {
@@ -66,7 +67,7 @@ func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
 	w.beginPlain("MessageId")
 	w.b, _ = p.ID.AppendText(w.b) // never fails
 	w.endPlain("MessageId")
-	if q.Config.Kind == core.KindFIFO {
+	if q.Config.Kind == settings.KindFIFO {
 		w.beginPlain("SequenceNumber")
 		w.b = appendSequence(w.b, p.Seq)
 		w.endPlain("SequenceNumber")
@@ -98,7 +99,7 @@ func sendMessageBatch(req *request) error {
 	for i := range req.params.entries {
 		r := result{index: len(req.messages)}
 		if r.digests, err = req.addEntry(&q, i); err != nil {
-			if q.Config.Kind == core.KindFIFO {
+			if q.Config.Kind == settings.KindFIFO {
 				// On a FIFO queue, an invalid entry fails the whole batch. Skipping the entry but storing the later
 				// ones would break the order of the messages.
 				return err
@@ -150,7 +151,7 @@ func (req *request) publishBatch(queue string) (err error) {
 func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	e := &req.params.entries[i]
 	what, empty := "cannot be validated", faultEmptyValue
-	if q.Config.Kind == core.KindFIFO {
+	if q.Config.Kind == settings.KindFIFO {
 		what, empty = "are invalid", faultInvalidParameter
 	}
 	if len(e.body) == 0 {
@@ -168,9 +169,9 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 	for i := range req.params.entries {
 		e := &req.params.entries[i]
 		switch {
-		case q.Config.Kind == core.KindFIFO && e.group == nil:
+		case q.Config.Kind == settings.KindFIFO && e.group == nil:
 			return fail(faultInvalidParameter, textNoGroup)
-		case q.Config.Kind == core.KindFIFO && e.dedupID == nil && !q.Config.ContentDedup:
+		case q.Config.Kind == settings.KindFIFO && e.dedupID == nil && !q.Config.ContentDedup:
 			return fail(faultInvalidParameter, textNoDedupID)
 		}
 		total += messageBytes(e)
@@ -258,7 +259,7 @@ func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
 	if e.delay.n < 0 || e.delay.n > maxDelay {
 		return 0, invalid(e.delay.raw, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
 	}
-	if q.Config.Kind != core.KindFIFO {
+	if q.Config.Kind != settings.KindFIFO {
 		return core.Exactly(time.Duration(e.delay.n) * time.Second), nil
 	}
 	if e.delay.n != 0 {
@@ -272,12 +273,12 @@ func checkGroup(q *core.Queue, e *entry) error {
 		return invalidGroup(e.group, "MessageGroupId")
 	}
 	if e.dedupID == nil {
-		if q.Config.Kind == core.KindFIFO && !q.Config.ContentDedup {
+		if q.Config.Kind == settings.KindFIFO && !q.Config.ContentDedup {
 			return fail(faultInvalidParameter, textNoDedupID)
 		}
 		return nil
 	}
-	if q.Config.Kind != core.KindFIFO {
+	if q.Config.Kind != settings.KindFIFO {
 		return invalid(e.dedupID, "MessageDeduplicationId", textQueueType)
 	}
 	if !validGroup(e.dedupID) {

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -21,7 +22,7 @@ import (
 func newShards(t *testing.T, shards ...int) *routertest.Cluster {
 	t.Helper()
 	policy := configs.Policy{Match: ">", Queue: configs.Queue{Shards: &configs.ShardSet{List: shards}}}
-	policies := must[core.Policies](t)(queuesettings.CompilePolicies([]configs.Policy{policy}, nil, nil))
+	policies := must[settings.Policies](t)(queuesettings.CompilePolicies([]configs.Policy{policy}, nil, nil))
 	return routertest.New(t, 3, func(o *core.Options) { o.Policies = policies })
 }
 

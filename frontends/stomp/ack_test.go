@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -88,7 +89,7 @@ func TestStaleAckIsIgnored(t *testing.T) {
 func TestLargeCumulativeAck(t *testing.T) {
 	address, client := listenAndServe(t)
 	const count = 2500 // more than the 1000 messages that one commit can settle
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", make([]core.Message, count), nil); err != nil {
@@ -116,12 +117,12 @@ func TestLargeCumulativeAck(t *testing.T) {
 // A client prefetches ten messages and repeatedly crashes on the third. Only that message is dead-lettered.
 func TestOnlyPoisonMessageIsDeadLettered(t *testing.T) {
 	address, client := listenAndServe(t)
-	config := core.DefaultQueueConfig(core.KindStandard)
+	config := settings.DefaultQueueConfig(settings.KindStandard)
 	if _, _, err := client.Declare(t.Context(), "dead", config); err != nil {
 		t.Fatal(err)
 	}
 	const receives = 3
-	config.Redelivery = core.Redelivery{MaxReceives: receives, DeadLetterQueue: "dead"}
+	config.Redelivery = settings.Redelivery{MaxReceives: receives, DeadLetterQueue: "dead"}
 	if _, _, err := client.Declare(t.Context(), "q", config); err != nil {
 		t.Fatal(err)
 	}

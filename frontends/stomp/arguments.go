@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	dest "github.com/leasemq/broker/frontends/destination"
 )
 
@@ -83,7 +84,7 @@ func (a *queueArguments) with(name, value string) *queueArguments {
 func (a *queueArguments) set(name, value string) {
 	switch name {
 	case "x-message-ttl":
-		a.retention = max(milliseconds(a.number(name, value)), core.RetentionImmediate)
+		a.retention = max(milliseconds(a.number(name, value)), settings.RetentionImmediate)
 	case "x-max-length":
 		a.messages = a.limit(name, value)
 	case "x-max-length-bytes":
@@ -143,7 +144,7 @@ func (a *queueArguments) limit(name, value string) int64 {
 
 // applyToMemory applies the arguments to cfg, which configures the memory queue of a non-durable topic subscription.
 // The arguments can lower that queue's limits but cannot raise them.
-func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
+func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 	switch {
 	case a == nil:
 		return nil
@@ -163,18 +164,18 @@ func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 		cfg.MaxBytes = min(cfg.MaxBytes, a.bytes)
 	}
 	if a.dropsOldest {
-		cfg.Overflow = core.OverflowDropOldest
+		cfg.Overflow = settings.OverflowDropOldest
 	}
 	return nil
 }
 
 // forQueue returns a function that applies the arguments to a new stored queue.
 func (a *queueArguments) forQueue(client *core.Client) dest.ConfigureFunc {
-	return func(queue string, cfg *core.QueueConfig) error { return a.apply(client, queue, cfg) }
+	return func(queue string, cfg *settings.QueueConfig) error { return a.apply(client, queue, cfg) }
 }
 
 // apply copies the settings that the client requested in headers to a new queue's configuration.
-func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.QueueConfig) error {
+func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.QueueConfig) error {
 	switch {
 	case a == nil:
 		return nil
@@ -182,10 +183,10 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 		return a.bad
 	case a.deadLettered && (a.exchange != "" || !dest.ValidName(a.deadLetterKey) || client.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
 		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
-	case a.priorities && cfg.Kind == core.KindFIFO:
+	case a.priorities && cfg.Kind == settings.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")
 	case a.priorities:
-		cfg.Kind = core.KindPriority
+		cfg.Kind = settings.KindPriority
 	}
 	if a.autoDelete {
 		dest.SetAttribute(cfg, dest.AutoDeleteAttribute, "true")
@@ -201,10 +202,10 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	}
 	if a.messages > 0 || a.bytes > 0 || a.dropsOldest {
 		cfg.MaxMessages, cfg.MaxBytes = cmp.Or(a.messages, cfg.MaxMessages), cmp.Or(a.bytes, cfg.MaxBytes)
-		cfg.Overflow = core.OverflowDropOldest
+		cfg.Overflow = settings.OverflowDropOldest
 	}
 	if a.rejects {
-		cfg.Overflow = core.OverflowReject
+		cfg.Overflow = settings.OverflowReject
 	}
 	if a.deadLettered {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true

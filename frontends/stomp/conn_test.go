@@ -14,6 +14,7 @@ import (
 	gostomp "github.com/go-stomp/stomp/v3"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -162,7 +163,7 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 // very high. Leasing must stop soon after the socket buffers fill.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	body := []byte(strings.Repeat("x", 10_000))
@@ -286,7 +287,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 	}
 	for i := range count {
 		name := strconv.Itoa(i)
-		if _, _, err := client.Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		if _, _, err := client.Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := client.Publish(t.Context(), name, []core.Message{{Body: make([]byte, 1<<20)}}, nil); err != nil {
@@ -326,7 +327,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	defer p.HangUp()
 	_ = p.conn.(*net.TCPConn).SetReadBuffer(16 << 10)
 	client := e.Client(core.Principal{})
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	const count = 32

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -128,7 +129,7 @@ func (c *conn) checkDeduplicates(to destination) *fault {
 		if err := c.ensureQueue(d); err != nil {
 			return coreFault(err, d.text)
 		}
-		if q, err := c.Client.Queue(c.Context(), d.queue); err != nil || q.Config.Kind == core.KindFIFO {
+		if q, err := c.Client.Queue(c.Context(), d.queue); err != nil || q.Config.Kind == settings.KindFIFO {
 			return nil
 		}
 	}
@@ -173,10 +174,10 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 		name = "x-max-length"
 	case a.bytes > 0 && a.bytes != cfg.MaxBytes:
 		name = "x-max-length-bytes"
-	case a.rejects && cfg.Overflow != core.OverflowReject,
-		a.dropsOldest && cfg.Overflow == core.OverflowReject && (cfg.MaxMessages > 0 || cfg.MaxBytes > 0):
+	case a.rejects && cfg.Overflow != settings.OverflowReject,
+		a.dropsOldest && cfg.Overflow == settings.OverflowReject && (cfg.MaxMessages > 0 || cfg.MaxBytes > 0):
 		name = "x-overflow"
-	case a.priorities && cfg.Kind != core.KindPriority:
+	case a.priorities && cfg.Kind != settings.KindPriority:
 		name = "x-max-priority"
 	case a.expires > 0 && a.expires != cfg.IdleExpiry:
 		name = "x-expires"

@@ -9,14 +9,15 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
 		defer w.stop()
-		cfg := core.DefaultQueueConfig(core.KindStandard)
-		cfg.MaxMessageBytes, cfg.MaxMessages, cfg.Overflow = 1024, 10, core.OverflowReject
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
+		cfg.MaxMessageBytes, cfg.MaxMessages, cfg.Overflow = 1024, 10, settings.OverflowReject
 		if _, _, err := w.engine.Client(core.Principal{Broker: true}).Declare(t.Context(), "q", cfg); err != nil {
 			t.Fatal(err)
 		}

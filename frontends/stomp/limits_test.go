@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -116,11 +117,11 @@ func TestHundredsOfSelectors(t *testing.T) {
 // once.
 func TestRejectionStorm(t *testing.T) {
 	address, client := listenAndServe(t)
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	if _, _, err := client.Declare(t.Context(), "dead", cfg); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dead", MaxReceives: 3}
+	cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 3}
 	if _, _, err := client.Declare(t.Context(), "q", cfg); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -150,7 +151,7 @@ func TestAutoDeleteThroughAnotherShard(t *testing.T) {
 
 func TestRefusedSendStopsPipelinedSendsOnAnotherShard(t *testing.T) {
 	p := newShardedPeer(t)
-	cfg := core.DefaultQueueConfig(core.KindFIFO)
+	cfg := settings.DefaultQueueConfig(settings.KindFIFO)
 	cfg.Shards.List, cfg.MaxMessageBytes = []int{2}, 1024
 	_, _, err := p.Client(1).Declare(t.Context(), "q.fifo", cfg)
 	p.want(err, "")

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -111,7 +112,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 		"dsub/~/t/s": {"durable", "true"}, "named": {"x-queue-name", "named", "durable", "true"},
 	} {
 		b := core.Binding{Filter: "t", Origin: core.OriginSTOMP, Options: core.BindingOptions{Data: []byte("fresh")}}
-		if _, _, err := client.DeclareBound(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard), b); err != nil {
+		if _, _, err := client.DeclareBound(t.Context(), queue, settings.DefaultQueueConfig(settings.KindStandard), b); err != nil {
 			t.Fatal(err)
 		}
 		p, err := dialPeer(address)

@@ -23,6 +23,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -271,13 +272,13 @@ func setOption(t *testing.T, p *Plugin, a datadriven.CmdArg) {
 }
 
 func (w *fixture) declare(d *datadriven.TestData) string {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	for _, a := range d.CmdArgs[1:] {
 		switch a.Key {
 		case "fifo":
-			cfg = core.DefaultQueueConfig(core.KindFIFO)
+			cfg = settings.DefaultQueueConfig(settings.KindFIFO)
 		case "priority":
-			cfg.Kind = core.KindPriority
+			cfg.Kind = settings.KindPriority
 		case "dlq":
 			cfg.Redelivery.DeadLetterQueue = a.Vals[0]
 		case "max-receives":

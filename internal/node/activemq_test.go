@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	internal "github.com/leasemq/broker/internal/node"
@@ -235,7 +236,7 @@ func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
 
 func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
-		if _, _, err := n.Client().Declare(t.Context(), "VConsumers.b.orders.>", core.QueueConfig{}); err != nil {
+		if _, _, err := n.Client().Declare(t.Context(), "VConsumers.b.orders.>", settings.QueueConfig{}); err != nil {
 			t.Fatal(err)
 		}
 		c := n.login("app")

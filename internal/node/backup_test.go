@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
@@ -46,7 +47,7 @@ func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
 func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 	t.Parallel()
 	n := run(t, broker.Data(t.TempDir()))
-	if _, _, err := n.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := n.Client().Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	const enough = 500
@@ -237,7 +238,7 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := n.Client()
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {

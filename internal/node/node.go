@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
@@ -222,7 +223,7 @@ func (n *Node) openPlugins() error {
 	return n.plugins.init(plugins.Host{
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
-		NewQueue: func(name string, c *core.QueueConfig) {
+		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
 				// Apply cannot fail here, because checkQueues validated the auto_create_queue settings at startup.

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
@@ -132,7 +133,7 @@ func TestDataSurvivesRestart(t *testing.T) {
 	dir := t.TempDir()
 	first := run(t, broker.Data(dir))
 	client := first.Client()
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {
@@ -190,7 +191,7 @@ func TestRunChecksItsSettings(t *testing.T) {
 
 func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Admin.MetricQueues = 0 }))
-	if _, _, err := node.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := node.Client().Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, body := get(t, "http://"+node.Addr("admin")+"/metrics"); strings.Contains(body, `queue="q"`) {
@@ -312,7 +313,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	dir := t.TempDir()
 	first := run(t, broker.Data(dir))
 	client := first.Client()
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {
@@ -345,7 +346,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 func TestFullLogRefusesProducers(t *testing.T) {
 	node := run(t)
 	client := node.Client()
-	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []error{nil, fmt.Errorf("log is full: %w", core.ErrDiskFull), nil} {

@@ -11,6 +11,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -80,7 +81,7 @@ func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 // every plugin allows it, and a panic counts as a refusal.
 type queuePolicies []*plugin
 
-func (list queuePolicies) SetAttributes(c *core.QueueConfig, attributes map[string]string) error {
+func (list queuePolicies) SetAttributes(c *settings.QueueConfig, attributes map[string]string) error {
 	handled := false
 	for p, policy := range implementing[plugins.QueuePolicy](list) {
 		if err := p.call("SetAttributes", func() error { return policy.SetAttributes(c, attributes) }); err != nil {
@@ -94,7 +95,7 @@ func (list queuePolicies) SetAttributes(c *core.QueueConfig, attributes map[stri
 	return nil
 }
 
-func (list queuePolicies) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
+func (list queuePolicies) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool {
 	for p, policy := range implementing[plugins.QueuePolicy](list) {
 		allowed := false
 		if p.do("AllowDeadLetter", func() { allowed = policy.AllowDeadLetter(dlq, source) }) != nil || !allowed {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -79,7 +80,7 @@ func checkPluginName(name string) error {
 func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
-		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[core.Observer](),
+		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[event.Observer](),
 		reflect.TypeFor[core.Tracer](),
 	}
 	extras := []reflect.Type{

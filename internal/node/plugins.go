@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -154,7 +155,7 @@ func (s *pluginSet) addHooks(o *core.Options) {
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
 		o.Interceptors = append(o.Interceptors, hook)
 	}
-	for _, hook := range implementing[core.Observer](s.enabled) {
+	for _, hook := range implementing[event.Observer](s.enabled) {
 		o.Observers = append(o.Observers, hook)
 	}
 	for _, hook := range implementing[core.Tracer](s.enabled) {

@@ -18,6 +18,8 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
@@ -112,12 +114,12 @@ func (f *fake) Authenticate(_ context.Context, c plugins.Credentials) (core.Prin
 	return core.Principal{Name: c.User}, nil
 }
 
-func (f *fake) SetAttributes(*core.QueueConfig, map[string]string) error {
+func (f *fake) SetAttributes(*settings.QueueConfig, map[string]string) error {
 	f.record("SetAttributes")
 	return nil
 }
 
-func (f *fake) AllowDeadLetter(*core.QueueConfig, string) bool {
+func (f *fake) AllowDeadLetter(*settings.QueueConfig, string) bool {
 	f.record("AllowDeadLetter")
 	return true
 }
@@ -127,7 +129,7 @@ func (f *fake) BeforePublish(context.Context, core.Principal, *core.Target, *cor
 	return nil
 }
 
-func (f *fake) Observe(core.Event)              { f.record("Observe") }
+func (f *fake) Observe(event.Event)             { f.record("Observe") }
 func (f *fake) ReservedQueuePrefixes() []string { return []string{f.Name() + "/"} }
 
 type fakeCollector struct{ f *fake }
@@ -163,7 +165,7 @@ type (
 
 func (noServe) Listeners() []plugins.Listener           { return nil }
 func (wrongSignature) Authenticate(string, string) bool { return false }
-func (*pointerReceiver) Observe(core.Event)             {}
+func (*pointerReceiver) Observe(event.Event)            {}
 func (unstableConfig) Config() any                      { return new(fakeConfig) }
 
 func wantError(t *testing.T, err error, want string) {

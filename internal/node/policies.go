@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -15,7 +16,7 @@ import (
 // destinationPolicies holds the current policies, and passes reloaded policies to the running engine.
 type destinationPolicies struct {
 	mu       sync.Mutex
-	compiled core.Policies
+	compiled settings.Policies
 	listed   []admin.Policy // the policies as the admin API shows them
 	entries  []string       // the policies as text, for the digest that cluster nodes compare
 	engine   *core.Engine   // nil while the node is not serving clients

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
 )
@@ -134,7 +135,7 @@ func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	stomp := stompAs(t, n, "ann", "app").exchange(durableSubscribe, "RECEIPT")
 	wantSetting(t, n, "mqtt/dev", "max_messages", "2 policy t")
 	wantSetting(t, n, "dsub/app/s", "max_messages", "2 policy t")
-	_, err := n.Client().DeclareMemory("memory", core.QueueConfig{Kind: core.KindMemory}, n.Client().NewOwner(), nil)
+	_, err := n.Client().DeclareMemory("memory", settings.QueueConfig{Kind: settings.KindMemory}, n.Client().NewOwner(), nil)
 	noError(t, err)
 	noError(t, n.Client().Bind(t.Context(), core.Binding{Queue: "memory", Filter: "t"}))
 	wantSetting(t, n, "memory", "max_messages", "3 policy t")
@@ -249,7 +250,7 @@ func BenchmarkPolicies(b *testing.B) {
 		defer n.Close()
 		clients[i] = n.Client()
 		forEach(b, queues, func(queue string) error {
-			_, _, err := clients[i].Declare(ctx, queue, core.DefaultQueueConfig(core.KindStandard))
+			_, _, err := clients[i].Declare(ctx, queue, settings.DefaultQueueConfig(settings.KindStandard))
 			return err
 		})
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -50,7 +51,7 @@ func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
 		}
 		var ready, later []configs.Queue
 		for _, q := range queues {
-			targets := append([]string{core.DeadLetterName(q.DeadLetter.Queue, q.Name), q.MoveTo}, q.CopyTo...)
+			targets := append([]string{settings.DeadLetterName(q.DeadLetter.Queue, q.Name), q.MoveTo}, q.CopyTo...)
 			if slices.ContainsFunc(targets, func(name string) bool { return missing[name] }) {
 				later = append(later, q)
 			} else {
@@ -98,7 +99,7 @@ func concurrently(n int, f func(i int) error) error {
 // and selectors.
 func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
-	byName := make(map[string]*core.QueueConfig, len(c.Queues))
+	byName := make(map[string]*settings.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
 		// Clear fifo and priority. Package configs validates these two settings, so their errors would be reported
 		// twice.

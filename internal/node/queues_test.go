@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // logs collects a node's log.
@@ -53,13 +54,13 @@ func withQueues(dir string, l *logs, queues ...configs.Queue) []broker.Option {
 	}
 }
 
-func config(t *testing.T, node *broker.Node, name string) core.QueueConfig {
+func config(t *testing.T, node *broker.Node, name string) settings.QueueConfig {
 	t.Helper()
 	q, err := node.Client().Queue(t.Context(), name)
 	if err != nil {
 		t.Fatalf("queue %s: %v", name, err)
 	}
-	q.Config.Provenance = core.Provenance{} // ignore the origin of each setting, which the policy tests cover
+	q.Config.Provenance = settings.Provenance{} // ignore the origin of each setting, which the policy tests cover
 	return q.Config
 }
 
@@ -81,18 +82,18 @@ func TestConfiguredQueuesAreCreated(t *testing.T) {
 			{Name: "d", Priority: new(true)},
 		}
 	}))
-	c, d := core.DefaultQueueConfig(core.KindStandard), core.DefaultQueueConfig(core.KindPriority)
-	c.DeliveryRecords = core.DeliveryRecordsSync
-	for name, want := range map[string]core.QueueConfig{
+	c, d := settings.DefaultQueueConfig(settings.KindStandard), settings.DefaultQueueConfig(settings.KindPriority)
+	c.DeliveryRecords = settings.DeliveryRecordsSync
+	for name, want := range map[string]settings.QueueConfig{
 		"a.fifo": {
-			Kind: core.KindFIFO, VisibilityTimeout: time.Minute, Delay: 2 * time.Second, ReceiveWait: 3 * time.Second,
-			MaxMessageBytes: 2048, MaxMessages: 5, MaxBytes: 6000, Overflow: core.OverflowDropOldest, DeliveryRecords: core.DeliveryRecordsSync,
-			ContentDedup: true, DedupScope: core.DedupGroup, ExpiredToDLQ: true,
-			Redelivery: core.Redelivery{DeadLetterQueue: "b.fifo", MaxReceives: 7, InitialDelay: time.Second, Multiplier: 2.5, MaxDelay: time.Hour},
+			Kind: settings.KindFIFO, VisibilityTimeout: time.Minute, Delay: 2 * time.Second, ReceiveWait: 3 * time.Second,
+			MaxMessageBytes: 2048, MaxMessages: 5, MaxBytes: 6000, Overflow: settings.OverflowDropOldest, DeliveryRecords: settings.DeliveryRecordsSync,
+			ContentDedup: true, DedupScope: settings.DedupGroup, ExpiredToDLQ: true,
+			Redelivery: settings.Redelivery{DeadLetterQueue: "b.fifo", MaxReceives: 7, InitialDelay: time.Second, Multiplier: 2.5, MaxDelay: time.Hour},
 			Tags:       map[string]string{"k": "v"},
 			Attributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId", "RedriveAllowPolicy": `{"redrivePermission":"denyAll"}`},
 		},
-		"b.fifo": core.DefaultQueueConfig(core.KindFIFO),
+		"b.fifo": settings.DefaultQueueConfig(settings.KindFIFO),
 		"c":      c,
 		"d":      d,
 	} {
@@ -133,7 +134,7 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 	if len(first.lines("queue created")) != 1 {
 		t.Errorf("want one queue creation in the log: %q", first.lines(""))
 	}
-	_, err = node.Client().Configure(t.Context(), "a", func(c *core.QueueConfig) error {
+	_, err = node.Client().Configure(t.Context(), "a", func(c *settings.QueueConfig) error {
 		c.VisibilityTimeout = time.Hour // change a setting that the node's configuration does not specify
 		return nil
 	})
@@ -168,7 +169,7 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 			t.Errorf("the warnings lack %q: %s", want, warned)
 		}
 	}
-	want := core.DefaultQueueConfig(core.KindStandard)
+	want := settings.DefaultQueueConfig(settings.KindStandard)
 	want.Delay, want.VisibilityTimeout, want.Tags = time.Second, time.Hour, map[string]string{"k": "v"}
 	if diff := cmp.Diff(want, config(t, node, "a")); diff != "" {
 		t.Errorf("settings of queue a differ (-want +got):\n%s", diff)
@@ -211,14 +212,14 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 		if _, err := client.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: &name}); err != nil {
 			t.Fatal(err)
 		}
-		want := core.DefaultQueueConfig(core.KindStandard)
+		want := settings.DefaultQueueConfig(settings.KindStandard)
 		if name == "new.fifo" {
 			// The default settings name a standard queue as the dead-letter queue. A FIFO queue cannot use a standard
 			// one, so new.fifo is created without a dead-letter queue.
-			want = core.DefaultQueueConfig(core.KindFIFO)
-			want.DedupScope = core.DedupGroup
+			want = settings.DefaultQueueConfig(settings.KindFIFO)
+			want.DedupScope = settings.DedupGroup
 		} else {
-			want.Redelivery = core.Redelivery{DeadLetterQueue: "dead", MaxReceives: 2}
+			want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 2}
 		}
 		want.VisibilityTimeout, want.Tags = 5*time.Minute, map[string]string{"env": "dev"}
 		if diff := cmp.Diff(want, config(t, node, name)); diff != "" {

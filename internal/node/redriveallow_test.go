@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // dlqAllowing returns the configuration of a dead-letter queue. Its RedriveAllowPolicy allows only the given source
@@ -24,9 +25,9 @@ func dlqAllowing(name string, sources ...string) configs.Queue {
 	return configs.Queue{Name: name, SQSAttributes: map[string]string{"RedriveAllowPolicy": policy}}
 }
 
-func deadLettersTo(name string) core.QueueConfig {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Redelivery = core.Redelivery{DeadLetterQueue: name, MaxReceives: 3}
+func deadLettersTo(name string) settings.QueueConfig {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg.Redelivery = settings.Redelivery{DeadLetterQueue: name, MaxReceives: 3}
 	return cfg
 }
 
@@ -68,7 +69,7 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if _, _, err := c.Declare(t.Context(), "x", deadLettersTo("none")); !errors.Is(err, core.ErrDeadLetterQueue) {
 		t.Errorf("Declare with a forbidden dead-letter queue returned %v, want ErrDeadLetterQueue", err)
 	}
-	toNone := func(cfg *core.QueueConfig) error { *cfg = deadLettersTo("none"); return nil }
+	toNone := func(cfg *settings.QueueConfig) error { *cfg = deadLettersTo("none"); return nil }
 	if _, err := c.Configure(t.Context(), "plain", toNone); !errors.Is(err, core.ErrDeadLetterQueue) {
 		t.Errorf("Configure with a forbidden dead-letter queue returned %v, want ErrDeadLetterQueue", err)
 	}
@@ -82,7 +83,7 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	// Tightening a dead-letter queue's RedriveAllowPolicy must not block updates to its existing source queues. Here,
 	// queue "in" already uses the dead-letter queue "some". Change the policy of "some" to deny all sources, then check
 	// that "in" can still be updated.
-	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
+	if _, err := c.Configure(t.Context(), "some", func(cfg *settings.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil
 	}); err != nil {

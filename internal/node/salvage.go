@@ -13,15 +13,16 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/repair"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/storage"
 )
 
 // SalvageReport describes what Salvage recovered and what it could not read.
 type SalvageReport struct {
-	Queues []core.RepairedQueue `json:"queues"`
-	Damage []string             `json:"damage"` // empty if everything was readable
-	Notes  []string             `json:"notes"`
+	Queues []repair.Queue `json:"queues"`
+	Damage []string       `json:"damage"` // empty if everything was readable
+	Notes  []string       `json:"notes"`
 }
 
 // withStoppedStore locks dir and calls the given function with the paths of the store and the replication log.
@@ -170,6 +171,6 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 	if err := s.Finish(); err != nil {
 		return err
 	}
-	r.Queues, err = core.Repair(s)
+	r.Queues, err = repair.Repair(s)
 	return err
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	internal "github.com/leasemq/broker/internal/node"
 )
 
@@ -45,12 +46,12 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 		n := run(t, broker.Data(dir))
 		c := n.Client()
 		for i, name := range names {
-			kind := core.QueueKind(i % 3)
-			_, _, err := c.DeclareBound(ctx, name, core.DefaultQueueConfig(kind), core.Binding{Filter: "all"})
+			kind := settings.QueueKind(i % 3)
+			_, _, err := c.DeclareBound(ctx, name, settings.DefaultQueueConfig(kind), core.Binding{Filter: "all"})
 			noError(t, err)
 			for j := range 30 {
 				m := next()
-				if kind != core.KindFIFO {
+				if kind != settings.KindFIFO {
 					m[0] = core.Message{Body: m[0].Body, Priority: message.PriorityOf(uint8(j % 3)), Delay: time.Duration(j%2) * time.Millisecond}
 				}
 				_, err := c.Publish(ctx, name, m, nil)
@@ -196,7 +197,7 @@ func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	// nothing but messages.
 	dir := t.TempDir()
 	n := run(t, broker.Data(dir))
-	_, _, err := n.Client().Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))
+	_, _, err := n.Client().Declare(t.Context(), "orders", settings.DefaultQueueConfig(settings.KindStandard))
 	noError(t, err)
 	messages := make([]core.Message, 500)
 	for i := range messages {

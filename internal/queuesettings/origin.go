@@ -5,23 +5,23 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // UnsetKey is a special key in Settings. Its value is a []string of setting names. The queue loses its explicit values
 // for those settings, so that policies and defaults apply again.
 const UnsetKey = "unset"
 
-// field identifies the struct field of core.QueueConfig that holds a setting.
+// field identifies the struct field of settings.QueueConfig that holds a setting.
 type field struct {
 	key   string
 	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields returns the position within core.QueueConfig of each setting that engineFields lists. Unlike
+// locateFields returns the position within settings.QueueConfig of each setting that engineFields lists. Unlike
 // the pointers that engineFields returns, the positions are the same for every queue. locatedFields caches the result.
 func locateFields() (fields []field) {
-	c := new(core.QueueConfig)
+	c := new(settings.QueueConfig)
 	keys := map[uintptr]string{}
 	for key, pointer := range engineFields(c) {
 		if e, ok := pointer.(enum); ok {
@@ -32,7 +32,7 @@ func locateFields() (fields []field) {
 	var walk func(v reflect.Value, index []int)
 	walk = func(v reflect.Value, index []int) {
 		for sf, value := range v.Fields() {
-			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct && sf.Type != reflect.TypeFor[core.ShardSet]() {
+			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct && sf.Type != reflect.TypeFor[settings.ShardSet]() {
 				walk(value, at)
 			} else if key, ok := keys[value.Addr().Pointer()]; ok {
 				fields = append(fields, field{key, at})
@@ -43,13 +43,13 @@ func locateFields() (fields []field) {
 	return fields
 }
 
-func (f field) in(c *core.QueueConfig) reflect.Value {
+func (f field) in(c *settings.QueueConfig) reflect.Value {
 	return reflect.ValueOf(c).Elem().FieldByIndex(f.index)
 }
 
 // isExplicit reports whether the queue has its own value for the setting, which policies must not override. See
-// [core.Provenance] for the rule.
-func (f field) isExplicit(c, defaults *core.QueueConfig) bool {
+// [settings.Provenance] for the rule.
+func (f field) isExplicit(c, defaults *settings.QueueConfig) bool {
 	if slices.Contains(c.Explicit, f.key) {
 		return true
 	}
@@ -63,18 +63,18 @@ func (f field) isExplicit(c, defaults *core.QueueConfig) bool {
 	return a.Len()+b.Len() > 0 && !reflect.DeepEqual(a.Interface(), b.Interface())
 }
 
-func defaultsOf(c *core.QueueConfig) *core.QueueConfig {
+func defaultsOf(c *settings.QueueConfig) *settings.QueueConfig {
 	switch {
 	case c.Defaults != nil:
 		return c.Defaults
-	case c.Kind == core.KindMemory:
+	case c.Kind == settings.KindMemory:
 		return c
 	}
-	return new(core.DefaultQueueConfig(c.Kind))
+	return new(settings.DefaultQueueConfig(c.Kind))
 }
 
 // Origins tells where each of a queue's settings comes from: "explicit", "default" or "policy PATTERN".
-func Origins(c core.QueueConfig) map[string]string {
+func Origins(c settings.QueueConfig) map[string]string {
 	origins, defaults := map[string]string{}, defaultsOf(&c)
 	add := func(key, policy string, explicit bool) {
 		switch {
@@ -89,7 +89,7 @@ func Origins(c core.QueueConfig) map[string]string {
 	for _, f := range locatedFields() {
 		add(f.key, c.InheritedFrom(f.key), f.isExplicit(&c, defaults))
 	}
-	for key, kind := range map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority} {
+	for key, kind := range map[string]settings.QueueKind{"fifo": settings.KindFIFO, "priority": settings.KindPriority} {
 		if c.Kind == kind {
 			add(key, c.KindPolicy, true)
 		} else {
@@ -100,7 +100,7 @@ func Origins(c core.QueueConfig) map[string]string {
 }
 
 // unset restores the default of a setting, or of every setting in a section such as "dead_letter".
-func unset(c *core.QueueConfig, key string) error {
+func unset(c *settings.QueueConfig, key string) error {
 	fields := slices.DeleteFunc(locateFields(), func(f field) bool { return !strings.HasPrefix(f.key+".", key+".") })
 	if len(fields) == 0 {
 		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages", key)

@@ -11,14 +11,15 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 )
 
-// policySet implements core.Policies. It is immutable.
+// policySet implements settings.Policies. It is immutable.
 type policySet struct {
 	list        []*policy
 	deadLetters []string
-	declared    map[string]Settings // settings of the queues declared in the configuration file, by queue name
-	standard    core.QueueConfig    // the defaults of a standard queue, kept here to save an allocation in Apply
+	declared    map[string]Settings  // settings of the queues declared in the configuration file, by queue name
+	standard    settings.QueueConfig // the defaults of a standard queue, kept here to save an allocation in Apply
 	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. So
 	// that one lookup finds every candidate, each entry also includes the policies with shorter prefixes. For example,
 	// the entry for "a.b" lists the policies whose prefix is "a.b", "a" or "", in order.
@@ -29,17 +30,17 @@ type policySet struct {
 type policy struct {
 	configs.Policy
 	pattern match.Pattern
-	fields  []field          // the settings that the policy sets, except fifo and priority
-	values  core.QueueConfig // the policy's value for each setting in policy.fields
+	fields  []field              // the settings that the policy sets, except fifo and priority
+	values  settings.QueueConfig // the policy's value for each setting in policy.fields
 }
 
 // CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
 // error starts with a configuration key, such as "policies[0].match".
-func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttributes AttributeSetter) (core.Policies, error) {
+func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttributes AttributeSetter) (settings.Policies, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
-	set := &policySet{declared: map[string]Settings{}, standard: core.DefaultQueueConfig(core.KindStandard)}
+	set := &policySet{declared: map[string]Settings{}, standard: settings.DefaultQueueConfig(settings.KindStandard)}
 	for _, q := range queues {
 		set.declared[q.Name] = Declared(q)
 	}
@@ -56,7 +57,7 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 		}
 		// p.values holds the policy's values in the form of a queue configuration. Use the configuration of a FIFO
 		// queue, because only that kind of queue accepts every SQS attribute.
-		p := &policy{Policy: declared, pattern: pattern, values: core.DefaultQueueConfig(core.KindFIFO)}
+		p := &policy{Policy: declared, pattern: pattern, values: settings.DefaultQueueConfig(settings.KindFIFO)}
 		declared.FIFO, declared.Priority = nil, nil
 		settings := Declared(declared.Queue)
 		p.fields = slices.DeleteFunc(locateFields(), func(f field) bool { return settings[f.key] == nil })
@@ -92,7 +93,7 @@ func indexByPrefix(list []*policy) map[string][]*policy {
 }
 
 // candidates returns the policies that may match a queue, in order. It looks up the longest indexed prefix of the name.
-func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
+func (s *policySet) candidates(q *settings.PolicyTarget) []*policy {
 	// The byPrefix index works on queue names. An internal queue can also match a policy by its topic filter, so every
 	// policy is a candidate.
 	if q.Internal {
@@ -132,8 +133,8 @@ func (p *policy) checkScope() error {
 
 func (s *policySet) checkDeadLetter(p *policy) error {
 	name := p.DeadLetter.Queue
-	if len(name) > core.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, core.QueuePlaceholder, "", 1), "{}") {
-		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, core.MaxQueueNameBytes, core.QueuePlaceholder)
+	if len(name) > core.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, settings.QueuePlaceholder, "", 1), "{}") {
+		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, core.MaxQueueNameBytes, settings.QueuePlaceholder)
 	}
 	hasQueue, hasLimit := false, false
 	for _, other := range s.list {
@@ -151,9 +152,9 @@ func (p *policy) appliesTo(scopes ...string) bool {
 	return len(p.ApplyTo) == 0 || slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
 }
 
-func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
+func (p *policy) matches(q *settings.PolicyTarget, kind settings.QueueKind) bool {
 	if !q.Internal {
-		return p.pattern.MatchesName(q.Name) && (p.appliesTo("queues") || kind != core.KindFIFO && p.appliesTo("standard"))
+		return p.pattern.MatchesName(q.Name) && (p.appliesTo("queues") || kind != settings.KindFIFO && p.appliesTo("standard"))
 	}
 	// Internal queues have names such as mqtt/laptop, which a general pattern such as "*" would match by accident. Only
 	// two kinds of pattern may therefore match an internal queue by name. The first is the pattern ">". The second is a
@@ -162,7 +163,7 @@ func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	switch {
 	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
 		return false
-	case kind != core.KindMemory:
+	case kind != settings.KindMemory:
 		return p.appliesTo("topics", "durable")
 	case len(q.Filters) > 0:
 		return p.appliesTo("topics", "non-durable")
@@ -170,11 +171,11 @@ func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	return p.appliesTo("temporary")
 }
 
-// DeadLetterQueues implements core.Policies.
+// DeadLetterQueues implements settings.Policies.
 func (s *policySet) DeadLetterQueues() []string { return s.deadLetters }
 
-// ChooseKind implements core.Policies.
-func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
+// ChooseKind implements settings.Policies.
+func (s *policySet) ChooseKind(q settings.PolicyTarget, c *settings.QueueConfig) {
 	// Some queues have a fixed kind that policies must not change:
 	//   - A dead-letter queue may be FIFO only if its source queue is FIFO.
 	//   - A session's internal queue must not become a priority queue, because the session relies on message order.
@@ -182,37 +183,37 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
 	for _, p := range s.candidates(&q) {
 		switch {
-		case c.Kind != core.KindStandard || !p.matches(&q, c.Kind):
+		case c.Kind != settings.KindStandard || !p.matches(&q, c.Kind):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
-			c.Kind, c.KindPolicy, c.DeliveryRecords = core.KindFIFO, p.Match, core.DeliveryRecordsSync
+			c.Kind, c.KindPolicy, c.DeliveryRecords = settings.KindFIFO, p.Match, settings.DeliveryRecordsSync
 			if c.Defaults != nil {
 				c.Defaults = new(*c.Defaults)
 				c.Defaults.DeliveryRecords = c.DeliveryRecords
 			}
 		case !priorityDecided && p.Priority != nil && *p.Priority:
-			c.Kind, c.KindPolicy = core.KindPriority, p.Match
+			c.Kind, c.KindPolicy = settings.KindPriority, p.Match
 		default:
 			fifoDecided, priorityDecided = fifoDecided || p.FIFO != nil, priorityDecided || p.Priority != nil
 		}
 	}
 }
 
-// Apply implements core.Policies.
-func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
+// Apply implements settings.Policies.
+func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 	s.markDeclared(q.Name, c)
 	own := *c
 	defaults := &s.standard
-	if c.Defaults != nil || c.Kind != core.KindStandard {
+	if c.Defaults != nil || c.Kind != settings.KindStandard {
 		defaults = defaultsOf(c)
 	}
-	supplied := core.Provenance{Inherited: make([]core.InheritedSetting, 0, 16)} // preallocated on the stack to avoid a heap allocation
+	supplied := settings.Provenance{Inherited: make([]settings.InheritedSetting, 0, 16)} // preallocated on the stack to avoid a heap allocation
 	for _, p := range s.candidates(&q) {
 		if !p.matches(&q, c.Kind) {
 			continue
 		}
 		for _, f := range p.fields {
 			if supplied.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) && p.supply(f, &q, c) {
-				supplied.Inherited = append(supplied.Inherited, core.InheritedSetting{Key: f.key, Policy: p.Match})
+				supplied.Inherited = append(supplied.Inherited, settings.InheritedSetting{Key: f.key, Policy: p.Match})
 			}
 		}
 	}
@@ -221,7 +222,7 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 	// policies supplied dead-letter settings but one of these two is still missing, undo their changes. Then apply the
 	// policies again, this time ignoring their dead-letter settings.
 	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
-		slices.ContainsFunc(c.Inherited, func(s core.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
+		slices.ContainsFunc(c.Inherited, func(s settings.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
 		s.Apply(q, c)
 	}
@@ -232,7 +233,7 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 //
 // A declared setting is normally marked as explicit when the queue is created. The mark is missing if the setting was
 // added to the file later.
-func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
+func (s *policySet) markDeclared(name string, c *settings.QueueConfig) {
 	if declared := s.declared[name]; len(declared) > 0 {
 		for key, value := range Of(*c) {
 			if reflect.DeepEqual(value, declared[key]) {
@@ -246,13 +247,13 @@ func isDeadLetterKey(key string) bool { return strings.HasPrefix(key, "dead_lett
 
 // supply copies the policy's value for one setting to c. If the setting does not apply to the queue, such as
 // content_dedup on a standard queue, it returns false and leaves c unchanged.
-func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (suits bool) {
-	value, stored := f.in(&p.values), c.Kind != core.KindMemory
+func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConfig) (suits bool) {
+	value, stored := f.in(&p.values), c.Kind != settings.KindMemory
 	switch f.key {
 	case "content_dedup", "dedup_scope":
-		suits = c.Kind == core.KindFIFO
+		suits = c.Kind == settings.KindFIFO
 	case "delivery_records":
-		suits = stored && c.Kind != core.KindFIFO
+		suits = stored && c.Kind != settings.KindFIFO
 	case "delay":
 		suits = stored
 	case "shards":

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 func TestEverySettingHasAnOrigin(t *testing.T) {
-	origins := Origins(core.DefaultQueueConfig(core.KindStandard))
+	origins := Origins(settings.DefaultQueueConfig(settings.KindStandard))
 	for _, f := range configs.QueueFields() {
 		if origins[f.Key] != "default" {
 			t.Errorf("origin of %s = %q, want default", f.Key, origins[f.Key])
@@ -20,13 +20,13 @@ func TestEverySettingHasAnOrigin(t *testing.T) {
 }
 
 func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
-	settings := configs.Queue{Retention: new(time.Hour), VisibilityTimeout: new(time.Minute), CopyTo: []string{"q", "audit"}}
-	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: settings}}, nil, nil)
+	changes := configs.Queue{Retention: new(time.Hour), VisibilityTimeout: new(time.Minute), CopyTo: []string{"q", "audit"}}
+	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: changes}}, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := core.QueueConfig{VisibilityTimeout: 30 * time.Second}
-	policies.Apply(core.PolicyTarget{Name: "q"}, &c)
+	c := settings.QueueConfig{VisibilityTimeout: 30 * time.Second}
+	policies.Apply(settings.PolicyTarget{Name: "q"}, &c)
 	if got, want := fmt.Sprint(c.Retention, c.VisibilityTimeout, c.Routes.CopyTo), "0s 1m0s [audit]"; got != want {
 		t.Errorf("retention, visibility timeout and copy_to = %s, want %s", got, want)
 	}
@@ -43,10 +43,10 @@ func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 	}
 	set := policies.(*policySet)
 	for _, name := range []string{"a", "ab", "abc", "a.", "a/", "a.b", "a.b.c", "a.b.c.d", "a.b/c", "a.b/x.c", "a/x.b", "a//b", "/a/b", "/", "x.b"} {
-		q := &core.PolicyTarget{Name: name}
+		q := &settings.PolicyTarget{Name: name}
 		matching := func(list []*policy) (patterns []string) {
 			for _, p := range list {
-				if p.matches(q, core.KindStandard) {
+				if p.matches(q, settings.KindStandard) {
 					patterns = append(patterns, p.Match)
 				}
 			}
@@ -64,9 +64,9 @@ func TestPolicyForStandardQueuesSkipsFIFOQueues(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for kind, want := range map[core.QueueKind]bool{core.KindStandard: true, core.KindPriority: true, core.KindFIFO: false} {
-		c := core.DefaultQueueConfig(kind)
-		if policies.Apply(core.PolicyTarget{Name: "q"}, &c); (c.Retention == time.Hour) != want {
+	for kind, want := range map[settings.QueueKind]bool{settings.KindStandard: true, settings.KindPriority: true, settings.KindFIFO: false} {
+		c := settings.DefaultQueueConfig(kind)
+		if policies.Apply(settings.PolicyTarget{Name: "q"}, &c); (c.Retention == time.Hour) != want {
 			t.Errorf("a queue of kind %v has the retention %v; the policy should apply: %t", kind, c.Retention, want)
 		}
 	}
@@ -88,9 +88,9 @@ func BenchmarkApply(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	var c core.QueueConfig
+	var c settings.QueueConfig
 	for b.Loop() {
-		c = core.DefaultQueueConfig(core.KindStandard)
-		policies.Apply(core.PolicyTarget{Name: "app50.q12345"}, &c)
+		c = settings.DefaultQueueConfig(settings.KindStandard)
+		policies.Apply(settings.PolicyTarget{Name: "app50.q12345"}, &c)
 	}
 }

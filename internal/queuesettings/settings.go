@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // These functions return the same slices in every call, so callers must not modify the results. Building the slices
@@ -33,9 +34,9 @@ type Settings map[string]any
 // QueueConfig, replacing the existing attributes.
 //
 // Pass a nil AttributeSetter to store attributes without validation.
-type AttributeSetter func(*core.QueueConfig, map[string]string) error
+type AttributeSetter func(*settings.QueueConfig, map[string]string) error
 
-// enum points to a numeric field of core.QueueConfig that users set by name, such as "drop-oldest".
+// enum points to a numeric field of settings.QueueConfig that users set by name, such as "drop-oldest".
 type enum struct {
 	value *uint8
 	names []string // indexed by value
@@ -45,9 +46,9 @@ type enum struct {
 // as "reject" or "drop-oldest", the pointer is wrapped in an enum.
 //
 // The "fifo" and "priority" settings have no entry, because they share one field, c.Kind.
-func engineFields(c *core.QueueConfig) map[string]any {
+func engineFields(c *settings.QueueConfig) map[string]any {
 	overflow := []string{"reject", "drop-oldest"}
-	if c.Kind == core.KindMemory {
+	if c.Kind == settings.KindMemory {
 		overflow = append(overflow, "close")
 	}
 	return map[string]any{
@@ -95,8 +96,8 @@ func Declared(q configs.Queue) Settings {
 }
 
 // Of returns all settings of c.
-func Of(c core.QueueConfig) Settings {
-	s := Settings{"fifo": c.Kind == core.KindFIFO, "priority": c.Kind == core.KindPriority}
+func Of(c settings.QueueConfig) Settings {
+	s := Settings{"fifo": c.Kind == settings.KindFIFO, "priority": c.Kind == settings.KindPriority}
 	for key, field := range engineFields(&c) {
 		switch e, isEnum := field.(enum); {
 		case !isEnum:
@@ -112,8 +113,8 @@ func Of(c core.QueueConfig) Settings {
 
 // NewConfig returns the configuration of a new queue: the defaults for its kind, overridden by s. The name
 // must end in .fifo if and only if the queue is FIFO, because SQS clients rely on that suffix.
-func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.QueueConfig, error) {
-	c := core.DefaultQueueConfig(core.KindStandard)
+func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (settings.QueueConfig, error) {
+	c := settings.DefaultQueueConfig(settings.KindStandard)
 	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
 	case !isFIFO && s["fifo"] == true:
 		return c, invalid("FIFO queue names must end in .fifo")
@@ -122,9 +123,9 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.Qu
 	case isFIFO && s["priority"] == true:
 		return c, invalid("priority cannot be set on a FIFO queue")
 	case isFIFO:
-		c = core.DefaultQueueConfig(core.KindFIFO)
+		c = settings.DefaultQueueConfig(settings.KindFIFO)
 	case s["priority"] == true:
-		c = core.DefaultQueueConfig(core.KindPriority)
+		c = settings.DefaultQueueConfig(settings.KindPriority)
 	}
 	err := s.Apply(&c, setAttributes)
 	return c, err
@@ -134,7 +135,7 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.Qu
 // c may be partly updated.
 //
 // Apply does not check that values are within their limits. The engine does that when it stores c.
-func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) error {
+func (s Settings) Apply(c *settings.QueueConfig, setAttributes AttributeSetter) error {
 	old, fields := *c, engineFields(c)
 	unsetKeys, _ := s[UnsetKey].([]string)
 	for _, key := range unsetKeys {
@@ -174,7 +175,7 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 //
 // Only the settings present in s are compared. Their requested values are read from want, not from s, because want
 // holds the SQS attributes in the same normalized form as have.
-func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
+func (s Settings) Differences(have, want settings.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range queueFields() {
 		if s[f.Key] == nil {

@@ -8,10 +8,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
-// TestEverySettingIsMapped fails if configs.Queue or core.QueueConfig has a setting that the other lacks.
+// TestEverySettingIsMapped fails if configs.Queue or settings.QueueConfig has a setting that the other lacks.
 func TestEverySettingIsMapped(t *testing.T) {
 	samples := map[string]string{
 		"bool": "true", "integer": "3", "number": "1.5", "duration": `"7d"`, "size": `"4GiB"`,
@@ -53,7 +53,7 @@ func TestEverySettingIsMapped(t *testing.T) {
 }
 
 func TestApplyKeepsInternalFields(t *testing.T) {
-	c := core.QueueConfig{InOrder: true}
+	c := settings.QueueConfig{InOrder: true}
 	if err := Of(c).Apply(&c, nil); err != nil || !c.InOrder {
 		t.Errorf("Apply = %v with InOrder %v, want nil and true", err, c.InOrder)
 	}
@@ -85,15 +85,15 @@ func TestShardsPolicyAppliesOnlyToOrdinaryQueues(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		internal bool
-		config   core.QueueConfig
+		config   settings.QueueConfig
 		want     string
 	}{
-		"standard": {false, core.DefaultQueueConfig(core.KindStandard), "policy >"},
-		"explicit": {false, core.QueueConfig{Shards: core.ShardSet{List: []int{2}}}, "explicit"},
-		"internal": {true, core.DefaultQueueConfig(core.KindStandard), "default"},
-		"memory":   {false, core.QueueConfig{Kind: core.KindMemory}, "default"},
+		"standard": {false, settings.DefaultQueueConfig(settings.KindStandard), "policy >"},
+		"explicit": {false, settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}}, "explicit"},
+		"internal": {true, settings.DefaultQueueConfig(settings.KindStandard), "default"},
+		"memory":   {false, settings.QueueConfig{Kind: settings.KindMemory}, "default"},
 	} {
-		policies.Apply(core.PolicyTarget{Name: name, Internal: tt.internal}, &tt.config)
+		policies.Apply(settings.PolicyTarget{Name: name, Internal: tt.internal}, &tt.config)
 		if got := Origins(tt.config)["shards"]; got != tt.want || tt.config.Shards.All != (got == "policy >") {
 			t.Errorf("%s queue: shards = %+v from %q, want from %q", name, tt.config.Shards, got, tt.want)
 		}

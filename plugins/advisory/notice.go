@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 )
 
 const (
@@ -28,8 +29,8 @@ type notice struct {
 }
 
 // noticesFor returns the messages that describe an event.
-func noticesFor(client *core.Client, e *core.Event) []notice {
-	if e.Kind == core.EventConnected || e.Kind == core.EventDisconnected {
+func noticesFor(client *core.Client, e *event.Event) []notice {
+	if e.Kind == event.Connected || e.Kind == event.Disconnected {
 		return connectionNotices(e)
 	}
 	d, public := destinationOf(client, e)
@@ -44,32 +45,32 @@ func noticesFor(client *core.Client, e *core.Event) []notice {
 		return []notice{{name: name, topic: d.topic(level), fields: f}}
 	}
 	switch e.Kind {
-	case core.EventConsumerStarted, core.EventConsumerStopped:
+	case event.ConsumerStarted, event.ConsumerStopped:
 		return consumerNotices(e, d)
-	case core.EventQueueCreated, core.EventQueueDeleted:
-		return []notice{d.notice(e.Kind == core.EventQueueCreated)}
-	case core.EventSlowConsumer:
+	case event.QueueCreated, event.QueueDeleted:
+		return []notice{d.notice(e.Kind == event.QueueCreated)}
+	case event.SlowConsumer:
 		return about("slow-consumer", "SlowConsumer")
-	case core.EventNoConsumer:
+	case event.NoConsumer:
 		return about("no-consumer", "NoConsumer")
-	case core.EventQueueFull:
+	case event.QueueFull:
 		return about("queue-full", "FULL")
-	case core.EventExpired:
+	case event.Expired:
 		return about("expired", "Expired")
-	case core.EventDeadLettered:
+	case event.DeadLettered:
 		return about("dead-letter", "MessageDLQd")
 	}
 	return nil
 }
 
-func peerFields(e *core.Event) fields {
+func peerFields(e *event.Event) fields {
 	p := e.Peer
 	return fields{"connectionId": p.ID, "clientId": p.ClientID, "userName": e.User, "clientIp": p.Remote, "protocol": p.Protocol}
 }
 
-func connectionNotices(e *core.Event) []notice {
+func connectionNotices(e *event.Event) []notice {
 	n := notice{"connection", advisoryPrefix + "Connection", "ConnectionInfo", peerFields(e)}
-	if e.Kind == core.EventDisconnected {
+	if e.Kind == event.Disconnected {
 		n.command = "RemoveInfo"
 	}
 	if e.Peer.Protocol != "mqtt" {
@@ -84,10 +85,10 @@ func connectionNotices(e *core.Event) []notice {
 	}}
 }
 
-func consumerNotices(e *core.Event, d destination) []notice {
+func consumerNotices(e *event.Event, d destination) []notice {
 	n := notice{"consumer", d.topic("Consumer"), "RemoveInfo", peerFields(e)}
 	maps.Copy(n.fields, fields{"consumerId": e.Consumer, "consumerCount": e.Consumers, "orignalDestination": d.uri()})
-	started := e.Kind == core.EventConsumerStarted
+	started := e.Kind == event.ConsumerStarted
 	if started {
 		n.command = "ConsumerInfo"
 	}
@@ -111,7 +112,7 @@ type destination struct {
 //
 // It returns false for other internal destinations and for temporary ones. Their names must stay secret, because any
 // client that knows the name of a reply destination may send to it.
-func destinationOf(client *core.Client, e *core.Event) (d destination, public bool) {
+func destinationOf(client *core.Client, e *event.Event) (d destination, public bool) {
 	if e.Queue != "" && !client.ReservedQueue(e.Queue) {
 		return destination{"Queue", strings.Split(e.Queue, ".")}, true
 	}

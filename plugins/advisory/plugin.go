@@ -18,6 +18,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -39,15 +40,15 @@ type Config struct {
 // kindsByName maps each value of Config.Events to the core events that it needs.
 func kindsByName() map[string][]string {
 	return map[string][]string{
-		"connection":    {core.EventConnected, core.EventDisconnected},
-		"presence":      {core.EventConnected, core.EventDisconnected},
-		"consumer":      {core.EventConsumerStarted, core.EventConsumerStopped},
-		"destination":   {core.EventQueueCreated, core.EventQueueDeleted, core.EventConsumerStarted, core.EventConsumerStopped},
-		"slow-consumer": {core.EventSlowConsumer},
-		"no-consumer":   {core.EventNoConsumer},
-		"queue-full":    {core.EventQueueFull},
-		"expired":       {core.EventExpired},
-		"dead-letter":   {core.EventDeadLettered},
+		"connection":    {event.Connected, event.Disconnected},
+		"presence":      {event.Connected, event.Disconnected},
+		"consumer":      {event.ConsumerStarted, event.ConsumerStopped},
+		"destination":   {event.QueueCreated, event.QueueDeleted, event.ConsumerStarted, event.ConsumerStopped},
+		"slow-consumer": {event.SlowConsumer},
+		"no-consumer":   {event.NoConsumer},
+		"queue-full":    {event.QueueFull},
+		"expired":       {event.Expired},
+		"dead-letter":   {event.DeadLettered},
 	}
 }
 
@@ -67,7 +68,7 @@ type Plugin struct {
 	config             Config
 	host               plugins.Host
 	limits             map[string]*rate.Limiter // by event kind, so that a flood of one kind does not suppress the others
-	pending            chan *core.Event
+	pending            chan *event.Event
 	published, dropped prometheus.Counter
 	warnings           rate.Sometimes
 }
@@ -100,7 +101,7 @@ func (p *Plugin) EventKinds() (kinds []string) {
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
-	p.host, p.pending, p.limits = host, make(chan *core.Event, maxPending), map[string]*rate.Limiter{}
+	p.host, p.pending, p.limits = host, make(chan *event.Event, maxPending), map[string]*rate.Limiter{}
 	for _, kind := range p.EventKinds() {
 		p.limits[kind] = rate.NewLimiter(rate.Limit(p.config.MaxRate), burstSeconds*p.config.MaxRate)
 	}
@@ -109,9 +110,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
 }
 
-// Observe implements [core.Observer]. It only buffers the event, and Run publishes it later. Observe cannot publish
+// Observe implements [event.Observer]. It only buffers the event, and Run publishes it later. Observe cannot publish
 // directly, because it may be called before Run has started.
-func (p *Plugin) Observe(e core.Event) {
+func (p *Plugin) Observe(e event.Event) {
 	if !p.limits[e.Kind].Allow() {
 		p.drop(e.Kind, "advisory.max_rate exceeded")
 		return
@@ -140,7 +141,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	}
 }
 
-func (p *Plugin) publish(client *core.Client, e *core.Event) {
+func (p *Plugin) publish(client *core.Client, e *event.Event) {
 	for _, n := range noticesFor(client, e) {
 		if !slices.Contains(p.config.Events, n.name) {
 			continue

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
 )
@@ -86,7 +87,7 @@ func openEngine(t testing.TB, tracers ...core.Tracer) *core.Client {
 	must(t, err)
 	t.Cleanup(func() { must(t, errors.Join(engine.Close(), db.Close())) })
 	client := engine.Client(core.Principal{Protocol: "mqtt", ClientID: "sensor\xff"})
-	_, _, err = client.Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))
+	_, _, err = client.Declare(t.Context(), "orders", settings.DefaultQueueConfig(settings.KindStandard))
 	must(t, err)
 	return client
 }

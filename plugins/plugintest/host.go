@@ -9,9 +9,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -29,7 +29,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
-		NewQueue:     func(string, *core.QueueConfig) {},
+		NewQueue:     func(string, *settings.QueueConfig) {},
 		Shared:       new(plugins.Shared),
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // EntryAndOwner starts three shards, and returns the engines of the two that are not the home shard. It fits
@@ -19,7 +20,7 @@ func EntryAndOwner(t testing.TB, tune ...func(*core.Options)) (entry, owner *cor
 // Fill declares a queue on the given shards, and sends each body through the next of those shards in turn.
 func (c *Cluster) Fill(queue string, shards []int, bodies ...string) {
 	c.t.Helper()
-	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.Shards.List = shards
 	_, _, err := c.Client(core.HomeShard).Declare(c.t.Context(), queue, cfg)
 	for i, body := range bodies {
