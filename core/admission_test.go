@@ -20,7 +20,7 @@ func TestEveryPublishObeysTheQueueSizeLimit(t *testing.T) {
 	c, ctx := n.as("ann"), t.Context()
 	_, _, err := c.Declare(ctx, "small", settings.QueueConfig{MaxMessageBytes: 10})
 	n.ok(err)
-	_, _, err = n.as("operator").Declare(ctx, "forwards", settings.QueueConfig{Routes: settings.Routes{MoveTo: "small"}})
+	_, _, err = n.as("operator").Declare(ctx, "forwards", settings.QueueConfig{Forwarding: settings.Forwarding{MoveTo: "small"}})
 	n.ok(err)
 	paths := map[string]func(queue string, m core.Message) error{
 		"Publish": func(queue string, m core.Message) error {
@@ -114,7 +114,7 @@ func reservedOperations(ctx context.Context, c *core.Client) map[string]func() e
 		"add by transaction": func() error { return c.Begin().Publish(name, core.Message{}) },
 		"add by binding":     func() error { return c.Bind(ctx, core.Binding{Filter: "#", Queue: name}) },
 		"add by move":        func() error { _, err := c.StartMove(ctx, core.MoveOptions{Source: "q", Destination: name}); return err },
-		"add by forwarding":  configure("q", func(cfg *settings.QueueConfig) { cfg.Routes.CopyTo = []string{name} }),
+		"add by forwarding":  configure("q", func(cfg *settings.QueueConfig) { cfg.Forwarding.CopyTo = []string{name} }),
 		"add as dead letter": configure("q", func(cfg *settings.QueueConfig) {
 			cfg.Redelivery = settings.Redelivery{DeadLetterQueue: name, MaxReceives: 1}
 		}),

@@ -163,10 +163,10 @@ func queueOps(ctx context.Context) []authorizationCase {
 			})
 		}},
 		{"copy elsewhere", "", func(c *core.Client) error {
-			return configure(c, func(cfg *settings.QueueConfig) { cfg.Routes.CopyTo = []string{"other"} })
+			return configure(c, func(cfg *settings.QueueConfig) { cfg.Forwarding.CopyTo = []string{"other"} })
 		}},
 		{"publish elsewhere", "", func(c *core.Client) error {
-			return configure(c, func(cfg *settings.QueueConfig) { cfg.Routes.PublishTopic = "t/{name}" })
+			return configure(c, func(cfg *settings.QueueConfig) { cfg.Forwarding.PublishTopic = "t/{name}" })
 		}},
 		{"move", "owner", func(c *core.Client) error {
 			_, err := c.StartMove(ctx, core.MoveOptions{Source: "q", Destination: "dlq"})

@@ -116,7 +116,7 @@ func (c *Client) checkOwner(v access.Verb, name string) error {
 	return fmt.Errorf("%w: the name is reserved for internal queues", &denial{c.principal.Name, "queue", v, name})
 }
 
-// Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
+// Bindings, forwarding rules and move tasks forward messages on a client's behalf. Setting one up therefore requires the
 // permissions needed to forward by hand: Read on the source and Write on the destination.
 
 // authorizeBind checks that c may bind the queue to the given topic filter. If permission is denied, the caller must
@@ -141,17 +141,17 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	return c.authorize(access.Write, o.Destination)
 }
 
-// authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
+// authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs the Read
 // permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
 // must record that in the audit log.
 func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig) error {
 	targets := func(cfg *settings.QueueConfig) []string {
-		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
+		return append(slices.Clone(cfg.Forwarding.CopyTo), cfg.Forwarding.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
 	}
 	had := targets(from)
 	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })
-	topic := to.Routes.PublishTopic
-	if topic == from.Routes.PublishTopic {
+	topic := to.Forwarding.PublishTopic
+	if topic == from.Forwarding.PublishTopic {
 		topic = ""
 	}
 	if len(fresh) == 0 && topic == "" {
@@ -164,7 +164,7 @@ func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig)
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.CheckTopic(access.Write, to.Routes.TopicFilter())
+		err = c.CheckTopic(access.Write, to.Forwarding.TopicFilter())
 	}
 	return err
 }

@@ -49,7 +49,7 @@ type Target struct {
 }
 
 // An Interceptor inspects each message that a client publishes, after the publish is authorized and before the message
-// is stored. It is not called again when a binding, a route, dead-lettering or a move task passes the message to
+// is stored. It is not called again when a binding, a forwarding rule, dead-lettering or a move task passes the message to
 // another queue. It is never called for messages marked Internal.
 type Interceptor interface {
 	// BeforePublish may edit the message, change the message's target, or reject the message by returning an error. A

@@ -12,7 +12,7 @@ import (
 )
 
 // Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
-// the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
+// the out slice. If the queue has forwarding rules, Publish forwards the messages as they specify. When a rule sends a message
 // to a topic, that message's Published.Seq is zero.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
 	if c.traced() {
@@ -213,8 +213,8 @@ func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error)
 	return a, nil
 }
 
-// NewConsumer returns a consumer with no message groups assigned to it.
-func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
+// NewStickyConsumer returns a consumer with no message groups assigned to it.
+func (c *Client) NewStickyConsumer() *StickyConsumer { return &StickyConsumer{} }
 
 // NewOwner returns an owner for one session.
 func (c *Client) NewOwner() *Owner { return &Owner{} }

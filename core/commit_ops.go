@@ -19,7 +19,7 @@ type queueOps struct {
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	forwarded bool // some pending messages arrived through Routes
+	forwarded bool // some pending messages arrived through Forwarding
 	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
@@ -112,8 +112,8 @@ func checkOps(parts []queueOps) error {
 		}
 	}
 	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.forwarded }) {
-		// Do not route copies of a duplicate send. This must happen before checkSkipped. The copy of the original send
-		// may have filled the route's target queue, and that must not make the duplicate send fail.
+		// Do not forward copies of a duplicate send. This must happen before checkSkipped. The copy of the original send
+		// may have filled the forwarding rule's target queue, and that must not make the duplicate send fail.
 		skipDuplicateCopies(parts)
 	}
 	for i := range parts {
@@ -146,7 +146,7 @@ func (p *queueOps) checkSkipped() error {
 // usable loads the queue. If the queue was deleted, the result depends on the operations:
 //   - A direct publish fails with ErrNoQueue.
 //   - A settlement from Tx.SettleHeld fails with ErrNotHeld.
-//   - Other settlements, and copies from topics or routes, are silently skipped.
+//   - Other settlements, and copies from topics or forwarding rules, are silently skipped.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
@@ -182,14 +182,14 @@ func (p *queueOps) check() error {
 	return nil
 }
 
-// onlyCopies reports whether every pending message came from a topic or route, rather than from a direct publish.
+// onlyCopies reports whether every pending message came from a topic or forwarding rule, rather than from a direct publish.
 func (p *queueOps) onlyCopies() bool {
 	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
 // checkSends checks that the pending messages fit in the queue:
 //   - If messages published directly to the queue do not fit, the publish fails.
-//   - If a copy from a topic or route does not fit, it is marked as skipped. See checkSkipped for the consequences.
+//   - If a copy from a topic or forwarding rule does not fit, it is marked as skipped. See checkSkipped for the consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.Fifo() {

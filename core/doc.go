@@ -24,7 +24,7 @@
 //   - A partition is the part of a queue that one shard stores. A queue's [settings.Placement] lists its partitions.
 //   - A [Definition] holds a queue's settings and placement. The definitions on the home shard are the catalog, which
 //     every other shard copies. The unexported type catalog is unrelated: it holds one engine's loaded queues.
-//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [settings.Routes] setting.
+//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [settings.Forwarding] setting.
 //   - A [claim.Claim] is a name that only one session in the cluster can hold, such as a client ID.
 //
 // # Terms
@@ -46,7 +46,7 @@
 //  1. Engine.loadMu
 //  2. queue.mu; lock several queues in ID order
 //  3. one of loadedQueues.mu, Owner.mu and sequencer.mu
-//  4. moveTable.mu, bindingTable.mu and Consumer.mu
+//  4. moveTable.mu, bindingTable.mu and StickyConsumer.mu
 //  5. meterTable.mu
 //
 // The locks of claim reservations and of package dedup are held while a transaction is submitted, so they come before

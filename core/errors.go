@@ -42,7 +42,7 @@ var (
 	ErrInvalidTopic    = errors.New("topic or filter is not valid")
 	ErrNoBinding       = errors.New("binding does not exist")
 	ErrTooManyBindings = errors.New("queue has too many bindings")
-	ErrRoute           = settings.ErrRoute
+	ErrForward         = settings.ErrForward
 	ErrForbidden       = access.ErrForbidden // see Options.Access
 	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No message
 	// was stored or settled there. A change to a queue's definition may have been recorded, and is then applied when the
@@ -66,7 +66,7 @@ var (
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )
 
-// ErrCopyRefused means that a publish failed because a topic or route tried to copy the message to a full queue. It
+// ErrCopyRefused means that a publish failed because a topic or forwarding rule tried to copy the message to a full queue. It
 // wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 

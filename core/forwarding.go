@@ -8,10 +8,10 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// maxForwardingQueues limits how many queues one message may pass through. Routes to further queues are skipped.
+// maxForwardingQueues limits how many queues one message may pass through. Rules for further queues are skipped.
 const maxForwardingQueues = 64
 
-// forwarder follows the routes for one message.
+// forwarder follows the forwarding rules for one message.
 type forwarder struct {
 	engine  *Engine
 	parts   *queueOpsList
@@ -20,21 +20,21 @@ type forwarder struct {
 	visited []*queue
 }
 
-// forward follows the routes for a message sent to q, adds the resulting operations to the list, and returns
+// forward follows the rules for a message sent to q, adds the resulting operations to the list, and returns
 // the message ID.
 func (e *Engine) forward(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
 	if err := checkMessage(m, q.config()); err != nil {
 		return MessageID{}, fmt.Errorf("queue %q: %w", q.name, err)
 	}
 	f := e.newFanout([]Message{*m}, q.name)
-	r := &forwarder{engine: e, parts: l, fan: f, op: op}
-	return f.msgs[0].ID, r.follow(q, true)
+	fw := &forwarder{engine: e, parts: l, fan: f, op: op}
+	return f.msgs[0].ID, fw.follow(q, true)
 }
 
-// follow applies the routes of q to the message. The main argument is true if the original message is being routed, and
-// false if it is a copy made by a CopyTo route.
-func (r *forwarder) follow(q *queue, main bool) error {
-	r.visited = append(r.visited, q)
+// follow applies the rules of q to the message. The main argument is true if the original message is being forwarded, and
+// false if it is a copy made by a CopyTo rule.
+func (fw *forwarder) follow(q *queue, main bool) error {
+	fw.visited = append(fw.visited, q)
 	cfg := q.config()
 	// A message that q only forwards still counts as a publish to q, so it restarts q's idle period.
 	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 {
@@ -42,95 +42,95 @@ func (r *forwarder) follow(q *queue, main bool) error {
 		q.use.published(q, nil)
 		q.mu.Unlock()
 	}
-	for _, name := range cfg.Routes.CopyTo {
-		to, err := r.next(name, true)
+	for _, name := range cfg.Forwarding.CopyTo {
+		to, err := fw.next(name, true)
 		if err == nil && to != nil {
-			err = r.follow(to, false)
+			err = fw.follow(to, false)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if cfg.Routes.PublishTopic != "" {
-		if shard := r.engine.shard; shard != HomeShard {
+	if cfg.Forwarding.PublishTopic != "" {
+		if shard := fw.engine.shard; shard != HomeShard {
 			return wrongShard(q, shard, HomeShard) // this shard has no bindings, so the message would be lost
 		}
-		return r.publish(&cfg.Routes)
+		return fw.publish(&cfg.Forwarding)
 	}
-	if cfg.Routes.MoveTo != "" {
-		if to, err := r.next(cfg.Routes.MoveTo, false); err != nil || to != nil {
+	if cfg.Forwarding.MoveTo != "" {
+		if to, err := fw.next(cfg.Forwarding.MoveTo, false); err != nil || to != nil {
 			if err == nil {
-				err = r.follow(to, main)
+				err = fw.follow(to, main)
 			}
 			return err
 		}
 	}
-	return r.put(q, cfg, main)
+	return fw.put(q, cfg, main)
 }
 
-// next returns the named queue, which is the destination of a route. It returns nil if the route must be skipped; see
-// Routes for the reasons.
-func (r *forwarder) next(name string, isCopy bool) (*queue, error) {
-	q, err := r.engine.queue(name)
+// next returns the named queue, which is the destination of a rule. It returns nil if the rule must be skipped; see
+// Forwarding for the reasons.
+func (fw *forwarder) next(name string, isCopy bool) (*queue, error) {
+	q, err := fw.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
 		return nil, err
-	case err == nil && slices.Contains(r.visited, q):
+	case err == nil && slices.Contains(fw.visited, q):
 		return nil, nil
-	case err == nil && len(r.visited) < maxForwardingQueues:
+	case err == nil && len(fw.visited) < maxForwardingQueues:
 		if !q.isDeleted() && q.memory == nil {
 			return q, nil
 		}
 	}
-	r.engine.refused[refusedNoQueue].Add(1)
+	fw.engine.refused[refusedNoQueue].Add(1)
 	if isCopy {
-		r.engine.discards.Add(discard.NoQueue, name, 1)
+		fw.engine.discards.Add(discard.NoQueue, name, 1)
 	}
 	return nil, nil
 }
 
-// publish adds a copy of the message for each queue that is bound to the topic in settings.Routes.PublishTopic.
-func (r *forwarder) publish(routes *settings.Routes) error {
-	to, err := routes.ToTopic(&r.fan.msgs[0])
+// publish adds a copy of the message for each queue that is bound to the topic in settings.Forwarding.PublishTopic.
+func (fw *forwarder) publish(rules *settings.Forwarding) error {
+	to, err := rules.ToTopic(&fw.fan.msgs[0])
 	if err != nil {
 		return err
 	}
 	p := TopicPublish{Topic: to.Topic, Messages: []Message{to.Message}, Retain: to.Retain, Unreliable: to.Unreliable}
-	if r.engine.reservedTopic(p.Topic) {
-		return fmt.Errorf("%w: the topic %.100q is reserved", ErrRoute, p.Topic)
+	if fw.engine.reservedTopic(p.Topic) {
+		return fmt.Errorf("%w: the topic %.100q is reserved", ErrForward, p.Topic)
 	}
-	f, err := r.engine.addCopies(r.parts, &p, noOp)
+	f, err := fw.engine.addCopies(fw.parts, &p, noOp)
 	if err == nil && f.retainsNow() {
-		r.parts.retain = append(r.parts.retain, f)
+		fw.parts.retain = append(fw.parts.retain, f)
 	}
 	return err
 }
 
 // noOp is a value of pendingMessage.op, which is normally an index into the results returned to the publisher. It marks
-// a copy made by a route. Such a copy has no result of its own.
+// a copy made by a rule. Such a copy has no result of its own.
 const noOp = -1 << 20
 
 // put adds the message to q.
-func (r *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
-	d := r.fan.copyFor(0, cfg)
-	if err := r.engine.checkGroupShard(q, cfg, d.lane); err != nil {
+func (fw *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
+	d := fw.fan.copyFor(0, cfg)
+	if err := fw.engine.checkGroupShard(q, cfg, d.lane); err != nil {
 		return err
 	}
 	if main {
-		if q != r.visited[0] && d.tooLarge(cfg) {
+		if q != fw.visited[0] && d.tooLarge(cfg) {
 			return fmt.Errorf("queue %q: %w", q.name, ErrTooLarge)
 		}
-		d.copy, d.op = false, r.op
+		d.copy, d.op = false, fw.op
 	} else {
-		d.op, d.sourceOp = noOp, r.op+1
+		d.op, d.sourceOp = noOp, fw.op+1
 	}
-	p := r.parts.of(q)
+	p := fw.parts.of(q)
 	p.pending = append(p.pending, d)
 	p.forwarded = true
-	return r.parts.count(len(d.rec))
+	return fw.parts.count(len(d.rec))
 }
 
-// publishForwarded follows the routes of q and adds msgs to the open commit batch, once for each destination. It returns
+// publishForwarded follows the rules of q and adds msgs to the open commit batch, once for each destination. It returns
 // the commit to wait for. The optional async callback runs when that commit completes.
 func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
@@ -158,14 +158,14 @@ func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async fun
 		}
 	})
 	if err == ErrNoQueue && len(l.parts) > 0 {
-		// A destination queue is being deleted. Return errEvicted, so that the caller retries and follows the routes
+		// A destination queue is being deleted. Return errEvicted, so that the caller retries and follows the rules
 		// again.
 		err = errEvicted
 	}
 	return out, done, err
 }
 
-// skipDuplicateCopies extends deduplication to CopyTo routes. If a FIFO queue discarded a message as a duplicate, the
+// skipDuplicateCopies extends deduplication to CopyTo rules. If a FIFO queue discarded a message as a duplicate, the
 // copies of that message are discarded too.
 func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)

@@ -63,7 +63,7 @@ func (c *workerPool) receive(i int, kind string) {
 	case "poll":
 		o.Max = 10
 	case "push":
-		o.Consumer, o.Owner = c.n.client.NewConsumer(), c.n.client.NewOwner()
+		o.Consumer, o.Owner = c.n.client.NewStickyConsumer(), c.n.client.NewOwner()
 	case "watch":
 		o.Watch = core.NewWatch(func() { called <- struct{}{} })
 		defer o.Watch.Cancel()

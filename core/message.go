@@ -41,7 +41,7 @@ type Delivery struct {
 	State       MessageState
 	Receipt     Receipt
 	Redelivered bool // delivered before, or possibly delivered before a crash
-	// FirstOfGroup is set if this delivery made the receiving Consumer the holder of the message's sticky group.
+	// FirstOfGroup is set if this delivery made the receiving StickyConsumer the holder of the message's sticky group.
 	FirstOfGroup bool
 }
 

@@ -72,7 +72,7 @@ func TestCountersSurviveEvictionAndPurge(t *testing.T) {
 			t.Fatal(err)
 		}
 		want.Published++ // the dead letter entered queue "dead"
-		if got, _ := survey(t, n); got != (core.Totals{Queues: 1, Messages: 1, Arrived: 1, Counters: want}) {
+		if got, _ := survey(t, n); got != (core.Totals{Queues: 1, Messages: 1, Enqueued: 1, Counters: want}) {
 			t.Errorf("after deletion: totals = %+v, want only the dead letter and %+v", got, want)
 		}
 	})
@@ -93,7 +93,7 @@ func TestSurveyIncludesUnloadedQueues(t *testing.T) {
 		for name, a := range queues {
 			got[name] = a.Messages
 		}
-		if want := map[string]int64{"a": 0, "b": 2, "q": 4}; !maps.Equal(got, want) || totals.Messages != 6 || totals.Arrived != 6 {
+		if want := map[string]int64{"a": 0, "b": 2, "q": 4}; !maps.Equal(got, want) || totals.Messages != 6 || totals.Enqueued != 6 {
 			t.Errorf("survey = %v, %+v; want %v", got, totals, want)
 		}
 		if core.IsLoaded(n.engine, "b") {

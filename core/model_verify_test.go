@@ -132,7 +132,7 @@ func (r *modelRun) checkStats() {
 		if err != nil {
 			r.failf("stats of %s: %v", q.name, err)
 		}
-		want := core.QueueStats{OldestAt: st.OldestAt, Arrived: st.Arrived}
+		want := core.QueueStats{OldestAt: st.OldestAt, Enqueued: st.Enqueued}
 		least, loose := int64(0), false
 		for _, m := range q.msgs {
 			switch {

@@ -25,11 +25,11 @@ type pendingMessage struct {
 	lane     Place
 	dedup    dedupKeys
 	hasID    bool // the message has a deduplication ID
-	copy     bool // created by a topic binding or a route
+	copy     bool // created by a topic binding or a forwarding rule
 	skip     skipReason
 	optional bool  // see TopicPublish.SkipFull
 	op       int32 // index of this message's entry in the caller's results; negative if it has none
-	// sourceOp links a copy made by a route to the original message. It is the original's op plus 1, so that 0 can mean
+	// sourceOp links a copy made by a forwarding rule to the original message. It is the original's op plus 1, so that 0 can mean
 	// that the message is not such a copy.
 	sourceOp int32
 	size     int64 // for a copy, the size checked against settings.QueueConfig.MaxMessageBytes
@@ -40,7 +40,7 @@ type pendingMessage struct {
 	sameAs   *pendingMessage // set if the message duplicates another in the same call
 }
 
-// skipReason says why a copy made by a topic or route is not added to its queue.
+// skipReason says why a copy made by a topic or forwarding rule is not added to its queue.
 type skipReason uint8
 
 const (
@@ -94,7 +94,7 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 		if err != nil {
 			return nil, nil, err
 		}
-		if !q.config().Routes.Empty() {
+		if !q.config().Forwarding.Empty() {
 			pending, done, err := e.publishForwarded(c, q, msgs, async)
 			if err != errEvicted {
 				return pending, done, err

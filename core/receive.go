@@ -57,7 +57,7 @@ type ReceiveOptions struct {
 	// ErrOverLimit.
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
-	Consumer *Consumer
+	Consumer *StickyConsumer
 	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while an exclusive
 	// or priority subscriber has precedence. Use it together with Watch.
 	Attachment *Attachment
@@ -473,7 +473,7 @@ func (q *queue) prefetchLocked(l *lanes.Lane) {
 	})
 }
 
-// chooseLocked leases messages for a receive without reading storage. The selector cursor and the Consumer may each be
+// chooseLocked leases messages for a receive without reading storage. The selector cursor and the StickyConsumer may each be
 // nil. It returns:
 //   - the chosen messages
 //   - the messages to dead-letter

@@ -413,16 +413,16 @@ func (r *ranking) wakeFollowers(leader *Attachment) {
 	}
 }
 
-// Consumer identifies a receiver for sticky message groups on a standard queue. Once a Consumer receives a message of a
-// group, no other Consumer gets that group's messages. This rule does not apply to:
+// StickyConsumer identifies a receiver for sticky message groups on a standard queue. Once a StickyConsumer receives a message of a
+// group, no other StickyConsumer gets that group's messages. This rule does not apply to:
 //   - receives with a selector
-//   - receives without a Consumer
+//   - receives without a StickyConsumer
 //   - delayed messages
 //   - queues that have an exclusive or priority subscriber; see AttachOptions
 //
-// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
+// A StickyConsumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
 // is safe to call concurrently.
-type Consumer struct {
+type StickyConsumer struct {
 	mu     sync.Mutex // must be taken after all other engine locks
 	q      *queue     // queue that the consumer last joined
 	closed bool
@@ -434,7 +434,7 @@ type Consumer struct {
 
 // Close makes the consumer's message groups available to other consumers. To keep each group in order, settle the
 // consumer's in-flight messages, or release the Owner that holds them, before calling Close.
-func (c *Consumer) Close() {
+func (c *StickyConsumer) Close() {
 	c.mu.Lock()
 	q := c.q
 	c.q, c.closed = nil, true
@@ -450,7 +450,7 @@ func (c *Consumer) Close() {
 }
 
 // Closed reports whether Close has been called.
-func (c *Consumer) Closed() bool {
+func (c *StickyConsumer) Closed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.closed
@@ -458,7 +458,7 @@ func (c *Consumer) Closed() bool {
 
 // CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
 // The receipt r identifies a delivery from that group.
-func (c *Consumer) CloseGroup(r Receipt) {
+func (c *StickyConsumer) CloseGroup(r Receipt) {
 	if router := c.router.Load(); router != nil {
 		(*router).CloseGroup(c, r)
 	}

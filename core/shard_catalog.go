@@ -339,11 +339,11 @@ func checkBindable(r *record.Queue) error {
 	return nil
 }
 
-// wrongShard refuses a message that a route has led to q on a shard that cannot handle it. Such a route is refused when
+// wrongShard refuses a message that a forwarding rule has led to q on a shard that cannot handle it. Such a rule is refused when
 // it is configured, but can also result from a new shard, a policy or a later change to q. The error makes the Router
 // try the other partitions of the queue that the message was sent to.
 func wrongShard(q *queue, shard, needed int) error {
-	return fmt.Errorf("%w: queue %q can take this message only on shard %d, but a route led to it on shard %d; check the shards of both ends of the route",
+	return fmt.Errorf("%w: queue %q can take this message only on shard %d, but a forwarding rule led to it on shard %d; check the shards of both queues",
 		ErrShardUnavailable, q.name, needed, shard)
 }
 

@@ -38,8 +38,8 @@ type Router interface {
 	DeclareMemory(c *Client, name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error)
 	ReleaseOwner(o *Owner, failed func(MessageKey) bool)
 	CancelWatch(w *Watch)
-	CloseConsumer(k *Consumer)
-	CloseGroup(k *Consumer, r Receipt)
+	CloseConsumer(k *StickyConsumer)
+	CloseGroup(k *StickyConsumer, r Receipt)
 
 	// Subscribers of the partitions on other shards. The engine attaches them to its own queue. Receive must also attach
 	// a subscriber that the router has not seen.

@@ -26,7 +26,7 @@ type QueueStats struct {
 	Delayed  int64
 	OldestAt int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
 	Waiters  int
-	Arrived  uint64 // messages enqueued since creation; not reset by a purge
+	Enqueued uint64 // messages enqueued since creation; not reset by a purge
 }
 
 // Add adds the counters of another partition of the same queue.
@@ -36,7 +36,7 @@ func (s *QueueStats) Add(p QueueStats) {
 	s.Ready += p.Ready
 	s.InFlight += p.InFlight
 	s.Delayed += p.Delayed
-	s.Arrived += p.Arrived
+	s.Enqueued += p.Enqueued
 	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
 	if p.OldestAt != 0 && (s.OldestAt == 0 || p.OldestAt < s.OldestAt) {
 		s.OldestAt = p.OldestAt
@@ -53,7 +53,7 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 		st = QueueStats{
 			Messages: q.journal.state.Messages, Bytes: q.journal.state.Bytes,
 			InFlight: q.leases.Held(), Delayed: delayed,
-			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Arrived: q.journal.state.Ordinal,
+			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.state.Ordinal,
 		}
 		st.Ready = max(st.Messages-st.InFlight-st.Delayed, 0)
 		return nil
@@ -61,11 +61,11 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 	return st, err
 }
 
-// Refused counts, by reason, the messages that a topic or route could not copy to a queue.
+// Refused counts, by reason, the messages that a topic or forwarding rule could not copy to a queue.
 type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded settings.QueueConfig.MaxMessageBytes
-	NoQueue  int64 // the route's destination did not exist
+	NoQueue  int64 // the forwarding rule's destination did not exist
 	// Denied counts the copies withheld because the subscriber may not read the topic. It includes copies that were
 	// already queued and were discarded at delivery time.
 	Denied int64
@@ -80,7 +80,7 @@ const (
 	refusedReasons
 )
 
-// Refused counts the message copies that topics and routes have failed to add to a queue since the engine was opened.
+// Refused counts the message copies that topics and forwarding rules have failed to add to a queue since the engine was opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
@@ -295,7 +295,7 @@ type Activity struct {
 	Name     string
 	ID       QID // see Queue.ID
 	Messages int64
-	Arrived  uint64 // see QueueStats.Arrived
+	Enqueued uint64 // see QueueStats.Arrived
 	// Recent approximates the number of publishes and deliveries in the five minutes before the latest Engine.Survey.
 	// Older operations fade out gradually, so the value of an idle queue reaches 0 after 15 minutes or more.
 	Recent float64
@@ -306,7 +306,7 @@ type Activity struct {
 type Totals struct {
 	Queues   int
 	Messages int64
-	Arrived  uint64
+	Enqueued uint64
 	Counters
 }
 
@@ -314,7 +314,7 @@ type Totals struct {
 func (t *Totals) addQueue(sign int, messages int64, arrived uint64) {
 	t.Queues += sign
 	t.Messages += int64(sign) * messages
-	t.Arrived += uint64(sign) * arrived
+	t.Enqueued += uint64(sign) * arrived
 }
 
 // meter holds the counts of one queue. It stays in memory when the queue is unloaded. The counts are atomic, so that
@@ -359,7 +359,7 @@ func (m *meter) counters() Counters {
 
 func (m *meter) activity(name string) Activity {
 	return Activity{
-		Name: name, ID: m.id, Messages: m.messages.Load(), Arrived: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
+		Name: name, ID: m.id, Messages: m.messages.Load(), Enqueued: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
 	}
 }
 
@@ -568,7 +568,7 @@ func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, erro
 			m.recent = 0
 		}
 		m.surveyed, a.Recent = operations, float64(m.recent)
-		totals.addQueue(1, a.Messages, a.Arrived)
+		totals.addQueue(1, a.Messages, a.Enqueued)
 		visit(a)
 	}
 	return totals, nil

@@ -12,8 +12,8 @@ func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		want := func(when string, want uint64) {
 			t.Helper()
-			if st, err := n.client.Stats(t.Context(), "q"); err != nil || st.Arrived != want {
-				t.Errorf("%s: Arrived = %d (error %v), want %d", when, st.Arrived, err, want)
+			if st, err := n.client.Stats(t.Context(), "q"); err != nil || st.Enqueued != want {
+				t.Errorf("%s: Arrived = %d (error %v), want %d", when, st.Enqueued, err, want)
 			}
 		}
 		want("new", 0)

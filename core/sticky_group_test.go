@@ -27,7 +27,7 @@ type groupFixture struct {
 
 // member pairs a consumer of sticky message groups with the Owner that holds the consumer's leases.
 type member struct {
-	*core.Consumer
+	*core.StickyConsumer
 	owner *core.Owner
 }
 
@@ -50,7 +50,7 @@ func withGroups(t *testing.T, do func(g *groupFixture)) {
 }
 
 func (g *groupFixture) member() *member {
-	return &member{Consumer: g.n.client.NewConsumer(), owner: g.n.client.NewOwner()}
+	return &member{StickyConsumer: g.n.client.NewStickyConsumer(), owner: g.n.client.NewOwner()}
 }
 
 // send publishes one message per body. A body such as "a 1" is sent in message group "a".
@@ -75,7 +75,7 @@ func (g *groupFixture) take(m *member, limit int) []core.Delivery {
 	g.t.Helper()
 	o := core.ReceiveOptions{Max: limit, Visibility: time.Hour}
 	if m != nil {
-		o.Owner, o.Consumer = m.owner, m.Consumer
+		o.Owner, o.Consumer = m.owner, m.StickyConsumer
 	}
 	got, err := g.n.client.Receive(g.t.Context(), "q", o, nil)
 	if err != nil {
@@ -238,7 +238,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 				defer close(done)
 				o := core.ReceiveOptions{Max: 10, Wait: time.Minute, Visibility: time.Hour}
 				if m != nil {
-					o.Owner, o.Consumer = m.owner, m.Consumer
+					o.Owner, o.Consumer = m.owner, m.StickyConsumer
 				}
 				var err error
 				if got, err = g.n.client.Receive(t.Context(), "q", o, nil); err != nil && !errors.Is(err, context.Canceled) {
@@ -298,7 +298,7 @@ func TestReleasedGroupWakesConsumers(t *testing.T) {
 				got := g.take(one, 1)
 				done := make(chan string)
 				go func() {
-					o := core.ReceiveOptions{Max: 10, Wait: time.Minute, Owner: two.owner, Consumer: two.Consumer}
+					o := core.ReceiveOptions{Max: 10, Wait: time.Minute, Owner: two.owner, Consumer: two.StickyConsumer}
 					got, err := g.n.client.Receive(g.t.Context(), "q", o, nil)
 					done <- fmt.Sprint(bodyList(got), err)
 				}()
@@ -364,7 +364,7 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 // consumerPool runs many short-lived consumers on a queue with message groups.
 type consumerPool struct {
 	*groupFixture
-	plain bool // some workers receive without a core.Consumer
+	plain bool // some workers receive without a core.StickyConsumer
 	want  int
 	ctx   context.Context
 	done  context.CancelFunc
@@ -425,7 +425,7 @@ func (c *consumerPool) runProducer(group string, rng *rand.Rand) {
 // runConsumer runs one consumer from creation to close.
 func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 	m := c.member()
-	o := core.ReceiveOptions{Owner: m.owner, Consumer: m.Consumer}
+	o := core.ReceiveOptions{Owner: m.owner, Consumer: m.StickyConsumer}
 	if plain {
 		o.Consumer = nil
 	}

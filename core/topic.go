@@ -147,7 +147,7 @@ func dropFallbacks(targets []target) []target {
 // to add a group or deduplication ID.
 type fanout struct {
 	engine  *Engine
-	publish *TopicPublish // nil if the copies are made by a queue's route, not by a topic
+	publish *TopicPublish // nil if the copies are made by a queue's forwarding rule, not by a topic
 	group   string        // message group to use in a FIFO queue if the message has none
 	msgs    []Message
 	base    []pendingMessage

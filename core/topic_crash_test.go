@@ -67,8 +67,8 @@ func fanQueues() map[string][]string {
 }
 
 // fanRoutes returns the routes of the test's forwarding queues, by queue name. These queues store no messages.
-func fanRoutes() map[string]settings.Routes {
-	return map[string]settings.Routes{
+func fanRoutes() map[string]settings.Forwarding {
+	return map[string]settings.Forwarding{
 		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},
 	}
 }
@@ -79,7 +79,7 @@ func newFanOutDriver(t *testing.T, seed uint64) *fanOutDriver {
 	w.open()
 	for name, filters := range fanQueues() {
 		cfg := settings.DefaultQueueConfig(map[string]settings.QueueKind{"fifo": settings.KindFIFO, "priority": settings.KindPriority}[name])
-		cfg.Routes = fanRoutes()[name]
+		cfg.Forwarding = fanRoutes()[name]
 		if _, _, err := w.client.Declare(t.Context(), name, cfg); err != nil {
 			t.Fatal(err)
 		}

@@ -23,7 +23,7 @@ func TestNewSubscriberSeesConcurrentRetainedPublish(t *testing.T) {
 	defer n.close()
 	ctx, cfg := t.Context(), settings.DefaultQueueConfig(settings.KindStandard)
 	_, _, err := n.client.Declare(ctx, "existing", cfg)
-	cfg.Routes.PublishTopic = "t"
+	cfg.Forwarding.PublishTopic = "t"
 	_, _, routeErr := n.client.Declare(ctx, "routed", cfg)
 	if err := errors.Join(err, routeErr, n.client.Bind(ctx, core.Binding{Filter: "t", Queue: "existing"})); err != nil {
 		t.Fatal(err)

@@ -93,13 +93,13 @@ func (c *call) configure(cfg *settings.QueueConfig) {
 	}
 	cfg.MaxMessageBytes = int64(c.number("max-message", int(cfg.MaxMessageBytes)))
 	if v, ok := c.take("copy-to"); ok {
-		cfg.Routes.CopyTo = strings.FieldsFunc(v, func(r rune) bool { return r == ',' })
+		cfg.Forwarding.CopyTo = strings.FieldsFunc(v, func(r rune) bool { return r == ',' })
 	}
 	if v, ok := c.take("move-to"); ok {
-		cfg.Routes.MoveTo = v
+		cfg.Forwarding.MoveTo = v
 	}
 	if v, ok := c.take("topic"); ok {
-		cfg.Routes.PublishTopic = v
+		cfg.Forwarding.PublishTopic = v
 	}
 }
 

@@ -287,7 +287,7 @@ func (t *Tx) bytes() (n int) {
 
 // parts groups the transaction's operations by queue. Its second result lists the topic publishes that have Retain set.
 //
-// If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
+// If a message is sent to a queue that has forwarding rules, parts also writes the message's ID to the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
 	l := newQueueOpsList(t.client)
@@ -322,7 +322,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			byName[op.queue] = q
 		}
 		cfg := q.config()
-		if op.msg != nil && !cfg.Routes.Empty() {
+		if op.msg != nil && !cfg.Forwarding.Empty() {
 			var err error
 			if out[sends].ID, err = e.forward(&l, q, op.msg, sends); err != nil {
 				return nil, nil, err

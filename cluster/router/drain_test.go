@@ -125,7 +125,7 @@ func TestMessageThatMovesDuringSurveysKeepsShardDraining(t *testing.T) {
 					}
 					_, readErr := f.Shard(1).Engine.Survey(t.Context(), func(a core.Activity) {
 						if a.Name == queue {
-							totals.Messages, totals.Arrived = totals.Messages+a.Messages, totals.Arrived+a.Arrived
+							totals.Messages, totals.Enqueued = totals.Messages+a.Messages, totals.Enqueued+a.Enqueued
 						}
 					})
 					err = errors.Join(err, readErr)
@@ -326,7 +326,7 @@ type topicPolicy struct{}
 func (topicPolicy) ChooseKind(settings.PolicyTarget, *settings.QueueConfig) {}
 func (topicPolicy) DeadLetterQueues() []string                              { return nil }
 func (topicPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
-	cfg.Routes.PublishTopic = "t"
+	cfg.Forwarding.PublishTopic = "t"
 	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "publish_topic", Policy: ">"})
 }
 

@@ -54,7 +54,7 @@ func sentinels() []error {
 		26: core.ErrInvalidTopic,
 		27: core.ErrNoBinding,
 		28: core.ErrTooManyBindings,
-		29: core.ErrRoute,
+		29: core.ErrForward,
 		30: core.ErrForbidden,
 		31: core.ErrQuota,
 		32: core.ErrDeadLetterQueue,

@@ -29,7 +29,7 @@ type inbound struct {
 	clients      map[principal]*core.Client // cached, because a client remembers its permissions
 	selectors    map[string]*selector.Selector
 	owners       map[uint64]*core.Owner
-	consumers    map[uint64]*core.Consumer
+	consumers    map[uint64]*core.StickyConsumer
 	attachments  map[uint64]servedAttachment
 	brokenChains map[uint64]bool
 	claims       map[uint64]*servedClaims
@@ -41,7 +41,7 @@ func newInbound(r *Router, p *link.Peer) *inbound {
 	return &inbound{
 		router: r, shard: r.shard, peer: p, refused: !r.callers.add(p), watches: servedWatches{byID: map[uint64]*servedWatch{}},
 		clients: map[principal]*core.Client{}, selectors: map[string]*selector.Selector{},
-		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.Consumer{}, attachments: map[uint64]servedAttachment{},
+		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.StickyConsumer{}, attachments: map[uint64]servedAttachment{},
 		brokenChains: map[uint64]bool{},
 	}
 }

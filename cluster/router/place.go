@@ -134,7 +134,7 @@ func checkSettings(q, before *core.Queue) error {
 		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set dedup_scope to group "+
 			"(in SQS, DeduplicationScope to messageGroup)",
 			core.ErrCrossShard)
-	case cfg.Routes.PublishTopic != "" && !sendsHome:
+	case cfg.Forwarding.PublishTopic != "" && !sendsHome:
 		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; set shards to [0]", core.ErrCrossShard)
 	case expires(cfg) && (!sendsHome || !p.HomeOnly() && !expires(&before.Config)):
 		return fmt.Errorf("%w: a queue that expires when idle must be on shard 0 only", core.ErrCrossShard)
@@ -145,7 +145,7 @@ func checkSettings(q, before *core.Queue) error {
 // targets returns the queues to which a queue passes messages: its dead-letter queue and its forwarding targets.
 func targets(q *core.Queue) []string {
 	cfg := &q.Config
-	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Routes.MoveTo}, cfg.Routes.CopyTo...)
+	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Forwarding.MoveTo}, cfg.Forwarding.CopyTo...)
 	return slices.DeleteFunc(all, func(name string) bool { return name == "" || name == q.Name })
 }
 

@@ -12,14 +12,14 @@ import (
 )
 
 func movingTo(cfg settings.QueueConfig, queue string) settings.QueueConfig {
-	cfg.Routes.MoveTo = queue
+	cfg.Forwarding.MoveTo = queue
 	return cfg
 }
 
 func TestForwardingToTopicLosesNothingAfterShardIsAdded(t *testing.T) {
 	f := newFixture(t, 1)
 	relay := standard(0)
-	relay.Routes.PublishTopic = "t"
+	relay.Forwarding.PublishTopic = "t"
 	f.declare("relay", relay)
 	f.declare("q", movingTo(standard(), "relay"))
 	f.declare("subscriber", standard(0))

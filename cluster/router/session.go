@@ -30,7 +30,7 @@ type conn struct {
 	sessions    map[*core.Owner]*session
 	holders     map[core.Seq]*session // the session that holds each lease
 	memory      map[string]memoryQueue
-	consumers   map[*core.Consumer]uint64
+	consumers   map[*core.StickyConsumer]uint64
 	subscribers map[*core.Attachment]*linkedSubscriber
 }
 
@@ -52,7 +52,7 @@ func newConn(p *peer) *conn {
 		peer: p, shard: p.shard, leaving: make(chan struct{}, 1),
 		watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
 		sessions: map[*core.Owner]*session{}, holders: map[core.Seq]*session{}, memory: map[string]memoryQueue{},
-		consumers: map[*core.Consumer]uint64{}, subscribers: map[*core.Attachment]*linkedSubscriber{},
+		consumers: map[*core.StickyConsumer]uint64{}, subscribers: map[*core.Attachment]*linkedSubscriber{},
 	}
 }
 
@@ -312,7 +312,7 @@ func (v sessionRouter) CancelWatch(w *core.Watch) {
 }
 
 // CloseConsumer implements core.Router.
-func (v sessionRouter) CloseConsumer(consumer *core.Consumer) {
+func (v sessionRouter) CloseConsumer(consumer *core.StickyConsumer) {
 	v.eachConn(func(k *conn) {
 		if id := k.consumers[consumer]; id != 0 {
 			delete(k.consumers, consumer)
@@ -322,7 +322,7 @@ func (v sessionRouter) CloseConsumer(consumer *core.Consumer) {
 }
 
 // CloseGroup implements core.Router.
-func (v sessionRouter) CloseGroup(consumer *core.Consumer, r core.Receipt) {
+func (v sessionRouter) CloseGroup(consumer *core.StickyConsumer, r core.Receipt) {
 	v.eachConn(func(k *conn) {
 		if id := k.consumers[consumer]; id != 0 && k.shard == int(r.Shard) {
 			closeGroupMethod.notify(k, v.router.broker, closeGroupCall{id, r})
@@ -375,9 +375,9 @@ func (s *inbound) releaseOwner(id uint64, failed []core.Seq) error {
 }
 
 // consumer returns the consumer with the given ID, and creates it if necessary. It returns nil for ID 0.
-func (s *inbound) consumer(c *core.Client, id uint64) *core.Consumer {
+func (s *inbound) consumer(c *core.Client, id uint64) *core.StickyConsumer {
 	if id != 0 && s.consumers[id] == nil {
-		s.consumers[id] = c.NewConsumer()
+		s.consumers[id] = c.NewStickyConsumer()
 	}
 	return s.consumers[id]
 }

@@ -26,7 +26,7 @@ func (f *fixture) connect(via int) *connection {
 }
 
 // take waits for one message and holds it in the session. The consumer may be nil.
-func (c *connection) take(queue string, consumer *core.Consumer) core.Delivery {
+func (c *connection) take(queue string, consumer *core.StickyConsumer) core.Delivery {
 	c.f.t.Helper()
 	o := core.ReceiveOptions{Max: 1, Wait: time.Minute, Owner: c.owner, Consumer: consumer}
 	out, err := c.Receive(c.f.t.Context(), queue, o, nil)
@@ -122,7 +122,7 @@ func TestStickyGroupsWorkOnAnotherShard(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", standard(1))
 	c := f.connect(0)
-	holder, other := c.NewConsumer(), c.NewConsumer()
+	holder, other := c.NewStickyConsumer(), c.NewStickyConsumer()
 	f.must(f.trySend(0, "q", "g", "1"))
 	f.must(c.acknowledge("q", c.take("q", holder)))
 	f.must(f.trySend(0, "q", "g", "2"))

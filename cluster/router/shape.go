@@ -95,7 +95,7 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	switch cfg := route.Config; {
 	case cfg.Kind == settings.KindFIFO && len(route.Sends) > 1:
 		a.what, a.candidates, a.group = "sending a message group to", route.Sends, op.Message.Group
-	case cfg.Kind != settings.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && spreads(route):
+	case cfg.Kind != settings.KindFIFO && cfg.Forwarding.PublishTopic == "" && !expires(cfg) && spreads(route):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
 		}

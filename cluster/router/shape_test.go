@@ -32,7 +32,7 @@ func TestTransactionIsAcceptedBetweenTwoChangesOfPlacement(t *testing.T) {
 	}
 	all := settings.QueueConfig{Shards: settings.ShardSet{All: true}}
 	copying := all
-	copying.Routes.CopyTo = []string{"audit"}
+	copying.Forwarding.CopyTo = []string{"audit"}
 	ack := core.StagedOp{Queue: "in", Settlement: &core.Settlement{Receipt: core.Receipt{Shard: 1}}}
 	send := core.StagedOp{Queue: "in", Message: &core.Message{}}
 	for name, test := range map[string]struct {

@@ -66,7 +66,7 @@ func TestTransactionReceivesOneMessageAndSends(t *testing.T) {
 func TestTransactionIsRefusedByItsShape(t *testing.T) {
 	f := newFixture(t, 3)
 	forwarding := standard(0)
-	forwarding.Routes.PublishTopic = "news"
+	forwarding.Forwarding.PublishTopic = "news"
 	queues := map[string]settings.QueueConfig{
 		"all": standard(), "one": standard(1), "two": standard(2), "pair": standard(1, 2), "fifo": fifo(), "forwarding": forwarding,
 	}
@@ -259,7 +259,7 @@ func (f *fixture) awaitRetirement(retired int, queue string) {
 func TestTransactionKeepsWorkingWhileAShardIsAddedAndDrained(t *testing.T) {
 	f := newFixture(t, 2)
 	copying := standard()
-	copying.Routes.CopyTo = []string{"audit"}
+	copying.Forwarding.CopyTo = []string{"audit"}
 	f.declare("audit", standard())
 	f.declare("in", standard())
 	f.declare("out", copying)

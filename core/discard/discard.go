@@ -18,7 +18,7 @@ const (
 	Rejected                        // a consumer rejected the message, and it was not dead-lettered
 	MaxReceives                     // the message ran out of delivery attempts, and it was not dead-lettered
 	TooLarge                        // a copy exceeded a size limit of its queue or subscriber
-	NoQueue                         // the destination of a route or reply did not exist
+	NoQueue                         // the destination of a forwarding rule or reply did not exist
 	Denied                          // the subscriber may not read the topic
 	Refused                         // a publish failed, and the publisher could not be notified
 	Purged                          // the queue was purged
@@ -60,7 +60,7 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	}
 }
 
-// WarnFull logs a rate-limited warning when a publish to a topic or route fails because a queue is full. No message is
+// WarnFull logs a rate-limited warning when a publish to a topic or forwarding rule fails because a queue is full. No message is
 // discarded in that case. The warning exists to name the full queue, which the publisher may be unable to identify.
 func (c *Counter) WarnFull(queue string) {
 	if c.fullWarnings.Allow() {

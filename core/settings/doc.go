@@ -21,5 +21,5 @@ const DefaultRetention = 4 * 24 * time.Hour
 // Errors of this package.
 var (
 	ErrInvalidConfig = errors.New("queue configuration is not valid")
-	ErrRoute         = errors.New("message cannot be routed") // see Routes.PublishTopic
+	ErrForward       = errors.New("message cannot be routed") // see Forwarding.PublishTopic
 )

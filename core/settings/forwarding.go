@@ -11,22 +11,22 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Route limits.
+// Forwarding limits.
 const (
-	MaxCopyTo            = 16   // entries in Routes.CopyTo
-	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
+	MaxCopyTo            = 16   // entries in Forwarding.CopyTo
+	MaxPublishTopicBytes = 1024 // length of Forwarding.PublishTopic
 )
 
-// Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are
+// Forwarding holds the rules that forward the messages published to a queue, atomically with the publish. A destination's own rules are
 // followed too. Messages that arrive by dead-lettering, a move task or a topic binding are not forwarded.
 //
-// A route is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
-// through that queue. If the skipped route is MoveTo, the message stays in this queue.
+// A rule is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
+// through that queue. If the skipped rule is MoveTo, the message stays in this queue.
 //
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
 // [Client.PublishTopic].
-type Routes struct {
+type Forwarding struct {
 	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
 	// fails if a destination is full and uses OverflowReject.
 	CopyTo []string `json:"copy_to,omitzero"`
@@ -34,20 +34,22 @@ type Routes struct {
 	MoveTo string `json:"move_to,omitzero"`
 	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
 	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
-	// ErrRoute. See also AttributeQoS.
+	// ErrForward. See also AttributeQoS.
 	PublishTopic string `json:"publish_topic,omitzero"`
 }
 
-// Empty reports whether there are no routes.
-func (r *Routes) Empty() bool { return len(r.CopyTo) == 0 && r.MoveTo == "" && r.PublishTopic == "" }
+// Empty reports whether there are no rules.
+func (f *Forwarding) Empty() bool {
+	return len(f.CopyTo) == 0 && f.MoveTo == "" && f.PublishTopic == ""
+}
 
-// Message attributes that control Routes.PublishTopic.
+// Message attributes that control Forwarding.PublishTopic.
 const (
 	AttributeQoS    = message.PropertyQoS    // 0, 1 (default) or 2
 	AttributeRetain = message.PropertyRetain // true, false, 1 or 0
 )
 
-// A TopicMessage is a message on its way to the topic in Routes.PublishTopic.
+// A TopicMessage is a message on its way to the topic in Forwarding.PublishTopic.
 type TopicMessage struct {
 	Topic   string
 	Message message.Message
@@ -55,12 +57,12 @@ type TopicMessage struct {
 	Retain, Unreliable bool
 }
 
-// ToTopic prepares m for the topic r.PublishTopic, whose placeholders it replaces with m's attribute values. Errors wrap
-// ErrRoute.
-func (r *Routes) ToTopic(m *message.Message) (p TopicMessage, err error) {
-	p.Topic, err = expand(r.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
-	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(r.PublishTopic, "$")) {
-		err = fmt.Errorf("%w: %.100q is not a topic", ErrRoute, p.Topic)
+// ToTopic prepares m for the topic f.PublishTopic, whose placeholders it replaces with m's attribute values. Errors wrap
+// ErrForward.
+func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
+	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
+	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")) {
+		err = fmt.Errorf("%w: %.100q is not a topic", ErrForward, p.Topic)
 	}
 	if err != nil {
 		return p, err
@@ -86,7 +88,7 @@ func (r *Routes) ToTopic(m *message.Message) (p TopicMessage, err error) {
 		case a.Name == AttributeRetain && (value == "true" || value == "false"):
 			p.Retain = value == "true"
 		default:
-			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s", ErrRoute, a.Name, a.Value, attributeValues(a.Name))
+			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s", ErrForward, a.Name, a.Value, attributeValues(a.Name))
 		}
 		if value != "false" {
 			out.Attributes = append(slices.Clip(out.Attributes), message.Attribute{Kind: message.AttributeProperty, Name: a.Name, Value: []byte(value)})
@@ -115,7 +117,7 @@ func expand(pattern string, value func(name string) (string, error)) (string, er
 		}
 		name, after, closed := strings.Cut(rest, "}")
 		if !closed || name == "" {
-			return "", fmt.Errorf("%w: topic template %.100q has an empty or unclosed placeholder", ErrRoute, pattern)
+			return "", fmt.Errorf("%w: topic template %.100q has an empty or unclosed placeholder", ErrForward, pattern)
 		}
 		v, err := value(name)
 		if err != nil {
@@ -135,56 +137,56 @@ func attributeLevel(m *message.Message, name string) (string, error) {
 		case a.Kind == message.AttributeSystem || a.Name != name:
 			continue
 		case strings.HasPrefix(a.Type, "Binary") || len(a.Value) == 0 || bytes.ContainsAny(a.Value, "/+#\x00") || !utf8.Valid(a.Value):
-			return "", fmt.Errorf("%w: the attribute %.100q cannot be part of a topic", ErrRoute, name)
+			return "", fmt.Errorf("%w: the attribute %.100q cannot be part of a topic", ErrForward, name)
 		}
 		return string(a.Value), nil
 	}
-	return "", fmt.Errorf("%w: the message has no attribute %.100q, which the topic needs", ErrRoute, name)
+	return "", fmt.Errorf("%w: the message has no attribute %.100q, which the topic needs", ErrForward, name)
 }
 
-// Check validates the routes of the named queue. Errors wrap ErrInvalidConfig.
-func (r *Routes) Check(name string) error {
+// Check validates the rules of the named queue. Errors wrap ErrInvalidConfig.
+func (f *Forwarding) Check(name string) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", ErrInvalidConfig, fmt.Sprintf(format, args...))
 	}
 	switch {
-	case r.Empty():
+	case f.Empty():
 		return nil
-	case len(r.CopyTo) > MaxCopyTo:
-		return bad("too many copy destinations: %d, the maximum is %d", len(r.CopyTo), MaxCopyTo)
-	case r.MoveTo != "" && r.PublishTopic != "":
+	case len(f.CopyTo) > MaxCopyTo:
+		return bad("too many copy destinations: %d, the maximum is %d", len(f.CopyTo), MaxCopyTo)
+	case f.MoveTo != "" && f.PublishTopic != "":
 		return bad("messages are moved to a queue or published to a topic, not both")
-	case len(r.PublishTopic) > MaxPublishTopicBytes:
-		return bad("the topic is %d bytes long, the maximum is %d", len(r.PublishTopic), MaxPublishTopicBytes)
+	case len(f.PublishTopic) > MaxPublishTopicBytes:
+		return bad("the topic is %d bytes long, the maximum is %d", len(f.PublishTopic), MaxPublishTopicBytes)
 	}
-	targets := slices.Clone(r.CopyTo)
-	if r.MoveTo != "" {
-		targets = append(targets, r.MoveTo)
+	targets := slices.Clone(f.CopyTo)
+	if f.MoveTo != "" {
+		targets = append(targets, f.MoveTo)
 	}
 	for i, to := range targets {
 		switch {
 		case to == name:
-			return bad("queue %.100q cannot route to itself", name)
+			return bad("queue %.100q cannot forward to itself", name)
 		case !ValidQueueName(to):
-			return bad("route destination %.100q is not a valid queue name", to)
+			return bad("forwarding destination %.100q is not a valid queue name", to)
 		case slices.Contains(targets[:i], to):
-			return bad("duplicate route to %.100q", to)
+			return bad("duplicate forwarding destination %.100q", to)
 		}
 	}
-	if r.PublishTopic == "" {
+	if f.PublishTopic == "" {
 		return nil
 	}
-	topic, err := expand(r.PublishTopic, func(string) (string, error) { return "x", nil })
+	topic, err := expand(f.PublishTopic, func(string) (string, error) { return "x", nil })
 	if err != nil || match.CheckTopic(topic) != nil {
-		return bad("%.100q is not a valid topic or {attribute} template", r.PublishTopic)
+		return bad("%.100q is not a valid topic or {attribute} template", f.PublishTopic)
 	}
 	return nil
 }
 
-// TopicFilter returns a topic filter that matches every topic that the template r.PublishTopic can produce.
-func (r *Routes) TopicFilter() string {
+// TopicFilter returns a topic filter that matches every topic that the template f.PublishTopic can produce.
+func (f *Forwarding) TopicFilter() string {
 	const any = "\x00"
-	levels, err := expand(r.PublishTopic, func(string) (string, error) { return any, nil })
+	levels, err := expand(f.PublishTopic, func(string) (string, error) { return any, nil })
 	if err != nil {
 		return "#"
 	}

@@ -123,7 +123,7 @@ type QueueConfig struct {
 	DedupScope      DedupScope        `json:"dedup_scope,omitzero"`
 	Redelivery      Redelivery        `json:"redelivery,omitzero"`
 	ExpiredToDLQ    bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
-	Routes          Routes            `json:"routes,omitzero"`
+	Forwarding      Forwarding        `json:"forwarding,omitzero"`
 	Shards          ShardSet          `json:"shards,omitzero"`     // see Queue.Placement for the result
 	Attributes      map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags            map[string]string `json:"tags,omitzero"`
@@ -154,7 +154,7 @@ func (c *QueueConfig) FillDefaults() {
 func (c *QueueConfig) Clone() QueueConfig {
 	d := *c
 	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
-	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // normalizes empty to nil
+	d.Forwarding.CopyTo = append([]string(nil), c.Forwarding.CopyTo...) // normalizes empty to nil
 	return d
 }
 
@@ -207,11 +207,11 @@ func (c *QueueConfig) Validate(name string) error {
 	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
 		return within("redelivery.max_delay", r.MaxDelay, MaxVisibility)
 	}
-	if err := cmp.Or(c.Routes.Check(name), c.Shards.check()); err != nil {
+	if err := cmp.Or(c.Forwarding.Check(name), c.Shards.check()); err != nil {
 		return err
 	}
-	if c.Kind == KindMemory && !c.Routes.Empty() {
-		return fmt.Errorf("%w: a memory queue cannot have routes", ErrInvalidConfig)
+	if c.Kind == KindMemory && !c.Forwarding.Empty() {
+		return fmt.Errorf("%w: a memory queue cannot forward messages", ErrInvalidConfig)
 	}
 	if c.Kind == KindFIFO {
 		c.DeliveryRecords = DeliveryRecordsSync

@@ -153,8 +153,8 @@ func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
 func TestRoutesCannotForgeAdvisories(t *testing.T) {
 	withAdvisories(t, "connection", func(f advisoryFixture) {
 		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
-			f.declare("to "+topic, settings.QueueConfig{Routes: settings.Routes{PublishTopic: topic}})
-			if err := f.send("to " + topic); !errors.Is(err, core.ErrRoute) {
+			f.declare("to "+topic, settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: topic}})
+			if err := f.send("to " + topic); !errors.Is(err, core.ErrForward) {
 				f.Errorf("a send to a queue that forwards to topic %s returned %v, want ErrRoute", topic, err)
 			}
 		}

@@ -294,7 +294,7 @@ func errorTable() []errorMapping {
 		{core.ErrNoMove, http.StatusNotFound, "no_move"},
 		{core.ErrMoveTarget, http.StatusNotFound, "no_move_target"},
 		{core.ErrInvalidTopic, http.StatusBadRequest, "invalid_topic"},
-		{core.ErrRoute, http.StatusBadRequest, "no_route"},
+		{core.ErrForward, http.StatusBadRequest, "no_route"},
 		{core.ErrForbidden, http.StatusForbidden, "forbidden"},
 		{core.ErrNoBinding, http.StatusNotFound, "no_binding"},
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},

@@ -56,7 +56,7 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 // accepts both options, because it may forward the message to a queue that supports them.
 func checkSuitsQueue(m *core.Message, c *settings.QueueConfig) error {
 	switch {
-	case !c.Routes.Empty():
+	case !c.Forwarding.Empty():
 	case m.DedupID != "" && c.Kind != settings.KindFIFO:
 		return fmt.Errorf("%w: dedup_id requires a FIFO queue", core.ErrInvalidArgument)
 	case m.Delay > 0 && (c.Kind == settings.KindFIFO || c.Kind == settings.KindMemory):

@@ -80,14 +80,14 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	largest, all, err := topQueues(r.Context(), a.engine, limit, func(q core.Activity) ranked {
-		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Arrived}
+		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Enqueued}
 	})
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.Queues, Messages: all.Messages, Enqueued: all.Arrived}
+	out := Overview{Queues: all.Queues, Messages: all.Messages, Enqueued: all.Enqueued}
 	for _, q := range largest {
-		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Arrived}})
+		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
 	if isRepeated(r) {
 		return http.StatusOK, out, nil // the asking shard needs only the totals and the ranking

@@ -304,7 +304,7 @@ func apiStats(r core.QueueReport) Stats {
 	s, c := r.Stats, r.Counters
 	return Stats{
 		Messages: s.Messages, Ready: s.Ready, InFlight: s.InFlight, Delayed: s.Delayed,
-		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Arrived,
+		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
 		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
 	}

@@ -120,7 +120,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	if s.Type != NonDurableSubscription && !o.Browse && !o.Implicit {
 		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
 		if s.Options.Selector == nil && c.server.options.Settings.StickyGroups && !from.Temporary {
-			s.Options.Sticky = c.client.NewConsumer()
+			s.Options.Sticky = c.client.NewStickyConsumer()
 		}
 	}
 	c.mu.Lock()

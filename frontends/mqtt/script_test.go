@@ -327,7 +327,7 @@ func (w *testNode) core(what string, words []string) error {
 			case "bound":
 				filter = value
 			default:
-				cfg.Routes.PublishTopic = word
+				cfg.Forwarding.PublishTopic = word
 			}
 		}
 		_, _, err := w.client.Declare(ctx, words[0], cfg)
@@ -360,7 +360,7 @@ func (w *testNode) core(what string, words []string) error {
 			return err
 		}
 		_, err := w.client.Publish(ctx, words[0], []core.Message{m}, nil)
-		if refused && errors.Is(err, core.ErrRoute) {
+		if refused && errors.Is(err, core.ErrForward) {
 			err = nil
 		} else if refused {
 			err = fmt.Errorf("got %v, want ErrRoute", err)

@@ -66,7 +66,7 @@ func (s *server) exceptionOf(err error) wire.Exception {
 		class = classResourceAllocation
 	case errors.Is(err, core.ErrMissingGroup):
 		return wire.Exception{Class: classMessageFormat, Message: "a FIFO queue needs JMSXGroupID on every message"}
-	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrRoute, core.ErrInvalidArgument):
+	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrForward, core.ErrInvalidArgument):
 		class = classMessageFormat
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
 		jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):

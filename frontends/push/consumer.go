@@ -53,7 +53,7 @@ type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
 	// Sticky, if set, enables sticky message groups: once this consumer has received a message of a group, the queue
 	// sends the group's later messages to it too. The caller is responsible for calling Sticky.Close.
-	Sticky *core.Consumer
+	Sticky *core.StickyConsumer
 
 	// Ranked, Exclusive and Priority have the same meaning as in [core.AttachOptions]. A ranked consumer keeps its place
 	// among the queue's consumers until [Consumer.Unrank] is called.

@@ -254,7 +254,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrNoMove, fault: faultNotFound, message: "Task does not exist."},
 		{err: core.ErrMoveTarget, fault: faultNotFound, message: "The resource that you specified for the DestinationArn parameter doesn't exist."},
 		{err: core.ErrDeadLetterQueue, fault: faultInvalidParameter},
-		{err: core.ErrRoute, fault: faultInvalidAttributeValue},
+		{err: core.ErrForward, fault: faultInvalidAttributeValue},
 		{err: core.ErrRejected, fault: faultInvalidParameter},
 		// SQS has no dedicated errors for topics and bindings.
 		{err: core.ErrInvalidTopic, fault: faultInvalidParameter},

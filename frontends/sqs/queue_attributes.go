@@ -37,7 +37,7 @@ const (
 	attrThroughput        = "FifoThroughputLimit"
 	attrRedriveAllow      = "RedriveAllowPolicy"
 	attrManagedEncryption = "SqsManagedSseEnabled"
-	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see settings.Routes.PublishTopic
+	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see settings.Forwarding.PublishTopic
 )
 
 // attributeList returns the names of all queue attributes. AWS's come first, in the order of its API reference,
@@ -91,7 +91,7 @@ func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (
 	case attrRedrive:
 		return s.redrivePolicy(q)
 	case attrPublishTopic:
-		return c.Routes.PublishTopic, c.Routes.PublishTopic != ""
+		return c.Forwarding.PublishTopic, c.Forwarding.PublishTopic != ""
 	}
 	if isCount(name) && stats != nil {
 		return count(stats, name), true
@@ -277,7 +277,7 @@ func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, 
 		if !validText(bytesOf(value)) {
 			return invalidAttribute(name)
 		}
-		cfg.Routes.PublishTopic = value // validated by the core
+		cfg.Forwarding.PublishTopic = value // validated by the core
 		return nil
 	}
 	return setStoredAttribute(cfg, name, value)

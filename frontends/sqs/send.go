@@ -239,7 +239,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Delay:      delay,
 		Origin:     core.OriginSQS,
 	}
-	if r := &q.Config.Routes; r.PublishTopic != "" {
+	if r := &q.Config.Forwarding; r.PublishTopic != "" {
 		// This queue forwards messages to a topic, and the topic's name can depend on each message's attributes.
 		// Validate the topic name now, so that an invalid name fails only this entry. If Publish found the problem
 		// later, the whole batch would fail.

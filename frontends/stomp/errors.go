@@ -81,7 +81,7 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Invalid destination", "the queue name is not valid"
 	case errors.Is(err, core.ErrInvalidTopic):
 		message, detail = "Invalid destination", "the topic name is not valid"
-	case errors.Is(err, core.ErrRoute):
+	case errors.Is(err, core.ErrForward):
 		message, detail = "Missing header", "the queue forwards to a topic, and a required routing header is missing or invalid"
 	case errors.Is(err, core.ErrTooManyBindings):
 		message, detail = "Too many subscriptions", "the queue is bound to too many filters"

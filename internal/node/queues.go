@@ -108,7 +108,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
 		}
-		if err := cfg.Routes.Check(q.Name); err != nil {
+		if err := cfg.Forwarding.Check(q.Name); err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s: %w", q.Name, err))
 		}
 		byName[q.Name] = &cfg
@@ -126,7 +126,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
 		}
-		if err := cfg.Routes.Check(template.Name); err != nil {
+		if err := cfg.Forwarding.Check(template.Name); err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue: %w", err))
 		}
 	}

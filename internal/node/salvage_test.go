@@ -117,7 +117,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 			noError(t, errors.Join(append(errs, err)...))
 			left -= int64(len(got))
 		}
-		if st, err := c.Stats(ctx, q.Name); err != nil || st != (core.QueueStats{Arrived: st.Arrived}) {
+		if st, err := c.Stats(ctx, q.Name); err != nil || st != (core.QueueStats{Enqueued: st.Enqueued}) {
 			t.Errorf("queue %s after draining: %+v, %v; want an empty queue", q.Name, st, err)
 		}
 		total += q.Messages

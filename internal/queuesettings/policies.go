@@ -62,7 +62,7 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 		settings := Declared(declared.Queue)
 		p.fields = slices.DeleteFunc(locateFields(), func(f field) bool { return settings[f.key] == nil })
 		check(i, ".sqs_attributes", settings.Apply(&p.values, setAttributes))
-		check(i, "", p.values.Routes.Check(""))
+		check(i, "", p.values.Forwarding.Check(""))
 		check(i, ".apply_to", p.checkScope())
 		set.list = append(set.list, p)
 		if name := p.DeadLetter.Queue; name != "" && !slices.Contains(set.deadLetters, name) {
@@ -262,11 +262,11 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 		// A value of zero means no limit. A memory queue must have a limit, so zero applies only to stored queues.
 		suits = stored || !value.IsZero()
 	case "copy_to", "move_to", "publish_topic":
-		before := c.Routes
+		before := c.Forwarding
 		f.in(c).Set(value)
-		c.Routes.CopyTo = slices.DeleteFunc(slices.Clone(c.Routes.CopyTo), func(to string) bool { return to == q.Name })
-		if suits = !q.Internal && c.Routes.Check(q.Name) == nil; !suits {
-			c.Routes = before
+		c.Forwarding.CopyTo = slices.DeleteFunc(slices.Clone(c.Forwarding.CopyTo), func(to string) bool { return to == q.Name })
+		if suits = !q.Internal && c.Forwarding.Check(q.Name) == nil; !suits {
+			c.Forwarding = before
 		}
 		return suits
 	case "sqs_attributes": // frontends keep their own data in this map, so merge instead of replacing it

@@ -27,7 +27,7 @@ func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	}
 	c := settings.QueueConfig{VisibilityTimeout: 30 * time.Second}
 	policies.Apply(settings.PolicyTarget{Name: "q"}, &c)
-	if got, want := fmt.Sprint(c.Retention, c.VisibilityTimeout, c.Routes.CopyTo), "0s 1m0s [audit]"; got != want {
+	if got, want := fmt.Sprint(c.Retention, c.VisibilityTimeout, c.Forwarding.CopyTo), "0s 1m0s [audit]"; got != want {
 		t.Errorf("retention, visibility timeout and copy_to = %s, want %s", got, want)
 	}
 }

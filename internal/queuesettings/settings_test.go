@@ -43,7 +43,7 @@ func TestEverySettingIsMapped(t *testing.T) {
 	c.Redelivery.ClientTarget = "x"                      // set by frontends
 	c.ForDeadLetters = true                              // set by the engine
 	c.DiscardIdle, c.OrphanExpiry, c.Charge = true, 1, 1 // set by frontends
-	for _, part := range []any{c, c.Redelivery, c.Routes} {
+	for _, part := range []any{c, c.Redelivery, c.Forwarding} {
 		for field, value := range reflect.ValueOf(part).Fields() {
 			if value.IsZero() && field.Name != "InOrder" { // only MQTT sessions set InOrder
 				t.Errorf("no setting maps to %T.%s", part, field.Name)
