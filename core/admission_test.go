@@ -123,13 +123,13 @@ func reservedOperations(ctx context.Context, c *core.Client) map[string]func() e
 			_, err := c.DeclareMemory("session/memory", settings.QueueConfig{Kind: settings.KindMemory}, c.NewOwner(), nil)
 			return err
 		},
-		"add a user": func() error { return c.ResumeBindings(ctx, name) },
-		"configure":  configure(name, func(*settings.QueueConfig) {}),
-		"receive":    func() error { _, err := c.Receive(ctx, name, core.ReceiveOptions{}, nil); return err },
-		"peek":       func() error { _, _, err := c.Peek(ctx, name, core.PeekPos{}, 1); return err },
-		"settle":     func() error { _, err := c.Settle(ctx, name, nil, nil); return err },
-		"purge":      func() error { return c.Purge(ctx, name) },
-		"remove":     func() error { return c.Delete(ctx, name) },
+		"add a user":  func() error { return c.ResumeBindings(ctx, name) },
+		"configure":   configure(name, func(*settings.QueueConfig) {}),
+		"receive":     func() error { _, err := c.Receive(ctx, name, core.ReceiveOptions{}, nil); return err },
+		"peek":        func() error { _, _, err := c.Peek(ctx, name, core.PeekPos{}, 1); return err },
+		"settle":      func() error { _, err := c.Settle(ctx, name, nil, nil); return err },
+		"purge":       func() error { return c.Purge(ctx, name) },
+		"then delete": func() error { return c.Delete(ctx, name) },
 	}
 }
 

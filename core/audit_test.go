@@ -108,7 +108,7 @@ func (q *queue) audit() (errs []error) {
 				check(slices.Contains(q.lanes.Due.Returned, s), "lease %d is missing from the returned heap", s)
 			}
 		}
-		if q.lanes.Fifo() && le.Lane != nil && (le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden) {
+		if q.lanes.FIFO() && le.Lane != nil && (le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden) {
 			blocking[le.Lane] = append(blocking[le.Lane], s)
 		}
 	}
@@ -245,7 +245,7 @@ func (q *queue) auditSelectors() (errs []error) {
 		for l, cl := range v.Lanes {
 			check(q.lanes.Get(l.Place) == l, "%q references an unknown lane", text)
 			check(!cl.Paging && cl.Lane == l, "%q: lane %v is being paged", text, l.Place)
-			check(cl.InRing || !cl.Behind && (q.lanes.Fifo() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the ring", text, l.Place)
+			check(cl.InRing || !cl.Behind && (q.lanes.FIFO() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the ring", text, l.Place)
 		}
 		for s, i := range q.leases.BySeq.Each() {
 			le := &q.leases.Slab[i]
@@ -253,7 +253,7 @@ func (q *queue) auditSelectors() (errs []error) {
 			if le.Lane == nil {
 				cl = v.Due
 			}
-			if q.lanes.Fifo() || le.Status != lanes.LeaseReturned || !slices.Contains(q.dispatch.Selectors.Matches[s], v) {
+			if q.lanes.FIFO() || le.Status != lanes.LeaseReturned || !slices.Contains(q.dispatch.Selectors.Matches[s], v) {
 				continue
 			}
 			check(cl != nil && (slices.Contains(cl.Ready, lanes.PositionOf(le)) || slices.Contains(cl.Poison, lanes.PositionOf(le))), "%q: returned message %d is not listed as ready", text, s)

@@ -425,7 +425,7 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 	if _, err := n.client.PublishTopic(t.Context(), core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: msgs}, nil); err != nil {
 		t.Fatal(err)
 	}
-	got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 10}, nil)
+	got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 10, Visibility: core.Immediately}, nil)
 	if err != nil || len(got) != len(msgs) {
 		t.Fatalf("q0 delivered %d messages, %v; want all published messages", len(got), err)
 	}

@@ -9,28 +9,28 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// Declare and Configure accept tags and attributes of exactly MaxConfigBytes and reject one byte more.
+// Declare and Configure accept tags and attributes of exactly settings.MaxConfigBytes and reject one byte more.
 func TestConfigurationsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		cfg := settings.DefaultQueueConfig(settings.KindStandard)
 		cfg.Tags = map[string]string{"t": ""}
-		cfg.Attributes = map[string]string{"a": strings.Repeat("x", core.MaxConfigBytes-2)}
+		cfg.Attributes = map[string]string{"a": strings.Repeat("x", settings.MaxConfigBytes-2)}
 		if _, _, err := n.client.Declare(t.Context(), "r", cfg); err != nil {
-			t.Errorf("Declare with a queue configuration of exactly the maximum size (%d bytes) failed: %v", core.MaxConfigBytes, err)
+			t.Errorf("Declare with a queue configuration of exactly the maximum size (%d bytes) failed: %v", settings.MaxConfigBytes, err)
 		}
 		_, err := n.client.Configure(t.Context(), "r", func(c *settings.QueueConfig) error { c.Tags["t"] = "y"; return nil })
 		if !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("Configure with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
+			t.Errorf("Configure with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", settings.MaxConfigBytes+1, err)
 		}
 		if q, err := n.client.Queue(t.Context(), "r"); err != nil || q.Config.Tags["t"] != "" {
 			t.Errorf("after a rejected Configure, the tag is %q (error %v), want it unset", q.Config.Tags["t"], err)
 		}
 		cfg.Tags = map[string]string{"tt": ""}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("Declare with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
+			t.Errorf("Declare with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", settings.MaxConfigBytes+1, err)
 		}
 		cfg = settings.DefaultQueueConfig(settings.KindStandard)
-		cfg.Redelivery = settings.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
+		cfg.Redelivery = settings.Redelivery{DeadLetterQueue: strings.Repeat("d", settings.MaxQueueNameBytes+1), MaxReceives: 1}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
 			t.Errorf("declare with an overlong dead-letter queue name: %v, want ErrInvalidConfig", err)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
@@ -105,7 +106,7 @@ func (c *Client) PublishEach(ctx context.Context, name string, msgs []Message, o
 // available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
 // messages.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.Max = cmp.Or(o.Max, 1); o.Max < 1 || o.Visibility > MaxVisibility {
+	if o.Max = cmp.Or(o.Max, 1); o.Max < 1 || o.Visibility > settings.MaxVisibility {
 		return out, ErrInvalidArgument
 	}
 	if err := c.authorize(access.Read, name); err != nil {
@@ -181,7 +182,7 @@ func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int
 	return c.engine.peek(name, after, limit)
 }
 
-// AppendHandle encodes a receipt as text and appends it to dst. The text is ReceiptHandleBytes long, or three
+// AppendHandle encodes a receipt as text and appends it to dst. The text is message.ReceiptHandleBytes long, or three
 // bytes longer for a shard other than HomeShard.
 func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	if router := c.engine.currentRouter(); router != nil && int(r.Shard) != c.engine.shard {

@@ -192,7 +192,7 @@ func (p *queueOps) onlyCopies() bool {
 //   - If a copy from a topic or forwarding rule does not fit, it is marked as skipped. See checkSkipped for the consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
-	if q.lanes.Fifo() {
+	if q.lanes.FIFO() {
 		if _, _, _, err := q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
 			return err
 		}

@@ -139,7 +139,7 @@ func (q *queue) keepLocked(i int32) bool {
 	} else if q.leases.Hidden < MaxInFlight && q.config().ExpiredToDLQ {
 		q.leases.Hold(le, lanes.LeaseHidden)
 		q.leases.Schedule(i, now+deadLetterRetry.Milliseconds())
-		if q.lanes.Fifo() {
+		if q.lanes.FIFO() {
 			le.Lane.Unblock(le.Seq)
 			q.dispatch.Schedule(le.Lane)
 		}
@@ -194,7 +194,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 	if cause != "" {
 		s.SetFailureCause(cause)
 	}
-	if dlq.lanes.Fifo() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {
+	if dlq.lanes.FIFO() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {
 		s.EnqueuedAt = now
 	}
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
@@ -219,7 +219,7 @@ func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, del
 			d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(string(s.Group))}
 		}
 	}
-	if delay > 0 && !q.lanes.Fifo() {
+	if delay > 0 && !q.lanes.FIFO() {
 		d.due = q.engine.clock.Now() + ceilMS(delay)
 		d.lane = Place{Kind: PlaceDelayed, N: uint64(d.due)}
 	}

@@ -31,7 +31,7 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 		t.Fatal(err)
 	}
 	receive := func(queue string) int {
-		got, err := n.client.Receive(ctx, queue, core.ReceiveOptions{Max: 1}, nil)
+		got, err := n.client.Receive(ctx, queue, core.ReceiveOptions{Max: 1, Visibility: core.Immediately}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +49,7 @@ func TestDeadLetterName(t *testing.T) {
 	}
 	long := strings.Repeat("é", 125)
 	a, b := settings.DeadLetterName("DLQ{queue}", long+"a.fifo"), settings.DeadLetterName("DLQ{queue}", long+"b.fifo")
-	if a == b || len(a) > core.MaxQueueNameBytes || !utf8.ValidString(a) || !strings.HasSuffix(a, ".fifo") {
+	if a == b || len(a) > settings.MaxQueueNameBytes || !utf8.ValidString(a) || !strings.HasSuffix(a, ".fifo") {
 		t.Errorf("got %q and %q, want two valid FIFO queue names", a, b)
 	}
 }
@@ -74,7 +74,7 @@ func TestPersistentOnlyDiscardsNonPersistentMessages(t *testing.T) {
 		queue string
 		want  int
 	}{{"q", 3}, {"q", 0}, {"dead", 1}} {
-		if got, err := n.client.Receive(t.Context(), step.queue, core.ReceiveOptions{Max: 10}, nil); err != nil || len(got) != step.want {
+		if got, err := n.client.Receive(t.Context(), step.queue, core.ReceiveOptions{Visibility: core.Immediately, Max: 10}, nil); err != nil || len(got) != step.want {
 			t.Fatalf("queue %s delivered %d messages and error %v, want %d", step.queue, len(got), err, step.want)
 		}
 	}
@@ -97,7 +97,7 @@ func TestImmediateMessageSurvivesSlowCommit(t *testing.T) {
 		n.gate.hold()
 		time.AfterFunc(time.Second, func() { publish("awaited") })
 		time.AfterFunc(2*time.Second, n.gate.release)
-		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Wait: time.Minute}, nil)
+		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Visibility: core.Immediately, Max: 10, Wait: time.Minute}, nil)
 		if err != nil || len(got) != 1 || string(got[0].Body) != "awaited" {
 			t.Errorf("Receive = %v, %v; want only the awaited message", got, err)
 		}

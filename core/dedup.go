@@ -219,7 +219,7 @@ func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope settings.DedupScop
 
 // dedupIndex looks up and expires the stored deduplication entries of all queues.
 type dedupIndex struct {
-	store change.Catalog
+	store change.Index
 	seq   *sequencer
 	clock *clock.Clock
 	life  *lifecycle

@@ -195,7 +195,7 @@ func Open(o Options) (*Engine, error) {
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.open(o.Observers, log)
-	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, MakeSeq(o.Boot.Term)+1)
+	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, change.MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}

@@ -35,7 +35,7 @@ func TestIdleQueuesAreEvicted(t *testing.T) {
 	}
 	receive := func(name string, w *core.Watch, want int) {
 		t.Helper()
-		got, err := n.client.Receive(ctx, name, core.ReceiveOptions{Max: 10, Visibility: core.MaxVisibility, Watch: w}, nil)
+		got, err := n.client.Receive(ctx, name, core.ReceiveOptions{Max: 10, Visibility: settings.MaxVisibility, Watch: w}, nil)
 		if err != nil || len(got) != want {
 			t.Errorf("received from queue %s: got %d messages (error %v), want %d", name, len(got), err, want)
 		}

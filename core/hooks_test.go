@@ -67,10 +67,10 @@ func openHookNode(t *testing.T, observers ...event.Observer) *node {
 		if name == "tiny" {
 			cfg.MaxMessageBytes = 1
 		}
-		_, _, err := n.engine.Client(core.Principal{Broker: true}).DeclareBound(t.Context(), name, cfg, core.Binding{Filter: name})
+		_, _, err := n.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{"own/"}}).DeclareBound(t.Context(), name, cfg, core.Binding{Filter: name})
 		requireOK(t, err)
 	}
-	n.client = n.engine.Client(core.Principal{Name: "ann"})
+	n.client = n.engine.Client(core.Principal{Name: "ann", OwnedPrefixes: []string{"own/"}})
 	return n
 }
 

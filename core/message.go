@@ -6,24 +6,18 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/settings"
 )
 
 // Message and queue limits.
 const (
-	MaxBodyBytes      = 16 << 20                   // frontends may set lower limits
-	MaxAttributes     = message.MaxAttributes      // per message
-	MaxAttributeBytes = 1 << 20                    // total size of a message's attribute names, types and values
-	MaxQueueNameBytes = settings.MaxQueueNameBytes // names must be valid UTF-8
-	MaxConfigBytes    = settings.MaxConfigBytes
+	MaxBodyBytes      = 16 << 20              // frontends may set lower limits
+	MaxAttributes     = message.MaxAttributes // per message
+	MaxAttributeBytes = 1 << 20               // total size of a message's attribute names, types and values
 	// MaxGroupBytes limits the length of Message.Group. The same limit applies to DedupID and to ContentType.
-	MaxGroupBytes    = 256
-	MaxPriority      = message.MaxPriority // highest priority level; the lowest is 0 and the default is 4
-	MaxInFlight      = lanes.MaxInFlight   // in-flight messages per queue
-	MaxVisibility    = settings.MaxVisibility
-	DefaultRetention = settings.DefaultRetention
-	dedupWindow      = 5 * time.Minute
-	MaxDelay         = settings.MaxDelay
+	MaxGroupBytes = 256
+	MaxPriority   = message.MaxPriority // highest priority level; the lowest is 0 and the default is 4
+	MaxInFlight   = lanes.MaxInFlight   // in-flight messages per queue
+	dedupWindow   = 5 * time.Minute
 )
 
 // Published is the result of publishing one message.
@@ -113,7 +107,6 @@ const (
 	DeadLetterRejected    = message.DeadLetterRejected
 	PriorityLowest        = message.PriorityLowest
 	Immediately           = message.Immediately
-	ReceiptHandleBytes    = message.ReceiptHandleBytes
 	PlaceTail             = change.PlaceTail
 	PlacePriority         = change.PlacePriority
 	PlaceGroup            = change.PlaceGroup
@@ -122,9 +115,6 @@ const (
 
 // NewMessageID returns a random (version 4) UUID.
 func NewMessageID() MessageID { return message.NewID() }
-
-// MakeSeq returns the first sequence number of a term, which is one run of the engine.
-func MakeSeq(term uint32) Seq { return change.MakeSeq(term) }
 
 // Exactly returns the value of Message.Delay or ReceiveOptions.Visibility that stands for d, rather than for the queue's
 // default. It converts a duration of zero or less to Immediately.

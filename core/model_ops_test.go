@@ -54,9 +54,9 @@ func (r *modelRun) config(t *rapid.T, kind settings.QueueKind) settings.QueueCon
 	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 {
 		cfg.Delay = halves(t, "delay", 4)
 	}
-	cfg.Retention = rapid.SampledFrom([]time.Duration{0, core.DefaultRetention, 20*time.Second + 500*time.Millisecond, 90*time.Second + 500*time.Millisecond}).Draw(t, "retention")
+	cfg.Retention = rapid.SampledFrom([]time.Duration{0, settings.DefaultRetention, 20*time.Second + 500*time.Millisecond, 90*time.Second + 500*time.Millisecond}).Draw(t, "retention")
 	if r.p.pad > 0 {
-		cfg.Retention = core.DefaultRetention
+		cfg.Retention = settings.DefaultRetention
 	}
 	if rapid.IntRange(0, 5).Draw(t, "bounded") == 0 {
 		cfg.MaxMessages = int64(rapid.IntRange(1, 20).Draw(t, "max messages"))
@@ -69,7 +69,7 @@ func (r *modelRun) config(t *rapid.T, kind settings.QueueKind) settings.QueueCon
 		p.MaxReceives = rapid.IntRange(1, 4).Draw(t, "max receives")
 		p.DeadLetterQueue = rapid.SampledFrom([]string{"", "a", "b", "c", "d"}).Draw(t, "dlq")
 		p.ClientTarget = p.DeadLetterQueue
-		p.InitialDelay = rapid.SampledFrom([]time.Duration{core.Immediately, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
+		p.InitialDelay = rapid.SampledFrom([]time.Duration{0, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
 		p.Multiplier = rapid.SampledFrom([]float64{0, 3}).Draw(t, "multiplier")
 		p.AfterTimeout = rapid.Bool().Draw(t, "backoff after timeout")
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")
@@ -173,7 +173,7 @@ func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 	if rapid.Bool().Draw(t, "has id") {
 		m.DedupID = rapid.SampledFrom([]string{"1", "2", "3", "4", "5", "6", "7", "8"}).Draw(t, "id")
 	}
-	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 {
+	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 && q.exists && !q.fifo() {
 		m.Delay = rapid.SampledFrom([]time.Duration{core.Immediately, 500 * time.Millisecond, 2500 * time.Millisecond, 7500 * time.Millisecond}).Draw(t, "delay")
 	}
 	if r.p.pad > 0 {

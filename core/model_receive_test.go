@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -96,8 +97,8 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 		}
 	}
 	receipt := d.Receipt
-	if h := string(r.n.client.AppendHandle(nil, receipt)); len(h) != core.ReceiptHandleBytes {
-		r.failf("receipt handle has %d characters, want %d", len(h), core.ReceiptHandleBytes)
+	if h := string(r.n.client.AppendHandle(nil, receipt)); len(h) != message.ReceiptHandleBytes {
+		r.failf("receipt handle has %d characters, want %d", len(h), message.ReceiptHandleBytes)
 	}
 	m.receipts = append(m.receipts, receipt)
 }

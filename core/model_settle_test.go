@@ -220,7 +220,7 @@ func backoff(p *settings.Redelivery, failures uint32) int64 {
 	wait := p.InitialDelay
 	for range int(failures) - 1 {
 		if p.Multiplier > 1 {
-			wait = min(time.Duration(float64(wait)*p.Multiplier), core.MaxVisibility)
+			wait = min(time.Duration(float64(wait)*p.Multiplier), settings.MaxVisibility)
 		}
 	}
 	return wait.Milliseconds()

@@ -60,7 +60,7 @@ func (n *node) open() {
 	if n.opened != nil {
 		n.opened(n.engine)
 	}
-	n.client = n.engine.Client(core.Principal{})
+	n.client = n.engine.Client(core.Principal{OwnedPrefixes: o.ReservedQueuePrefixes})
 }
 
 // close closes the engine and then the storage. It tolerates an injected commit failure.

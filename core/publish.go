@@ -230,7 +230,7 @@ func checkMessage(m *Message, cfg *settings.QueueConfig) error {
 		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, m.SizeBytes(), cfg.MaxMessageBytes)
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType)) > MaxGroupBytes:
 		return ErrInvalidArgument
-	case m.Priority < PriorityLowest || m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
+	case m.Priority < PriorityLowest || m.Priority > MaxPriority || m.Delay > settings.MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic
@@ -252,7 +252,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	for i := range pending {
 		size += pending[i].counted
 	}
-	if q.lanes.Fifo() {
+	if q.lanes.FIFO() {
 		var err error
 		if fresh, size, waitFor, err = q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, pending); err != nil {
 			return nil, err
@@ -380,7 +380,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 				delta.lanes = append(delta.lanes, l)
 			}
 		}
-		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.Fifo() {
+		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.FIFO() {
 			q.ages.Track(d.seq, d.at, delay, q.engine.clock.Now)
 		}
 	}

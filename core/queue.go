@@ -178,7 +178,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		q.dispatch.Schedule(q.lanes.Tail) // the tail lane holds ungrouped messages, which take turns with any groups
 		q.engine.checkStranded(q.rec)
 	}
-	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.Fifo() {
+	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.FIFO() {
 		q.dispatch.Wake(max(delta.published-reserved, len(q.lanes.Ring)))
 	}
 	if q.journal.state.Messages == 0 {

@@ -135,7 +135,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
 	q = e.newQueue(rec, qid, st, false)
-	q.redeliverBelow = min(st.Watermark, MakeSeq(e.uncleanTerm+1))
+	q.redeliverBelow = min(st.Watermark, change.MakeSeq(e.uncleanTerm+1))
 	e.queues.add(q)
 	return q, nil
 }

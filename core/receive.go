@@ -20,7 +20,7 @@ import (
 type ReceiveOptions struct {
 	Max      int   // maximum number of messages; 0 means 1
 	MaxBytes int64 // limit on total size, or 0 for none; the first message is returned even if it is larger
-	// Visibility is the visibility timeout, up to MaxVisibility. If it is not positive, the queue's timeout applies. With
+	// Visibility is the visibility timeout, up to settings.MaxVisibility. If it is not positive, the queue's timeout applies. With
 	// Immediately, the messages stay available to other receives.
 	Visibility time.Duration
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
@@ -505,7 +505,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCurs
 			return picks, dead, f, c
 		}
 		shared := to == nil || c.Lane == nil || c.Lane == q.lanes.Tail
-		if q.lanes.Fifo() {
+		if q.lanes.FIFO() {
 			shared = c.Lane != last
 		}
 		if shared && left.Rest <= 0 {
@@ -719,7 +719,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 //
 // It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
 func (q *queue) blockGroupsLocked(picks []pick) {
-	if !q.lanes.Fifo() {
+	if !q.lanes.FIFO() {
 		return
 	}
 	for i := range picks {

@@ -263,7 +263,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 		"twice = 'first'":     true,
 		"missing IS NOT NULL": false,
 	} {
-		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Selector: parse(t, text)}, nil)
+		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: core.Immediately, Selector: parse(t, text)}, nil)
 		if err != nil || (len(got) == 1) != want {
 			t.Errorf("selector %s matched the wrong number of messages: %d (error %v)", text, len(got), err)
 		}
@@ -400,7 +400,7 @@ func BenchmarkSendDuringSelectorScan(b *testing.B) {
 	longest := time.Duration(0)
 	b.ResetTimer()
 	for i := range b.N {
-		o := core.ReceiveOptions{Max: 1, Selector: parse(b, fmt.Sprintf("color = 'blue%d'", i))}
+		o := core.ReceiveOptions{Max: 1, Visibility: core.Immediately, Selector: parse(b, fmt.Sprintf("color = 'blue%d'", i))}
 		ended := make(chan error)
 		go func() {
 			got, err := c.Receive(b.Context(), "q", o, nil)

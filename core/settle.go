@@ -67,7 +67,7 @@ type Settlement struct {
 
 // valid reports whether the settlement's action and arguments are in range.
 func (s *Settlement) valid() bool {
-	return s.Delay >= 0 && s.Delay <= MaxVisibility && s.Action < numSettleActions &&
+	return s.Delay >= 0 && s.Delay <= settings.MaxVisibility && s.Action < numSettleActions &&
 		(s.Action != SettlePoison || settings.ValidQueueName(s.Fallback+".fifo") && s.Fallback != "")
 }
 
@@ -233,7 +233,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	// Normally, the receipt and the lease then have the same receive count. But if a crash lost the delivery record,
 	// the lease's count is too low, so also accept a receipt with a higher count.
 	newest := r.Receives > le.Receives || r.Receives == le.Receives && r.Nonce == le.Nonce
-	if q.lanes.Fifo() && (!newest || !le.Held(q.engine.clock.Now())) {
+	if q.lanes.FIFO() && (!newest || !le.Held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
@@ -283,8 +283,8 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		// A message may stay invisible for at most 12 hours after it was received. Allow one extra minute, so that a
 		// client can ask for the full 12 hours right after the receive. An extension counts from now, so that request
 		// would otherwise always fail.
-		if le.ReceivedAt != 0 && d.until > le.ReceivedAt+MaxVisibility.Milliseconds()+minuteMS {
-			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
+		if le.ReceivedAt != 0 && d.until > le.ReceivedAt+settings.MaxVisibility.Milliseconds()+minuteMS {
+			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, settings.MaxVisibility)
 		}
 		d.until += policy.DelayAfterTimeout(le.Failures)
 	case SettleReject:

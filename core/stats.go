@@ -128,7 +128,7 @@ func (e *Engine) countRefused(parts []queueOps) {
 
 // countDelayedLocked counts the messages that are not due yet.
 func (q *queue) countDelayedLocked() (int64, error) {
-	if q.lanes.Fifo() {
+	if q.lanes.FIFO() {
 		return q.countFIFODelayedLocked()
 	}
 	d := q.lanes.Due
@@ -295,7 +295,7 @@ type Activity struct {
 	Name     string
 	ID       QID // see Queue.ID
 	Messages int64
-	Enqueued uint64 // see QueueStats.Arrived
+	Enqueued uint64 // see QueueStats.Enqueued
 	// Recent approximates the number of publishes and deliveries in the five minutes before the latest Engine.Survey.
 	// Older operations fade out gradually, so the value of an idle queue reaches 0 after 15 minutes or more.
 	Recent float64

@@ -7,13 +7,13 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// The Arrived statistic counts every enqueued message. Purges and restarts do not reset it.
-func TestArrivedCountsEnqueuedMessages(t *testing.T) {
+// The Enqueued statistic counts every enqueued message. Purges and restarts do not reset it.
+func TestEnqueuedCountsEnqueuedMessages(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		want := func(when string, want uint64) {
 			t.Helper()
 			if st, err := n.client.Stats(t.Context(), "q"); err != nil || st.Enqueued != want {
-				t.Errorf("%s: Arrived = %d (error %v), want %d", when, st.Enqueued, err, want)
+				t.Errorf("%s: Enqueued = %d (error %v), want %d", when, st.Enqueued, err, want)
 			}
 		}
 		want("new", 0)

@@ -97,6 +97,14 @@ func (s *stress) run() {
 	}
 }
 
+// delayFor returns d, or 0 for the FIFO queue, which refuses a message with its own delay.
+func delayFor(queue string, d time.Duration) time.Duration {
+	if queue == "fifo" {
+		return 0
+	}
+	return d
+}
+
 // send sends a hundred messages of one group.
 func (s *stress) send(group int) {
 	rng := rand.New(rand.NewPCG(uint64(group), 2))
@@ -105,7 +113,7 @@ func (s *stress) send(group int) {
 		for range min(1+rng.IntN(5), 100-i) {
 			batch = append(batch, core.Message{
 				Body: fmt.Appendf(nil, "%d %d", group, i), Group: fmt.Sprint(group), Priority: message.PriorityOf(uint8(rng.IntN(10))),
-				Delay: time.Duration(rng.IntN(2)) * 20 * time.Millisecond,
+				Delay: delayFor(s.name, time.Duration(rng.IntN(2))*20*time.Millisecond),
 			})
 			i++
 		}
@@ -300,7 +308,7 @@ func randomQueueOp(ctx context.Context, c *core.Client, rng *rand.Rand, owner *c
 		for i := range msgs {
 			msgs[i] = core.Message{
 				Body: fmt.Appendf(nil, "%d", rng.Uint64()), Group: fmt.Sprint(rng.IntN(5)), Priority: message.PriorityOf(uint8(rng.IntN(10))),
-				Delay: time.Duration(rng.IntN(3)) * 100 * time.Millisecond,
+				Delay: delayFor(name, time.Duration(rng.IntN(3))*100*time.Millisecond),
 			}
 		}
 		_, err := c.Publish(ctx, name, msgs, nil)

@@ -145,7 +145,7 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 const bindingLoadBatch = 256
 
 // start loads the bindings in the background. An operation that needs the bindings must call awaitLoaded first.
-func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
+func (t *bindingTable) start(store change.Index, life *lifecycle) {
 	t.ready = make(chan struct{})
 	t.byQueue = make(map[QID][]*binding)
 	life.background(func() {
@@ -161,7 +161,7 @@ func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 }
 
 // load sends the stored bindings to the given channel, and then closes the channel.
-func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
+func (t *bindingTable) load(store change.Index, life *lifecycle, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
 	var bad error
@@ -608,7 +608,7 @@ func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) err
 
 // hasStoredUser reports whether u is already recorded in storage as a user of the queue's bindings. The result is true
 // if at least one binding lists users and u is in all such lists.
-func hasStoredUser(store change.Catalog, queue string, u record.BindingUser) (found bool) {
+func hasStoredUser(store change.Index, queue string, u record.BindingUser) (found bool) {
 	err := store.Records(record.BindingName(queue, ""), "", func(name string, value []byte) bool {
 		stored, err := record.DecodeBinding(name, value)
 		if err == nil && stored.Users == nil {

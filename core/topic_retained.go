@@ -24,7 +24,7 @@ const retainedSlots = 1 << 12
 // retainedStore writes, lists and expires retained messages.
 type retainedStore struct {
 	discards *discard.Counter
-	store    change.Catalog
+	store    change.Index
 	seq      *sequencer
 	clock    *clock.Clock
 	life     *lifecycle

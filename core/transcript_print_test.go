@@ -82,7 +82,7 @@ func (p *printer) message(s core.Seq) string {
 	if name, ok := p.bySeq[s]; ok {
 		return name
 	}
-	return fmt.Sprintf("seq %d.%d", s.Term(), s-core.MakeSeq(s.Term()))
+	return fmt.Sprintf("seq %d.%d", s.Term(), s-change.MakeSeq(s.Term()))
 }
 
 func (p *printer) edit(e *change.Edit, now int64) string {

@@ -712,7 +712,7 @@ func (e *Engine) readBarrier(ctx context.Context) error {
 
 // walkRecords visits the stored records whose names have the prefix, starting after the given name. It copies a page of
 // records at a time, so that no iterator is open while the callback runs.
-func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
+func walkRecords(store change.Index, prefix, after string, visit func(name string, value []byte) bool) error {
 	type record struct {
 		name  string
 		value []byte

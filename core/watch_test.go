@@ -28,7 +28,7 @@ func newWatcher(t *testing.T, c *core.Client) *watcher {
 }
 
 func (w *watcher) receive(queue string) ([]core.Delivery, error) {
-	return w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: core.MaxVisibility, Watch: w.watch}, nil)
+	return w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: settings.MaxVisibility, Watch: w.watch}, nil)
 }
 
 func (w *watcher) wants(n int) {

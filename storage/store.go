@@ -59,7 +59,7 @@ func (s *scan) copyOf(what string) ([]byte, error) {
 	return out, nil
 }
 
-// QueueID implements change.Catalog.
+// QueueID implements change.Index.
 func (d *DB) QueueID(name string) (q change.QID, err error) {
 	s := d.scan()
 	defer s.release()
@@ -74,7 +74,7 @@ func (d *DB) QueueID(name string) (q change.QID, err error) {
 	return q, nil
 }
 
-// QueueRecord implements change.Catalog.
+// QueueRecord implements change.Index.
 func (d *DB) QueueRecord(q change.QID) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
@@ -142,7 +142,7 @@ func (d *DB) State(r change.Ref) (st change.MessageState, ok bool, err error) {
 	return st, ok, nil
 }
 
-// Dedup implements change.Catalog. Duplicate messages are rare, so most calls find no entry.
+// Dedup implements change.Index. Duplicate messages are rare, so most calls find no entry.
 func (d *DB) Dedup(minute uint32, q change.QID, hash [16]byte) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
@@ -150,7 +150,7 @@ func (d *DB) Dedup(minute uint32, q change.QID, hash [16]byte) ([]byte, error) {
 	return s.copyOf("deduplication entry")
 }
 
-// Record implements change.Catalog.
+// Record implements change.Index.
 func (d *DB) Record(name string) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
@@ -246,7 +246,7 @@ func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, 
 	})
 }
 
-// Names implements change.Catalog.
+// Names implements change.Index.
 func (d *DB) Names(prefix, after string, visit func(name string, q change.QID) bool) error {
 	s := d.scan()
 	defer s.release()
@@ -260,7 +260,7 @@ func (d *DB) Names(prefix, after string, visit func(name string, q change.QID) b
 	})
 }
 
-// Reaps implements change.Catalog.
+// Reaps implements change.Index.
 func (d *DB) Reaps(visit func(q change.QID) bool) error {
 	s := d.scan()
 	defer s.release()
@@ -275,7 +275,7 @@ func (d *DB) Reaps(visit func(q change.QID) bool) error {
 	})
 }
 
-// DedupFrom implements change.Catalog.
+// DedupFrom implements change.Index.
 func (d *DB) DedupFrom() (minute uint32, ok bool, err error) {
 	s := d.scan()
 	defer s.release()
@@ -289,7 +289,7 @@ func (d *DB) DedupFrom() (minute uint32, ok bool, err error) {
 	return minute, ok, err
 }
 
-// Records implements change.Catalog.
+// Records implements change.Index.
 func (d *DB) Records(prefix, after string, visit func(name string, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()

@@ -215,10 +215,9 @@ func TestSendsThatNeedOneShardAreRefused(t *testing.T) {
 			break
 		}
 	}
-	f.wantError(publish("standard", core.Message{Group: "g", Origin: core.OriginSTOMP}), core.ErrCrossShard)
-	f.wantError(publish("standard", core.Message{Group: "g", Origin: core.OriginOpenWire}), core.ErrCrossShard)
+	f.wantError(publish("standard", core.Message{Group: "g", StickyGroup: true}), core.ErrCrossShard)
 	f.must(publish("standard", core.Message{Group: "g", Origin: core.OriginSQS}))
-	f.must(publish("single", core.Message{Group: "g", Origin: core.OriginSTOMP}))
+	f.must(publish("single", core.Message{Group: "g", StickyGroup: true}))
 	f.wantStored("fifo", 0, 0)
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -180,7 +181,7 @@ func TestReceiptHandleWorksOnEveryNode(t *testing.T) {
 		f.send(shard, "q", "m")
 		handles = append(handles, f.handles(1, f.receive(1, "q", 1)...)...)
 	}
-	if len(handles[0]) != core.ReceiptHandleBytes {
+	if len(handles[0]) != message.ReceiptHandleBytes {
 		t.Errorf("a handle of shard 0 has %d bytes, want the original format", len(handles[0]))
 	}
 

@@ -77,7 +77,7 @@ func TestTransactionIsRefusedByItsShape(t *testing.T) {
 	f.send(1, "all", "a", "b")
 	acks, group := f.receive(1, "all", 2), f.groupOn("fifo", 1)
 	ack := ackStep("all", acks[0])
-	grouped := func(tx *core.Tx) error { return tx.Publish("all", core.Message{Group: "g", Origin: core.OriginSTOMP}) }
+	grouped := func(tx *core.Tx) error { return tx.Publish("all", core.Message{Group: "g", StickyGroup: true}) }
 	for _, test := range []struct {
 		advice string
 		steps  []txStep

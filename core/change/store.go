@@ -6,7 +6,7 @@ package change
 //   - A callback returns false to end the iteration.
 //   - Errors for unreadable data wrap ErrCorrupt.
 type Store interface {
-	Catalog
+	Index
 	Bodies
 	// QueueState returns the value stored by EditPutQueueState, or nil.
 	QueueState(q QID) ([]byte, error)
@@ -34,9 +34,8 @@ type Bodies interface {
 	Segments(visit func(segment QID, value []byte) bool) error
 }
 
-// Catalog is the part of a Store that looks up queues and node-wide records. It is unrelated to the catalog type in
-// package core, which holds the queues loaded in memory.
-type Catalog interface {
+// Index is the part of a Store that looks up queues and node-wide records.
+type Index interface {
 	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the stored configuration of queue q, or nil.

@@ -66,8 +66,10 @@ func (p Placement) Partitioned() bool { return len(p.Partitions) > 1 }
 // ShardOf returns the shard that stores a message group of a FIFO queue.
 func (p Placement) ShardOf(group string) int { return p.ShardOfHash(GroupHash(group)) }
 
+// ShardOfHash is like ShardOf, for the result of GroupHash.
 func (p Placement) ShardOfHash(hash uint64) int { return p.Sends[hash%uint64(len(p.Sends))] }
 
+// Equal reports whether p and other list the same shards.
 func (p Placement) Equal(other Placement) bool {
 	return slices.Equal(p.Sends, other.Sends) && slices.Equal(p.Partitions, other.Partitions)
 }

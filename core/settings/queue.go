@@ -151,6 +151,7 @@ func (c *QueueConfig) FillDefaults() {
 	}
 }
 
+// Clone returns a copy of c with its own Attributes, Tags and Forwarding.CopyTo.
 func (c *QueueConfig) Clone() QueueConfig {
 	d := *c
 	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
@@ -276,6 +277,7 @@ func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
 }
 
+// ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8.
 func ValidQueueName(name string) bool {
 	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name)
 }

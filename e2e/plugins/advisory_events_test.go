@@ -33,7 +33,7 @@ func withAdvisories(t *testing.T, events string, test func(f advisoryFixture)) {
 		*p.Config().(*advisory.Config) = advisory.Config{Enabled: true, Events: strings.Fields(events), MaxRate: 1}
 		_, metrics := plugintest.Init(t, p)
 		e := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.ReservedQueuePrefixes = []string{"sub/"} })
-		f := advisoryFixture{t, e.Client(core.Principal{Name: "ann"}), metrics}
+		f := advisoryFixture{t, e.Client(core.Principal{Name: "ann", OwnedPrefixes: []string{"sub/"}}), metrics}
 		f.declare("monitor", settings.QueueConfig{}, core.Binding{Filter: advisoryPrefix + "#"})
 		go func() { _ = p.Run(t.Context(), e) }()
 		test(f)
@@ -150,13 +150,19 @@ func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
 	})
 }
 
-func TestRoutesCannotForgeAdvisories(t *testing.T) {
+func TestForwardingCannotForgeAdvisories(t *testing.T) {
 	withAdvisories(t, "connection", func(f advisoryFixture) {
 		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
-			f.declare("to "+topic, settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: topic}})
-			if err := f.send("to " + topic); !errors.Is(err, core.ErrForward) {
-				f.Errorf("a send to a queue that forwards to topic %s returned %v, want ErrRoute", topic, err)
+			cfg := settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: topic}}
+			if _, _, err := f.client.Declare(f.Context(), "fixed", cfg); !errors.Is(err, core.ErrForbidden) {
+				f.Errorf("declaring a queue that forwards to topic %s returned %v, want ErrForbidden", topic, err)
 			}
+		}
+		// A template passes that check, but can still produce a reserved topic.
+		f.declare("template", settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: "ActiveMQ/{level}/Connection"}})
+		m := core.Message{Attributes: []core.Attribute{{Name: "level", Value: []byte("Advisory")}}}
+		if _, err := f.client.Publish(f.Context(), "template", []core.Message{m}, nil); !errors.Is(err, core.ErrForward) {
+			f.Errorf("a send that is forwarded to an advisory topic returned %v, want ErrForward", err)
 		}
 	})
 }

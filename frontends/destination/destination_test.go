@@ -72,7 +72,7 @@ func newNode(t *testing.T) *node {
 	addresses, stop := frontendtest.Serve(t, n.stomp, n.engine)
 	n.server = destination.NewServer(destination.Options{
 		Options: push.Options{
-			Name: "jms", Host: host, Config: push.Config{MaxConnections: 100}, Broker: n.engine,
+			Name: "jms", Host: host, Config: push.Config{MaxConnections: 100}, Broker: plugins.BrokerFor(n.stomp, n.engine),
 			NewHandler: func(c *push.Conn) push.Handler { return &client{conn: c, node: n, done: make(chan struct{})} },
 		},
 		Frontend: &n.frontend, Settings: destination.DefaultConfig(1000, 1<<20), Origin: core.OriginPlugin,
@@ -128,7 +128,7 @@ func (n *node) tryConnect(user, clientID, resumeID string) (*client, error) {
 	socket, err := net.Dial("tcp", n.address)
 	must(n.t, err)
 	n.t.Cleanup(func() { _ = socket.Close() })
-	c, principal := <-n.accepted, n.engine.Client(core.Principal{Name: user})
+	c, principal := <-n.accepted, plugins.BrokerFor(n.stomp, n.engine).Client(core.Principal{Name: user})
 	defer c.ready.Done()
 	c.Conn = n.server.NewConn(c.conn, principal, destination.ConnOptions{ResumeID: resumeID, End: c.Close})
 	if err := c.ClaimClientID(clientID); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
@@ -154,7 +155,7 @@ func IsToken(s string) bool {
 
 // ValidName reports whether name is a valid queue name.
 func ValidName(name string) bool {
-	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
+	return name != "" && len(name) <= settings.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
 
 // HasQueueWildcards reports whether a queue name uses * or > as a wildcard. A frontend must reject such a name.

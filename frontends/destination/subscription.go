@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
@@ -259,7 +258,7 @@ func (s *Subscription) openStored(t topicBinding, o SubscribeOptions) error {
 	}
 	if !ValidName(s.Queue) {
 		return fmt.Errorf("%w: the client ID and the subscription name must be text of at most %d bytes together",
-			ErrInvalid, core.MaxQueueNameBytes-len(DurablePrefix+"/"))
+			ErrInvalid, settings.MaxQueueNameBytes-len(DurablePrefix+"/"))
 	}
 	// The core already counts a durable subscription's queue toward the quota, so its first consumer on this connection
 	// is free.

@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
 
 // The configured session limits replace the limits that a session's queue was created with.
@@ -17,7 +18,7 @@ func TestConfiguredLimitsApplyToExistingSessions(t *testing.T) {
 		e := frontendtest.NewEngine(t, func(o *core.Options) {
 			o.QueueDefaults, o.ReservedQueuePrefixes = p.QueueDefaults, p.ReservedQueuePrefixes()
 		})
-		client := e.Client(core.Principal{Name: "ann"})
+		client := plugins.BrokerFor(p, e).Client(core.Principal{Name: "ann"})
 		_, _, err := client.DeclareBound(t.Context(), "mqtt/a", settings.QueueConfig{}, core.Binding{Filter: "t"})
 		must(t, err)
 		got, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: make([]core.Message, 2)}, nil)

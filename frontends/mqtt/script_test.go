@@ -191,7 +191,7 @@ func (w *testNode) start() {
 	}); err != nil {
 		w.t.Fatal(err)
 	}
-	w.client = w.engine.Client(core.Principal{Broker: true})
+	w.client = w.engine.Client(core.Principal{Broker: true, Operator: true})
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
 	go func() {

@@ -51,7 +51,7 @@ func parseShared(filter string) (sharedQueue, bool) {
 func (q sharedQueue) isGroup() bool { return q.filter != "" }
 
 func (q sharedQueue) valid(client *core.Client) bool {
-	if q.name == "" || len(q.name) > core.MaxQueueNameBytes {
+	if q.name == "" || len(q.name) > settings.MaxQueueNameBytes {
 		return false
 	}
 	if q.isGroup() {

@@ -241,7 +241,7 @@ func (c *conn) pull(cmd *wire.MessagePull) {
 		return
 	}
 	p := &pull{noWait: cmd.Timeout < 0}
-	timeout := time.Duration(min(cmd.Timeout, core.MaxDelay.Milliseconds())) * time.Millisecond
+	timeout := time.Duration(min(cmd.Timeout, settings.MaxDelay.Milliseconds())) * time.Millisecond
 	if p.noWait {
 		timeout = noWaitTimeout
 		c.awaitCommits() // let the consumer find the connection's earlier sends

@@ -43,7 +43,7 @@ func newEngine(t testing.TB, tune ...func(*core.Options)) *core.Engine {
 func listenAndServe(t testing.TB, tune ...func(*Plugin)) (address string, client *core.Client) {
 	t.Helper()
 	e := newEngine(t)
-	return serveTCP(t, newPlugin(t, tune...), e), e.Client(core.Principal{})
+	return serveTCP(t, newPlugin(t, tune...), e), plugins.BrokerFor(New(), e).Client(core.Principal{})
 }
 
 func serveTCP(t testing.TB, p *Plugin, e *core.Engine) (address string) {

@@ -6,6 +6,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 	dest "github.com/leasemq/broker/frontends/destination"
 )
 
@@ -152,7 +153,7 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 		}
 	case "dsub":
 		d := destination{text: text, queue: dest.DurablePrefix + rest}
-		if !dest.ValidName(rest) || len(d.queue) > core.MaxQueueNameBytes {
+		if !dest.ValidName(rest) || len(d.queue) > settings.MaxQueueNameBytes {
 			return d, invalidDestination(rest, "durable subscription")
 		}
 		return d, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -305,7 +306,7 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
 		ms = max(ms-c.server.broker.Now(), 0)
 	}
-	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {
+	if err != nil || ms < 0 || milliseconds(ms) > settings.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")
 	}
 	m.Delay = core.Exactly(max(m.Delay, milliseconds(ms)))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -145,8 +146,8 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 
 // checkQueue fails if the subscription cannot use the named stored queue.
 func (s *subscription) checkQueue(queue string) error {
-	if len(queue) > core.MaxQueueNameBytes {
-		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
+	if len(queue) > settings.MaxQueueNameBytes {
+		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", settings.MaxQueueNameBytes)
 	}
 	if bad := s.conn.checkArguments(queue, s.args); bad != nil {
 		return bad

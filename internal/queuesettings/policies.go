@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -133,8 +132,8 @@ func (p *policy) checkScope() error {
 
 func (s *policySet) checkDeadLetter(p *policy) error {
 	name := p.DeadLetter.Queue
-	if len(name) > core.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, settings.QueuePlaceholder, "", 1), "{}") {
-		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, core.MaxQueueNameBytes, settings.QueuePlaceholder)
+	if len(name) > settings.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, settings.QueuePlaceholder, "", 1), "{}") {
+		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, settings.MaxQueueNameBytes, settings.QueuePlaceholder)
 	}
 	hasQueue, hasLimit := false, false
 	for _, other := range s.list {

@@ -66,6 +66,7 @@ type queueShare struct {
 	groups, leases budget.Entry
 }
 
+// NewQueueShare returns the usage of a queue that holds nothing yet. It is charged to the queue's creator, if known.
 func NewQueueShare(rec *record.Queue) queueShare {
 	if rec.Creator != nil && *rec.Creator != "" {
 		return queueShare{payer: budget.Payer{User: *rec.Creator}}

@@ -123,7 +123,7 @@ func (dp *Dispatcher) nextInRing(now int64) (Candidate, FindResult) {
 // The result is true if this delivery assigned the message's group to the receiving consumer.
 func (dp *Dispatcher) Rotate(c *Candidate, to *GroupHolder, delivered bool) (first bool) {
 	switch {
-	case c.cl != nil && !dp.lanes.Fifo():
+	case c.cl != nil && !dp.lanes.FIFO():
 		dp.Selectors.rotate(c.cl)
 		return false
 	case to != nil:
@@ -134,7 +134,7 @@ func (dp *Dispatcher) Rotate(c *Candidate, to *GroupHolder, delivered bool) (fir
 		return false
 	}
 	if dp.lanes.Ready(l) {
-		if dp.lanes.Fifo() || !delivered || dp.lanes.Config.Kind == settings.KindPriority {
+		if dp.lanes.FIFO() || !delivered || dp.lanes.Config.Kind == settings.KindPriority {
 			return false
 		}
 		dp.lanes.Ring = append(popFirst(dp.lanes.Ring), l)

@@ -33,6 +33,7 @@ type Dispatcher struct {
 	emptied int
 }
 
+// Init prepares a dispatcher for the given lanes. Call Reset before using it.
 func (dp *Dispatcher) Init(lanes *Set, clk *clock.Clock) {
 	dp.lanes, dp.clock = lanes, clk
 	dp.Selectors = selectorSet{lanes: lanes, waiters: &dp.Waiters, clock: clk}
@@ -138,7 +139,7 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 // Take removes c, the message chosen for delivery, from the ready messages.
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
-	if c.cl != nil && !dp.lanes.Fifo() {
+	if c.cl != nil && !dp.lanes.FIFO() {
 		dp.Selectors.take(c)
 	} else {
 		dp.lanes.takeHead(c)
@@ -157,7 +158,7 @@ func (dp *Dispatcher) Requeue(le *Lease) {
 	}
 	dp.lanes.Leases.pushReturned(&le.Lane.Returned, le.Seq, le.Lane.NumReturned)
 	le.Lane.NumReturned++
-	if dp.lanes.Fifo() {
+	if dp.lanes.FIFO() {
 		le.Lane.Unblock(le.Seq)
 	}
 }
@@ -195,7 +196,7 @@ func (dp *Dispatcher) Schedule(l *Lane) {
 		dp.lanes.Ring = append(dp.lanes.Ring, l)
 	}
 	dp.Sticky.schedule(l)
-	if dp.lanes.Fifo() {
+	if dp.lanes.FIFO() {
 		dp.Selectors.onNewHead(l)
 	}
 }

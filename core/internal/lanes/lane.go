@@ -251,6 +251,7 @@ func (l *Lane) block(s change.Seq) {
 	}
 }
 
+// Unblock undoes block for message s.
 func (l *Lane) Unblock(s change.Seq) {
 	if i, ok := slices.BinarySearch(l.InFlight, s); ok {
 		l.InFlight = slices.Delete(l.InFlight, i, i+1)

@@ -104,6 +104,7 @@ func (l *Lease) SetRecordInfo(rec []byte) {
 	}
 }
 
+// StateAt returns the lease's delivery record, for a message that is ready again at the given time.
 func (l *Lease) StateAt(visibleAt int64) change.MessageState {
 	st := change.MessageState{
 		VisibleAt: visibleAt, FirstReceived: l.FirstReceived,
@@ -128,8 +129,10 @@ func (l *Lease) UndoReceive() {
 	}
 }
 
+// State returns the delivery record of a lease that ends at its deadline.
 func (l *Lease) State() change.MessageState { return l.StateAt(l.Deadline) }
 
+// Ref returns the location of the leased message, given the queue's current QID.
 func (l *Lease) Ref(qid change.QID) change.Ref {
 	return change.Ref{QID: qid, Place: l.Place, Seq: l.Seq}
 }
@@ -163,12 +166,15 @@ type bucket struct {
 	Len  int
 }
 
+// NewLeaseTable returns an empty table.
 func NewLeaseTable() LeaseTable {
 	return LeaseTable{free: -1}
 }
 
+// Len returns the number of leases, whatever their status.
 func (t *LeaseTable) Len() int { return t.BySeq.n }
 
+// Find returns the index of the lease on message s and a pointer to it, or -1 and nil.
 func (t *LeaseTable) Find(s change.Seq) (int32, *Lease) {
 	if i := t.BySeq.get(s); i >= 0 {
 		return i, &t.Slab[i]
@@ -318,6 +324,7 @@ func (t *LeaseTable) Unhold(le *Lease) bool {
 	return true
 }
 
+// Has reports whether message s has a lease in memory.
 func (t *LeaseTable) Has(s change.Seq) bool { return t.BySeq.get(s) >= 0 }
 
 // firstReturned returns the lease of the lane's oldest requeued message, or nil if the lane has no such message. It

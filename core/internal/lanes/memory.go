@@ -143,6 +143,7 @@ func (m *MemoryBuffer) AddLeased(e *entry) {
 	m.Leased[e.Seq] = e.Record
 }
 
+// DropLeased releases a leased message that has been deleted.
 func (m *MemoryBuffer) DropLeased(s change.Seq) {
 	m.release(m.Leased[s])
 	delete(m.Leased, s)

@@ -101,7 +101,7 @@ func (pg *Pager) ReadAhead(limit int, to *GroupHolder) error {
 				return err
 			}
 		}
-		if pg.Lanes.Fifo() {
+		if pg.Lanes.FIFO() {
 			// A receive takes all available messages of a FIFO group before it moves to the next group, so count all of
 			// this lane's cached messages.
 			n += max(1, l.Window.Len())
@@ -311,7 +311,7 @@ func (pg *Pager) LeaseOf(r *message.Receipt, needsLease bool) (int32, error) {
 	}
 	switch {
 	case recorded:
-	case pg.Lanes.Fifo():
+	case pg.Lanes.FIFO():
 		return -1, ErrReceiptExpired
 	case needsLease:
 		return -1, ErrNotInFlight

@@ -142,6 +142,7 @@ func (v *SelectorCursor) available() bool {
 	return !v.Started || len(v.Ring)+len(v.heads) > 0 || v.Due.Behind || len(v.Due.Ready)+len(v.Due.Poison) > 0
 }
 
+// PositionOf returns the position of a leased message within its lane.
 func PositionOf(le *Lease) Position {
 	if le.Lane == nil {
 		return Position{Due: le.Place.N, Seq: le.Seq}
@@ -220,10 +221,10 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	v.Started = true
 	v.Lanes = make(map[*Lane]*cursorLane)
 	v.Due = &cursorLane{
-		cursor: v, Behind: !ss.lanes.Fifo(), pos: ss.lanes.Due.Cursor,
+		cursor: v, Behind: !ss.lanes.FIFO(), pos: ss.lanes.Due.Cursor,
 		Window: window{budget: &ss.lanes.Budget.WindowBytes},
 	}
-	if ss.lanes.Fifo() {
+	if ss.lanes.FIFO() {
 		v.heads = slices.Clone(ss.lanes.Ring)
 		return
 	}
@@ -323,7 +324,7 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 	from := max(old, l.evaluated) + 1
 	l.evaluated = ss.lanes.DurableTail
 	fresh, all := l.since(from)
-	if all && len(fresh) == 0 || ss.lanes.Fifo() {
+	if all && len(fresh) == 0 || ss.lanes.FIFO() {
 		// There are no new messages, or the queue is FIFO. On a FIFO queue, onNewHead notifies the cursors instead.
 		return 0
 	}

@@ -27,7 +27,7 @@ const maxHeads = 256
 // a repeatedly redelivered message from starving the others. Within a lane, new and requeued messages are merged in
 // sequence order.
 func (ss *selectorSet) Next(v *SelectorCursor, now int64) (Candidate, FindResult) {
-	if ss.lanes.Fifo() {
+	if ss.lanes.FIFO() {
 		return ss.nextHead(v, now)
 	}
 	if v.skipPoison {
@@ -40,7 +40,7 @@ func (ss *selectorSet) Next(v *SelectorCursor, now int64) (Candidate, FindResult
 
 // mayMatch reports whether a ready message may match the cursor's selector.
 func (ss *selectorSet) mayMatch(v *SelectorCursor) bool {
-	if !v.Started || ss.lanes.Fifo() {
+	if !v.Started || ss.lanes.FIFO() {
 		return v.available()
 	}
 	_, f := ss.nextInOrder(v, false)
@@ -262,11 +262,11 @@ func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindRe
 func (pg *Pager) readSelected(c *Candidate) error {
 	cl := c.cl
 	switch {
-	case pg.Lanes.Fifo() && c.Lane == nil: // nothing to read; release the queue lock briefly for other goroutines
+	case pg.Lanes.FIFO() && c.Lane == nil: // nothing to read; release the queue lock briefly for other goroutines
 		pg.Paged.L.Unlock()
 		pg.Paged.L.Lock()
 		return nil
-	case pg.Lanes.Fifo():
+	case pg.Lanes.FIFO():
 		return pg.evaluateHead(cl)
 	case cl.Behind && !(Position{Due: c.Entry.Due, Seq: c.Entry.Seq}).before(cl.pos):
 		if pg.Memory != nil && cl.Lane != nil {

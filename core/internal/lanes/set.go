@@ -113,7 +113,8 @@ func (ls *Set) All() []*Lane { return slices.AppendSeq([]*Lane{ls.Tail}, maps.Va
 // MultiLane reports whether the queue has group or priority lanes.
 func (ls *Set) MultiLane() bool { return len(ls.ByPlace) > 0 }
 
-func (ls *Set) Fifo() bool { return ls.Config.Kind == settings.KindFIFO }
+// FIFO reports whether the queue is a FIFO queue.
+func (ls *Set) FIFO() bool { return ls.Config.Kind == settings.KindFIFO }
 
 // Get returns the lane at p, or nil if there is none. It also returns nil for the delayed lane, which is kept in
 // ls.Due.
@@ -151,7 +152,7 @@ func (ls *Set) Ready(l *Lane) bool {
 	if !ok {
 		return false
 	}
-	return !ls.Fifo() || len(l.InFlight) == 0 || s < l.InFlight[0]
+	return !ls.FIFO() || len(l.InFlight) == 0 || s < l.InFlight[0]
 }
 
 // head returns the sequence number of the lane's next message. If the message is not in memory, the result is the
@@ -192,7 +193,7 @@ func (ls *Set) hasUngrouped() bool {
 // estimateReady estimates the number of ready messages, or of ready groups on a FIFO queue.
 func (ls *Set) estimateReady() int {
 	const maxLanes = 16 // examine only this many lanes, and assume one message in each of the rest
-	if ls.Fifo() {
+	if ls.FIFO() {
 		return len(ls.Ring)
 	}
 	n := ls.Due.NumReturned + ls.Due.Window.Len() + ls.Tail.estimateReady(ls.DurableTail)
@@ -230,6 +231,7 @@ func (ls *Set) NextInLane(l *Lane) (Candidate, FindResult) {
 	return Candidate{Lane: l, Index: ls.Leases.BySeq.get(le.Seq)}, FoundOne
 }
 
+// NextInWindow returns the lane's oldest durable message that has never been received.
 func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
 	l.trim()
 	if l.Window.Len() > 0 {
@@ -244,6 +246,7 @@ func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
 	return Candidate{}, FoundNone
 }
 
+// NextDue returns the next ready message of the delayed lane. Requeued messages come first.
 func (ls *Set) NextDue() (Candidate, FindResult) {
 	d := ls.Due
 	for len(d.Returned) > 0 {
@@ -288,7 +291,7 @@ func (ls *Set) firstByPriority() {
 // flight, or if the queue's delivery delay has not ended for c. If the delay is the reason, blocked also schedules a
 // wakeup for the end of the delay.
 func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
-	if !ls.Fifo() {
+	if !ls.FIFO() {
 		return false
 	}
 	s := c.Entry.Seq
@@ -311,7 +314,7 @@ func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
 // BlockGroup keeps the later messages of a FIFO group from being delivered while le's message is leased. It does
 // nothing on other kinds of queue.
 func (ls *Set) BlockGroup(le *Lease) {
-	if ls.Fifo() && le.Lane != nil {
+	if ls.FIFO() && le.Lane != nil {
 		le.Lane.block(le.Seq)
 	}
 }

@@ -263,7 +263,7 @@ func (dp *Dispatcher) Parked() int {
 // Wake wakes enough waiters to receive n messages. It skips waiters that have a selector; selectorSet wakes those when
 // a message matches.
 func (dp *Dispatcher) Wake(n int) {
-	if dp.lanes.Fifo() {
+	if dp.lanes.FIFO() {
 		// A FIFO group goes to only one receiver at a time, so limit n to the number of groups that may be ready.
 		n = min(n, len(dp.lanes.Ring))
 	}

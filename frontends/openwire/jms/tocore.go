@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -136,7 +137,7 @@ func setDelay(out *core.Message, p wire.Property, now int64) error {
 		now = cmp.Or(now, time.Now().UnixMilli())
 		ms = max(ms, now) - now
 	}
-	if !ok || ms < 0 || milliseconds(ms) > core.MaxDelay {
+	if !ok || ms < 0 || milliseconds(ms) > settings.MaxDelay {
 		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, p.Name)
 	}
 	out.Delay = core.Exactly(max(out.Delay, milliseconds(ms)))
