@@ -3,12 +3,17 @@ package lint
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"go/ast"
+	"go/importer"
 	"go/parser"
 	"go/token"
+	"go/types"
+	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path"
 	"regexp"
 	"slices"
@@ -26,9 +31,10 @@ const (
 	maxFileLines        = 1000
 	maxTestFileLines    = 1000
 	maxFunctionLines    = 80
-	maxInterfaceMethods = 8
-	maxTypeMethods      = 100 // methods per type, counted across all non-test files of its package
-	maxRootGoFiles      = 5   // including tests
+	maxPackageFiles     = 40 // not counting tests
+	maxInterfaceMethods = 8  // declared in one interface
+	maxMethodSet        = 20 // of an interface, including those of the interfaces that it embeds
+	maxRootGoFiles      = 5  // including tests
 )
 
 // topLevelFolders returns the folders allowed in the repository root. Hidden and ignored folders are exempt.
@@ -57,6 +63,16 @@ func importRules() []importRule {
 	anything := []string{"..."}
 	return []importRule{
 		{"core/selector", nil, nil},
+		{"core/settings", []string{"core/message", "core/match"}, nil},
+		{"core/internal/record", []string{"core/settings", "core/message", "core/change"}, nil},
+		{
+			"core/internal/lanes",
+			[]string{"core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock"},
+			nil,
+		},
+		{"core/repair", []string{"core/internal/record", "core/settings", "core/message", "core/change"}, nil},
+		{"core/claim", []string{"core/access"}, []string{"core", "storage"}},
+		{"core/event", []string{"core/message"}, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
 		{"cluster/internal/link", []string{"cluster/internal/natsserver"}, []string{"cluster/internal/link/..."}},
@@ -91,7 +107,7 @@ func importRules() []importRule {
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
 		{"internal/loglimit", nil, nil},
 		{"internal/status", nil, nil},
-		{"internal/queuesettings", []string{"core", "core/match", "configs"}, nil},
+		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
@@ -104,6 +120,7 @@ func importRules() []importRule {
 // removed.
 func exceptions() map[string]string {
 	return map[string]string{
+		"core: interface Router has":                                 "the router takes over most operations of core.Client",
 		"cmd/cli/version.go: package-level var version":              "the linker sets it: -ldflags -X needs a variable",
 		"cmd/cli/version.go: package-level var revision":             "the linker sets it: -ldflags -X needs a variable",
 		"frontends/admin/console/console.go: package-level var":      "go:embed needs a variable",
@@ -166,8 +183,9 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a long test":                     {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
 		"a long function":                 {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
 		"a long method":                   {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
-		"a wide interface":                {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core/a.go: an interface has 9 methods"},
-		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core/a.go: an interface has 9 methods"},
+		"a wide interface":                {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core: interface I has 9 methods"},
+		"a wide method set":               {"storage/a.go", imports("/core/change") + "type I interface { change.Wide; io.ReadCloser }\n", "storage: interface I has 22 methods in all"},
+		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core: interface literal has 9 methods"},
 		"init":                            {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
 		"a variable":                      {"core/a.go", doc + "var count int\n", "core/a.go: package-level var count"},
 		"a variable in a group":           {"core/a.go", doc + "import \"errors\"\nvar (\n\tErrA = errors.New(\"a\")\n\ttable = map[int]int{}\n)\n", "core/a.go: package-level var table"},
@@ -177,7 +195,9 @@ func TestRulesDetectViolations(t *testing.T) {
 		"undocumented method":             {"core/a.go", doc + "// T is a type.\ntype T int\nfunc (T) Close() {}\n", "core/a.go: Close has no comment"},
 		"a comment without the name":      {"core/a.go", doc + "// Opens it.\nfunc Open() {}\n", "core/a.go: Open has no comment"},
 		"a vague package name":            {"common/a.go", doc, "common: vague package name common"},
-		"too many methods across files":   {"core/a.go", doc + "func (large[T]) extra() {}\n", "core: type large has 101 methods"},
+		"too many files in a package":     {"core/match/a.go", "package match\n", "core/match: 41 files"},
+		"the core tests a protocol":       {"core/a.go", doc + "func f(m Message) bool { return m.Origin == OriginSQS }\n", "core/a.go: uses OriginSQS"},
+		"lanes import the core":           {"core/internal/lanes/a.go", imports("/core"), "core/internal/lanes/a.go: imports core"},
 		"too many Go files in the root":   {"a_test.go", doc, ".: 6 Go files"},
 		"an unknown top-level folder":     {"scripts/run.sh", "", "scripts: top-level folder"},
 		"not Go":                          {"core/a.go", "package\n", "core/a.go: "},
@@ -207,8 +227,10 @@ func validRepository() fstest.MapFS {
 		"doc.go": file("// Package broker is the entry point.\npackage broker\nimport _ \"" + module + "/frontends/sqs\"\n"),
 		"core/doc.go": file("// Package core is the domain.\npackage core\nimport (\n\t\"errors\"\n\t\"fmt\"\n\t_ \"" + module + "/core/match\"\n)\n" +
 			"// Errors.\nvar (\n\tErrA = errors.New(\"a\")\n\tErrB = fmt.Errorf(\"b: %w\", ErrA)\n)\n" +
-			"var _ fmt.Stringer = Kind(0)\n// Kind is a kind.\ntype Kind int\n// String names it.\nfunc (Kind) String() string { return \"\" }\n" +
-			"// Wide embeds an interface, which counts as one method.\ntype Wide interface { Narrow; A(); B(); C(); D(); E(); F(); G() }\n// Narrow is narrow.\ntype Narrow interface { H(); I() }\n"),
+			"var _ fmt.Stringer = Kind(0)\n// Kind is a kind.\ntype Kind int\n// String names it.\nfunc (Kind) String() string { return \"\" }\n"),
+		"core/change/change.go": file("// Package change has interfaces.\npackage change\n" +
+			"// Wide has the largest method set allowed.\ntype Wide interface { middle; A(); B(); C(); D(); E(); F(); G(); H() }\n" +
+			"type middle interface { inner; I(); J(); K(); L(); M(); N(); O(); P() }\ntype inner interface { Q(); R(); S(); T() }\n"),
 		"core/match/match.go":              file("// Package match matches.\npackage match\n"),
 		"core/core_test.go":                file("package core_test\nimport _ \"" + module + "/storage\"\nvar seed = 1\nfunc init() {}\n"),
 		"storage/doc.go":                   file("// Package storage stores.\npackage storage\nimport _ \"" + module + "/core/change\"\n"),
@@ -230,14 +252,8 @@ func validRepository() fstest.MapFS {
 	for i := range maxRootGoFiles - 1 { // one less than the limit, because doc.go is already in the root
 		repo[fmt.Sprintf("file%d.go", i)] = file("package broker\n")
 	}
-	// Two packages each get a type named "large" that has the maximum number of methods. This is valid: types with the
-	// same name in different packages must not have their methods counted together.
-	for _, pkg := range []string{"core", "storage"} {
-		source := "package " + pkg + "\ntype large[T any] struct{}\n"
-		for i := range maxTypeMethods {
-			source += fmt.Sprintf("func (*large[T]) m%d() {}\n", i)
-		}
-		repo[pkg+"/large.go"] = file(source)
+	for i := range maxPackageFiles - 1 {
+		repo[fmt.Sprintf("core/match/file%d.go", i)] = file("package match\n")
 	}
 	return repo
 }
@@ -246,7 +262,8 @@ func validRepository() fstest.MapFS {
 type inspector struct {
 	findings   []string
 	documented map[string]bool // whether each package folder has a package comment
-	methods    map[typeName]int
+	files      map[string]int  // number of non-test files in each folder
+	interfaces map[typeName]*ast.InterfaceType
 	rootFiles  int
 }
 
@@ -259,7 +276,7 @@ func (in *inspector) reportf(format string, args ...any) {
 
 // inspect returns the sorted rule violations in fsys.
 func inspect(fsys fs.FS) []string {
-	in := &inspector{documented: map[string]bool{}, methods: map[typeName]int{}}
+	in := &inspector{documented: map[string]bool{}, files: map[string]int{}, interfaces: map[typeName]*ast.InterfaceType{}}
 	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // If the file is missing, no paths are ignored.
 	ignored := strings.Fields(string(gitignore))
 	err := fs.WalkDir(fsys, ".", func(p string, d fs.DirEntry, err error) error {
@@ -297,9 +314,14 @@ func inspect(fsys fs.FS) []string {
 	if in.rootFiles > maxRootGoFiles {
 		in.reportf(".: %d Go files in the root, limit is %d", in.rootFiles, maxRootGoFiles)
 	}
-	for typ, n := range in.methods {
-		if n > maxTypeMethods {
-			in.reportf("%s: type %s has %d methods, limit is %d", typ.folder, typ.name, n, maxTypeMethods)
+	for typ, t := range in.interfaces {
+		if n := in.methodSet(typ.folder, t); n > maxMethodSet {
+			in.reportf("%s: interface %s has %d methods in all, limit is %d", typ.folder, typ.name, n, maxMethodSet)
+		}
+	}
+	for folder, n := range in.files {
+		if n > maxPackageFiles {
+			in.reportf("%s: %d files, limit is %d", folder, n, maxPackageFiles)
 		}
 	}
 	for folder, ok := range in.documented {
@@ -339,7 +361,9 @@ func (in *inspector) checkFile(p string, source []byte) {
 	if !test {
 		folder := path.Dir(p)
 		in.documented[folder] = in.documented[folder] || hasPackageComment(f)
+		in.files[folder]++
 		in.checkDeclarations(p, f)
+		in.checkOrigins(p, f)
 	}
 	in.checkSizes(p, f, tokens)
 }
@@ -409,16 +433,83 @@ func matchesPattern(pattern, folder string) bool {
 
 // checkSizes checks function lengths and interface sizes, including interface literals.
 func (in *inspector) checkSizes(p string, f *ast.File, tokens *token.FileSet) {
+	names := map[*ast.InterfaceType]string{}
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.FuncDecl:
 			if lines := tokens.Position(n.End()).Line - tokens.Position(n.Pos()).Line + 1; lines > maxFunctionLines {
 				in.reportf("%s: function %s has %d lines, limit is %d", p, n.Name.Name, lines, maxFunctionLines)
 			}
-		case *ast.InterfaceType:
-			if methods := n.Methods.NumFields(); methods > maxInterfaceMethods {
-				in.reportf("%s: an interface has %d methods, limit is %d", p, methods, maxInterfaceMethods)
+		case *ast.TypeSpec:
+			if t, ok := n.Type.(*ast.InterfaceType); ok {
+				names[t], in.interfaces[typeName{path.Dir(p), n.Name.Name}] = n.Name.Name, t
 			}
+		case *ast.InterfaceType:
+			if methods := declaredMethods(n); methods > maxInterfaceMethods {
+				in.reportf("%s: interface %s has %d methods, limit is %d", path.Dir(p), cmp.Or(names[n], "literal"), methods, maxInterfaceMethods)
+			}
+		}
+		return true
+	})
+}
+
+func declaredMethods(t *ast.InterfaceType) (n int) {
+	for _, m := range t.Methods.List {
+		n += len(m.Names)
+	}
+	return n
+}
+
+// methodSet counts the methods of an interface in the given folder, including those of the interfaces that it embeds.
+func (in *inspector) methodSet(folder string, t *ast.InterfaceType) int {
+	n := declaredMethods(t)
+	for _, m := range t.Methods.List {
+		switch embedded := m.Type.(type) {
+		case *ast.Ident:
+			if inner := in.interfaces[typeName{folder, embedded.Name}]; inner != nil {
+				n += in.methodSet(folder, inner)
+			}
+		case *ast.SelectorExpr:
+			n += in.importedMethodSet(fmt.Sprint(embedded.X), embedded.Sel.Name)
+		}
+	}
+	return n
+}
+
+// importedMethodSet counts the methods of an interface in another package of this module or of the standard library.
+func (in *inspector) importedMethodSet(pkg, name string) int {
+	for typ, t := range in.interfaces {
+		if path.Base(typ.folder) == pkg && typ.name == name {
+			return in.methodSet(typ.folder, t)
+		}
+	}
+	if imported, err := importer.ForCompiler(token.NewFileSet(), "gc", exportData).Import(pkg); err == nil {
+		if o := imported.Scope().Lookup(name); o != nil {
+			return types.NewMethodSet(o.Type()).Len()
+		}
+	}
+	in.reportf("cannot find the embedded interface %s.%s", pkg, name)
+	return 0
+}
+
+// exportData opens the compiled form of a package. The default importer cannot find it in a build with trimmed paths.
+func exportData(pkg string) (io.ReadCloser, error) {
+	file, err := exec.Command("go", "list", "-export", "-f", "{{.Export}}", pkg).Output()
+	if err != nil {
+		return nil, err
+	}
+	return os.Open(strings.TrimSpace(string(file)))
+}
+
+// checkOrigins keeps rules that depend on a message's protocol out of the core and the cluster. Only package message
+// tells origins apart, to decode attributes, and core/message.go repeats their names for frontends.
+func (in *inspector) checkOrigins(p string, f *ast.File) {
+	if !strings.HasPrefix(p, "core/") && !strings.HasPrefix(p, "cluster/") || strings.HasPrefix(p, "core/message") {
+		return
+	}
+	ast.Inspect(f, func(n ast.Node) bool {
+		if id, ok := n.(*ast.Ident); ok && len(id.Name) > len("Origin") && strings.HasPrefix(id.Name, "Origin") && ast.IsExported(id.Name[len("Origin"):]) {
+			in.reportf("%s: uses %s, but no rule may depend on a message's protocol", p, id.Name)
 		}
 		return true
 	})
@@ -433,9 +524,6 @@ func (in *inspector) checkDeclarations(p string, f *ast.File) {
 				in.reportf("%s: func init", p)
 			}
 			receiver := receiverType(d.Recv)
-			if receiver != "" {
-				in.methods[typeName{path.Dir(p), receiver}]++
-			}
 			if d.Name.IsExported() && (receiver == "" || ast.IsExported(receiver)) {
 				in.checkComment(p, d.Name.Name, d.Doc)
 			}
