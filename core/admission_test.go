@@ -94,8 +94,10 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 
 	var explicit settings.QueueConfig
 	explicit.SetExplicit("visibility_timeout")
-	if q, _, err := c.Declare(ctx, "explicit", explicit); err != nil || q.Config.VisibilityTimeout != 0 {
-		t.Errorf("an explicit visibility timeout of 0 became %v, error %v", q.Config.VisibilityTimeout, err)
+	for name, cfg := range map[string]settings.QueueConfig{"explicit": explicit, "immediately": {VisibilityTimeout: core.Immediately}} {
+		if q, _, err := c.Declare(ctx, name, cfg); err != nil || q.Config.VisibilityTimeout != 0 {
+			t.Errorf("%s: the visibility timeout is %v (error %v), want 0", name, q.Config.VisibilityTimeout, err)
+		}
 	}
 }
 

@@ -125,7 +125,7 @@ func TestDeletingTheScheduleCancelsOnlyEarlierMessages(t *testing.T) {
 	withScheduleNode(t, func(n *scheduleNode) {
 		n.subscribe("q", "t", settings.QueueConfig{}, core.BindingOptions{})
 		n.publish(core.TopicPublish{Topic: "t"}, "a", time.Second)
-		n.ok(n.client.Delete(n.t.Context(), "$scheduled/topics"))
+		n.ok(n.engine.Client(core.Principal{Broker: true, Operator: true}).Delete(n.t.Context(), "$scheduled/topics"))
 		n.expect(time.Minute, "q", "")
 		n.publish(core.TopicPublish{Topic: "t"}, "b", time.Second)
 		n.expect(2*time.Second, "q", "b")

@@ -53,7 +53,7 @@ func declare(c *call) string {
 
 // configure copies the queue settings in the command's arguments, such as visibility=30s, to cfg.
 func (c *call) configure(cfg *settings.QueueConfig) {
-	cfg.VisibilityTimeout = c.duration("visibility", cfg.VisibilityTimeout)
+	cfg.VisibilityTimeout = core.Exactly(c.duration("visibility", cfg.VisibilityTimeout))
 	cfg.Delay = c.duration("delay", cfg.Delay)
 	cfg.Retention = c.duration("retention", cfg.Retention)
 	cfg.ReceiveWait = c.duration("wait", cfg.ReceiveWait)

@@ -79,8 +79,8 @@ func (p Priority) Level() uint8 {
 	return uint8(max(p, 0))
 }
 
-// Immediately stands for a duration of zero in the fields where 0 selects the queue's default: Message.Delay and the
-// visibility timeout of a receive.
+// Immediately stands for a duration of zero in the fields where 0 selects a default: Message.Delay, and the visibility
+// timeout of a receive or a new queue.
 const Immediately time.Duration = math.MinInt64
 
 // Message is a message to publish. Every field is optional, except that a FIFO queue requires Group and DedupID.

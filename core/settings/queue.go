@@ -89,7 +89,8 @@ const RetentionImmediate = time.Millisecond
 // QueueConfig holds the settings of a queue. The zero value describes a standard queue that has the default visibility
 // timeout and keeps its messages until they are deleted. DefaultQueueConfig also sets the default retention period.
 //
-// To create a queue with a VisibilityTimeout of 0, list "visibility_timeout" with SetExplicit.
+// To create a queue whose VisibilityTimeout is zero, use [message.Immediately], or list "visibility_timeout" with
+// SetExplicit.
 //
 // InOrder is for a queue that belongs to one session, such as an MQTT session. The session's client remembers which
 // messages it has been sent, and expects them to be resent in the same order. With InOrder, requeued messages are
@@ -167,12 +168,16 @@ const (
 	maxPrefetch      = 120_000
 )
 
-// Validate validates the configuration of the named queue. For a FIFO queue, it also makes delivery records
-// synchronous.
+// Validate checks the configuration of the named queue. Errors wrap ErrInvalidConfig. It also replaces
+// message.Immediately with an explicit 0, and makes the delivery records of a FIFO queue synchronous.
 func (c *QueueConfig) Validate(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
 	within := func(what string, v, limit any) error {
 		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, limit)
+	}
+	if c.VisibilityTimeout == message.Immediately {
+		c.VisibilityTimeout = 0
+		c.SetExplicit("visibility_timeout")
 	}
 	r := &c.Redelivery
 	switch {
