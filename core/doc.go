@@ -1,13 +1,20 @@
 // Package core implements queues, topics and leases, independently of any protocol, storage engine or
 // cluster. Frontends call it through [Client]. It reads from a [Store] and writes through a [Committer].
 //
+// # Layers
+//
+// A method of [Client] (the files client*.go) authorizes, traces and intercepts an operation, and passes it to the
+// [Engine] or the [Router]. The rest of this package is the code that takes a queue's lock or commits. It builds on
+// packages that cannot import it: [settings] defines a queue's settings, internal/lanes chooses the next message and its
+// receiver, internal/record encodes stored values, [event] notifies observers, and [claim] tracks names such as client IDs.
+//
 // # The path of a message
 //
 // An operation updates memory under its queue's lock, appends edits to the open commit batch, and responds
 // once that batch is durable. Read these files in order:
 //
 //   - publish.go validates and encodes a message and adds it to the batch.
-//   - commit_sequencer.go commits the batch as one [change.Change].
+//   - commit.go commits the batch as one [change.Change].
 //   - queue.go makes the message visible and wakes receivers (onDurable). It also lists a queue's components.
 //   - receive.go leases the message to a consumer.
 //   - settle.go deletes, requeues or dead-letters it.
@@ -18,24 +25,19 @@
 // # Shards
 //
 // In a sharded broker, each shard has its own [Engine], and package cluster/router implements [Router] to connect them.
-// A [Client] passes an operation to the router if another shard may be involved (router.go). The router then performs
-// the operation with [Client.Local] on the chosen shard. An engine without a router is the home shard.
+// A [Client] passes an operation to the router if another shard may be involved (shard_router.go). The router then
+// performs the operation with [Client.Local] on the chosen shard. An engine without a router is the home shard.
 //
 //   - A partition is the part of a queue that one shard stores. A queue's [settings.Placement] lists its partitions.
 //   - A [Definition] holds a queue's settings and placement. The definitions on the home shard are the catalog, which
-//     every other shard copies. The unexported type catalog is unrelated: it holds one engine's loaded queues.
-//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [settings.Forwarding] setting.
-//   - A [claim.Claim] is a name that only one session in the cluster can hold, such as a client ID.
+//     every other shard copies (shard_catalog.go).
+//   - A [Route] tells the router where to direct an operation.
 //
 // # Terms
 //
-//   - A lane is an ordered sequence of messages in a queue. There is one per message group or priority, one
-//     for delayed messages, and the tail lane for the rest. The ring serves ready lanes round-robin.
-//   - A window is the part of a lane that is cached in memory. The rest is read in pages.
-//   - A lease tracks a received message. A timed lease ends with its visibility timeout and a session lease
-//     with its [Owner]. The message is then returned, meaning ready for redelivery.
-//   - A delivery record ([MessageState]) is the stored form of a lease. A spilled lease exists only in that
-//     form.
+//   - A lane is an ordered sequence of messages in a queue, and a lease tracks a received message. Package
+//     internal/lanes describes both. A session lease ends with its [Owner].
+//   - A delivery record ([MessageState]) is the stored form of a lease.
 //   - An incarnation ([QID]) is a queue's key space. A purge starts a new one, and the reaper deletes the
 //     old.
 //
@@ -50,8 +52,8 @@
 //  5. meterTable.mu
 //
 // The locks of claim reservations and of package dedup are held while a transaction is submitted, so they come before
-// all of these. Take claim.directory.mu before claim.Table.mu. The engine calls the methods of [Placer] with its locks
-// held, and all other methods of [Router] without them.
+// all of these. The engine calls the catalog methods of [Router], such as Place, with its locks held, and all other
+// methods without them.
 //
 // Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the
 // lock during its initial load, and during rare single-key reads such as a deduplication lookup.
