@@ -38,7 +38,7 @@ type Queue struct {
 
 	// Own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.
-	Own *Queue
+	Own *Queue `json:"-"`
 }
 
 // WithoutPolicies returns the record as it is stored.
