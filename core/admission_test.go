@@ -92,9 +92,21 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 		}
 	}
 
+	// ApplyVirtualDefaults and Host.NewQueue call SaveDefaults, which must not turn an unset timeout into a chosen one.
+	var unset settings.QueueConfig
+	unset.SaveDefaults()
+	if q, _, err := c.Declare(ctx, "unset", unset); err != nil || q.Config.VisibilityTimeout != 30*time.Second {
+		t.Errorf("the visibility timeout is %v (error %v), want 30s", q.Config.VisibilityTimeout, err)
+	}
+
 	var explicit settings.QueueConfig
 	explicit.SetExplicit("visibility_timeout")
-	for name, cfg := range map[string]settings.QueueConfig{"explicit": explicit, "immediately": {VisibilityTimeout: core.Immediately}} {
+	saved := explicit
+	saved.SaveDefaults()
+	saved.SaveDefaults()
+	for name, cfg := range map[string]settings.QueueConfig{
+		"explicit": explicit, "saved": saved, "immediately": {VisibilityTimeout: core.Immediately},
+	} {
 		if q, _, err := c.Declare(ctx, name, cfg); err != nil || q.Config.VisibilityTimeout != 0 {
 			t.Errorf("%s: the visibility timeout is %v (error %v), want 0", name, q.Config.VisibilityTimeout, err)
 		}

@@ -39,8 +39,9 @@ func (p *Provenance) InheritedFrom(key string) string {
 }
 
 // SaveDefaults declares the current values of c to be defaults, which policies may override. A frontend calls it after
-// setting its own defaults for a new queue, and before applying the client's settings.
+// setting its own defaults for a new queue, and before applying the client's settings. It first calls FillDefaults.
 func (c *QueueConfig) SaveDefaults() {
+	c.FillDefaults()
 	c.Provenance = Provenance{}
 	c.Defaults = new(c.Clone())
 }
