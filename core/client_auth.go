@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,10 +48,10 @@ type cachedRights struct {
 
 // rights returns the client's rights, or nil if it is unrestricted.
 func (c *Client) rights() *access.Rights {
-	if c.engine.access == nil || c.principal.Broker {
+	if c.principal.Broker {
 		return nil
 	}
-	p := c.engine.access()
+	p := c.engine.acl()
 	if p == nil {
 		return nil
 	}
@@ -176,10 +177,7 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	err = c.check(access.Manage, name)
-	if err == nil {
-		err = c.authorizeConfigure(name, new(settings.QueueConfig), cfg)
-	}
+	err = cmp.Or(c.check(access.Manage, name), c.authorizeConfigure(name, new(settings.QueueConfig), cfg))
 	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
 	// fail. There are two such cases:
 	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.

@@ -447,6 +447,14 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
+// signal sends on ch, which has a capacity of 1, unless an earlier signal is still pending.
+func signal(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
 func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
 // fail stops the engine because of err, and returns the error to report to clients. Only the first call stops the
@@ -505,10 +513,8 @@ func (lc *lifecycle) background(f func()) {
 
 // err returns the error that stopped the engine, or nil.
 func (lc *lifecycle) err() error {
-	select {
-	case <-lc.failed:
+	if isClosed(lc.failed) {
 		return lc.failure
-	default:
-		return nil
 	}
+	return nil
 }

@@ -100,7 +100,7 @@ func (x *idleExpirer) schedule(name string, at int64) {
 	x.checkAt[name] = clock.Earliest(x.checkAt[name], at)
 	if x.next == 0 || at < x.next {
 		x.next = at
-		x.signal()
+		signal(x.wake)
 	}
 }
 
@@ -116,14 +116,7 @@ func (x *idleExpirer) rescan() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.stale = true
-	x.signal()
-}
-
-func (x *idleExpirer) signal() {
-	select {
-	case x.wake <- struct{}{}:
-	default:
-	}
+	signal(x.wake)
 }
 
 func (x *idleExpirer) run() {

@@ -313,8 +313,7 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 		return fmt.Errorf("%w: the move destination cannot be a memory queue", ErrInvalidArgument)
 	case !sameOrder(from, to):
 		return fmt.Errorf("%w: cannot move messages between FIFO and non-FIFO queues", ErrInvalidArgument)
-	}
-	if to.isDeleted() {
+	case to.isDeleted():
 		return ErrMoveTarget
 	}
 	return nil
@@ -508,11 +507,9 @@ func (r *mover) shouldContinue() bool {
 	if r.engine.life.stopped() {
 		return false
 	}
-	select {
-	case <-r.stop:
+	if isClosed(r.stop) {
 		r.finish(MoveCancelled, MoveFailureNone)
 		return false
-	default:
 	}
 	if r.engine.clock.Now()-r.StartedAt >= MaxMoveTime.Milliseconds() {
 		r.finish(MoveFailed, MoveFailureTime)
@@ -651,8 +648,7 @@ func (r *mover) addTarget(source *queue, name string) moveStep {
 		return r.unreadable(name, err)
 	case !sameOrder(source, to):
 		return moveEnds(MoveFailed, MoveFailureKind)
-	}
-	if to.isDeleted() {
+	case to.isDeleted():
 		return moveEnds(MoveFailed, MoveFailureNoDestination)
 	}
 	if !slices.Contains(r.targets, name) {

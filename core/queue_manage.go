@@ -71,10 +71,7 @@ func (c *loadedQueues) add(q *queue) {
 	large := len(c.byName) > c.limit
 	c.mu.Unlock()
 	if large {
-		select {
-		case c.trimWake <- struct{}{}:
-		default:
-		}
+		signal(c.trimWake)
 	}
 }
 
@@ -384,18 +381,17 @@ func (q *queue) applyRecordLocked(rec *record.Queue) {
 
 // lookUp returns the description of a queue once its configuration is durable.
 func (e *Engine) lookUp(ctx context.Context, name string) (Queue, error) {
-	var info Queue
 	for {
 		q, err := e.queue(name)
 		if err != nil {
 			return Queue{}, err
 		}
 		q.mu.Lock()
-		info = q.infoLocked()
-		deleted, out, n := q.deleted, q.evicted, q.journal.configBatch
+		info := q.infoLocked()
+		deleted, evicted, n := q.deleted, q.evicted, q.journal.configBatch
 		q.mu.Unlock()
 		switch {
-		case out:
+		case evicted:
 			continue
 		case deleted:
 			return Queue{}, ErrNoQueue
@@ -450,10 +446,10 @@ func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (
 		if !condition(q) {
 			return errInUse
 		}
-		if memory = q; q.memory != nil {
+		if q.memory != nil {
+			memory = q
 			return nil
 		}
-		memory = nil
 		g, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
 			return err

@@ -51,7 +51,7 @@ type reaper struct {
 // bodies, batchDurable wakes the reaper to delete that segment. The caller holds the sequencer lock.
 func (rp *reaper) batchDurable(batch *commitBatch) {
 	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
-		rp.wake()
+		signal(rp.wakeup)
 	}
 }
 
@@ -78,14 +78,7 @@ func (rp *reaper) add(r reapTask) {
 	rp.mu.Lock()
 	rp.pending = append(rp.pending, r)
 	rp.mu.Unlock()
-	rp.wake()
-}
-
-func (rp *reaper) wake() {
-	select {
-	case rp.wakeup <- struct{}{}:
-	default:
-	}
+	signal(rp.wakeup)
 }
 
 // next dequeues a task, if there is one.

@@ -146,11 +146,8 @@ func (q *queue) receiveOrWait(ctx context.Context, o *ReceiveOptions, out []Deli
 		o.Wait = q.config().ReceiveWait
 	}
 	out, err := q.receive(o, nil, out)
-	if err != nil || len(out) > n {
+	if err != nil || len(out) > n || o.Wait == 0 {
 		return out, err
-	}
-	if o.Wait == 0 {
-		return out, nil
 	}
 	return q.longPoll(ctx, o, o.Wait, out)
 }
@@ -595,10 +592,9 @@ func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pi
 	if le.Receives == 0 {
 		le.FirstReceived = now
 	}
-	if c.Index < 0 {
-		if q.lanes.Expired(&c.Entry, now) && !(q.rec.Config.InOrder && !le.Recorded && q.maybeDeliveredLocked(le.Seq)) {
-			return q.dropPickLocked(i)
-		}
+	if c.Index < 0 && q.lanes.Expired(&c.Entry, now) &&
+		!(q.rec.Config.InOrder && !le.Recorded && q.maybeDeliveredLocked(le.Seq)) {
+		return q.dropPickLocked(i)
 	}
 	le.Receives++
 	le.ReceivedAt = now

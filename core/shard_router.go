@@ -265,12 +265,7 @@ func (c *Client) receiveVia(ctx context.Context, r Router, name string, o Receiv
 		return r.Receive(ctx, c, name, o)
 	}
 	woken := make(chan struct{}, 1)
-	o.Watch = NewWatch(func() {
-		select {
-		case woken <- struct{}{}:
-		default:
-		}
-	})
+	o.Watch = NewWatch(func() { signal(woken) })
 	o.Watch.router = r
 	defer o.Watch.Cancel()
 	if q := c.engine.queues.get(name); q != nil {

@@ -38,9 +38,7 @@ func (s *QueueStats) Add(p QueueStats) {
 	s.Delayed += p.Delayed
 	s.Enqueued += p.Enqueued
 	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
-	if p.OldestAt != 0 && (s.OldestAt == 0 || p.OldestAt < s.OldestAt) {
-		s.OldestAt = p.OldestAt
-	}
+	s.OldestAt = clock.Earliest(s.OldestAt, p.OldestAt)
 }
 
 // stats loads a queue and returns its counters on this shard.

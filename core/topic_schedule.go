@@ -43,10 +43,7 @@ func (s *scheduler) resume(e *Engine) error {
 
 func (s *scheduler) wake() {
 	s.started.Do(func() { s.client.engine.life.background(s.run) })
-	select {
-	case s.created <- struct{}{}:
-	default:
-	}
+	signal(s.created)
 }
 
 // queue returns the scheduler's queue, creating it if necessary.

@@ -641,10 +641,8 @@ func (t *Tx) PutRecord(name string, value []byte) error {
 func (t *Tx) DropRecord(name string) error { return t.addRecord(txRecord{name: name}) }
 
 func (t *Tx) addRecord(r txRecord) error {
-	switch {
-	case r.name == "" || len(r.name) > MaxRecordNameBytes || len(r.value) > MaxRecordValueBytes:
-		return ErrInvalidArgument
-	case t.done || t.size+1 > MaxTxOps:
+	valid := r.name != "" && len(r.name) <= MaxRecordNameBytes && len(r.value) <= MaxRecordValueBytes
+	if !valid || t.done || t.size+1 > MaxTxOps {
 		return ErrInvalidArgument
 	}
 	t.size++

@@ -294,10 +294,7 @@ func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
 	if !ls.FIFO() {
 		return false
 	}
-	s := c.Entry.Seq
-	if c.Index >= 0 {
-		s = ls.Leases.Slab[c.Index].Seq
-	}
+	s := ls.Leases.seqOf(c)
 	if len(l.InFlight) > 0 && s > l.InFlight[0] {
 		return true
 	}
