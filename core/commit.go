@@ -173,6 +173,9 @@ func (s *sequencer) lastSeq() Seq {
 	return s.next - 1
 }
 
+// durableBatch returns the number of the newest durable batch. It takes no lock.
+func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
+
 // commitOf returns the commit of batch number n, so that the caller can wait for it. The result is nil if the batch is
 // already durable. If the batch has failed, waiting for the result returns the error at once.
 func (s *sequencer) commitOf(n uint64) *commit {
@@ -460,9 +463,6 @@ func (s *sequencer) drain() {
 		s.sealable.Wait()
 	}
 }
-
-// durableBatch returns the number of the newest durable batch. It takes no lock.
-func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
 
 // This constant is a compile-time check that a nearly full batch plus the largest operation fits in a Change. If their
 // sum is too large, the expression is negative and the conversion to uint does not compile.

@@ -378,6 +378,14 @@ func (e *Engine) awaitAck(ctx context.Context, c *commit) error {
 	return wait(ctx, c)
 }
 
+// readBarrier waits until all accepted operations are durable, so that a later read from storage sees their effects.
+func (e *Engine) readBarrier(ctx context.Context) error {
+	if err := e.life.checkServing(); err != nil {
+		return err
+	}
+	return wait(ctx, e.seq.barrier())
+}
+
 // lifecycle tracks whether the engine is running, draining, failed or closed, and owns its goroutines.
 type lifecycle struct {
 	log          *slog.Logger

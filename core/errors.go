@@ -73,3 +73,7 @@ var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 // ErrFIFODelay is returned when a message with its own delay is sent to a FIFO queue. The delay is refused because
 // later messages would overtake the delayed one.
 var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)
+
+// errEvicted means that an operation holds an outdated reference to a queue and must look the queue up again. It is
+// never returned to clients.
+var errEvicted = errors.New("queue was evicted")

@@ -42,6 +42,9 @@ const (
 	MoveFailed     MoveState = 4 // see MoveTask.Failure
 )
 
+// Active reports whether the task is unfinished.
+func (s MoveState) Active() bool { return s == MoveRunning || s == MoveCancelling }
+
 // MoveFailure is the reason a move task failed. The values are persisted.
 type MoveFailure uint8
 
@@ -72,9 +75,6 @@ type MoveTask struct {
 	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
 }
 
-// Active reports whether the task is unfinished.
-func (s MoveState) Active() bool { return s == MoveRunning || s == MoveCancelling }
-
 // left returns how many more messages the task may take from the source queue before it reaches ToMove.
 func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 
@@ -103,6 +103,13 @@ type moveTask struct {
 // key returns the task's record name, which sorts by source and then by age.
 func (t *moveTask) key() []byte {
 	return fmt.Appendf(nil, "%s%016x/%016x", moveTaskPrefix, uint64(t.source), uint64(t.ID))
+}
+
+// stopLocked signals the task's goroutine to stop. It is idempotent.
+func (t *moveTask) stopLocked() {
+	if !isClosed(t.stop) {
+		close(t.stop)
+	}
 }
 
 const moveTaskVersion = 1
@@ -138,30 +145,11 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	return t, nil
 }
 
-// loadMoves reads the stored tasks and resumes the unfinished ones.
-func (e *Engine) loadMoves() error {
-	var bad error
-	err := e.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
-		var t *moveTask
-		if t, bad = decodeMoveTask(value); bad == nil {
-			e.moves.addLocked(t) // no lock is needed during startup
-		}
-		return bad == nil
-	})
-	if err = cmp.Or(err, bad); err != nil {
-		return err
-	}
-	for _, tasks := range e.moves.bySource {
-		for _, t := range tasks {
-			if t.State == MoveCancelling {
-				t.stopLocked()
-			}
-			if t.State.Active() {
-				e.life.background(func() { e.runMove(t) })
-			}
-		}
-	}
-	return nil
+// moveTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
+type moveTable struct {
+	mu       sync.Mutex
+	bySource map[QID][]*moveTask // by Queue.ID, oldest first
+	active   int
 }
 
 // addLocked appends t to the tasks of its source.
@@ -227,13 +215,6 @@ func (m *moveTable) forget(batch *commitBatch, source QID) {
 	delete(m.bySource, source)
 }
 
-// stopLocked signals the task's goroutine to stop. It is idempotent.
-func (t *moveTask) stopLocked() {
-	if !isClosed(t.stop) {
-		close(t.stop)
-	}
-}
-
 // list returns up to limit tasks of a source queue, newest first.
 func (m *moveTable) list(source QID, limit int) []MoveTask {
 	m.mu.Lock()
@@ -265,11 +246,30 @@ func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTas
 	return true
 }
 
-// moveTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
-type moveTable struct {
-	mu       sync.Mutex
-	bySource map[QID][]*moveTask // by Queue.ID, oldest first
-	active   int
+// loadMoves reads the stored tasks and resumes the unfinished ones.
+func (e *Engine) loadMoves() error {
+	var bad error
+	err := e.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
+		var t *moveTask
+		if t, bad = decodeMoveTask(value); bad == nil {
+			e.moves.addLocked(t) // no lock is needed during startup
+		}
+		return bad == nil
+	})
+	if err = cmp.Or(err, bad); err != nil {
+		return err
+	}
+	for _, tasks := range e.moves.bySource {
+		for _, t := range tasks {
+			if t.State == MoveCancelling {
+				t.stopLocked()
+			}
+			if t.State.Active() {
+				e.life.background(func() { e.runMove(t) })
+			}
+		}
+	}
+	return nil
 }
 
 // startMove starts a task that has passed Client.checkMove, and waits until it is durable.

@@ -25,6 +25,11 @@ type Peeked struct {
 	Expired bool
 }
 
+// Next returns the position from which Peek continues after this message.
+func (p *Peeked) Next() PeekPos {
+	return PeekPos{Shard: p.Receipt.Shard, Place: p.Place, Seq: p.Seq + 1}
+}
+
 // MaxPeekBytes limits the total size of the message bodies that one Peek returns. The last message may take the total
 // over the limit.
 const MaxPeekBytes = 4 << 20
@@ -96,11 +101,6 @@ func (e *Engine) peek(name string, after PeekPos, limit int) ([]Peeked, PeekPos,
 		return nil, after, err
 	}
 	return out, pos, nil
-}
-
-// Next returns the position from which Peek continues after this message.
-func (p *Peeked) Next() PeekPos {
-	return PeekPos{Shard: p.Receipt.Shard, Place: p.Place, Seq: p.Seq + 1}
 }
 
 // peekLanesLocked returns up to limit lanes after p, in storage order.

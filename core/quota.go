@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"hash/maphash"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -36,23 +35,6 @@ func countExternal(msgs []Message) (n int) {
 		}
 	}
 	return n
-}
-
-// bindingCounts implements Client.BindingCounts.
-func (e *Engine) bindingCounts(prefix string) (map[string]int, error) {
-	t := &e.bindings
-	if err := t.awaitLoaded(); err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	counts := make(map[string]int)
-	for _, bindings := range t.byQueue {
-		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && e.reservedQueue(name) {
-			counts[name] = len(bindings)
-		}
-	}
-	return counts, nil
 }
 
 // queueUsage counts stored queues toward the quotas of their creators. The initial count has to read every queue's

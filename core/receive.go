@@ -65,6 +65,15 @@ type ReceiveOptions struct {
 	client *Client // set by Receive, so that a long poll can check the ACL again
 }
 
+// demand returns what the dispatcher needs to know about a waiting receive.
+func (o *ReceiveOptions) demand() lanes.Demand {
+	d := lanes.Demand{Selector: o.Selector, Session: o.Owner != nil}
+	if o.Consumer != nil {
+		d.Holder = &o.Consumer.groups
+	}
+	return d
+}
+
 // pick is a message that a receive has chosen.
 type pick struct {
 	ref            Ref
@@ -80,15 +89,6 @@ type pick struct {
 	deadLetter     bool           // dead-letter the message instead of delivering it
 	zeroVisibility bool           // the message becomes ready again immediately
 	first          bool           // see Delivery.FirstOfGroup
-}
-
-// demand returns what the dispatcher needs to know about a waiting receive.
-func (o *ReceiveOptions) demand() lanes.Demand {
-	d := lanes.Demand{Selector: o.Selector, Session: o.Owner != nil}
-	if o.Consumer != nil {
-		d.Holder = &o.Consumer.groups
-	}
-	return d
 }
 
 // receive leases messages of this shard's queue to o.client. It returns errEvicted if the caller must start again.

@@ -327,6 +327,11 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 	return false, nil
 }
 
+// follows reports whether a may receive alongside the result of ranking.leader.
+func (a *Attachment) follows(leader *Attachment) bool {
+	return leader == nil || leader == a || !leader.options.Exclusive && a.options.Priority >= leader.options.Priority
+}
+
 // SubscriberCount counts the subscribers that are attached to a queue on one shard.
 type SubscriberCount struct {
 	All, Ranked int
@@ -347,11 +352,6 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 	}
 	n.All, n.Forwarded = int(q.use.consumers), int(q.use.forwarded.Load())
 	return n
-}
-
-// follows reports whether a may receive alongside the result of ranking.leader.
-func (a *Attachment) follows(leader *Attachment) bool {
-	return leader == nil || leader == a || !leader.options.Exclusive && a.options.Priority >= leader.options.Priority
 }
 
 // ranking decides which of a queue's subscribers may receive if some of them are exclusive or have a priority. It is

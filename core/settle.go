@@ -71,10 +71,6 @@ func (s *Settlement) valid() bool {
 		(s.Action != SettlePoison || settings.ValidQueueName(s.Fallback+".fifo") && s.Fallback != "")
 }
 
-// errEvicted means that an operation holds an outdated reference to a queue and must look the queue up again. It is
-// never returned to clients.
-var errEvicted = errors.New("queue was evicted")
-
 // errDecided means that one call tried to settle the same message twice. It is never returned to clients.
 var errDecided = errors.New("message already settled in this call")
 

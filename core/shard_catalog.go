@@ -10,6 +10,14 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
+const (
+	// HomeShard is the shard that holds the queue catalog, topics, internal queues and records. A broker without
+	// sharding is the home shard.
+	HomeShard = settings.HomeShard
+	// MaxShard is the highest shard number.
+	MaxShard = settings.MaxShard
+)
+
 // Definition is a queue's entry in the catalog of a sharded broker. The home shard owns the definitions. Every other
 // shard keeps a copy of each as an ordinary queue, which stays empty unless the shard has a partition of it.
 type Definition struct {
@@ -309,14 +317,6 @@ func (d Definitions) Report(ctx context.Context, name string) (QueueReport, erro
 	}
 	return r, err
 }
-
-const (
-	// HomeShard is the shard that holds the queue catalog, topics, internal queues and records. A broker without
-	// sharding is the home shard.
-	HomeShard = settings.HomeShard
-	// MaxShard is the highest shard number.
-	MaxShard = settings.MaxShard
-)
 
 // placement returns the placement of the queue. The result does not allocate.
 func (e *Engine) placement(rec *record.Queue) settings.Placement {

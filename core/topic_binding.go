@@ -99,20 +99,6 @@ type binding struct {
 	session *Owner // owner of the bound memory queue; nil for a stored binding
 }
 
-// bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
-type bindingTable struct {
-	tree  match.Tree[*binding]
-	ready chan struct{} // closed once the stored bindings are loaded
-	// err is the error from loading the bindings. It is set before the ready channel is closed.
-	err error
-
-	storedBytes atomic.Int64 // estimated memory of the stored bindings
-	maxBytes    int64        // see Options.BindingBytes
-
-	mu      sync.Mutex
-	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
-}
-
 // recordName returns the name under which b is stored.
 func (b *Binding) recordName() string { return record.BindingName(b.Queue, b.Filter) }
 
@@ -138,6 +124,20 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 		return nil, fmt.Errorf("binding record %q has invalid options: %w", name, ErrCorrupt)
 	}
 	return &binding{Binding: Binding{s.Filter, s.Queue, s.Origin, o}, id: s.QueueID, sel: sel, users: s.Users}, nil
+}
+
+// bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
+type bindingTable struct {
+	tree  match.Tree[*binding]
+	ready chan struct{} // closed once the stored bindings are loaded
+	// err is the error from loading the bindings. It is set before the ready channel is closed.
+	err error
+
+	storedBytes atomic.Int64 // estimated memory of the stored bindings
+	maxBytes    int64        // see Options.BindingBytes
+
+	mu      sync.Mutex
+	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
 }
 
 // bindingLoadBatch is the number of bindings that the loading goroutine passes to the indexing goroutine at a time
@@ -473,6 +473,23 @@ func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, e
 		return bad == nil && len(out) < limit
 	})
 	return out, cmp.Or(err, bad)
+}
+
+// bindingCounts implements Client.BindingCounts.
+func (e *Engine) bindingCounts(prefix string) (map[string]int, error) {
+	t := &e.bindings
+	if err := t.awaitLoaded(); err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	counts := make(map[string]int)
+	for _, bindings := range t.byQueue {
+		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && e.reservedQueue(name) {
+			counts[name] = len(bindings)
+		}
+	}
+	return counts, nil
 }
 
 // A binding remembers the users who created it. A message is copied to the bound queue only if at least one of those

@@ -700,14 +700,6 @@ func recordValue(v []byte) ([]byte, error) {
 	return v[1:], nil
 }
 
-// readBarrier waits until all accepted operations are durable, so that a later read from storage sees their effects.
-func (e *Engine) readBarrier(ctx context.Context) error {
-	if err := e.life.checkServing(); err != nil {
-		return err
-	}
-	return wait(ctx, e.seq.barrier())
-}
-
 // walkRecords visits the stored records whose names have the prefix, starting after the given name. It copies a page of
 // records at a time, so that no iterator is open while the callback runs.
 func walkRecords(store change.Index, prefix, after string, visit func(name string, value []byte) bool) error {

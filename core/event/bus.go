@@ -10,17 +10,6 @@ import (
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
-// kindsOf returns the kinds of events that o receives.
-func kindsOf(o Observer) []string {
-	if s, ok := o.(SelectiveObserver); ok {
-		return s.EventKinds()
-	}
-	return []string{
-		Published, Delivered, Deleted, DeadLettered, Expired, Discarded,
-		QueueCreated, QueuePurged, QueueDeleted,
-	}
-}
-
 const (
 	backlog      = 16 << 10    // events buffered per observer
 	flushTimeout = time.Second // how long Close waits for observers to catch up
@@ -51,6 +40,17 @@ func (b *Bus) Start(observers []Observer, log *slog.Logger) {
 			}
 		}
 		go b.run(o, queue)
+	}
+}
+
+// kindsOf returns the kinds of events that o receives.
+func kindsOf(o Observer) []string {
+	if s, ok := o.(SelectiveObserver); ok {
+		return s.EventKinds()
+	}
+	return []string{
+		Published, Delivered, Deleted, DeadLettered, Expired, Discarded,
+		QueueCreated, QueuePurged, QueueDeleted,
 	}
 }
 

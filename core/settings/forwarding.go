@@ -98,6 +98,22 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 	return p, nil
 }
 
+// TopicFilter returns a topic filter that matches every topic that the template f.PublishTopic can produce.
+func (f *Forwarding) TopicFilter() string {
+	const any = "\x00"
+	levels, err := expand(f.PublishTopic, func(string) (string, error) { return any, nil })
+	if err != nil {
+		return "#"
+	}
+	all := strings.Split(levels, "/")
+	for i := range all {
+		if strings.Contains(all[i], any) {
+			all[i] = "+"
+		}
+	}
+	return strings.Join(all, "/")
+}
+
 func attributeValues(name string) string {
 	if name == AttributeQoS {
 		return "0, 1 or 2"
@@ -181,20 +197,4 @@ func (f *Forwarding) Check(name string) error {
 		return bad("%.100q is not a valid topic or {attribute} template", f.PublishTopic)
 	}
 	return nil
-}
-
-// TopicFilter returns a topic filter that matches every topic that the template f.PublishTopic can produce.
-func (f *Forwarding) TopicFilter() string {
-	const any = "\x00"
-	levels, err := expand(f.PublishTopic, func(string) (string, error) { return any, nil })
-	if err != nil {
-		return "#"
-	}
-	all := strings.Split(levels, "/")
-	for i := range all {
-		if strings.Contains(all[i], any) {
-			all[i] = "+"
-		}
-	}
-	return strings.Join(all, "/")
 }

@@ -180,6 +180,11 @@ func (w *window) remove(p Position) {
 // startsWithHole reports whether the first entry is a hole (an entry whose message has been removed).
 func (w *window) startsWithHole() bool { return w.Len() > 0 && w.front().Record == nil }
 
+func (w *window) reset() {
+	w.add(-w.Bytes)
+	*w = window{budget: w.budget}
+}
+
 // trim removes holes (see entry) from the front of the cache and advances the read position, l.Pos, past them.
 //
 // A leased message that is skipped this way is still found after a restart. Either the message has a delivery record,
@@ -188,11 +193,6 @@ func (l *Lane) trim() {
 	for l.Window.startsWithHole() {
 		l.Pos = max(l.Pos, l.Window.pop().Seq+1)
 	}
-}
-
-func (w *window) reset() {
-	w.add(-w.Bytes)
-	*w = window{budget: w.budget}
 }
 
 // add appends a new message to the lane. If keep is true, the lane may cache the encoded message rec in memory.

@@ -83,15 +83,6 @@ func (s *SessionLeases) Forget() {
 	clear(s.seqs)
 }
 
-// LeaveSession takes the lease away from its session, if it has one.
-func (l *Lease) LeaveSession() {
-	if s := l.Session; s != nil {
-		delete(s.seqs, l.Seq)
-		s.account.Add(-leaseBytes)
-		l.Session = nil
-	}
-}
-
 // SetsMany is the value of Lease.Sets for a delivery record that may have been written more than once. Such a record
 // needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const SetsMany = 2
@@ -126,6 +117,15 @@ func (l *Lease) UndoReceive() {
 	}
 	if l.Receives == 0 {
 		l.FirstReceived = 0
+	}
+}
+
+// LeaveSession takes the lease away from its session, if it has one.
+func (l *Lease) LeaveSession() {
+	if s := l.Session; s != nil {
+		delete(s.seqs, l.Seq)
+		s.account.Add(-leaseBytes)
+		l.Session = nil
 	}
 }
 

@@ -44,6 +44,26 @@ type Queue struct {
 // WithoutPolicies returns the record as it is stored.
 func (r *Queue) WithoutPolicies() *Queue { return cmp.Or(r.Own, r) }
 
+// SetPlacement records p. Nothing is stored for a queue that is only on the home shard.
+func (r *Queue) SetPlacement(p settings.Placement) {
+	if r.Placement = nil; !p.HomeOnly() {
+		r.Placement = &p
+	}
+}
+
+// PartitionLimit returns one partition's share of a limit that applies to the whole queue.
+func (r *Queue) PartitionLimit(limit int64) int64 {
+	if r.Placement == nil || limit == 0 {
+		return limit
+	}
+	return (limit-1)/int64(len(r.Placement.Sends)) + 1
+}
+
+// Charged reports whether the queue counts toward a quota of its creator.
+func (r *Queue) Charged() bool {
+	return r.Creator != nil && r.Config.Charge != settings.ChargeNone
+}
+
 // EncodeQueue returns the stored form of r, which leaves out the settings from policies.
 func EncodeQueue(r *Queue) []byte {
 	b, err := json.Marshal(r.WithoutPolicies())
@@ -226,24 +246,4 @@ func DecodeDedup(b []byte) (Dedup, error) {
 		return Dedup{}, fmt.Errorf("decode deduplication entry: %w", change.ErrCorrupt)
 	}
 	return d, nil
-}
-
-// SetPlacement records p. Nothing is stored for a queue that is only on the home shard.
-func (r *Queue) SetPlacement(p settings.Placement) {
-	if r.Placement = nil; !p.HomeOnly() {
-		r.Placement = &p
-	}
-}
-
-// PartitionLimit returns one partition's share of a limit that applies to the whole queue.
-func (r *Queue) PartitionLimit(limit int64) int64 {
-	if r.Placement == nil || limit == 0 {
-		return limit
-	}
-	return (limit-1)/int64(len(r.Placement.Sends)) + 1
-}
-
-// Charged reports whether the queue counts toward a quota of its creator.
-func (r *Queue) Charged() bool {
-	return r.Creator != nil && r.Config.Charge != settings.ChargeNone
 }
