@@ -18,11 +18,11 @@ type Principal struct {
 	Broker  bool
 	FromJWT bool // the name comes from a JSON Web Token
 
-	// OwnedPrefixes lists the reserved queue name prefixes that the principal may use. The node sets it to the prefixes of
-	// the plugin that asks for the client.
+	// OwnedPrefixes lists the reserved queue name prefixes that the principal may use. The node sets it to the prefixes
+	// of the plugin that asks for the client.
 	OwnedPrefixes []string
-	// Operator lets a Broker principal also read and manage the internal queues of all plugins, as the admin API does. It
-	// does not allow creating such a queue or adding messages to it.
+	// Operator lets a Broker principal also read and manage the internal queues of all plugins, as the admin API does.
+	// It does not allow creating such a queue or adding messages to it, except by returning its dead letters.
 	Operator bool
 
 	Groups   []string // groups that the authenticator assigned to the user
@@ -117,8 +117,9 @@ func (c Claims) Challenge(ctx context.Context, key claim.Key, request string, wa
 	return c.client.engine.claims.Challenge(ctx, key, request, wait)
 }
 
-// Lookup returns an announced claim, or claim.ErrNoClaim. Every shard has a copy of these claims, so Lookup is cheap enough to
-// call for every message. While that copy may be outdated, a missing claim yields ErrShardUnavailable instead.
+// Lookup returns an announced claim, or claim.ErrNoClaim. Every shard has a copy of these claims, so Lookup is cheap
+// enough to call for every message. While that copy may be outdated, a missing claim yields ErrShardUnavailable
+// instead.
 func (c Claims) Lookup(ctx context.Context, key claim.Key) (claim.Claim, error) {
 	table := c.client.engine.claims
 	found, err := table.Lookup(key)
@@ -163,6 +164,7 @@ func (h claimHost) Commit(put map[string][]byte, drop []string, done func(error)
 	return tx.CommitAsync(func(_ []Published, err error) { done(err) })
 }
 
+// awaitWatchers waits for a limited time until the other shards have seen the claims announced so far.
 func (h claimHost) awaitWatchers(ctx context.Context) {
 	if r := h.broker.engine.currentRouter(); r != nil {
 		r.AwaitWatchers(ctx)

@@ -20,8 +20,9 @@ import (
 
 // ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
 //
-// Operations on such a queue fail with ErrForbidden unless the client's plugin owns the name; see Principal.OwnedPrefixes.
-// The ACL does not apply to these queues, so their owner must reject any request in which a client names one.
+// Operations on such a queue fail with ErrForbidden unless the client's plugin owns the name; see
+// Principal.OwnedPrefixes. The ACL does not apply to these queues, so their owner must reject any request in which a
+// client names one.
 func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
 
 func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
@@ -55,12 +56,12 @@ func (c *Client) rights() *access.Rights {
 	if p == nil {
 		return nil
 	}
-	held := c.cached.Load()
-	if held == nil || held.policy != p {
-		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
-		c.cached.Store(held)
+	cached := c.cached.Load()
+	if cached == nil || cached.policy != p {
+		cached = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
+		c.cached.Store(cached)
 	}
-	return held.rights
+	return cached.rights
 }
 
 // AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
@@ -98,8 +99,8 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 // (see ReservedQueue), it checks ownership instead, because the queue's frontend does its own access checks.
 func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
 
-// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial
-// is not recorded in the audit log.
+// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial is not recorded in
+// the audit log.
 func (c *Client) check(v access.Verb, name string) error {
 	if c.ReservedQueue(name) {
 		return c.checkOwner(v, name)
@@ -117,8 +118,8 @@ func (c *Client) checkOwner(v access.Verb, name string) error {
 	return fmt.Errorf("%w: the name is reserved for internal queues", &denial{c.principal.Name, "queue", v, name})
 }
 
-// Bindings, forwarding rules and move tasks forward messages on a client's behalf. Setting one up therefore requires the
-// permissions needed to forward by hand: Read on the source and Write on the destination.
+// Bindings, forwarding rules and move tasks forward messages on a client's behalf. Setting one up therefore requires
+// the permissions needed to forward by hand: Read on the source and Write on the destination.
 
 // authorizeBind checks that c may bind the queue to the given topic filter. If permission is denied, the caller must
 // record that in the audit log.
@@ -142,9 +143,9 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	return c.authorize(access.Write, o.Destination)
 }
 
-// authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs the Read
-// permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
-// must record that in the audit log.
+// authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs
+// the Read permission on the named queue and the Write permission on each new destination. If permission is denied, the
+// caller must record that in the audit log.
 func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig) error {
 	targets := func(cfg *settings.QueueConfig) []string {
 		return append(slices.Clone(cfg.Forwarding.CopyTo), cfg.Forwarding.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
@@ -173,7 +174,7 @@ func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig)
 // authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
 // permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
 // create it, authorizeDeclare returns that queue and a nil error.
-func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding) (exists Queue, err error) {
+func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding) (existing Queue, err error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
@@ -197,11 +198,11 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	if c.check(0, name) != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	exists, missing := c.Touch(ctx, name)
-	if errors.Is(missing, ErrNoQueue) {
+	existing, lookupErr := c.Touch(ctx, name)
+	if errors.Is(lookupErr, ErrNoQueue) {
 		return Queue{}, c.auditDenial(err)
 	}
-	return exists, missing
+	return existing, lookupErr
 }
 
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
@@ -292,16 +293,16 @@ func (c *Client) isLiveReplyTopic(topic string) bool {
 }
 
 // aclVersion is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
-// period. Access epochs are unrelated to the cluster's epochs.
+// period.
 type aclVersion struct {
 	ended     chan struct{}
 	unlimited bindingAccess // the "allow every topic" decision, shared by all unrestricted bindings
 }
 
 func newACLVersion() *aclVersion {
-	epoch := &aclVersion{ended: make(chan struct{})}
-	epoch.unlimited.version = epoch
-	return epoch
+	v := &aclVersion{ended: make(chan struct{})}
+	v.unlimited.version = v
+	return v
 }
 
 // Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result

@@ -49,8 +49,8 @@ type Target struct {
 }
 
 // An Interceptor inspects each message that a client publishes, after the publish is authorized and before the message
-// is stored. It is not called again when a binding, a forwarding rule, dead-lettering or a move task passes the message to
-// another queue. It is never called for messages marked Internal.
+// is stored. It is not called again when a binding, a forwarding rule, dead-lettering or a move task passes the message
+// to another queue. It is never called for messages marked Internal.
 type Interceptor interface {
 	// BeforePublish may edit the message, change the message's target, or reject the message by returning an error. A
 	// new target must be a topic or an existing queue. In both cases, the principal needs permission to write to the
@@ -264,8 +264,8 @@ func callerResults(ops []txOp, queued []Published, copied []TopicResult) (sends 
 // errRolledBack is the outcome that a Tracer sees for a publish in a transaction that was rolled back.
 var errRolledBack = errors.New("transaction rolled back")
 
-// A Tracer follows individual publishes and deliveries, for example to record spans. Unlike an [event.Observer], it sees the
-// message itself, and it also sees publishes that fail.
+// A Tracer follows individual publishes and deliveries, for example to record spans. Unlike an [event.Observer], it
+// sees the message itself, and it also sees publishes that fail.
 //
 // Its methods run concurrently while a client waits, so they must not block. They must not modify their arguments or
 // keep any part of them, including strings, which may point into network buffers.
@@ -379,8 +379,8 @@ func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 // frontend need not call [Client.Connected].
 func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
 
-// Connected assigns peer.ID and emits event.Connected. A frontend calls it after it has accepted a login, and must close
-// the returned Presence when the connection ends.
+// Connected assigns peer.ID and emits event.Connected. A frontend calls it after it has accepted a login, and must
+// close the returned Presence when the connection ends.
 func (c *Client) Connected(peer event.Peer) *Presence {
 	peer.ID, peer.ClientID = NewMessageID().String(), eventName(peer.ClientID)
 	p := &Presence{client: c, peer: &peer}

@@ -13,8 +13,8 @@ import (
 )
 
 // Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
-// the out slice. If the queue has forwarding rules, Publish forwards the messages as they specify. When a rule sends a message
-// to a topic, that message's Published.Seq is zero.
+// the out slice. If the queue has forwarding rules, Publish forwards the messages as they specify. When a rule sends a
+// message to a topic, that message's Published.Seq is zero.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
 	if c.traced() {
 		var trace publishTrace

@@ -33,8 +33,8 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 		return Queue{}, false, err
 	}
 	bindings = c.appendVirtualBindings(bindings, name)
-	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
-		return exists, false, err
+	if existing, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || existing.Name != "" {
+		return existing, false, err
 	}
 	return c.engine.declare(ctx, c, name, cfg, bindings)
 }
@@ -42,8 +42,8 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
 // returns ErrQueueExists if the name is taken.
 //
-// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is settings.OverflowClose, the
-// first overflow calls closed() in a new goroutine.
+// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is
+// settings.OverflowClose, the first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
@@ -122,8 +122,8 @@ func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 // Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
 // deleted in the background.
 //
-// A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error is
-// ErrOutcomeUnknown.
+// A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error
+// is ErrOutcomeUnknown.
 func (c *Client) Purge(ctx context.Context, name string) error {
 	if r := c.routerFor(name); r != nil {
 		if err := c.authorize(access.Manage, name); err != nil {
@@ -168,8 +168,8 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 // StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the source),
 // ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
 //
-// In a sharded broker, each partition of the source moves its messages to the destination's partition on the same shard.
-// The error is ErrCrossShard if the destination lacks such a partition.
+// In a sharded broker, each partition of the source moves its messages to the destination's partition on the same
+// shard. The error is ErrCrossShard if the destination lacks such a partition.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
 	if r := c.router(); r != nil {
 		return r.StartMove(ctx, c, o)

@@ -112,8 +112,8 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 }
 
 func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
-	exists, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
-	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
+	bindings, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
+	return err == nil && slices.ContainsFunc(bindings, func(b Binding) bool { return b.Filter == filter })
 }
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.

@@ -447,7 +447,7 @@ func (s *sequencer) fail(err error) {
 	}
 }
 
-// close tells the sequencer.Run loop to exit once it has submitted all accepted operations.
+// close tells the sequencer.run loop to exit once it has submitted all accepted operations.
 func (s *sequencer) close() {
 	s.mu.Lock()
 	s.closed = true

@@ -19,7 +19,7 @@ type queueOps struct {
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	forwarded bool // some pending messages arrived through Forwarding
+	forwarded bool // some pending messages arrived through a forwarding rule
 	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
@@ -112,8 +112,8 @@ func checkOps(parts []queueOps) error {
 		}
 	}
 	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.forwarded }) {
-		// Do not forward copies of a duplicate send. This must happen before checkSkipped. The copy of the original send
-		// may have filled the forwarding rule's target queue, and that must not make the duplicate send fail.
+		// Do not forward copies of a duplicate send. This must happen before checkSkipped. The copy of the original
+		// send may have filled the forwarding rule's target queue, and that must not make the duplicate send fail.
 		skipDuplicateCopies(parts)
 	}
 	for i := range parts {
@@ -182,14 +182,16 @@ func (p *queueOps) check() error {
 	return nil
 }
 
-// onlyCopies reports whether every pending message came from a topic or forwarding rule, rather than from a direct publish.
+// onlyCopies reports whether every pending message came from a topic or forwarding rule, rather than from a direct
+// publish.
 func (p *queueOps) onlyCopies() bool {
 	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
 // checkSends checks that the pending messages fit in the queue:
 //   - If messages published directly to the queue do not fit, the publish fails.
-//   - If a copy from a topic or forwarding rule does not fit, it is marked as skipped. See checkSkipped for the consequences.
+//   - If a copy from a topic or forwarding rule does not fit, it is marked as skipped. See checkSkipped for the
+//     consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.FIFO() {
@@ -275,9 +277,9 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes the effects of p.Validate after a failure, with one exception.
+// rollback undoes the effects of p.check after a failure, with one exception.
 //
-// To validate a settlement, p.Validate may have rebuilt a lease from the client's receipt. That lease stays in memory, and
+// To validate a settlement, p.check may have rebuilt a lease from the client's receipt. That lease stays in memory, and
 // rollback stores a delivery record for it. Without the record, the lane's cursor could move past the message, and the
 // broker would not find the message after a restart.
 func (p *queueOps) rollback() {

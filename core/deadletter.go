@@ -498,8 +498,8 @@ func (e *Engine) deadLetterNames(ctx context.Context, c *Client, after string, m
 }
 
 // If a queue names its dead-letter queue in its own configuration, a stored record links the two (see
-// queue_sources.go). There is no such record if a policy names the dead-letter queue. The functions in this file work
-// out those links from the policies.
+// sourceIndex). There is no such record if a policy names the dead-letter queue. The functions below work out those
+// links from the policies.
 
 // holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
 func (r *resolver) holdsDeadLetters(p settings.Policies, rec *record.Queue) bool {

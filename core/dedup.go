@@ -32,8 +32,8 @@ const (
 // dedupKeys holds a message's two possible deduplication keys: one for queue-wide deduplication and one for
 // deduplication within its group.
 //
-// The message is recorded under only one of the keys, chosen by the queue's current settings.DedupScope. Lookups try both keys,
-// because settings.DedupScope may have changed since the original message was sent.
+// The message is recorded under only one of the keys, chosen by the queue's current DedupScope. Lookups try both keys,
+// because that setting may have changed since the original message was sent.
 type dedupKeys struct {
 	byScope [2]dedupKey
 	scope   settings.DedupScope

@@ -5,8 +5,9 @@
 //
 // A method of [Client] (the files client*.go) authorizes, traces and intercepts an operation, and passes it to the
 // [Engine] or the [Router]. The rest of this package is the code that takes a queue's lock or commits. It builds on
-// packages that cannot import it: [settings] defines a queue's settings, internal/lanes chooses the next message and its
-// receiver, internal/record encodes stored values, [event] notifies observers, and [claim] tracks names such as client IDs.
+// packages that cannot import it: [settings] defines a queue's settings, internal/lanes chooses the next message and
+// its receiver, internal/record encodes stored values, [event] notifies observers, and [claim] tracks names such as
+// client IDs.
 //
 // # The path of a message
 //

@@ -44,30 +44,30 @@ var (
 	ErrTooManyBindings = errors.New("queue has too many bindings")
 	ErrForward         = settings.ErrForward
 	ErrForbidden       = access.ErrForbidden // see Options.Access
-	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No message
-	// was stored or settled there. A change to a queue's definition may have been recorded, and is then applied when the
-	// shard returns.
+	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No
+	// message was stored or settled there. A change to a queue's definition may have been recorded, and is then applied
+	// when the shard returns.
 	ErrShardUnavailable = errors.New("shard is unavailable")
 	// ErrOutcomeUnknown means that a shard was lost during the operation, which may or may not have taken effect.
 	ErrOutcomeUnknown = errors.New("outcome is unknown")
-	// ErrCrossShard means that an operation or a setting was refused because it cannot work across shards. It is wrapped
-	// in an error that says what to change, and frontends should show that text to the client.
+	// ErrCrossShard means that an operation or a setting was refused because it cannot work across shards. It is
+	// wrapped in an error that says what to change, and frontends should show that text to the client.
 	ErrCrossShard = errors.New("not supported across shards")
 	// ErrNoShard means that a queue's settings name a shard that is not active. It wraps ErrInvalidConfig.
 	ErrNoShard = fmt.Errorf("%w: no such shard", ErrInvalidConfig)
 	// ErrStoreFull means that the store has reached its size limit. It wraps ErrDiskFull, so frontends can handle both
 	// errors in the same way.
 	ErrStoreFull = fmt.Errorf("%w: the store has reached storage.max_size", ErrDiskFull)
-	// ErrQuota means that a user or the node has used up a resource. It is wrapped in an error that names the limit, and
-	// frontends may show that text to the client.
+	// ErrQuota means that a user or the node has used up a resource. It is wrapped in an error that names the limit,
+	// and frontends may show that text to the client.
 	ErrQuota = quota.ErrQuota
 	// ErrDeadLetterQueue means that the dead-letter queue does not exist, is of the wrong kind, or does not accept
 	// messages from the source queue.
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )
 
-// ErrCopyRefused means that a publish failed because a topic or forwarding rule tried to copy the message to a full queue. It
-// wraps ErrQueueFull.
+// ErrCopyRefused means that a publish failed because a topic or forwarding rule tried to copy the message to a full
+// queue. It wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
 // ErrFIFODelay is returned when a message with its own delay is sent to a FIFO queue. The delay is refused because

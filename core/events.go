@@ -50,7 +50,7 @@ func eventName(name string) string {
 
 // recordEvent adds an event that is emitted when the batch commits. The rec argument is the encoded message, or nil for
 // an event that concerns the whole queue. The caller holds the sequencer lock.
-func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
+func (e *Engine) recordEvent(batch *commitBatch, kind, queue string, rec []byte) {
 	if !e.events.Wants(kind) {
 		return
 	}
@@ -61,11 +61,11 @@ func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
 	if e.reservedTopic(topic) {
 		return
 	}
-	ev := event.Event{Kind: kind, Queue: queue, User: g.user, ID: message.RecordID(rec), At: e.clock.Now()}
+	ev := event.Event{Kind: kind, Queue: queue, User: batch.user, ID: message.RecordID(rec), At: e.clock.Now()}
 	if kind != event.Published && kind != event.Deleted {
 		ev.Topic = eventName(topic)
 	}
-	g.events = append(g.events, ev)
+	batch.events = append(batch.events, ev)
 }
 
 // discardEvent returns the kind of event for a message that is dropped without being acknowledged.
@@ -82,8 +82,8 @@ const (
 	pollerPresentMS = 60_000 // how long a polling client, as in SQS, counts as a consumer after its last request
 )
 
-// backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions are
-// checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
+// backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions
+// are checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
 	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
 	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
@@ -221,8 +221,8 @@ func (p *Presence) emit(ev event.Event) {
 }
 
 // consumerCounts counts the subscriptions of connected clients for each queue or topic filter. It supplies
-// event.Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer falls
-// behind.
+// event.Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer
+// falls behind.
 type consumerCounts struct {
 	mu     sync.RWMutex
 	totals map[Target]int

@@ -18,8 +18,8 @@ const sweepInterval = time.Minute
 // memory.
 const evictAfter = 2
 
-// minLoadedLimit is the lowest value of loadedQueues.limit. When the number of loaded queues exceeds loadedQueues.limit, the
-// engine unloads idle queues without waiting for the next sweep.
+// minLoadedLimit is the lowest value of loadedQueues.limit. When the number of loaded queues exceeds
+// loadedQueues.limit, the engine unloads idle queues without waiting for the next sweep.
 const minLoadedLimit = 16 << 10
 
 // These constants set the minimum pause between on-demand expiry scans of a queue. A scan visits every lane, so the
@@ -465,8 +465,8 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether a queue with settings.OverflowDropOldest must drop a message, assuming that n more messages
-// with the given total size are added.
+// needsTrimLocked reports whether a queue with settings.OverflowDropOldest must drop a message, assuming that n more
+// messages with the given total size are added.
 //
 // In-flight messages cannot be dropped, so a queue filled with them would drop every new message on arrival. Each limit
 // has a rule that prevents this:

@@ -31,8 +31,8 @@ func (e *Engine) forward(l *queueOpsList, q *queue, m *Message, op int32) (Messa
 	return f.msgs[0].ID, fw.follow(q, true)
 }
 
-// follow applies the rules of q to the message. The main argument is true if the original message is being forwarded, and
-// false if it is a copy made by a CopyTo rule.
+// follow applies the rules of q to the message. The main argument is true if the original message is being forwarded,
+// and false if it is a copy made by a CopyTo rule.
 func (fw *forwarder) follow(q *queue, main bool) error {
 	fw.visited = append(fw.visited, q)
 	cfg := q.config()
@@ -69,7 +69,7 @@ func (fw *forwarder) follow(q *queue, main bool) error {
 }
 
 // next returns the named queue, which is the destination of a rule. It returns nil if the rule must be skipped; see
-// Forwarding for the reasons.
+// settings.Forwarding for the reasons.
 func (fw *forwarder) next(name string, isCopy bool) (*queue, error) {
 	q, err := fw.engine.queue(name)
 	switch {

@@ -47,8 +47,8 @@ func (j *journal) stored() bool { return j.lanes.Config.Kind != settings.KindMem
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how many sequence numbers record.QueueState.Watermark is raised beyond a delivered message. With this
-// headroom, most deliveries do not have to write a new watermark.
+// watermarkStep is how many sequence numbers record.QueueState.Watermark is raised beyond a delivered message. With
+// this headroom, most deliveries do not have to write a new watermark.
 const watermarkStep = 4096
 
 // maxEarlyWatermarkMessages is the longest queue in which a publish raises the watermark for a waiting session. A
@@ -252,7 +252,7 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 }
 
 // raiseWatermark ensures that a message delivered without a delivery record is flagged as redelivered after a crash. It
-// keeps record.QueueState.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
+// keeps state.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
 //
 // The result is true if the delivery must wait until the new watermark is durable. It is always false for a timed
 // lease: only deliveries with a session lease wait for the watermark.
@@ -268,7 +268,7 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable && !j.belowDurableWatermark(picks)
 }
 
-// cover raises record.QueueState.Watermark above s, unless the watermark is already higher or the queue is not stored.
+// cover raises the watermark above s, unless it is already higher or the queue is not stored.
 func (j *journal) cover(batch *commitBatch, s Seq) {
 	if s >= j.state.Watermark && j.stored() {
 		j.state.Watermark, j.watermarkBatch = s+watermarkStep, batch.n

@@ -116,8 +116,8 @@ const (
 // NewMessageID returns a random (version 4) UUID.
 func NewMessageID() MessageID { return message.NewID() }
 
-// Exactly returns the value of Message.Delay or ReceiveOptions.Visibility that stands for d, rather than for the queue's
-// default. It converts a duration of zero or less to Immediately.
+// Exactly returns the value of Message.Delay or ReceiveOptions.Visibility that stands for d, rather than for the
+// queue's default. It converts a duration of zero or less to Immediately.
 func Exactly(d time.Duration) time.Duration {
 	if d <= 0 {
 		return Immediately

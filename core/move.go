@@ -52,7 +52,7 @@ type MoveFailure uint8
 const (
 	MoveFailureNone          MoveFailure = 0
 	MoveFailureNoDestination MoveFailure = 1 // the destination or a message's original queue does not exist
-	MoveFailureNoOrigin      MoveFailure = 2 // no destination was named, and a message has no original queue to return to
+	MoveFailureNoOrigin      MoveFailure = 2 // the task has no destination, and a message has no queue to return to
 	MoveFailureKind          MoveFailure = 3 // the move is between a FIFO queue and a non-FIFO queue
 	MoveFailureFull          MoveFailure = 4 // the destination is full
 	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message
@@ -563,7 +563,7 @@ func (r *mover) step(limit int) moveStep {
 // peek finds the next message to move, reading from storage if needed. It returns the source queue and the name of the
 // message's destination. The name is empty if the message has expired or has no queue to return to.
 //
-// If source is nil and s.End is false, no message was ready, and the caller should try again.
+// If source is nil and s.end is false, no message was ready, and the caller should try again.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -576,7 +576,8 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.NextInOrder(now, nil, lanes.FairShare{}) // does not take the message; r.move does that later
+			// This does not take the message; r.move does that later.
+			c, f := q.dispatch.NextInOrder(now, nil, lanes.FairShare{})
 			switch f {
 			case lanes.FoundNone:
 				return nil

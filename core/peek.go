@@ -104,12 +104,12 @@ func (e *Engine) peek(name string, after PeekPos, limit int) ([]Peeked, PeekPos,
 }
 
 // peekLanesLocked returns up to limit lanes after p, in storage order.
-func (q *queue) peekLanesLocked(p Place, limit int) (lanes []Place, err error) {
+func (q *queue) peekLanesLocked(p Place, limit int) (places []Place, err error) {
 	err = q.engine.store.Lanes(q.journal.qid, p, func(p Place, _ []byte) bool {
-		lanes = append(lanes, p)
-		return len(lanes) < limit
+		places = append(places, p)
+		return len(places) < limit
 	})
-	return lanes, err
+	return places, err
 }
 
 func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {

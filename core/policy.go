@@ -7,7 +7,8 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// maxPolicyFilters limits settings.PolicyTarget.Filters, so that the cost of adding a subscription to a session is bounded.
+// maxPolicyFilters limits settings.PolicyTarget.Filters, so that the cost of adding a subscription to a session is
+// bounded.
 const maxPolicyFilters = 100
 
 // resolver computes a queue's effective configuration by combining the queue's own settings with the policies. The
@@ -85,8 +86,8 @@ func (r *resolver) bindingsChangedLocked(q *queue) {
 
 // SetPolicies replaces the policies, which may be nil, and applies them to all queues.
 func (e *Engine) SetPolicies(p settings.Policies) {
-	// Taking loadMu waits for any queue that is being loaded with the old policies. Such a queue is then in the
-	// catalog, so the loop below updates it too.
+	// Taking loadMu waits for any queue that is being loaded with the old policies. Such a queue is then in
+	// e.queues, so the loop below updates it too.
 	e.loadMu.Lock()
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()

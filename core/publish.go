@@ -29,8 +29,8 @@ type pendingMessage struct {
 	skip     skipReason
 	optional bool  // see TopicPublish.SkipFull
 	op       int32 // index of this message's entry in the caller's results; negative if it has none
-	// sourceOp links a copy made by a forwarding rule to the original message. It is the original's op plus 1, so that 0 can mean
-	// that the message is not such a copy.
+	// sourceOp links a copy made by a forwarding rule to the original message. It is the original's op plus 1, so that
+	// 0 can mean that the message is not such a copy.
 	sourceOp int32
 	size     int64 // for a copy, the size checked against settings.QueueConfig.MaxMessageBytes
 	seq      Seq
@@ -195,7 +195,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *settings.QueueConfig) {
 	}
 }
 
-// encode appends the encoded form of m to mem, and sets d.Record to the appended bytes.
+// encode appends the encoded form of m to mem, and sets d.rec to the appended bytes.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
 	if m.TTL == TTLImmediate {
@@ -273,17 +273,17 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	if fresh == 0 && async == nil {
 		return e.seq.commitOf(waitFor), nil
 	}
-	g, err := e.seq.beginAs(user)
+	batch, err := e.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	if fresh > 0 {
-		q.putLocked(g, pending)
+		q.putLocked(batch, pending)
 	}
 	if async != nil {
-		g.onPublished(async, func() []Published { return appendPublished(nil, pending) })
+		batch.onPublished(async, func() []Published { return appendPublished(nil, pending) })
 	}
-	done := g.done
+	done := batch.done
 	e.seq.end()
 	return done, nil
 }

@@ -29,8 +29,8 @@ type queue struct {
 	longPolls atomic.Int32 // number of receives that are in longPoll
 
 	mu      sync.Mutex
-	deleted bool // the queue was deleted; it stays in the catalog until the deletion is durable
-	// evicted is set once this object has been removed from the catalog. A caller with an evicted object must look up
+	deleted bool // the queue was deleted; it stays in Engine.queues until the deletion is durable
+	// evicted is set once this object has been removed from Engine.queues. A caller with an evicted object must look up
 	// the queue by name again.
 	evicted  bool
 	loaded   bool // the queue's leases and lanes have been read from storage

@@ -35,9 +35,9 @@ type Queue struct {
 	Placement settings.Placement
 }
 
-// loadedQueues holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
+// loadedQueues holds the queues that are loaded in memory, by name. A lookup tries this map first and then storage.
 //
-// A queue that is being created or deleted stays in the catalog until the creation or deletion is durable. Until then,
+// A queue that is being created or deleted stays in the map until the creation or deletion is durable. Until then,
 // a lookup in storage could miss the new queue or still find the deleted one.
 type loadedQueues struct {
 	mu       sync.RWMutex
@@ -64,7 +64,7 @@ func (c *loadedQueues) all() []*queue {
 	return slices.Collect(maps.Values(c.byName))
 }
 
-// add inserts q and requests eviction of idle queues if the catalog is over its limit.
+// add inserts q and requests eviction of idle queues if the map is over its limit.
 func (c *loadedQueues) add(q *queue) {
 	c.mu.Lock()
 	c.byName[q.name] = q
@@ -84,7 +84,7 @@ func (c *loadedQueues) remove(q *queue) {
 	}
 }
 
-// resetLimit postpones the next eviction of idle queues until the catalog has grown by an eighth.
+// resetLimit postpones the next eviction of idle queues until the map has grown by an eighth.
 func (c *loadedQueues) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +105,7 @@ func (e *Engine) queue(name string) (*queue, error) {
 	return e.loadQueue(name)
 }
 
-// loadQueue returns the named queue, first reading it from storage into the catalog if needed. The caller holds
+// loadQueue returns the named queue, first reading it from storage into e.queues if needed. The caller holds
 // e.loadMu.
 func (e *Engine) loadQueue(name string) (*queue, error) {
 	q := e.queues.get(name)
@@ -230,20 +230,20 @@ func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bo
 // storeNew assigns an ID to the record of a new queue, stores it and loads the queue. The caller holds e.loadMu.
 func (e *Engine) storeNew(user string, rec *record.Queue, bound []*binding) (Queue, *commit, error) {
 	name := rec.Name
-	g, err := e.seq.beginAs(user)
+	batch, err := e.seq.beginAs(user)
 	if err != nil {
 		return Queue{}, nil, err
 	}
 	qid := QID(e.seq.takeSeq())
 	rec.ID = qid
-	e.recordEvent(g, event.QueueCreated, name, nil)
-	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(rec)})
-	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
-	e.sources.put(g, name, "", rec.Config.Redelivery.DeadLetterQueue)
+	e.recordEvent(batch, event.QueueCreated, name, nil)
+	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(rec)})
+	batch.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
+	e.sources.put(batch, name, "", rec.Config.Redelivery.DeadLetterQueue)
 	for _, b := range bound {
-		g.putBinding(b, qid)
+		batch.putBinding(b, qid)
 	}
-	n, done := g.n, g.done
+	n, done := batch.n, batch.done
 	e.seq.end()
 	q := e.newQueue(rec, qid, record.QueueState{}, true)
 	q.journal.lastBatch, q.journal.configBatch = n, n
@@ -432,8 +432,8 @@ func (e *Engine) delete(ctx context.Context, c *Client, name string, condition f
 	return wait(ctx, done)
 }
 
-// deleteIf locks the named queue and deletes it for c if condition returns true. The result is the commit to wait for, or nil
-// for a memory queue. If condition returns false, the error is errInUse.
+// deleteIf locks the named queue and deletes it for c if condition returns true. The result is the commit to wait for,
+// or nil for a memory queue. If condition returns false, the error is errInUse.
 func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	// Wait until the bindings are loaded, because the queue's bindings must be deleted too. A failed load does not
@@ -450,17 +450,17 @@ func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (
 			memory = q
 			return nil
 		}
-		g, err := e.seq.beginAs(c.principal.Name)
+		batch, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
 			return err
 		}
-		q.journal.endIncarnation(g)
-		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		q.engine.sources.put(g, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
-		e.recordEvent(g, event.QueueDeleted, name, nil)
-		e.moves.forget(g, q.id)
-		e.bindings.removeQueue(g, q.id)
-		done = g.done
+		q.journal.endIncarnation(batch)
+		batch.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
+		q.engine.sources.put(batch, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
+		e.recordEvent(batch, event.QueueDeleted, name, nil)
+		e.moves.forget(batch, q.id)
+		e.bindings.removeQueue(batch, q.id)
+		done = batch.done
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
 		e.queueUsage.add(q.rec, -1)
@@ -501,21 +501,21 @@ func (e *Engine) purgeIf(ctx context.Context, c *Client, name string, condition 
 		if q.memory != nil {
 			return q.purgeMemoryLocked()
 		}
-		g, err := e.seq.beginAs(c.principal.Name)
+		batch, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
 			return err
 		}
-		e.recordEvent(g, event.QueuePurged, name, nil)
+		e.recordEvent(batch, event.QueuePurged, name, nil)
 		e.discards.Add(discard.Purged, name, q.journal.state.Messages)
-		old := q.journal.reapTask(g.done)
-		q.journal.endIncarnation(g)
+		old := q.journal.reapTask(batch.done)
+		q.journal.endIncarnation(batch)
 		q.journal.qid = QID(e.seq.takeSeq())
-		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(q.rec)})
-		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
+		batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(q.rec)})
+		batch.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
 		q.journal.state = record.QueueState{Ordinal: q.journal.state.Ordinal}
 		q.lanes.Due.Cursor, q.lanes.Due.Count = lanes.Position{}, 0
-		q.journal.snapshot(g)
-		done = g.done
+		q.journal.snapshot(batch)
+		done = batch.done
 		e.seq.end()
 		e.reaper.add(old)
 		q.resetLocked()
@@ -536,11 +536,12 @@ const (
 	DefaultMemoryBytes    = 16 << 20                    // default settings.QueueConfig.MaxBytes
 )
 
-// configCache lets memory queues share one settings.QueueConfig. A frontend declares thousands of memory queues with the same
-// settings.
+// configCache lets memory queues share one settings.QueueConfig. A frontend declares thousands of memory queues with
+// the same settings.
 type configCache struct {
 	recent [8]*settings.QueueConfig // newest first
-	wanted settings.QueueConfig     // copy of the argument of share; passing the argument itself to reflect would allocate
+	// wanted is a copy of the argument of share. Passing the argument itself to reflect would allocate.
+	wanted settings.QueueConfig
 }
 
 // share returns a copy of cfg that other queues may also use. The copy must not be modified.

@@ -20,8 +20,8 @@ import (
 type ReceiveOptions struct {
 	Max      int   // maximum number of messages; 0 means 1
 	MaxBytes int64 // limit on total size, or 0 for none; the first message is returned even if it is larger
-	// Visibility is the visibility timeout, up to settings.MaxVisibility. If it is not positive, the queue's timeout applies. With
-	// Immediately, the messages stay available to other receives.
+	// Visibility is the visibility timeout, up to settings.MaxVisibility. If it is not positive, the queue's timeout
+	// applies. With Immediately, the messages stay available to other receives.
 	Visibility time.Duration
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
 	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls Alive before it
@@ -400,7 +400,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		// A redelivered message is usually not cached, so p.Record is nil. A memory queue always has the message in
+		// A redelivered message is usually not cached, so p.rec is nil. A memory queue always has the message in
 		// memory, so check p.requeued too.
 		returned := p.rec == nil || p.requeued
 		if p.rec == nil {
@@ -470,8 +470,8 @@ func (q *queue) prefetchLocked(l *lanes.Lane) {
 	})
 }
 
-// chooseLocked leases messages for a receive without reading storage. The selector cursor and the StickyConsumer may each be
-// nil. It returns:
+// chooseLocked leases messages for a receive without reading storage. The selector cursor and the group holder may each
+// be nil. It returns:
 //   - the chosen messages
 //   - the messages to dead-letter
 //   - the reason it stopped
@@ -796,9 +796,9 @@ func (c attemptCache) find(leases *lanes.LeaseTable, id string, now int64) *atte
 		if now-a.at >= dedupWindow.Milliseconds() {
 			return nil
 		}
-		for _, g := range a.leases {
-			_, le := leases.Find(g.seq)
-			if le == nil || le.Status != lanes.LeaseInFlight || le.Receives != g.receives || le.Nonce != g.nonce || le.Deadline != g.deadline {
+		for _, cached := range a.leases {
+			_, le := leases.Find(cached.seq)
+			if le == nil || le.Status != lanes.LeaseInFlight || le.Receives != cached.receives || le.Nonce != cached.nonce || le.Deadline != cached.deadline {
 				return nil
 			}
 		}

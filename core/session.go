@@ -45,28 +45,28 @@ func (o *Owner) Released() bool {
 	return o.released
 }
 
-// leasesIn returns the session's leases in q. The caller holds o.mu.
+// leasesIn returns the session's leases in q. The caller holds q.mu and o.mu.
 func (o *Owner) leasesIn(q *queue) *lanes.SessionLeases {
-	held := o.leases[q]
-	if held == nil {
+	session := o.leases[q]
+	if session == nil {
 		if o.leases == nil {
 			o.leases = make(map[*queue]*lanes.SessionLeases)
 		}
-		held = lanes.NewSessionLeases(o.Account)
-		o.leases[q] = held
+		session = lanes.NewSessionLeases(o.Account)
+		o.leases[q] = session
 	}
-	return held
+	return session
 }
 
-// forget removes the owner's references to a memory queue that Client.Delete has deleted.
+// forget removes the owner's references to a memory queue that Client.Delete has deleted. Call it without locks.
 func (o *Owner) forget(q *queue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.queues = slices.DeleteFunc(o.queues, func(have *queue) bool { return have == q })
-	if held := o.leases[q]; held != nil {
-		held.Forget()
+	if session := o.leases[q]; session != nil {
+		session.Forget()
 		delete(o.leases, q)
 	}
 }
@@ -80,8 +80,8 @@ func (o *Owner) release(failed func(MessageKey) bool) error {
 	for _, q := range queues {
 		q.deleteMemory()
 	}
-	for q, held := range leases {
-		if err := q.release(held, failed); err != nil {
+	for q, session := range leases {
+		if err := q.release(session, failed); err != nil {
 			return err
 		}
 	}
@@ -89,15 +89,15 @@ func (o *Owner) release(failed func(MessageKey) bool) error {
 }
 
 // release requeues the leases of a session that has ended.
-func (q *queue) release(held *lanes.SessionLeases, failed func(MessageKey) bool) error {
+func (q *queue) release(session *lanes.SessionLeases, failed func(MessageKey) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	seqs := held.Sorted()
+	seqs := session.Sorted()
 	if len(seqs) == 0 || q.deleted || q.evicted {
 		return nil
 	}
 	return q.requeueLocked(seqs, func(le *lanes.Lease) bool {
-		if le.Session != held {
+		if le.Session != session {
 			return false
 		}
 		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.Seq}) {
@@ -121,7 +121,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lanes.Lease) bool) erro
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.StateAt(now)) // call before detachLocked, because stateAt reads le.Session
+		q.journal.putState(batch, le, le.StateAt(now)) // call before detachLocked, because StateAt reads le.Session
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.Lane)
@@ -220,7 +220,7 @@ func (a *Attachment) Options() AttachOptions { return a.options }
 // Closed reports whether Close has been called. The Attachment must not be nil.
 func (a *Attachment) Closed() bool { return a.closed.Load() }
 
-// Prefetch returns the queue's current settings.QueueConfig.Prefetch. It takes no locks. For an internal queue on another shard,
+// Prefetch returns the queue's current Prefetch setting. It takes no locks. For an internal queue on another shard,
 // it returns the value at the time of Attach.
 func (a *Attachment) Prefetch() int {
 	switch {
@@ -311,8 +311,8 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 		return false, err
 	}
 	a.paused, a.standby = false, nil
-	// A shard without a partition can hold stranded messages (see Router.Stranded), but does not know all subscribers. It must
-	// not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
+	// A shard without a partition can hold stranded messages (see Router.Stranded), but does not know all subscribers.
+	// It must not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
 	if r := q.ranking; !a.closed.Load() &&
 		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {
 		return true, nil
@@ -402,8 +402,8 @@ func (r *ranking) leader() (leader *Attachment) {
 // wake fires the watches of the subscribers that were refused and may now receive.
 func (r *ranking) wake() { r.wakeFollowers(r.leader()) }
 
-// wakeFollowers fires the watches of the refused subscribers that may receive alongside the leader. If the leader is nil,
-// it fires all of them.
+// wakeFollowers fires the watches of the refused subscribers that may receive alongside the leader. If the leader is
+// nil, it fires all of them.
 func (r *ranking) wakeFollowers(leader *Attachment) {
 	for _, a := range r.all {
 		if ready := a.standby; ready != nil && a.follows(leader) {
@@ -413,15 +413,15 @@ func (r *ranking) wakeFollowers(leader *Attachment) {
 	}
 }
 
-// StickyConsumer identifies a receiver for sticky message groups on a standard queue. Once a StickyConsumer receives a message of a
-// group, no other StickyConsumer gets that group's messages. This rule does not apply to:
+// StickyConsumer identifies a receiver for sticky message groups on a standard queue. Once a consumer receives a
+// message of a group, no other sticky consumer gets that group's messages. This rule does not apply to:
 //   - receives with a selector
 //   - receives without a StickyConsumer
 //   - delayed messages
 //   - queues that have an exclusive or priority subscriber; see AttachOptions
 //
-// A StickyConsumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
-// is safe to call concurrently.
+// A StickyConsumer may be used with only one queue at a time, and by only one receive at a time. However, its Close
+// method is safe to call concurrently.
 type StickyConsumer struct {
 	mu     sync.Mutex // must be taken after all other engine locks
 	q      *queue     // queue that the consumer last joined

@@ -21,7 +21,8 @@ const (
 	SettleReject                         // count a failure and apply the queue's redelivery policy
 	SettleDeadLetter                     // move to the dead-letter queue, or drop if none is configured
 	// SettlePoison moves a message that the consumer cannot process to the queue's dead-letter queue. If none is
-	// configured, the message moves to Settlement.Fallback. Only settings.Redelivery.PersistentOnly can discard the message.
+	// configured, the message moves to Settlement.Fallback. Only settings.Redelivery.PersistentOnly can discard the
+	// message.
 	//
 	// In these cases, the message stays in its queue and is ready again after 10 seconds:
 	//   - The destination is unusable, or is the message's own queue.
@@ -182,13 +183,13 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 
 // writeDecisionsLocked adds validated settlements to the open batch. Each must refer to a different message.
 func (q *queue) writeDecisionsLocked(user string, decisions []decision) (*commit, error) {
-	g, err := q.engine.seq.beginAs(user)
+	batch, err := q.engine.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	defer q.engine.seq.end()
-	q.applyLocked(g, decisions)
-	return g.done, nil
+	q.applyLocked(batch, decisions)
+	return batch.done, nil
 }
 
 // decideLocked finds the lease for a settlement and validates the action.
@@ -201,8 +202,8 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	if !s.valid() {
 		return none, ErrInvalidArgument
 	}
-	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt from
-	// Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
+	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt
+	// from Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
 	needsLease := s.Action > SettleExtend || s.Action == SettleExtend && r.Receives == 0
 	i, err := q.pagerLocked().LeaseOf(&r, needsLease)
 	if err != nil {

@@ -216,8 +216,8 @@ func (d Definitions) Remove(name string, condition func(uid QID, messages int64)
 	return false, err
 }
 
-// DeleteHomeOnly runs on the home shard. It is like Client.Delete, but if the queue has a partition on another shard, it
-// changes nothing and returns false.
+// DeleteHomeOnly runs on the home shard. It is like Client.Delete, but if the queue has a partition on another shard,
+// it changes nothing and returns false.
 func (d Definitions) DeleteHomeOnly(ctx context.Context, c *Client, name string) (deleted bool, err error) {
 	err = d.engine.delete(ctx, c.Local(), name, func(q *queue) bool { return d.engine.placement(q.rec).HomeOnly() })
 	if err == errInUse {
@@ -339,9 +339,9 @@ func checkBindable(r *record.Queue) error {
 	return nil
 }
 
-// wrongShard refuses a message that a forwarding rule has led to q on a shard that cannot handle it. Such a rule is refused when
-// it is configured, but can also result from a new shard, a policy or a later change to q. The error makes the Router
-// try the other partitions of the queue that the message was sent to.
+// wrongShard refuses a message that a forwarding rule has led to q on a shard that cannot handle it. Such a rule is
+// refused when it is configured, but can also result from a new shard, a policy or a later change to q. The error makes
+// the Router try the other partitions of the queue that the message was sent to.
 func wrongShard(q *queue, shard, needed int) error {
 	return fmt.Errorf("%w: queue %q can take this message only on shard %d, but a forwarding rule led to it on shard %d; check the shards of both queues",
 		ErrShardUnavailable, q.name, needed, shard)
@@ -397,8 +397,8 @@ func (e *Engine) describe(rec *record.Queue) Queue {
 	}
 }
 
-// checkGroupShard returns an error if a forwarded message would enter a FIFO group's lane on a shard that does not store
-// the group. The group would then have consumers on two shards.
+// checkGroupShard returns an error if a forwarded message would enter a FIFO group's lane on a shard that does not
+// store the group. The group would then have consumers on two shards.
 func (e *Engine) checkGroupShard(q *queue, cfg *settings.QueueConfig, lane Place) error {
 	if cfg.Kind != settings.KindFIFO || e.currentRouter() == nil {
 		return nil

@@ -41,15 +41,15 @@ type Router interface {
 	CloseConsumer(k *StickyConsumer)
 	CloseGroup(k *StickyConsumer, r Receipt)
 
-	// Subscribers of the partitions on other shards. The engine attaches them to its own queue. Receive must also attach
-	// a subscriber that the router has not seen.
+	// Subscribers of the partitions on other shards. The engine attaches them to its own queue. Receive must also
+	// attach a subscriber that the router has not seen.
 
 	// Attach returns the queue's prefetch setting. Detach is called later, even if Attach fails.
 	Attach(c *Client, name string, a *Attachment) (prefetch int, err error)
 	Pause(a *Attachment)
 	SetPrefetch(a *Attachment, messages int)
-	// Detach implements Attachment.Close. The argument lastHere reports whether a was the last ranked subscriber on this
-	// shard.
+	// Detach implements Attachment.Close. The argument lastHere reports whether a was the last ranked subscriber on
+	// this shard.
 	Detach(a *Attachment, lastHere bool) (last bool)
 	// Subscribers calls Engine.Subscribers on a shard. It does not wait for a shard that is unreachable.
 	Subscribers(name string, shard int) (SubscriberCount, error)
@@ -91,8 +91,8 @@ type Router interface {
 	// AwaitDirectory waits for a limited time for a link to the home shard. It returns an error unless this shard's
 	// directory, which is its copy of the announced claims, is current.
 	AwaitDirectory(ctx context.Context) error
-	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the only
-	// method that is used on the home shard.
+	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the
+	// only claim method that is used on the home shard.
 	AwaitWatchers(ctx context.Context)
 
 	// The catalog. These methods run with engine locks held. They must not block, and must not call the engine except
@@ -159,8 +159,8 @@ func (c *Client) Interrupted() bool { return c.interrupted.Load() }
 // A PublishChain keeps a connection's pipelined publishes from being stored after an earlier one was refused. On the
 // client's own shard, the frontend learns of a refusal before it starts the next publish. With another shard, the next
 // publishes may already be in flight, so that shard must refuse them itself. Publishes to the remaining shards are
-// refused only once the first refusal has reached the client's shard. If the client's shard takes the queue's sends, the
-// publish returns any refusal itself, even if it tries other shards.
+// refused only once the first refusal has reached the client's shard. If the client's shard takes the queue's sends,
+// the publish returns any refusal itself, even if it tries other shards.
 //
 // The zero value is ready to use.
 type PublishChain struct {
@@ -201,8 +201,8 @@ func (c *Client) routerFor(name string) Router {
 	return r
 }
 
-// Await starts an asynchronous operation, such as [Client.PublishAsync], and waits for its result. If start returns nil,
-// it must arrange for done to be called once. The operation continues if ctx ends first.
+// Await starts an asynchronous operation, such as [Client.PublishAsync], and waits for its result. If start returns
+// nil, it must arrange for done to be called once. The operation continues if ctx ends first.
 func Await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
 	type result struct {
 		value T
@@ -241,7 +241,8 @@ func (c *Client) settleVia(ctx context.Context, r Router, name string, settlemen
 	return nil, err
 }
 
-// receiveVia receives through the router. A long poll waits on a Watch, so that it never holds leases on several shards.
+// receiveVia receives through the router. A long poll waits on a Watch, so that it never holds leases on several
+// shards.
 func (c *Client) receiveVia(ctx context.Context, r Router, name string, o ReceiveOptions) ([]Delivery, error) {
 	if o.Consumer != nil {
 		o.Consumer.router.Store(c.engine.router.Load())
@@ -324,8 +325,8 @@ func (t *Tx) commitVia(ctx context.Context, r Router, done func([]Published, err
 	})
 }
 
-// subscribersElsewhere returns how many subscribers of the named queue are connected to other shards. It may have to ask
-// another shard, and returns 0 if that fails.
+// subscribersElsewhere returns how many subscribers of the named queue are connected to other shards. It may have to
+// ask another shard, and returns 0 if that fails.
 func (e *Engine) subscribersElsewhere(name string) int {
 	r := e.currentRouter()
 	if r == nil || name == "" {

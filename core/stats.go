@@ -78,7 +78,8 @@ const (
 	refusedReasons
 )
 
-// Refused counts the message copies that topics and forwarding rules have failed to add to a queue since the engine was opened.
+// Refused counts the message copies that topics and forwarding rules have failed to add to a queue since the engine was
+// opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
@@ -409,7 +410,7 @@ type meterTable struct {
 // coversLocked reports whether the scan has passed the given name.
 func (t *meterTable) coversLocked(name string) bool { return t.scanned || name <= t.scannedTo }
 
-// load returns the meter for a queue that is entering the catalog. The queue is either new, or was read from storage
+// load returns the meter for a queue that is being loaded. The queue is either new, or was read from storage
 // with the state st. The caller holds Engine.loadMu.
 func (t *meterTable) load(rec *record.Queue, st *record.QueueState, isNew bool) *meter {
 	t.mu.Lock()
@@ -471,7 +472,7 @@ func (e *Engine) scanMeters(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Only the holder of t.scanner writes t.Scanned and t.scannedTo, so this function can read them without t.mu.
+	// Only the holder of t.scanner writes t.scanned and t.scannedTo, so this function can read them without t.mu.
 	t.locked(func() { t.scanning = !t.scanned })
 	defer t.locked(func() { t.scanning = false })
 	for !t.scanned {

@@ -22,9 +22,9 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// SkipFull changes what happens if a bound queue is full and uses settings.OverflowReject. Normally the whole publish fails.
-	// With SkipFull, only that queue misses the message. Set SkipFull only if a failure cannot be reported to the
-	// publisher.
+	// SkipFull changes what happens if a bound queue is full and uses settings.OverflowReject. Normally the whole
+	// publish fails. With SkipFull, only that queue misses the message. Set SkipFull only if a failure cannot be
+	// reported to the publisher.
 	SkipFull bool
 
 	// Reply marks Topic as a temporary reply topic that the frontend created for a requester.
@@ -41,7 +41,8 @@ type TopicPublish struct {
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched int // queues that got a copy
-	// Full is the number of queues that were skipped because they are full. It counts only queues with settings.OverflowReject.
+	// Full is the number of queues that were skipped because they are full. It counts only queues with
+	// settings.OverflowReject.
 	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }

@@ -551,12 +551,12 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if b.users == nil {
 		return true
 	}
-	epoch, a := e.aclVersion.Load(), b.access.Load()
-	if a == nil || a.version != epoch {
-		a = b.evaluate(e, epoch)
+	version, a := e.aclVersion.Load(), b.access.Load()
+	if a == nil || a.version != version {
+		a = b.evaluate(e, version)
 		b.access.Store(a)
 	}
-	if a == &epoch.unlimited {
+	if a == &version.unlimited {
 		return true
 	}
 	for _, r := range a.rights {
@@ -570,7 +570,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 
 // evaluate works out which topics b may copy under the current ACL. It combines the permissions of b's users, ignoring
 // any user who has been removed.
-func (b *binding) evaluate(e *Engine, epoch *aclVersion) *bindingAccess {
+func (b *binding) evaluate(e *Engine, version *aclVersion) *bindingAccess {
 	var rights []*access.Rights
 	for _, u := range b.users {
 		if u.Listed && e.hasUser != nil && !e.hasUser(u.Name) {
@@ -582,13 +582,13 @@ func (b *binding) evaluate(e *Engine, epoch *aclVersion) *bindingAccess {
 			continue
 		}
 		if r == nil || r.Topic(access.Read, b.Filter) {
-			return &epoch.unlimited
+			return &version.unlimited
 		}
 		if r = r.Subscription(b.Filter); r != nil {
 			rights = append(rights, r)
 		}
 	}
-	return &bindingAccess{version: epoch, rights: rights}
+	return &bindingAccess{version: version, rights: rights}
 }
 
 // resumeBindings implements Client.ResumeBindings on the home shard.

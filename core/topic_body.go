@@ -76,7 +76,7 @@ func shareBodies(parts []queueOps) {
 // record converts the encoded message rec to a form that refers to the shared body.
 func (s *sharedBody) record(rec []byte) []byte {
 	if &rec[0] != &s.base[0] {
-		// A FIFO queue added a group or deduplication ID to this copy, so it cannot reuse the cached record s.Record.
+		// A FIFO queue added a group or deduplication ID to this copy, so it cannot reuse the cached record s.rec.
 		return message.SharedRecord(rec, s.length)
 	}
 	if s.rec == nil {

@@ -63,7 +63,7 @@ func (s *scheduler) queue() (*queue, error) {
 // hold sets aside the delayed messages in f until they are due. It returns the parts slice, extended with the
 // operations that store those messages in the scheduler's queue.
 func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) {
-	var held queueOps
+	var delayed queueOps
 	for i := range f.msgs {
 		if f.msgs[i].Delay <= 0 {
 			continue
@@ -76,17 +76,17 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 		}
 		d.share = nil
 		d.init(&m, &settings.QueueConfig{}, d.at, nil)
-		held.pending = append(held.pending, d)
+		delayed.pending = append(delayed.pending, d)
 	}
-	if held.pending == nil {
+	if delayed.pending == nil {
 		return parts, nil
 	}
-	if held.q, err = s.queue(); err != nil {
+	if delayed.q, err = s.queue(); err != nil {
 		return nil, err
 	}
 	// Remove any existing entry for the scheduler's queue, because a queue may appear only once in the parts slice.
 	// Such an entry exists if an operator has bound the scheduler's queue to this topic.
-	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == held.q }), held), nil
+	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == delayed.q }), delayed), nil
 }
 
 // scheduledFlags returns pointers to the boolean options of a scheduled publish. Option i is stored as bit i, so the
@@ -107,7 +107,7 @@ func encodeScheduled(p *TopicPublish) Attribute {
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
 }
 
-// decode rebuilds the original topic publish from a message that scheduler.Hold stored. It returns nil if something
+// decode rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
 // else put the message in the scheduler's queue.
 func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	e := s.client.engine

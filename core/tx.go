@@ -38,7 +38,8 @@ type Tx struct {
 	alreadyStored bool
 	producer      ProducerSeq // see Deduplicate
 	duplicate     bool
-	// routed receives the result if a router commits the transaction. It is separate so that a Tx can stay on the stack.
+	// routed receives the result if a router commits the transaction. It is separate so that a Tx can stay on the
+	// stack.
 	routed *TxResult
 }
 

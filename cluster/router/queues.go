@@ -154,9 +154,9 @@ func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string,
 // errUnchanged makes Client.Configure return without storing anything.
 var errUnchanged = errors.New("settings were not changed")
 
-func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string) (changes []byte, err error) {
+func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string) (encoded []byte, err error) {
 	_, err = c.Configure(ctx, name, func(cfg *settings.QueueConfig) (err error) {
-		if changes, err = json.Marshal(cfg); err != nil {
+		if encoded, err = json.Marshal(cfg); err != nil {
 			return err
 		}
 		return errUnchanged
@@ -164,7 +164,7 @@ func serveSettings(ctx context.Context, _ *inbound, c *core.Client, name string)
 	if err == errUnchanged {
 		err = nil
 	}
-	return changes, err
+	return encoded, err
 }
 
 func serveConfigure(ctx context.Context, s *inbound, c *core.Client, in configureCall) (configureResult, error) {

@@ -40,9 +40,10 @@ type Claim struct {
 type Session interface {
 	// Acquire takes a claim. It returns ErrClaimed if another session holds the claim, and nil if this session does.
 	Acquire(ctx context.Context, c Claim) error
-	// Reserve durably assigns a name to the session's user, until 24 hours after the last session that reserved the name
-	// has closed. It returns access.ErrForbidden if the name is reserved for another user. An anonymous user gets the same
-	// check, but no reservation. Reservations are independent of claims, and are stored as records named Space+Name.
+	// Reserve durably assigns a name to the session's user, until 24 hours after the last session that reserved the
+	// name has closed. It returns access.ErrForbidden if the name is reserved for another user. An anonymous user gets
+	// the same check, but no reservation. Reservations are independent of claims, and are stored as records named
+	// Space+Name.
 	Reserve(ctx context.Context, key Key) error
 	// Release gives up a claim if the session holds it. Release does not block, and runs no callback unless the claim
 	// is announced.
@@ -65,8 +66,8 @@ type Holder struct {
 type Store interface {
 	// Load visits the records whose names have the prefix, until visit returns false.
 	Load(ctx context.Context, prefix string, visit func(name string, value []byte) bool) error
-	// Commit atomically writes and deletes records, in the order of the calls. If it returns nil, it calls done once, when
-	// the change is durable or has failed.
+	// Commit atomically writes and deletes records, in the order of the calls. If it returns nil, it calls done once,
+	// when the change is durable or has failed.
 	Commit(put map[string][]byte, drop []string, done func(error)) error
 }
 
@@ -140,8 +141,8 @@ func (t *Table) Lookup(key Key) (Claim, error) {
 	return Claim{}, ErrNoClaim
 }
 
-// Watch calls notify for each announced claim. It then calls notify whenever such a claim is acquired or released, until
-// stop is called.
+// Watch calls notify for each announced claim. It then calls notify whenever such a claim is acquired or released,
+// until stop is called.
 //
 // The calls are never concurrent. The notify function must not block or use the table. If it takes a lock, do not hold
 // that lock while calling Lookup, Watch or stop, while closing a session, or while changing an announced claim.

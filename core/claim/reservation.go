@@ -39,11 +39,11 @@ type reservation struct {
 	id, user  string
 	durable   bool
 	holders   int
-	idle      *list.Element // position in reservations.Idle; nil while there are holders
+	idle      *list.Element // position in reservations.idle; nil while there are holders
 	idleSince time.Time
 }
 
-// acquire reserves a name for a user, and waits until the reservation is durable. It returns ErrForbidden
+// acquire reserves a name for a user, and waits until the reservation is durable. It returns access.ErrForbidden
 // if another user has reserved the name. The caller must pass the result to release when its session ends.
 //
 // An anonymous user, whose name is empty, has no identity to protect and gets a nil reservation.

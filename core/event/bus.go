@@ -22,12 +22,12 @@ type Bus struct {
 	byKind map[string][]chan Event
 	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
 	closing, exited   chan struct{}
-	abandoned         atomic.Bool // set when close gives up waiting for the observers
+	abandoned         atomic.Bool // set when Close gives up waiting for the observers
 	dropped, panics   atomic.Int64
 	dropLog, panicLog loglimit.Limiter
 }
 
-// Start starts one goroutine per observer. Call it once, before any other method, and end it with close.
+// Start starts one goroutine per observer. Call it once, before any other method, and end the bus with Close.
 func (b *Bus) Start(observers []Observer, log *slog.Logger) {
 	b.log, b.closing, b.exited = log, make(chan struct{}), make(chan struct{}, len(observers))
 	b.byKind = make(map[string][]chan Event)

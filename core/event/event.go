@@ -22,7 +22,7 @@ type SelectiveObserver interface {
 // Event describes a committed operation or a change in the broker's condition. Topics and client IDs are truncated to
 // 1,024 bytes.
 type Event struct {
-	Kind  string // one of the Event constants
+	Kind  string // one of this package's constants, such as Published
 	Queue string
 	User  string     // empty for anonymous clients and for the broker's own actions
 	ID    message.ID // zero for events that concern a whole queue

@@ -104,8 +104,9 @@ type Message struct {
 	// time comes first.
 	ExpiresAt int64
 	Origin    Origin
-	// Internal makes the message bypass interceptors, the publish rate limit and the queue's size limit per message. It
-	// is set on messages that the broker generates itself, and on copies of messages that were already published.
+	// Internal makes the message bypass interceptors, the publish rate limit and the size limit per message of the
+	// queue that it is sent to directly. It is set on messages that the broker generates itself, and on copies of
+	// messages that were already published.
 	Internal bool
 	Topic    string // set by PublishTopic
 }

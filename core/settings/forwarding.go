@@ -17,15 +17,16 @@ const (
 	MaxPublishTopicBytes = 1024 // length of Forwarding.PublishTopic
 )
 
-// Forwarding holds the rules that forward the messages published to a queue, atomically with the publish. A destination's own rules are
-// followed too. Messages that arrive by dead-lettering, a move task or a topic binding are not forwarded.
+// Forwarding holds the rules that forward the messages published to a queue, atomically with the publish. A
+// destination's own rules are followed too. Messages that arrive by dead-lettering, a move task or a topic binding are
+// not forwarded.
 //
 // A rule is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
 // through that queue. If the skipped rule is MoveTo, the message stays in this queue.
 //
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
-// [Client.PublishTopic].
+// core.Client.PublishTopic.
 type Forwarding struct {
 	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
 	// fails if a destination is full and uses OverflowReject.
@@ -57,8 +58,8 @@ type TopicMessage struct {
 	Retain, Unreliable bool
 }
 
-// ToTopic prepares m for the topic f.PublishTopic, whose placeholders it replaces with m's attribute values. Errors wrap
-// ErrForward.
+// ToTopic prepares m for the topic f.PublishTopic, whose placeholders it replaces with m's attribute values. Errors
+// wrap ErrForward.
 func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
 	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")) {
@@ -100,14 +101,14 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 
 // TopicFilter returns a topic filter that matches every topic that the template f.PublishTopic can produce.
 func (f *Forwarding) TopicFilter() string {
-	const any = "\x00"
-	levels, err := expand(f.PublishTopic, func(string) (string, error) { return any, nil })
+	const placeholder = "\x00"
+	levels, err := expand(f.PublishTopic, func(string) (string, error) { return placeholder, nil })
 	if err != nil {
 		return "#"
 	}
 	all := strings.Split(levels, "/")
 	for i := range all {
-		if strings.Contains(all[i], any) {
+		if strings.Contains(all[i], placeholder) {
 			all[i] = "+"
 		}
 	}

@@ -47,8 +47,8 @@ type Placement struct {
 	// Partitions lists the shards that consumers receive from. It includes Sends, and also the shards that may hold
 	// earlier messages or dead letters.
 	Partitions []int `json:"partitions"`
-	// ChangedAt is the time at which Sends last changed, in Unix milliseconds. It is 0 if Sends has never changed, or if
-	// the queue is only on the home shard.
+	// ChangedAt is the time at which Sends last changed, in Unix milliseconds. It is 0 if Sends has never changed, or
+	// if the queue is only on the home shard.
 	ChangedAt int64 `json:"changed_at,omitzero"`
 }
 

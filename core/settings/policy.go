@@ -49,7 +49,7 @@ func (c *QueueConfig) SaveDefaults() {
 // PolicyTarget describes a queue to Policies.
 type PolicyTarget struct {
 	Name     string
-	Internal bool     // the queue belongs to a session or subscription; see Client.ReservedQueue
+	Internal bool     // the queue belongs to a session or subscription; see core.Client.ReservedQueue
 	Filters  []string // topic filters that an internal queue is bound to
 	// NoDeadLetter means that the queue inherits no dead-letter settings, for example because it holds dead letters.
 	NoDeadLetter bool

@@ -19,7 +19,7 @@ const (
 	KindStandard QueueKind = 0
 	KindFIFO     QueueKind = 1
 	KindPriority QueueKind = 2
-	// KindMemory is a queue that is never written to storage. Client.DeclareMemory creates one.
+	// KindMemory is a queue that is never written to storage. core.Client.DeclareMemory creates one.
 	KindMemory QueueKind = 3
 )
 
@@ -83,7 +83,7 @@ const (
 	ChargeNone Charge = 2
 )
 
-// RetentionImmediate is the QueueConfig.Retention that treats every message as if it had TTLImmediate.
+// RetentionImmediate is the QueueConfig.Retention that treats every message as if it had core.TTLImmediate.
 const RetentionImmediate = time.Millisecond
 
 // QueueConfig holds the settings of a queue. The zero value describes a standard queue that has the default visibility
@@ -100,11 +100,12 @@ const RetentionImmediate = time.Millisecond
 // unused for OrphanExpiry is deleted, even if it has messages.
 type QueueConfig struct {
 	Kind              QueueKind     `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration `json:"visibility_timeout"`    // 0 to MaxVisibility
-	Delay             time.Duration `json:"delay,omitzero"`        // 0 to MaxDelay
-	Retention         time.Duration `json:"retention"`             // 0 means forever
-	IdleExpiry        time.Duration `json:"idle_expiry,omitzero"`  // 0 means that an unused queue is kept
-	DiscardIdle       bool          `json:"discard_idle,omitzero"` // if set, idle expiry deletes the queue even if it has messages
+	VisibilityTimeout time.Duration `json:"visibility_timeout"`   // 0 to MaxVisibility
+	Delay             time.Duration `json:"delay,omitzero"`       // 0 to MaxDelay
+	Retention         time.Duration `json:"retention"`            // 0 means forever
+	IdleExpiry        time.Duration `json:"idle_expiry,omitzero"` // 0 means that an unused queue is kept
+	// DiscardIdle lets idle expiry delete the queue even if it has messages.
+	DiscardIdle bool `json:"discard_idle,omitzero"`
 	// OrphanExpiry replaces IdleExpiry after a restart or failover, as described above.
 	OrphanExpiry time.Duration `json:"orphan_expiry,omitzero"`
 	// Prefetch limits each subscriber's unacknowledged messages. The frontends enforce it. Zero selects the protocol's
@@ -113,21 +114,22 @@ type QueueConfig struct {
 	ReceiveWait time.Duration `json:"receive_wait,omitzero"`
 	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. See
 	// [message.Message.SizeBytes] for what counts.
-	MaxMessageBytes int64             `json:"max_message_bytes,omitzero"`
-	MaxMessages     int64             `json:"max_messages,omitzero"` // 0 means no limit
-	MaxBytes        int64             `json:"max_bytes,omitzero"`    // 0 means no limit
-	Overflow        Overflow          `json:"overflow,omitzero"`
-	InOrder         bool              `json:"in_order,omitzero"`
-	Charge          Charge            `json:"charge,omitzero"` // fixed when the queue is created
-	DeliveryRecords DeliveryRecords   `json:"delivery_records,omitzero"`
-	ContentDedup    bool              `json:"content_dedup,omitzero"`
-	DedupScope      DedupScope        `json:"dedup_scope,omitzero"`
-	Redelivery      Redelivery        `json:"redelivery,omitzero"`
-	ExpiredToDLQ    bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
-	Forwarding      Forwarding        `json:"forwarding,omitzero"`
-	Shards          ShardSet          `json:"shards,omitzero"`     // see Queue.Placement for the result
-	Attributes      map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
-	Tags            map[string]string `json:"tags,omitzero"`
+	MaxMessageBytes int64           `json:"max_message_bytes,omitzero"`
+	MaxMessages     int64           `json:"max_messages,omitzero"` // 0 means no limit
+	MaxBytes        int64           `json:"max_bytes,omitzero"`    // 0 means no limit
+	Overflow        Overflow        `json:"overflow,omitzero"`
+	InOrder         bool            `json:"in_order,omitzero"`
+	Charge          Charge          `json:"charge,omitzero"` // fixed when the queue is created
+	DeliveryRecords DeliveryRecords `json:"delivery_records,omitzero"`
+	ContentDedup    bool            `json:"content_dedup,omitzero"`
+	DedupScope      DedupScope      `json:"dedup_scope,omitzero"`
+	Redelivery      Redelivery      `json:"redelivery,omitzero"`
+	// ExpiredToDLQ dead-letters expired messages instead of dropping them.
+	ExpiredToDLQ bool              `json:"expired_to_dlq,omitzero"`
+	Forwarding   Forwarding        `json:"forwarding,omitzero"`
+	Shards       ShardSet          `json:"shards,omitzero"`     // see core.Queue.Placement for the result
+	Attributes   map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
+	Tags         map[string]string `json:"tags,omitzero"`
 	Provenance
 
 	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
@@ -261,7 +263,7 @@ func (c *QueueConfig) Expired(rec []byte, now int64) bool {
 }
 
 // DeadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
-// messages (see queue.expiryScanAt), because they must be dead-lettered even if the queue has no consumers.
+// messages, because they must be dead-lettered even if the queue has no consumers.
 func (c *QueueConfig) DeadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
 // DeadLetterAt returns the time at which the message in rec expires and must be dead-lettered. It returns 0 if the

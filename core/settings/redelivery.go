@@ -17,10 +17,12 @@ type Redelivery struct {
 	InitialDelay time.Duration `json:"initial_delay,omitzero"`
 	// Multiplier is the factor by which the redelivery delay grows after each failed delivery, starting from
 	// InitialDelay. Values below 1 are treated as 1.
-	Multiplier     float64       `json:"multiplier,omitzero"`
-	MaxDelay       time.Duration `json:"max_delay,omitzero"`
-	AfterTimeout   bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
-	PersistentOnly bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
+	Multiplier float64       `json:"multiplier,omitzero"`
+	MaxDelay   time.Duration `json:"max_delay,omitzero"`
+	// AfterTimeout also applies the backoff when a visibility timeout expires.
+	AfterTimeout bool `json:"after_timeout,omitzero"`
+	// PersistentOnly discards non-persistent messages instead of dead-lettering them.
+	PersistentOnly bool `json:"persistent_only,omitzero"`
 
 	// ClientTarget records that a client, not the operator, chose the dead-letter queue. It holds the name that the
 	// client chose. While DeadLetterQueue has that same name, the broker does not create the dead-letter queue on

@@ -80,11 +80,11 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	auditResource(r, req.Name)
-	settings, err := parseSettings(req.Settings)
+	requested, err := parseSettings(req.Settings)
 	if err != nil {
 		return 0, nil, err
 	}
-	cfg, err := settings.NewConfig(req.Name, a.setAttributes)
+	cfg, err := requested.NewConfig(req.Name, a.setAttributes)
 	if err == nil {
 		err = checkKind(cfg)
 	}
@@ -105,7 +105,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	status := http.StatusCreated
 	if !created {
 		status = http.StatusOK
-		if found := settings.Differences(q.Config, cfg); len(found) > 0 {
+		if found := requested.Differences(q.Config, cfg); len(found) > 0 {
 			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
@@ -125,12 +125,12 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, new(jsontext.Value)); err != nil {
 		return 0, nil, err
 	}
-	changes, err := parseSettings(b)
+	patch, err := parseSettings(b)
 	if err != nil {
 		return 0, nil, err
 	}
 	edit := func(c *settings.QueueConfig) error {
-		if err := changes.Apply(c, a.setAttributes); err != nil {
+		if err := patch.Apply(c, a.setAttributes); err != nil {
 			return err
 		}
 		if !c.Shards.IsZero() && a.client.ReservedQueue(name) {

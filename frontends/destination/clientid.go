@@ -76,11 +76,11 @@ func (c *Conn) requireClientID() error {
 }
 
 // takeOver acquires the claim of a client ID, and challenges the claim's holder if there is one.
-func (c *Conn) takeOver(held claim.Claim) error {
+func (c *Conn) takeOver(wanted claim.Claim) error {
 	ctx := c.conn.Context()
 	var began time.Time
 	for {
-		if err := c.claims.Acquire(ctx, held); !errors.Is(err, claim.ErrClaimed) {
+		if err := c.claims.Acquire(ctx, wanted); !errors.Is(err, claim.ErrClaimed) {
 			return err
 		}
 		if began.IsZero() {
@@ -91,12 +91,12 @@ func (c *Conn) takeOver(held claim.Claim) error {
 			t.ResumeID = []byte(c.options.ResumeID)
 		}
 		request, _ := json.Marshal(t) // never fails
-		ending, err := c.client.Claims().Challenge(ctx, held.Key, string(request), claimPollInterval)
+		ending, err := c.client.Claims().Challenge(ctx, wanted.Key, string(request), claimPollInterval)
 		if err != nil {
 			return err
 		}
 		if waited := time.Since(began); waited >= claimTimeout || waited >= claimGrace && !ending {
-			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, held.Value)
+			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, wanted.Value)
 		}
 	}
 }

@@ -147,11 +147,11 @@ func (c *Conn) releaseTemporaries() {
 
 // findTemporary returns the claim of any connection's temporary destination.
 func (c *Conn) findTemporary(n Name) (claim.Claim, error) {
-	held, err := c.client.Claims().Lookup(c.conn.Context(), n.claimKey())
+	found, err := c.client.Claims().Lookup(c.conn.Context(), n.claimKey())
 	if errors.Is(err, claim.ErrNoClaim) {
 		err = fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
 	}
-	return held, err
+	return found, err
 }
 
 // ownTemporary returns the queue or topic behind a temporary destination, if this connection created the destination.

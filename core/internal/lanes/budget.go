@@ -82,9 +82,9 @@ func (ls *Set) countGroups(n int) {
 	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.payer, n)
 }
 
-// AdmitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for another group.
-// One publish can start several groups, so the caller passes the same counter, started, for all of its messages.
-// AdmitGroup increments the counter for each new group.
+// AdmitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for
+// another group. One publish can start several groups, so the caller passes the same counter, started, for all of its
+// messages. AdmitGroup increments the counter for each new group.
 func (ls *Set) AdmitGroup(p change.Place, started *int) error {
 	if p.Kind != change.PlaceGroup || ls.ByPlace[p] != nil {
 		return nil

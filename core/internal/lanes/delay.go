@@ -15,7 +15,7 @@ type delayedLane struct {
 
 	Window window // due messages, in order
 
-	// The next page read starts at the position given by the two fields due and seq.
+	// The next page read starts at the position given by the two fields Due and Seq.
 	Due    uint64
 	Seq    change.Seq
 	Unread bool // storage may hold due messages that have not been loaded into the window

@@ -22,12 +22,12 @@ type Dispatcher struct {
 
 	Waiters   waitQueue
 	Selectors selectorSet
-	Sticky    *stickyGroups // nil unless the queue has a sticky Consumer
+	Sticky    *stickyGroups // nil unless the queue has a sticky consumer
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See Dispatcher.Next.
 	skipPoison bool
 	// Returning counts the consumers that are between two receives and have credit for more messages. They count as
-	// ready although they are not waiting; see Watch.setReturning.
+	// ready although they are not waiting; see core.Watch.
 	Returning atomic.Int32
 	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
 	emptied int
@@ -344,8 +344,8 @@ const maxImmediateWait = 5 * time.Second
 
 // Expired reports whether a message has expired while waiting for its first delivery.
 //
-// It differs from settings.QueueConfig.Expired only for a message with TTLImmediate. Such a message stays deliverable for up to
-// maxImmediateWait, provided that a consumer has been ready ever since the message arrived.
+// It differs from settings.QueueConfig.Expired only for a message with core.TTLImmediate. Such a message stays
+// deliverable for up to maxImmediateWait, provided that a consumer has been ready ever since the message arrived.
 func (ls *Set) Expired(e *entry, now int64) bool {
 	if !ls.Config.Expired(e.Record, now) {
 		return false

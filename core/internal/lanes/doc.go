@@ -3,15 +3,16 @@
 //
 // # Parts
 //
-//   - A [Lane] is an ordered sequence of messages. There is one per message group or priority, one for delayed messages,
-//     and the tail lane for the rest. A [Set] holds a queue's lanes, and its ring serves the ready ones round-robin.
-//   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages. A memory
-//     queue has a [MemoryBuffer] instead of storage.
-//   - A [Lease] tracks a received message until its deletion is durable. A timed lease ends with its visibility timeout,
-//     and a session lease with its session. The message is then returned, meaning ready for redelivery. A spilled lease
-//     exists only as a delivery record in storage.
-//   - The [Dispatcher] chooses the next message (choose.go) and wakes a [Waiter] (waiter.go). It keeps each sticky group
-//     with one consumer (sticky.go), and remembers the matches of each selector (selector.go).
+//   - A [Lane] is an ordered sequence of messages. There is one per message group or priority, one for delayed
+//     messages, and the tail lane for the rest. A [Set] holds a queue's lanes, and its ring serves the ready ones
+//     round-robin.
+//   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages. A
+//     memory queue has a [MemoryBuffer] instead of storage.
+//   - A [Lease] tracks a received message until its deletion is durable. A timed lease ends with its visibility
+//     timeout, and a session lease with its session. The message is then returned, meaning ready for redelivery. A
+//     spilled lease exists only as a delivery record in storage.
+//   - The [Dispatcher] chooses the next message (choose.go) and wakes a [Waiter] (waiter.go). It keeps each sticky
+//     group with one consumer (sticky.go), and remembers the matches of each selector (selector.go).
 //
 // # Concurrency
 //

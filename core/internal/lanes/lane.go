@@ -55,7 +55,7 @@ type Lane struct {
 	Unrecorded []change.Seq
 
 	Returned minHeap[change.Seq] // messages ready for redelivery; may contain stale entries
-	// NumReturned is the number of messages that are ready for redelivery. Unlike len(returned), it excludes stale
+	// NumReturned is the number of messages that are ready for redelivery. Unlike len(Returned), it excludes stale
 	// entries, whose messages have since been leased again or deleted.
 	NumReturned int
 	// Spill is the sequence number from which to reload the leases that were dropped from memory. It is 0 if no lease
@@ -94,7 +94,7 @@ func (l *Lane) StoredCursor() change.Seq {
 }
 
 // entry is a message cached in a window. A message can be consumed before older ones, for example by a receive with a
-// selector. Its entry then stays in the window with a nil rec, and is called a hole.
+// selector. Its entry then stays in the window with a nil Record, and is called a hole.
 type entry struct {
 	Seq    change.Seq
 	Due    uint64 // due time; 0 outside the delayed lane
@@ -243,7 +243,7 @@ func (l *Lane) mergePage(page []entry, end change.Seq, more bool, known func(cha
 	l.AtTail = true
 }
 
-// block stops a FIFO lane from delivering the messages that follow message s, until unblock is called.
+// block stops a FIFO lane from delivering the messages that follow message s, until Unblock is called.
 func (l *Lane) block(s change.Seq) {
 	i, ok := slices.BinarySearch(l.InFlight, s)
 	if !ok {

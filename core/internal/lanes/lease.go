@@ -37,7 +37,7 @@ type Lease struct {
 	Receives      uint32
 	Failures      uint32
 	Nonce         uint32
-	// Size is the message's size. It is -1 until the size and segment fields have been read from storage.
+	// Size is the message's size. It is -1 until Size and Segment have been read from storage.
 	Size    int32
 	Segment change.QID // segment of the shared body; 0 if the body is inline
 
@@ -56,8 +56,8 @@ type Lease struct {
 	Bucket     *bucket
 }
 
-// SessionLeases lists the leases that one session holds in a queue, and charges them to the session's memory account. It
-// is guarded by the queue's lock.
+// SessionLeases lists the leases that one session holds in a queue, and charges them to the session's memory account.
+// It is guarded by the queue's lock.
 type SessionLeases struct {
 	account *budget.Account
 	seqs    map[change.Seq]struct{}
@@ -107,7 +107,8 @@ func (l *Lease) StateAt(visibleAt int64) change.MessageState {
 	return st
 }
 
-// UndoReceive restores the counters that the latest receive changed. Call it before removing the lease from its session.
+// UndoReceive restores the counters that the latest receive changed. Call it before removing the lease from its
+// session.
 func (l *Lease) UndoReceive() {
 	if l.Session == nil && l.Failures > 0 {
 		l.Failures-- // a receive with a visibility timeout counts its failure in advance
@@ -150,7 +151,7 @@ type LeaseTable struct {
 	free    int32 // head of the free list; -1 if empty
 	BySeq   leaseIndex
 	Buckets map[int64]*bucket
-	ticks   minHeap[int64] // keys of the buckets map, earliest deadline first; some of those buckets may be empty
+	ticks   minHeap[int64] // keys of the Buckets map, earliest deadline first; some of those buckets may be empty
 	last    *bucket        // caches the most recently used deadline bucket
 
 	InFlight, Hidden int // number of leases with each status
@@ -198,7 +199,7 @@ func (t *LeaseTable) Add(s change.Seq) (int32, *Lease) {
 }
 
 // Remove deletes lease i and makes its slot available for reuse. If that was the last lease and the slab has grown
-// large, remove also frees the slab.
+// large, Remove also frees the slab.
 func (t *LeaseTable) Remove(i int32) {
 	t.Unschedule(i)
 	l := &t.Slab[i]
@@ -311,7 +312,7 @@ func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
 // Unhold decrements the count of in-flight or hidden leases, whichever includes le. The caller must then update
 // le.Status.
 //
-// If le is neither in flight nor hidden, unhold does nothing and returns false.
+// If le is neither in flight nor hidden, Unhold does nothing and returns false.
 func (t *LeaseTable) Unhold(le *Lease) bool {
 	switch le.Status {
 	case LeaseInFlight:
@@ -407,7 +408,7 @@ const leaseRun = 8
 // messages are usually received and deleted together, so their lookups cost one CPU cache miss per block instead of one
 // per message.
 type leaseIndex struct {
-	// runs finds the block for a sequence number. The key is seq/leaseRun, and the value is an index into x.All.
+	// runs finds the block for a sequence number. The key is seq/leaseRun, and the value is an index into x.all.
 	runs map[change.Seq]int32
 	// all holds the blocks. Each entry is a lease's index in LeaseTable.Slab plus one, so that 0 can mean "no lease".
 	all  [][leaseRun]int32

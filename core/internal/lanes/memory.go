@@ -30,11 +30,12 @@ type MemoryBuffer struct {
 	onOverflow func()                // called once when settings.OverflowClose closes the queue
 	closed     bool                  // the queue overflowed and accepts no more messages
 	Leased     map[change.Seq][]byte // records of messages that have a lease
-	Prefetch   int                   // see Attachment.SetPrefetch
+	Prefetch   int                   // see core.Attachment.SetPrefetch
 	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
 }
 
-// NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of MemoryBuffer.
+// NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of
+// MemoryBuffer.
 func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func()) *MemoryBuffer {
 	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow, Prefetch: DefaultMemoryMessages}
 }
@@ -44,8 +45,8 @@ func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.
 const ReadyGraceMS = 250
 
 // Uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
-// subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its MaxMessages
-// comes from a policy.
+// subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its
+// MaxMessages comes from a policy.
 //
 // The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with a very large or
 // unlimited prefetch, which could otherwise build up a large backlog. While that subscriber is not ready to receive,
@@ -83,7 +84,7 @@ func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte) {
 	}
 }
 
-// release undoes hold. It ignores a nil record.
+// release undoes Hold. It ignores a nil record.
 func (m *MemoryBuffer) release(rec []byte) {
 	if rec != nil {
 		m.account.Release(rec, queuedBytes)

@@ -36,8 +36,9 @@ type selectorSet struct {
 	Matches map[change.Seq][]*SelectorCursor // for each message, the cursors whose selectors are known to match it
 	index   *selectorIndex                   // built on demand
 	Scans   int                              // number of storage scans in progress
-	Deleted map[change.Seq]struct{}          // messages deleted during those scans; a scan may still find them in storage
-	Limited bool                             // a receive with a selector hit the MaxInFlight or MaxLeases limit
+	// Deleted holds the messages deleted during those scans. A scan may still find them in storage.
+	Deleted map[change.Seq]struct{}
+	Limited bool // a receive with a selector hit the MaxInFlight or MaxLeases limit
 }
 
 // SelectorCursor tracks the messages that match one selector, so that each message is tested only once. The first

@@ -47,7 +47,7 @@ func (ss *selectorSet) mayMatch(v *SelectorCursor) bool {
 	return f != FoundNone
 }
 
-// NextInOrder returns the first message that matches v's selector, in the delivery order of Dispatcher.NextInOrder. If
+// nextInOrder returns the first message that matches v's selector, in the delivery order of Dispatcher.NextInOrder. If
 // the fresh argument is true, it skips messages that have been redelivered repeatedly.
 func (ss *selectorSet) nextInOrder(v *SelectorCursor, fresh bool) (Candidate, FindResult) {
 	if ss.lanes.MultiLane() {
@@ -99,7 +99,7 @@ func (ss *selectorSet) nextInRing(v *SelectorCursor, fresh bool) (Candidate, Fin
 	return Candidate{}, FoundNone
 }
 
-// NextInLane returns the lane's next message that matches the selector. If storage must be read first, the second
+// nextInLane returns the lane's next message that matches the selector. If storage must be read first, the second
 // result is NeedPage, and the first holds the position to read from.
 func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (Candidate, FindResult) {
 	for {
@@ -408,7 +408,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane) error {
 // noteDue sets the queue's timer for the next delayed message. It is called after a selector has scanned the delayed
 // lane. If the scan stopped at a message that is not due yet, page.ahead holds that message's due time.
 //
-// The scan may miss uncommitted messages. queue.OnDurable sets the timer for those messages.
+// The scan may miss uncommitted messages. The queue sets the timer for those messages when they become durable.
 func (pg *Pager) noteDue(page *selectorPage, now int64) {
 	d := pg.Lanes.Due
 	if ahead := page.ahead; int64(ahead) > now && (d.Next == 0 || ahead < d.Next) {

@@ -35,7 +35,7 @@ type Set struct {
 	unattended change.Seq
 }
 
-// Timer is the interface through which the parts of a queue, such as its Set, set the queue's timer.
+// Timer lets this package set the queue's timer. Package core implements it, and documents the methods.
 type Timer interface {
 	ArmLocked()
 	ScheduleExpiryNowLocked()
@@ -92,7 +92,7 @@ const (
 	FoundNone FindResult = iota
 	FoundOne
 	NeedPage // the caller must read from storage and retry
-	NoCredit
+	NoCredit // the receiver has no room for the message; only package core reports this
 )
 
 // Candidate is the message chosen for the next delivery. It stays in its lane until Dispatcher.Take removes it.

@@ -36,10 +36,10 @@ type wakeups struct {
 	DeferredGroups int
 }
 
-// Waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
+// Waiter is a receive that is waiting for messages. All fields except Signal are guarded by the queue lock.
 type Waiter struct {
 	Signal     chan struct{} // receives one signal per wakeup
-	Ready      func()        // Watch callback, used instead of ch
+	Ready      func()        // Watch callback, used instead of Signal
 	Want       int           // maximum number of messages
 	Demand     Demand
 	Parked     bool        // in its list
@@ -83,8 +83,8 @@ func (w *waiterList) Remove(x *Waiter) {
 	w.Len--
 }
 
-// setConsumerWaiter lets the dispatcher find a sticky consumer's waiting receive in order to wake it. Pass w when w starts
-// waiting, and nil when w stops. It does nothing for a receive without such a consumer.
+// setConsumerWaiter lets the dispatcher find a sticky consumer's waiting receive in order to wake it. Pass w when w
+// starts waiting, and nil when w stops. It does nothing for a receive without such a consumer.
 func (w *Waiter) setConsumerWaiter(parked *Waiter) {
 	if c := w.Demand.Holder; c != nil {
 		c.Waiter = parked
@@ -272,7 +272,7 @@ func (dp *Dispatcher) Wake(n int) {
 		return
 	}
 	// Wake sticky consumers here only for messages that have no group. Wakeups for grouped messages are handled by
-	// stickyGroups.Schedule.
+	// stickyGroups.schedule.
 	var consumers *waiterList
 	if dp.Waiters.Sticky.Len > 0 && dp.lanes.hasUngrouped() {
 		consumers = &dp.Waiters.Sticky
@@ -353,9 +353,9 @@ func (dp *Dispatcher) WakeAll() {
 // ForwardIfMoved prevents a lost wakeup when waiter w changes waiter lists. The list argument is the list to which w
 // belongs now.
 //
-// After w is woken for a message, the departure of its sticky consumer or a change of the queue's ranking can move w to a different waiter
-// list. Then w might not take the message, and no other waiter would know about it. So if w has changed lists,
-// ForwardIfMoved wakes another waiter from the old list.
+// After w is woken for a message, the departure of its sticky consumer or a change of the queue's ranking can move w to
+// a different waiter list. Then w might not take the message, and no other waiter would know about it. So if w has
+// changed lists, ForwardIfMoved wakes another waiter from the old list.
 func (dp *Dispatcher) ForwardIfMoved(w *Waiter, list *waiterList) {
 	if w != nil && w.Woken && w.List != list {
 		dp.wakeList(w.List, 1)

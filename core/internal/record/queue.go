@@ -74,7 +74,7 @@ func EncodeQueue(r *Queue) []byte {
 	return append([]byte{queueRecordVersion}, b...)
 }
 
-// DecodeQueue decodes the result of EncodeQueue. The error wraps ErrCorrupt.
+// DecodeQueue decodes the result of EncodeQueue. The error wraps change.ErrCorrupt.
 func DecodeQueue(b []byte) (*Queue, error) {
 	if len(b) == 0 || b[0] != queueRecordVersion {
 		return nil, fmt.Errorf("decode queue record: %w", change.ErrCorrupt)
@@ -148,13 +148,13 @@ func decodeSeqDelta(v uint64, base change.Seq) change.Seq {
 // Append encodes the version, a bitmap of the non-zero fields, and those fields as uvarints. The format is
 // compact because this is the most frequently written record.
 func (s *QueueState) Append(b []byte) []byte {
-	fields, exists := s.fields(), uint64(0)
+	fields, nonZero := s.fields(), uint64(0)
 	for i, v := range fields {
 		if v != 0 {
-			exists |= 1 << i
+			nonZero |= 1 << i
 		}
 	}
-	b = binary.AppendUvarint(append(b, queueStateVersion), exists)
+	b = binary.AppendUvarint(append(b, queueStateVersion), nonZero)
 	for _, v := range fields {
 		if v != 0 {
 			b = binary.AppendUvarint(b, v)
@@ -163,17 +163,17 @@ func (s *QueueState) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeQueueState decodes the result of QueueState.Append. The error wraps ErrCorrupt.
+// DecodeQueueState decodes the result of QueueState.Append. The error wraps change.ErrCorrupt.
 func DecodeQueueState(b []byte) (QueueState, error) {
 	r := change.Reader{Rest: b}
-	version, exists := r.Byte(), r.Uvarint()
+	version, nonZero := r.Byte(), r.Uvarint()
 	var f [queueStateFields]uint64
 	for i := range f {
-		if exists&(1<<i) != 0 {
+		if nonZero&(1<<i) != 0 {
 			f[i] = r.Uvarint()
 		}
 	}
-	if r.Failed || version != queueStateVersion || exists>>queueStateFields != 0 {
+	if r.Failed || version != queueStateVersion || nonZero>>queueStateFields != 0 {
 		return QueueState{}, fmt.Errorf("decode queue state: %w", change.ErrCorrupt)
 	}
 	cursor := change.Seq(f[4])
@@ -208,7 +208,7 @@ func (s Lane) Append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(s.Count))
 }
 
-// DecodeLane decodes the result of Lane.Append. The error wraps ErrCorrupt.
+// DecodeLane decodes the result of Lane.Append. The error wraps change.ErrCorrupt.
 func DecodeLane(b []byte) (Lane, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()
@@ -235,7 +235,7 @@ func (d Dedup) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(append(b, d.ID[:]...), d.Group)
 }
 
-// DecodeDedup decodes the result of Dedup.Append. The error wraps ErrCorrupt.
+// DecodeDedup decodes the result of Dedup.Append. The error wraps change.ErrCorrupt.
 func DecodeDedup(b []byte) (Dedup, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()

@@ -14,7 +14,7 @@ func AppendSegment(b []byte, references int64) []byte {
 	return binary.AppendUvarint(append(b, segmentVersion), uint64(references))
 }
 
-// DecodeSegment returns the reference count in a segment's record. The error wraps ErrCorrupt.
+// DecodeSegment returns the reference count in a segment's record. The error wraps change.ErrCorrupt.
 func DecodeSegment(b []byte) (live int64, err error) {
 	r := change.Reader{Rest: b}
 	version := r.Byte()

@@ -32,9 +32,9 @@ func AfterSources(deadLetter string) string { return SourcePrefix(deadLetter) + 
 
 // DeadLetterOf extracts the dead-letter queue's name from a key that starts with SourcePrefix. It returns "" if the key
 // is malformed.
-func DeadLetterOf(record string) string {
+func DeadLetterOf(key string) string {
 	const digits = 3
-	rest := record[len(SourceRecords):]
+	rest := key[len(SourceRecords):]
 	if len(rest) <= digits {
 		return ""
 	}
