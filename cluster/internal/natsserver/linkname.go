@@ -30,7 +30,8 @@ func lookupRaftNode(s *server.Server, group string) server.RaftNode
 
 // setOpts, applyRoutes and reloadClusterPermissions are the three steps of the public ReloadOptions method that a change
 // of routes needs. ReloadOptions also rebuilds the accounts every time, which is a data race with JetStream API requests
-// in progress. To see the race, run BenchmarkReload with -race.
+// in progress. With -race and -benchtime 200x, BenchmarkReload/public fails: configureAccounts writes a value that
+// setupResponseServiceImport reads while it handles a request.
 //
 // Without the race detector, that benchmark shows only the extra work: reloading three servers takes 18 ms instead of
 // 5 ms, and none of 2,900 concurrent requests fails. Remove the three functions once NATS no longer has the race.
