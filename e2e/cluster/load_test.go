@@ -134,6 +134,7 @@ func (l *clusterLoad) finish() {
 func (l *clusterLoad) drain() {
 	l.t.Helper()
 	l.stop()
+	l.consumeBacklog()
 	c := l.newClient(drainCallTimeout, 0)
 	defer c.Close()
 	// Messages that the clients received but did not delete are still hidden. To get them, the first long polls wait
@@ -157,6 +158,25 @@ func (l *clusterLoad) drain() {
 			l.t.Errorf("drain %s: %v", queue, err)
 		}
 	}
+}
+
+// consumeBacklog deletes the visible messages of both queues. It uses several clients because they share commits,
+// whereas a single client waits for two commits per message.
+func (l *clusterLoad) consumeBacklog() {
+	deadline := time.Now().Add(clusterTimeout)
+	var clients sync.WaitGroup
+	for range loadGroups {
+		c := l.newClient(drainCallTimeout, 0)
+		clients.Go(func() {
+			defer c.Close()
+			for _, queue := range []string{loadFIFO, loadStandard} {
+				for n := 1; n > 0 && time.Now().Before(deadline); {
+					n, _ = l.receiveAndDelete(c, queue, 1, 0, 0)
+				}
+			}
+		})
+	}
+	clients.Wait()
 }
 
 // produce sends one message to the standard queue. It never retries, because a retry could create a duplicate.

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
 )
@@ -16,6 +17,7 @@ import (
 func awaitOutput(t *testing.T, m *harness.Member, pattern string, args ...string) (out string) {
 	t.Helper()
 	if err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		time.Sleep(pollInterval)
 		out, _ = runBroker(t, append(args, "--admin", m.Addr("admin"))...)
 		return regexp.MustCompile(pattern).MatchString(out), nil
 	}); err != nil {

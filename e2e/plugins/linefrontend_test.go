@@ -79,6 +79,7 @@ func startCluster(t *testing.T, args ...string) []member {
 func awaitRole(t *testing.T, role string, candidates ...member) (found member) {
 	t.Helper()
 	if err := harness.Eventually(90*time.Second, func() (bool, error) {
+		time.Sleep(50 * time.Millisecond)
 		for _, found = range candidates {
 			var status struct{ Role string }
 			_, body, _ := harness.Get(t, "http://"+found.Admin+"/api/v1/cluster")
