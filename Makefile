@@ -14,7 +14,7 @@ BENCH_TIME  ?= 10s
 # race detector needs cgo; the pebblegozstd tag keeps Pebble on its pure Go compressor in that build.
 export CGO_ENABLED := 0
 export GOFLAGS     := $(filter-out -trimpath -buildvcs=false,$(GOFLAGS)) -trimpath -buildvcs=false
-RACE               := CGO_ENABLED=1 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
+RACE               := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
 # Tests that run without the race detector: long sequential tests, and tests that count allocations exactly.
 UNRACED            := $(shell paste -sd '|' .ci/unraced)
 
@@ -64,8 +64,10 @@ test-race:
 
 # Tests that test-race skips or runs with fewer seeds. They use fake time and are fastest on one processor.
 MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
+# Linking a test binary takes seconds, so only the packages that contain these tests are named.
+MODEL_PACKAGES = $(sort $(dir $(shell grep -rlwE --include='*_test.go' --exclude-dir=e2e '^func ($(MODELS))' $(addprefix ./,$(SOURCES)))))
 test-models:
-	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./configs ./plugins/otel ./cluster
+	GOMAXPROCS=1 GOGC=400 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' $(MODEL_PACKAGES)
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT

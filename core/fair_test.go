@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"fmt"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,7 +53,7 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 // take up to four receives.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
-	if raceEnabled || testing.Short() {
+	if os.Getenv("LEASEMQ_SOAK") != "1" {
 		noisy /= 10
 	}
 	for _, c := range []struct {

@@ -107,17 +107,21 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	}
 	n.wantError(404, "no_queue", "GET", admin.QueuePath("none"), "")
 	n.wantError(400, "bad_request", "POST", "/api/v1/queues", "{")
-	n.wantError(413, "too_large", "POST", admin.QueuePath("orders")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
+	n.want(204, "DELETE", admin.QueuePath("orders"), "", nil)
+}
+
+func TestLargeRequestsAreRelayedToThePrimary(t *testing.T) {
+	n := serve(t, nil, follows(start(t).base))
+	n.create("large", "")
+	n.wantError(413, "too_large", "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
 
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
-	n.create("large", "")
 	n.want(200, "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body_base64":"`+base64.StdEncoding.EncodeToString(body)+`"}]}`, nil)
 	var got admin.MessageList
 	n.want(200, "POST", admin.QueuePath("large")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
 		t.Error("the received body differs from the one sent")
 	}
-	n.want(204, "DELETE", admin.QueuePath("orders"), "", nil)
 }
 
 func TestARelayedRequestIsNotRelayedAgain(t *testing.T) {
