@@ -27,7 +27,8 @@ func sentinels(t *testing.T, path string) map[string]string {
 		}
 		if alias, ok := spec.Values[0].(*ast.SelectorExpr); ok {
 			paths, _ := filepath.Glob(fmt.Sprintf("../../core/%s/*.go", alias.X))
-			for _, p := range paths {
+			internal, _ := filepath.Glob(fmt.Sprintf("../../core/internal/%s/*.go", alias.X))
+			for _, p := range append(paths, internal...) {
 				if text, ok := sentinels(t, p)[alias.Sel.Name]; ok {
 					found[spec.Names[0].Name] = text
 					return true
