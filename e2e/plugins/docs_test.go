@@ -2,14 +2,26 @@
 package plugins
 
 import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
-const exampleDir = "../testdata/linefrontend"
+const (
+	exampleDir = "../testdata/linefrontend"
+	guide      = "../../docs/plugins.md"
+)
 
 func check(t *testing.T, err error) {
 	t.Helper()
@@ -35,7 +47,7 @@ func writeFile(t *testing.T, dir, name, text string) string {
 // snippets returns the code blocks of docs/plugins.md that are in the given language.
 func snippets(t *testing.T, language string) (blocks []string) {
 	t.Helper()
-	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(readFile(t, "../../docs/plugins.md"), -1) {
+	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(readFile(t, guide), -1) {
 		blocks = append(blocks, m[1])
 	}
 	if len(blocks) == 0 {
@@ -58,8 +70,129 @@ func TestGuideMatchesTheExamples(t *testing.T) {
 		t.Errorf("the example frontend has %d lines, want fewer than 250", lines)
 	}
 	for _, snippet := range snippets(t, "go") {
-		if !strings.Contains(source, snippet) {
+		// The tests below cover the blocks that have a package clause.
+		if !strings.HasPrefix(snippet, "package ") && !strings.Contains(source, snippet) {
 			t.Errorf("this Go snippet in docs/plugins.md does not appear in the source of any example:\n%s", snippet)
 		}
+	}
+}
+
+// declaredTypes adds the interfaces and structs of a Go file to found, under names such as "plugins.Host". Each value
+// describes the type's methods or exported fields.
+func declaredTypes(t *testing.T, source string, found map[string]string) {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
+	check(t, err)
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.TypeSpec)
+		if !ok {
+			continue
+		}
+		switch typ := spec.Type.(type) {
+		case *ast.StructType:
+			typ.Fields.List = slices.DeleteFunc(typ.Fields.List, func(f *ast.Field) bool {
+				return len(f.Names) > 0 && !slices.ContainsFunc(f.Names, (*ast.Ident).IsExported)
+			})
+		case *ast.InterfaceType:
+		default:
+			continue
+		}
+		found[file.Name.Name+"."+spec.Name.Name] = types.ExprString(spec.Type)
+	}
+}
+
+func TestGuideShowsTheDeclarationsOfTheSource(t *testing.T) {
+	actual, shown := map[string]string{}, map[string]string{}
+	for _, dir := range []string{"plugins", "core", "core/event", "core/message", "frontends/frontendtest"} {
+		files, err := filepath.Glob("../../" + dir + "/*.go")
+		check(t, err)
+		for _, file := range files {
+			if !strings.HasSuffix(file, "_test.go") {
+				declaredTypes(t, readFile(t, file), actual)
+			}
+		}
+	}
+	for _, snippet := range snippets(t, "go")[1:] { // the first block is a program
+		if strings.HasPrefix(snippet, "package ") {
+			declaredTypes(t, snippet, shown)
+		}
+	}
+	for name, declaration := range shown {
+		if declaration != actual[name] {
+			t.Errorf("docs/plugins.md declares %s as\n%s\nbut the source has\n%s", name, declaration, actual[name])
+		}
+	}
+	page := readFile(t, guide)
+	for name, declaration := range actual {
+		pkg, typ, _ := strings.Cut(name, ".")
+		if !strings.HasPrefix(declaration, "interface") || !token.IsExported(typ) || shown[name] != "" {
+			continue
+		}
+		if pkg == "plugins" || strings.Contains(page, "`"+name+"`") {
+			t.Errorf("docs/plugins.md does not show the interface %s", name)
+		}
+	}
+}
+
+// buildFirstProgram builds the guide's first Go block in a new module, and returns the module's directory.
+func buildFirstProgram(t *testing.T) string {
+	t.Helper()
+	repository, err := filepath.Abs("../..")
+	check(t, err)
+	dir := t.TempDir()
+	writeFile(t, dir, "main.go", snippets(t, "go")[0])
+	setup, ok := strings.CutSuffix(snippets(t, "sh")[0], "go mod tidy\ngo build\n") // goInModule replaces these two
+	if !ok {
+		t.Fatalf("the guide's first shell block does not end by building the program:\n%s", setup)
+	}
+	if out, err := shell(t, dir, strings.ReplaceAll(setup, "../broker", strconv.Quote(repository))); err != nil {
+		t.Fatalf("create the module: %v\n%s", err, out)
+	}
+	goInModule(t, dir, "build")
+	return dir
+}
+
+func shell(t *testing.T, dir, script string) (string, error) {
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// TestFirstProgramOfTheGuideRuns replays the guide's first two terminal sessions and compares their output.
+func TestFirstProgramOfTheGuideRuns(t *testing.T) {
+	dir := buildFirstProgram(t)
+	t.Setenv(harness.BrokerVariable, filepath.Join(dir, "mybroker"))
+	sessions := strings.Join(snippets(t, "console")[:2], "")
+	t.Chdir(dir)
+	messageID := regexp.MustCompile(`[0-9a-f-]{36}`)
+	var n *harness.Node
+	reloaded := false
+	for _, step := range regexp.MustCompile(`(?m)^\$ `).Split(sessions, -1)[1:] {
+		command, want, _ := strings.Cut(step, "\n")
+		if flags, ok := strings.CutPrefix(command, "./mybroker serve "); ok {
+			n = harness.StartNode(t, strings.Fields(strings.TrimSuffix(flags, "&")+"--log-level info")...)
+			t.Setenv("BROKER_ADMIN", "http://"+n.Admin)
+			continue
+		}
+		if n != nil {
+			command = strings.ReplaceAll(command, "$!", strconv.Itoa(n.PID()))
+		}
+		out, err := shell(t, dir, command)
+		if messageID.ReplaceAllString(out, "<message-id>") != want || (err != nil) != strings.Contains(want, "rejected") {
+			t.Errorf("%s: output %q, error %v; want %q", command, out, err, want)
+		}
+		if strings.HasPrefix(command, "kill -HUP") {
+			check(t, harness.Eventually(harness.StartTimeout, func() (bool, error) {
+				reloaded = strings.Contains(n.Log.String(), "configuration reloaded")
+				return reloaded, nil
+			}))
+		}
+	}
+	if !reloaded {
+		t.Fatal("the guide does not reload the broker")
+	}
+	if code := n.Stop(); code != 0 || strings.Contains(n.Log.String(), "need a restart") {
+		t.Errorf("exit code %d, want 0 and no warning about a restart:\n%s", code, n.Log)
 	}
 }

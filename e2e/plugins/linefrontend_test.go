@@ -17,12 +17,12 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// goInExample runs the go command in the example plugin's module, without using the network.
+// goInModule runs the go command in a module that requires the broker, without using the network.
 //
-// The example's go.mod does not list the broker's dependencies, and "go mod tidy" would need the network to add them.
-// goInExample therefore runs the command with a temporary go.mod, to which it adds the Go version and requirements from
+// The module's go.mod does not list the broker's dependencies, and "go mod tidy" would need the network to add them.
+// goInModule therefore runs the command with a temporary go.mod, to which it adds the Go version and requirements from
 // the broker's go.mod.
-func goInExample(t *testing.T, command string, args ...string) {
+func goInModule(t *testing.T, module, command string, args ...string) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("builds a separate module")
@@ -37,15 +37,17 @@ func goInExample(t *testing.T, command string, args ...string) {
 	}
 	dir := t.TempDir()
 	writeFile(t, dir, "go.sum", readFile(t, "../../go.sum"))
-	modfile := writeFile(t, dir, "go.mod", without("go", exampleDir+"/go.mod")+without("module", "../../go.mod"))
+	modfile := writeFile(t, dir, "go.mod", without("go", module+"/go.mod")+without("module", "../../go.mod"))
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{command, "-modfile", modfile}, args...)...)
-	cmd.Dir, cmd.Env = exampleDir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
+	cmd.Dir, cmd.Env = module, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("go %s: %v\n%s", command, err, out)
 	}
 }
 
-func TestExamplePassesConformanceSuite(t *testing.T) { goInExample(t, "test", "-count=1", "-vet=off") }
+func TestExamplePassesConformanceSuite(t *testing.T) {
+	goInModule(t, exampleDir, "test", "-count=1", "-vet=off")
+}
 
 type member struct {
 	*harness.Node
@@ -127,7 +129,7 @@ func dialLine(t *testing.T, m member) func(command, want string) []string {
 func TestExampleSurvivesFailover(t *testing.T) {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "linefrontend")
-	goInExample(t, "build", "-o", binary)
+	goInModule(t, exampleDir, "build", "-o", binary)
 	t.Setenv(harness.BrokerVariable, binary)
 	user, err := passwd.Line("ann", "secret")
 	check(t, err)
