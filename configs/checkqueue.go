@@ -37,7 +37,7 @@ func (k *checker) queues(c Config) {
 		k.kind(key, q)
 		k.queue(c, key, q)
 		k.deadLetter(key, q)
-		k.routes(key, q, byName)
+		k.forwarding(key, q, byName)
 		if q.deadLetterKindDiffers() {
 			k.fail(key+".dead_letter.queue", "%s is not of the same kind: either both queue names end in %s or neither does", q.DeadLetter.Queue, fifoSuffix)
 		}
@@ -49,7 +49,7 @@ func (k *checker) queues(c Config) {
 		}
 		k.queue(c, key, *q)
 		k.deadLetter(key, *q)
-		k.routes(key, *q, byName)
+		k.forwarding(key, *q, byName)
 	}
 	k.policies(c, byName)
 	k.cycles(c.Queues, byName)
@@ -140,9 +140,9 @@ func (k *checker) known(key, name string, byName map[string]Queue) {
 	k.fail(key, "%s is not declared in queues%s", name, near)
 }
 
-// routes checks that every queue named in copy_to or move_to is declared in the configuration. The core checks the
-// other rules for routes.
-func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
+// forwarding checks that every queue named in copy_to or move_to is declared in the configuration. The core makes the
+// other checks on forwarding rules.
+func (k *checker) forwarding(key string, q Queue, byName map[string]Queue) {
 	for _, to := range q.CopyTo {
 		k.known(key+".copy_to", to, byName)
 	}
@@ -151,7 +151,7 @@ func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
 	}
 }
 
-// cycles reports copy_to and move_to routes that form a loop. It uses a depth-first search.
+// cycles reports copy_to and move_to rules that form a loop. It uses a depth-first search.
 func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 	const visiting, done = 1, 2
 	state := make(map[string]int, len(byName))
@@ -163,7 +163,7 @@ func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 			switch _, declared := byName[to]; {
 			case !declared || state[to] == done:
 			case to == name:
-				// Skip a queue that routes to itself; the core reports that error.
+				// Skip a queue that forwards to itself; the core reports that error.
 			case state[to] == visiting:
 				k.fail("queues."+name, "copy_to or move_to forms a cycle through %s", to)
 			default:

@@ -47,7 +47,7 @@ type Config struct {
 
 // Topics configures the routing of topic messages to queues.
 type Topics struct {
-	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
+	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each copies topic messages to a queue."`
 	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. If empty, one rule applies: match is 'VirtualTopic.>' and prefix is 'Consumer.*.'."`
 }
 

@@ -20,7 +20,7 @@ func (k *checker) policies(c Config, queues map[string]Queue) {
 	for i, p := range list {
 		key := itemKey("policies", i)
 		k.queue(c, key, p.Queue)
-		k.routes(key, p.Queue, queues)
+		k.forwarding(key, p.Queue, queues)
 		if p.FIFO != nil && *p.FIFO && p.Priority != nil && *p.Priority {
 			k.fail(key+".priority", "a FIFO queue cannot have priorities")
 		}

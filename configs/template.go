@@ -11,7 +11,7 @@ import (
 // Settings that would be invalid for the new queue are dropped:
 //   - FIFO settings, if it is a standard queue
 //   - the dead-letter queue, if only one of the two queues is FIFO
-//   - a route or dead-letter queue that points to the new queue itself
+//   - a forwarding rule or dead-letter queue that points to the new queue itself
 func (q Queue) Instantiate(name string) Queue {
 	q.Name = name
 	if !q.IsFIFO() {

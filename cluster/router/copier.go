@@ -292,8 +292,8 @@ func (x *copier) copyPending(k *conn) error {
 	return nil
 }
 
-// inOrder sorts the pending names so that each queue follows its targets. A route to a missing queue would be skipped,
-// and its copy of the message lost. Until the shard's copy has been compared, any target may be missing, so all are added.
+// inOrder sorts the pending names so that each queue follows its targets. Forwarding would skip a missing target,
+// and lose its copy of the message. Until the shard's copy has been compared, any target may be missing, so all are added.
 func (x *copier) inOrder(pending map[string]uint64, compared bool) (names []string) {
 	seen := make(map[string]bool, len(pending))
 	var visit func(name string)

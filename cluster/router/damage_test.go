@@ -91,7 +91,7 @@ func TestSourcesOfDamagedTargetGainNoShard(t *testing.T) {
 	f.Start(1)
 	f.Add(1)
 	f.awaitProblem(`"source"`, `"bad"`)
-	f.wantError(f.trySend(1, "source", "", "a"), core.ErrCorrupt) // shard 1 would skip the route
+	f.wantError(f.trySend(1, "source", "", "a"), core.ErrCorrupt) // shard 1 would skip the forwarding rule
 }
 
 func TestDamagedCopyBlocksNoOtherQueue(t *testing.T) {

@@ -40,12 +40,12 @@ func TestTransactionIsAcceptedBetweenTwoChangesOfPlacement(t *testing.T) {
 		in, out core.Route
 		want    int
 	}{
-		"added shard, queue with a route": {ack, on(all, []int{0, 1, 2}), on(copying, []int{0, 1}), 1},
-		"added shard, dead-letter queue":  {ack, on(all, []int{0, 1}), on(settings.QueueConfig{ForDeadLetters: true}, []int{0}), 1},
-		"longer list":                     {ack, on(listed(1, 2), []int{1, 2}), on(listed(1, 2), []int{1}), 1},
-		"moved queues":                    {ack, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 1},
-		"moved queues, only sends":        {send, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 2},
-		"retired shard":                   {ack, on(listed(1, 2), []int{1}, 2), on(listed(1, 2), []int{1}), 1},
+		"added shard, forwarding queue":  {ack, on(all, []int{0, 1, 2}), on(copying, []int{0, 1}), 1},
+		"added shard, dead-letter queue": {ack, on(all, []int{0, 1}), on(settings.QueueConfig{ForDeadLetters: true}, []int{0}), 1},
+		"longer list":                    {ack, on(listed(1, 2), []int{1, 2}), on(listed(1, 2), []int{1}), 1},
+		"moved queues":                   {ack, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 1},
+		"moved queues, only sends":       {send, on(listed(2), []int{2}, 1), on(listed(2), []int{1}), 2},
+		"retired shard":                  {ack, on(listed(1, 2), []int{1}, 2), on(listed(1, 2), []int{1}), 1},
 	} {
 		tx := &core.StagedTx{Ops: []core.StagedOp{test.first, {Queue: "out", Message: &core.Message{}}}}
 		p, err := planOf(tx, map[string]core.Route{"in": test.in, "out": test.out})

@@ -480,7 +480,7 @@ func (m *importer) finishQueues() {
 				q.Name, q.DeadLetter.Queue)
 			q.DeadLetter = configs.DeadLetter{}
 		}
-		m.finishRoutes(&q, declared, "queues."+q.Name, source)
+		m.finishForwarding(&q, declared, "queues."+q.Name, source)
 		m.out.PutQueue(q)
 		m.out.SetOrigin("queues", "import "+m.path)
 		m.out.SetOrigin("queues."+q.Name, origin(source))
@@ -490,13 +490,13 @@ func (m *importer) finishQueues() {
 		if q.DeadLetter.Queue != "" {
 			m.warn(m.template, "auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as %s", q.DeadLetter.Queue)
 		}
-		m.finishRoutes(q, declared, "auto-create-queues.template", m.template)
+		m.finishForwarding(q, declared, "auto-create-queues.template", m.template)
 	}
 }
 
-// finishRoutes drops a queue's copyTo or moveTo setting if the target queue is invalid. An invalid target produces only
-// a warning, because ElasticMQ itself accepts it.
-func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
+// finishForwarding drops a queue's copyTo or moveTo setting if the target queue is invalid. An invalid target produces
+// only a warning, because ElasticMQ itself accepts it.
+func (m *importer) finishForwarding(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	usable := func(name, to string) string {
 		if !declared[to] && declared[to+fifoSuffix] {
 			to += fifoSuffix

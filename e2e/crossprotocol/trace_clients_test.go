@@ -38,8 +38,8 @@ type traceClient struct {
 
 func traceClients() []traceClient {
 	return []traceClient{
-		{"sqs-json", "sqs", sendSQSJSON, throughRoute(sendSQSJSON), receiveSQSJSON},
-		{"sqs-query", "sqs", sendSQSQuery, throughRoute(sendSQSQuery), receiveSQSQuery},
+		{"sqs-json", "sqs", sendSQSJSON, throughForwarding(sendSQSJSON), receiveSQSJSON},
+		{"sqs-query", "sqs", sendSQSQuery, throughForwarding(sendSQSQuery), receiveSQSQuery},
 		{
 			"stomp", "stomp",
 			func(t *testing.T, n *harness.Node, queue, body string, h headers) {
@@ -106,8 +106,8 @@ func must(t *testing.T, err error) {
 
 func sqsURL(n *harness.Node, queue string) string { return n.URL() + "/000000000000/" + queue }
 
-// throughRoute adapts an SQS sender to topics, which SQS reaches through a queue that has publish_topic set.
-func throughRoute(send func(*testing.T, *harness.Node, string, string, headers)) func(*testing.T, *harness.Node, string, string, headers) {
+// throughForwarding adapts an SQS sender to topics, which SQS reaches through a queue that has publish_topic set.
+func throughForwarding(send func(*testing.T, *harness.Node, string, string, headers)) func(*testing.T, *harness.Node, string, string, headers) {
 	return func(t *testing.T, n *harness.Node, topic, body string, h headers) {
 		queue := "to-" + strings.ReplaceAll(topic, "/", "-")
 		harness.CLI(t, n, "queue", "create", queue, "--publish-topic", topic)

@@ -52,8 +52,8 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, res, nil
 }
 
-// checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with routes
-// accepts both options, because it may forward the message to a queue that supports them.
+// checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with
+// forwarding rules accepts both options, because it may pass the message to a queue that supports them.
 func checkSuitsQueue(m *core.Message, c *settings.QueueConfig) error {
 	switch {
 	case !c.Forwarding.Empty():

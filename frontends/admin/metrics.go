@@ -118,7 +118,7 @@ func newQueueCollector(s *Server) *queueCollector {
 			{desc("broker_messages_acknowledged_total", "Messages that consumers deleted from any queue."), acknowledged},
 		},
 		total:   desc("broker_queues", "Number of queues."),
-		refused: desc("broker_copies_refused_total", "Copies from topics and routes that the destination queue refused, by reason.", "reason"),
+		refused: desc("broker_copies_refused_total", "Copies from topics and forwarding rules that the destination queue refused, by reason.", "reason"),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "broker_series_dropped_total",
 			Help: "Number of queues left out of scrapes because the broker has more queues than the admin.metric_queues limit.",

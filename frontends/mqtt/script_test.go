@@ -53,14 +53,14 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 //	crash            restart the node, losing unsynced writes
 //	option NAME=V    configure the server; see testNode.option
 //	put QUEUE BODY [NAME=VALUE ...]   send as another protocol, to a queue or to topic:NAME;
-//	                 "refused" expects the queue's route to reject the message
+//	                 "refused" expects the queue's forwarding rule to reject the message
 //	take QUEUE BODY  receive and delete as another protocol
 //	queue NAME N     expect N messages in the queue, or "none" if it must not exist
 //	purge QUEUE, delete QUEUE
 //	acl LINE; LINE   replace the ACL
 //	hold N           let N session writes commit, then block commits until "release"
 //	disk full        refuse publishes until "disk free"
-//	declare QUEUE [TOPIC]  create a queue, optionally routing its messages to a topic
+//	declare QUEUE [TOPIC]  create a queue, optionally forwarding its messages to a topic
 func TestScripts(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
@@ -363,7 +363,7 @@ func (w *testNode) core(what string, words []string) error {
 		if refused && errors.Is(err, core.ErrForward) {
 			err = nil
 		} else if refused {
-			err = fmt.Errorf("got %v, want ErrRoute", err)
+			err = fmt.Errorf("got %v, want ErrForward", err)
 		}
 		return err
 	case "take":

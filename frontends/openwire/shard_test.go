@@ -192,7 +192,7 @@ func TestRefusedAsynchronousSendDoesNotStopLaterSends(t *testing.T) {
 // A failover client is not told that a shard was unavailable. Its connection closes, as if the primary had stopped.
 func TestFailoverClientStoresNothingAfterAnUnavailableSend(t *testing.T) {
 	f, shards := startOnShard(t)
-	// Shard 2 refuses the sends to this queue as unavailable, because the target of its route is on shard 0.
+	// Shard 2 refuses the sends to this queue as unavailable, because its forwarding target is on shard 0.
 	f.declare("misrouted", settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}, Forwarding: settings.Forwarding{MoveTo: "home.fifo"}})
 	f.declare("home.fifo", settings.DefaultQueueConfig(settings.KindFIFO))
 	shards.Fill("q", []int{2})

@@ -69,7 +69,7 @@ func docAttributes() []docRow {
 	ours := map[string]string{
 		attrPolicy: "stored and returned, **not enforced**", attrKMSKey: "stored and returned, **encrypts nothing**", attrKMSReuse: "stored and returned", attrManagedEncryption: "stored and returned, **encrypts nothing**",
 		attrMessages: "yes, exact", attrNotVisible: "yes, exact", attrDelayed: "yes, exact", attrThroughput: "stored and returned: rates are not limited",
-		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](configuration.md#routes)",
+		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](configuration.md#forwarding-rules)",
 	}
 	more := map[string][]string{attrPolicy: {"feature/policy is not enforced", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
 	var rows []docRow

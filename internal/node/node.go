@@ -146,7 +146,7 @@ func (n *Node) reload(c configs.Config) error {
 		}
 	}
 	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
-		checkReloadedRoutes(c, n.config)); err != nil {
+		checkReloadedForwarding(c, n.config)); err != nil {
 		return err
 	}
 	n.files.warnIfSecretsChanged(n.config.Cluster, n.log)

@@ -35,14 +35,14 @@ func checkPolicies(c configs.Config, s *pluginSet) error {
 	return errors.Join(errs...)
 }
 
-// checkReloadedRoutes checks the move_to and copy_to routes of reloaded policies. It rejects a route to a queue that
+// checkReloadedForwarding checks the move_to and copy_to rules of reloaded policies. It rejects a target that
 // was added to the configuration after startup. Such a queue may not exist, because a reload does not create queues.
-func checkReloadedRoutes(reloaded, startup configs.Config) error {
+func checkReloadedForwarding(reloaded, startup configs.Config) error {
 	declared, created := permanentQueues(reloaded), permanentQueues(startup)
 	for i, p := range reloaded.Policies {
 		for _, to := range append([]string{p.MoveTo}, p.CopyTo...) {
 			if declared[to] && !created[to] {
-				return fmt.Errorf("policies[%d]: the route to %s needs a restart, because a reload does not create queues", i, to)
+				return fmt.Errorf("policies[%d]: forwarding to %s needs a restart, because a reload does not create queues", i, to)
 			}
 		}
 	}

@@ -105,13 +105,13 @@ func TestCreateQueueOfExistingQueueUnderAPolicy(t *testing.T) {
 	wantSetting(t, n, "plain", "retention", "1h0m0s policy >")
 }
 
-func TestReloadRejectsRouteToQueueThatItCannotCreate(t *testing.T) {
+func TestReloadRejectsForwardingToQueueThatItCannotCreate(t *testing.T) {
 	n := run(t, broker.Set("queues", "{old: {}}"))
 	noError(t, reloadPolicies(t, n, "[{match: a, copy_to: [old]}]"))
 	c := n.Config()
 	noError(t, c.Set("queues", "{added: {}}"))
 	noError(t, c.Set("policies", "[{match: a, copy_to: [added]}]"))
-	wantError(t, n.Reload(c), "policies[0]: the route to added needs a restart")
+	wantError(t, n.Reload(c), "policies[0]: forwarding to added needs a restart")
 }
 
 func TestSQSSeesEffectiveSettings(t *testing.T) {

@@ -39,10 +39,10 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 }
 
 // targetsFirst divides the queues into groups, so that each queue follows its dead-letter queue and the targets of its
-// routes. The last group holds the queues that depend on a cycle.
+// forwarding rules. The last group holds the queues that depend on a cycle.
 //
 // The order matters in a sharded cluster. A queue's shards are checked only against targets that exist. Other shards
-// also use a queue as soon as it exists, and would skip its route to a missing target.
+// also use a queue as soon as it exists, and would skip its forwarding rule for a missing target.
 func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
 	for len(queues) > 0 {
 		missing := make(map[string]bool, len(queues))
@@ -95,8 +95,8 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// checkQueues validates the parts of c that package configs cannot: queue attributes, routes, topic filters
-// and selectors.
+// checkQueues validates the parts of c that package configs cannot: queue attributes, forwarding rules, topic
+// filters and selectors.
 func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
 	byName := make(map[string]*settings.QueueConfig, len(c.Queues))

@@ -91,7 +91,7 @@ func (p *Plugin) Enabled() bool { return p.config.Enabled }
 // ReservedTopicPrefixes implements [plugins.TopicReserver].
 func (*Plugin) ReservedTopicPrefixes() []string { return []string{advisoryPrefix, presencePrefix} }
 
-// EventKinds implements [core.SelectiveObserver].
+// EventKinds implements [event.SelectiveObserver].
 func (p *Plugin) EventKinds() (kinds []string) {
 	for _, name := range p.config.Events {
 		kinds = append(kinds, kindsByName()[name]...)

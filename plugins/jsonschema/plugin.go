@@ -1,7 +1,7 @@
 // Package jsonschema is a plugin that validates message bodies against a JSON Schema and rejects invalid ones.
 //
 // A message is checked only against the schema of the queue or topic that the client publishes to. It is not checked
-// again when a topic binding, a route, dead-lettering or a move task takes it to another queue.
+// again when a topic binding, a forwarding rule, dead-lettering or a move task takes it to another queue.
 package jsonschema
 
 import (
