@@ -74,7 +74,7 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 // does not record a denial in the audit log. Use it where a denial does not fail the client's request.
 func (c *Client) CheckQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
-		return &denial{c.principal.Name, "queue", v, name}
+		return &denial{user: c.principal.Name, kind: "queue", verb: v, resource: name}
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 // Unlike AuthorizeTopic, it does not record a denial in the audit log.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
-		return &denial{c.principal.Name, "topic", v, filter}
+		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (c *Client) checkOwner(v access.Verb, name string) error {
 	case hasAnyPrefix(name, p.OwnedPrefixes), p.Broker && (v == 0 || p.Operator && v&access.Write == 0), !c.ReservedQueue(name):
 		return nil
 	}
-	return fmt.Errorf("%w: the name is reserved for internal queues", &denial{c.principal.Name, "queue", v, name})
+	return &denial{kind: "queue", verb: v, resource: name, reserved: true}
 }
 
 // Bindings, forwarding rules and move tasks forward messages on a client's behalf. Setting one up therefore requires
@@ -383,9 +383,13 @@ type denial struct {
 	kind     string // "queue" or "topic"
 	verb     access.Verb
 	resource string
+	reserved bool // the name belongs to another plugin
 }
 
 func (d *denial) Error() string {
+	if d.reserved {
+		return fmt.Sprintf("%v: the name %q is reserved for internal queues", ErrForbidden, d.resource)
+	}
 	return fmt.Sprintf("%v: user %q, %s %q", ErrForbidden, d.user, d.kind, d.resource)
 }
 

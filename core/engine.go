@@ -192,7 +192,7 @@ func Open(o Options) (*Engine, error) {
 	e.discards = discard.NewCounter(log)
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
 	e.bindings.maxBytes = o.BindingBytes
-	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
+	e.reservedPrefixes, e.interceptors = append([]string{settings.ScheduledPrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.open(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, change.MakeSeq(o.Boot.Term)+1)

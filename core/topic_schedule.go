@@ -12,9 +12,8 @@ import (
 )
 
 const (
-	schedulePrefix = "$scheduled/"
 	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue.
-	scheduleQueue = schedulePrefix + "topics"
+	scheduleQueue = settings.ScheduledPrefix + "topics"
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
 

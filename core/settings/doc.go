@@ -15,6 +15,9 @@ const (
 	MaxDelay          = 365 * 24 * time.Hour
 )
 
+// ScheduledPrefix is the queue name prefix that the core reserves for delayed topic messages.
+const ScheduledPrefix = "$scheduled/"
+
 // DefaultRetention is the retention period that DefaultQueueConfig sets.
 const DefaultRetention = 4 * 24 * time.Hour
 

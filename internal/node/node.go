@@ -146,7 +146,7 @@ func (n *Node) reload(c configs.Config) error {
 		}
 	}
 	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
-		checkReloadedForwarding(c, n.config)); err != nil {
+		checkReservedNames(c, n.plugins), checkReloadedForwarding(c, n.config)); err != nil {
 		return err
 	}
 	n.files.warnIfSecretsChanged(n.config.Cluster, n.log)

@@ -1,9 +1,7 @@
 package node
 
 import (
-	"errors"
 	"fmt"
-	"strings"
 	"sync"
 
 	"github.com/leasemq/broker/configs"
@@ -24,15 +22,7 @@ type destinationPolicies struct {
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
 	_, err := queuesettings.CompilePolicies(c.Policies, nil, s.policy().SetAttributes)
-	errs := []error{err}
-	for i, p := range c.Policies {
-		for _, prefix := range append([]string{"/queue/", "/topic/"}, s.reserved...) {
-			if strings.HasPrefix(p.DeadLetter.Queue, prefix) {
-				errs = append(errs, fmt.Errorf("policies[%d].dead_letter.queue: a queue name cannot start with %s", i, prefix))
-			}
-		}
-	}
-	return errors.Join(errs...)
+	return err
 }
 
 // checkReloadedForwarding checks the move_to and copy_to rules of reloaded policies. It rejects a target that

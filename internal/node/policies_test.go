@@ -20,7 +20,10 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/mqtt"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/advisory"
 )
 
 func reloadPolicies(t *testing.T, n *broker.Node, policies string) error {
@@ -201,6 +204,23 @@ func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 		loaded, err := configs.Load(configs.Sources{File: file})
 		noError(t, err)
 		wantError(t, internal.Check(loaded, nil), "broker.yaml:3: policies[1]")
+	}
+}
+
+func TestReservedNameIsReportedWithFileAndLine(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "broker.yaml")
+	for _, setting := range []string{
+		"queues: {mqtt/x: {}}", "queues: {$scheduled/topics: {}}", "queues: {q: {publish_topic: $SYS/brokers/x}}",
+		"auto_create_queue: {dead_letter: {queue: mqtt/x, max_receives: 1}}",
+		"policies: [{match: a, dead_letter: {queue: mqtt/x, max_receives: 1}}]",
+	} {
+		noError(t, os.WriteFile(file, []byte("advisory: {enabled: true}\n"+setting), 0o600))
+		list := []plugins.Plugin{mqtt.New(), advisory.New()}
+		loaded, err := configs.Load(configs.Sources{File: file}, internal.Sections(list)...)
+		noError(t, err)
+		err = internal.Check(loaded, list)
+		wantError(t, err, "broker.yaml:2: ")
+		wantError(t, err, "which is reserved")
 	}
 }
 

@@ -141,6 +141,35 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	return errors.Join(errs...)
 }
 
+// checkReservedNames reports the reserved queue names and topics in c, which the core would refuse later.
+func checkReservedNames(c configs.Config, s *pluginSet) (err error) {
+	queues := append([]string{settings.ScheduledPrefix}, s.reserved...)
+	var topics []string
+	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
+		topics = append(topics, r.ReservedTopicPrefixes()...)
+	}
+	check := func(key, name string, prefixes []string) {
+		if i := slices.IndexFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) }); i >= 0 {
+			err = errors.Join(err, fmt.Errorf("%s: the name cannot start with %s, which is reserved", key, prefixes[i]))
+		}
+	}
+	checkTargets := func(key string, q configs.Queue, queues []string) {
+		check(key+".dead_letter.queue", q.DeadLetter.Queue, queues)
+		check(key+".publish_topic", q.PublishTopic, topics)
+	}
+	for _, q := range c.Queues {
+		check("queues."+q.Name, q.Name, queues)
+		checkTargets("queues."+q.Name, q, queues)
+	}
+	if q := c.AutoCreateQueue; q != nil {
+		checkTargets("auto_create_queue", *q, queues)
+	}
+	for i, p := range c.Policies {
+		checkTargets(fmt.Sprintf("policies[%d]", i), p.Queue, append([]string{"/queue/", "/topic/"}, queues...))
+	}
+	return err
+}
+
 // virtualTopics parses the topics.virtual setting.
 func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
 	source := "topics.virtual"
