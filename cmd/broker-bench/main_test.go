@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"encoding/pem"
 	"io"
@@ -34,7 +35,8 @@ func bench(t *testing.T, wantCode int, line string, extra ...string) (res result
 	file := filepath.Join(t.TempDir(), "result.json")
 	args := append(append(strings.Fields(line), "--out", file), extra...)
 	if strings.Contains(line, "--spawn") {
-		args = append(args, "--broker", os.Args[0])
+		// A release build starts much faster than this test binary under the race detector.
+		args = append(args, "--broker", cmp.Or(os.Getenv("LEASEMQ_BROKER"), os.Args[0]))
 	}
 	var out bytes.Buffer
 	if code := run(t.Context(), args, &out, &out); code != wantCode {
