@@ -17,6 +17,8 @@ export GOFLAGS     := $(filter-out -trimpath -buildvcs=false,$(GOFLAGS)) -trimpa
 RACE               := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
 # Tests that run without the race detector: long sequential tests, and tests that count allocations exactly.
 UNRACED            := $(shell paste -sd '|' .ci/unraced)
+# Slow client tests that only "make conformance" runs. "make test" runs TestSignedNewCelery and TestSignedCommandLine.
+CONFORMANCE_ONLY   := TestOldCelery|TestNewCelery|TestSignedOldCelery|TestAWSCommandLine
 
 .DEFAULT_GOAL := help
 
@@ -55,7 +57,8 @@ test: ## install test dependencies, then run the linters and all tests
 # The end-to-end tests mostly wait, so they run alongside the CPU-bound targets.
 .PHONY: test-e2e test-race test-models
 test-e2e:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 30m ./e2e/...
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 30m \
+		-skip '^($(CONFORMANCE_ONLY))$$' ./e2e/...
 
 # The cluster packages depend on real time, so they come last, when the heaviest end-to-end tests are over.
 RACED := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
