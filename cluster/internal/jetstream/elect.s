@@ -1,1 +1,0 @@
-// This empty file allows elect.go to declare go:linkname functions without bodies.
