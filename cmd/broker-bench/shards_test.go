@@ -2,13 +2,12 @@ package main
 
 import (
 	"math"
-	"os"
 	"testing"
 	"time"
 )
 
 func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
-	err := withShards(t.Context(), os.Args[0], 2, 0, func(c *shardCluster) error {
+	err := withShards(t.Context(), brokerBinary, 2, 0, func(c *shardCluster) error {
 		const load = standardLoad + " --count 640"
 		for _, k := range []struct {
 			load          shardLoad
