@@ -3,7 +3,10 @@ package cli
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -44,10 +47,31 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"cluster": cluster,
+			"durable": durable,
 			"exits":   exits,
 			"ports":   ports,
 		},
 	})
+}
+
+// durable implements the script command "durable CLIENT-ID NAME", which creates a durable STOMP subscription to the
+// topic NAME and then disconnects.
+func durable(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: durable CLIENT-ID NAME")
+	}
+	conn, err := net.Dial("tcp", ts.Getenv("STOMP"))
+	ts.Check(err)
+	defer conn.Close()
+	_, err = fmt.Fprintf(conn, "CONNECT\naccept-version:1.2\nhost:/\nclient-id:%s\n\n\x00"+
+		"SUBSCRIBE\nid:1\ndestination:/topic/%[2]s\nactivemq.subscriptionName:%[2]s\n\n\x00"+
+		"DISCONNECT\nreceipt:1\n\n\x00", args[0], args[1])
+	ts.Check(err)
+	frames, err := io.ReadAll(conn)
+	ts.Check(err)
+	if !strings.Contains(string(frames), "RECEIPT") {
+		ts.Fatalf("got the frames %q, want a receipt", frames)
+	}
 }
 
 // exits implements the script command "exits CODE COMMAND...", which runs a program and checks its exit code. The

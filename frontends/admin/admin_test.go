@@ -750,6 +750,9 @@ func TestEveryCoreErrorIsMapped(t *testing.T) {
 	}
 	found := 0
 	ast.Inspect(file, func(node ast.Node) bool {
+		if spec, ok := node.(*ast.ValueSpec); ok {
+			return spec.Names[0].IsExported()
+		}
 		call, ok := node.(*ast.CallExpr)
 		if !ok || len(call.Args) != 1 {
 			return true

@@ -215,6 +215,8 @@ func TestSampling(t *testing.T) {
 			var c collector
 			p, client, _ := start(t, Config{Endpoint: serve(t, &c), SampleRatio: &test.ratio})
 			roundTrip(t, client, messages(test.traceparent, 400))
+			// Close drops the spans that it cannot export within flushTimeout, so export this many spans first.
+			must(t, p.provider.ForceFlush(t.Context()))
 			must(t, p.Close())
 			traces := map[string]int{}
 			for _, s := range c.spans {

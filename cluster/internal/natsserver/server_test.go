@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 // SetRoutes must not make NATS reload all of its options. A full reload rebuilds the NATS accounts, which races with
@@ -18,7 +19,12 @@ func TestSetRoutesDuringAPIRequests(t *testing.T) {
 	t.Parallel()
 	s := startServers(t, nil)
 	s.open(0)
-	nc, _ := s.connect(0)
+	// One write holds about a thousand requests, and lasts until the server has read them all.
+	nc, err := jetstream.Connect("", s.running[0].Client(), nats.FlusherTimeout(time.Minute))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
 	var requests sync.WaitGroup
 	defer requests.Wait()
 	requests.Go(func() {
