@@ -30,7 +30,7 @@ func TestEveryWorkloadHasValidArguments(t *testing.T) {
 
 func TestCompareAlternatesBetweenBinaries(t *testing.T) {
 	var out bytes.Buffer
-	args := []string{"compare", "--broker", brokerBinary, "--baseline", brokerBinary, "--workloads", "stomp", "--runs", "2", "--duration", "50ms"}
+	args := []string{"compare", "--broker", testBroker, "--baseline", testBroker, "--workloads", "stomp", "--runs", "2", "--duration", "50ms"}
 	if code := run(t.Context(), args, &out, &out); code != exitOK {
 		t.Fatalf("exit code %d: %s", code, &out)
 	}

@@ -29,8 +29,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// brokerBinary is the broker that the tests start. The test binary can act as one, but it is slow under the race detector.
-var brokerBinary = cmp.Or(os.Getenv("LEASEMQ_BROKER"), os.Args[0])
+// testBroker is the broker that the tests start. The test binary can act as one, but it is slow under the race detector.
+var testBroker = cmp.Or(os.Getenv("LEASEMQ_BROKER"), os.Args[0])
 
 // bench runs a command line and checks its exit code. It returns the JSON result and the printed text.
 func bench(t *testing.T, wantCode int, line string, extra ...string) (res result, output string) {
@@ -38,7 +38,7 @@ func bench(t *testing.T, wantCode int, line string, extra ...string) (res result
 	file := filepath.Join(t.TempDir(), "result.json")
 	args := append(append(strings.Fields(line), "--out", file), extra...)
 	if strings.Contains(line, "--spawn") {
-		args = append(args, "--broker", brokerBinary)
+		args = append(args, "--broker", testBroker)
 	}
 	var out bytes.Buffer
 	if code := run(t.Context(), args, &out, &out); code != wantCode {

@@ -7,7 +7,7 @@ import (
 
 func TestReconnectLogsInEveryDevice(t *testing.T) {
 	var out strings.Builder
-	if code := run(t.Context(), []string{"reconnect", "--devices=1", "--retry=10ms", "--broker", brokerBinary}, &out, &out); code != exitOK {
+	if code := run(t.Context(), []string{"reconnect", "--devices=1", "--retry=10ms", "--broker", testBroker}, &out, &out); code != exitOK {
 		t.Fatalf("exit code %d: %s", code, &out)
 	}
 	wantText(t, out.String(), "devices    1", "displaced  0")

@@ -7,7 +7,7 @@ import (
 )
 
 func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
-	err := withShards(t.Context(), brokerBinary, 2, 0, func(c *shardCluster) error {
+	err := withShards(t.Context(), testBroker, 2, 0, func(c *shardCluster) error {
 		const load = standardLoad + " --count 640"
 		for _, k := range []struct {
 			load          shardLoad
