@@ -47,7 +47,7 @@ type Lease struct {
 	Sets     uint8
 	Recorded bool // a delivery record is stored or being committed
 	// Decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
-	// reveals a second settlement of the same message in one call.
+	// lets Settle detect that one call settles the same message twice.
 	Decided bool
 
 	// prev and next are the slab indexes of this entry's neighbors in a linked list. A lease with a deadline is in the
