@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -37,6 +38,44 @@ type Server struct {
 // If PostgreSQL is not installed, Start skips the test. With CI=true, Start fails the test instead.
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
+	s := newServer(t)
+	s.run("sh", "-c", "echo "+Password+" >password")
+	s.run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
+		"--no-sync", "--no-locale", "--encoding=UTF8")
+	s.check(os.WriteFile(filepath.Join(s.dir, "data", "postgresql.conf"), []byte(strings.Join(settings, "\n")), 0o600))
+	s.Start()
+	return s
+}
+
+// StartReplica starts a synchronous replica of the server, as Follow does.
+func (s *Server) StartReplica() (*Server, *Proxy) {
+	replica := newServer(s.t)
+	return replica, replica.Follow(s)
+}
+
+// Follow replaces the data of a stopped server, and starts it as the synchronous replica of primary. It returns the
+// proxy that carries the replication traffic.
+func (s *Server) Follow(primary *Server) *Proxy {
+	s.t.Helper()
+	link := primary.Proxy()
+	s.check(os.RemoveAll(filepath.Join(s.dir, "data")))
+	s.run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", link.URL(), "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+	s.Start()
+	primary.Set("synchronous_standby_names", "*")
+	// The checkpointer process activates the setting. The commit then waits until the replica has caught up.
+	primary.Exec("CHECKPOINT; CHECKPOINT; SELECT pg_logical_emit_message(true, '', '')")
+	return link
+}
+
+// Promote makes a replica a primary that has no replicas.
+func (s *Server) Promote() {
+	s.t.Helper()
+	s.Exec("SELECT pg_promote()")
+	s.Await("NOT pg_is_in_recovery()")
+}
+
+func newServer(t testing.TB) *Server {
+	t.Helper()
 	s := &Server{t: t, bin: findBinaries(t), Addr: clustertest.FreeAddresses(t, 1)[0]}
 	s.createDir()
 	t.Cleanup(func() {
@@ -46,16 +85,6 @@ func Start(t testing.TB, settings ...string) *Server {
 		}
 		s.check(os.RemoveAll(s.dir))
 	})
-	s.run("sh", "-c", "echo "+Password+" >password")
-	s.run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
-		"--no-sync", "--no-locale", "--encoding=UTF8")
-	host, port, _ := net.SplitHostPort(s.Addr)
-	config := fmt.Sprintf("listen_addresses='%s'\nport=%s\nunix_socket_directories=''\n", host, port)
-	for _, line := range settings {
-		config += line + "\n"
-	}
-	s.check(os.WriteFile(filepath.Join(s.dir, "data", "postgresql.conf"), []byte(config), 0o600))
-	s.Start()
 	return s
 }
 
@@ -125,7 +154,8 @@ func (s *Server) Start() {
 	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	s.check(err)
 	defer log.Close()
-	cmd := s.command(filepath.Join(s.bin, "postgres"), "-D", "data")
+	host, port, _ := net.SplitHostPort(s.Addr)
+	cmd := s.command(filepath.Join(s.bin, "postgres"), "-D", "data", "-h", host, "-p", port, "-k", "")
 	cmd.Stderr = log
 	s.check(cmd.Start())
 	s.process = cmd

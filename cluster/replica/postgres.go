@@ -37,7 +37,7 @@ type postgresBackend struct {
 
 func (b *postgresBackend) options() postgres.Options {
 	o := b.opts
-	return postgres.Options{URL: o.Postgres, Name: o.logName(), MaxBytes: o.LogSize, AckTimeout: o.Lease, Logger: o.Logger}
+	return postgres.Options{URL: o.Postgres, Name: o.logName(), MaxBytes: o.LogSize, AckTimeout: o.Lease, Eager: o.Sync == "all", Logger: o.Logger}
 }
 
 func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {

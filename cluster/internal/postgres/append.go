@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,8 +116,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 		// Use only half of the timeout, which leaves time to retry on a new connection if this connection has failed
 		// silently.
 		err := l.writes.try(ctx, l.o.AckTimeout/2, func(ctx context.Context, conn *pgx.Conn) error {
-			row := conn.QueryRow(ctx, "CALL "+l.prefix+"_append($1, $2, $3, $4, NULL)", l.o.Generation, l.o.MaxBytes, prev, records)
-			err := row.Scan(&last)
+			row := conn.QueryRow(ctx, "CALL "+l.prefix+"_append($1, $2, $3, $4, $5, NULL)", l.o.Generation, l.o.MaxBytes, prev, records, l.confirmed)
+			err := cmp.Or(row.Scan(&last), checkReplicated(conn))
 			uncertain = uncertain || err != nil && !permanent(err)
 			if err == nil && uncertain && last >= prev+uint64(len(records)) {
 				var stored bool
@@ -127,8 +128,12 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return err
 		})
 		if err == nil {
+			if l.confirmed = last; last == prev {
+				l.confirmed += uint64(len(records))
+			}
 			l.problem.Store("")
 		} else {
+			l.confirmed = 0 // the next connection may lead to another server
 			l.problem.Store(err.Error())
 		}
 		switch {
@@ -150,10 +155,12 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 	}
 }
 
-// contains reports whether the log has exactly these records, starting at the given sequence number.
+// contains reports whether the log has exactly these records, starting at the given sequence number. The caller
+// must have confirmed those sequence numbers.
 func (l *Log) contains(ctx context.Context, conn *pgx.Conn, from uint64, records [][]byte) (bool, error) {
 	for len(records) > 0 {
-		p, err := l.readPage(ctx, conn, from, from+uint64(len(records))-1)
+		to := from + uint64(len(records)) - 1
+		p, err := l.readPage(ctx, conn, from, to, to)
 		n := len(p.records)
 		if err != nil || n == 0 || !slices.EqualFunc(p.records, records[:n], bytes.Equal) {
 			return false, err

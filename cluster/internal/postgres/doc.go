@@ -14,6 +14,9 @@
 //   - No transaction that holds a lock waits for a broker. Each operation is a procedure that commits before it
 //     returns its result, so a frozen or disconnected broker cannot block another one.
 //   - Every append transaction checks fsync and synchronous_commit, because these settings can change at any time.
+//   - A record is confirmed once a commit at or after it has waited for the synchronous replicas to the end. Appends,
+//     reads and WrongLastErrors report only confirmed records. A visible row proves nothing: a canceled query, a
+//     terminated session and a restart each end the wait and make the row visible. Only [Log.Info] counts such rows.
 //   - After a connection fails, the same records are resent for the same sequence numbers. If those numbers are taken,
 //     the stored bytes show whether the earlier attempt succeeded.
 //   - Only [Open] creates tables. If they disappear or go back to an earlier generation, appends report an empty log,

@@ -83,7 +83,8 @@ func frozenBroker(f *fixture) {
 	l := f.open()
 	f.want(<-send(l, 0, megabyte(1)), nil)
 	for _, call := range []string{
-		"open(1, false)", "read(1, 1, 1, NULL, NULL)", "info(1, NULL, NULL, NULL)", "append(1, 9000000, 1, '{frozen}', NULL)", "trim(1, 1, NULL)",
+		"open(1, false)", "read(1, 1, 1, 0, NULL, NULL, NULL)", "confirm(1, NULL)", "info(1, NULL, NULL, NULL)",
+		"append(1, 9000000, 1, '{frozen}', 0, NULL)", "trim(1, 1, NULL)",
 	} {
 		conn := f.session("").PgConn()
 		conn.Frontend().Send(&pgproto3.Parse{Query: f.sql("CALL PREFIX_" + call)})

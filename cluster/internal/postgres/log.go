@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -40,6 +41,8 @@ type Log struct {
 	queueMu sync.Mutex // keeps Close from closing queue during a send
 	queue   chan request
 
+	confirmed uint64 // where the log ended after the latest append, or 0 if that failed; only writeLoop uses it
+
 	problem     atomic.Value // the string that Problem returns
 	trimWarning rate.Sometimes
 }
@@ -60,7 +63,7 @@ func Open(ctx context.Context, o Options) (_ *Log, err error) {
 			return fmt.Errorf("create the log tables: %w", err)
 		}
 		_, err := conn.Exec(ctx, "CALL "+l.prefix+"_open($1, $2)", o.Generation, o.ReplaceEarlier)
-		return err
+		return cmp.Or(err, checkReplicated(conn))
 	})
 	if err == nil {
 		l.reads, err = newPool(o.URL, readConnections)

@@ -261,7 +261,7 @@ func otherFormat(f *fixture) {
 	l := f.open()
 	f.want(<-send(l, 0, "kept"), nil)
 	f.o.Generation, f.o.ReplaceEarlier = 2, true // as in a reseed, which would empty the tables
-	for format, want := range map[int]string{1: "an earlier version", 3: "a newer version"} {
+	for format, want := range map[int]string{2: "an earlier version", 4: "a newer version"} {
 		f.session(fmt.Sprint("UPDATE PREFIX_head SET format = ", format))
 		if err := f.tryOpen(); err == nil || !strings.Contains(err.Error(), want) {
 			f.Errorf("opening tables of format %d returned %v, want an error about %s", format, err, want)

@@ -29,6 +29,7 @@ type Options struct {
 	ReplaceEarlier bool          // allow Open to delete an earlier generation even if it holds records
 	MaxBytes       int64         // size limit of the untrimmed records; defaults to 8 GiB
 	AckTimeout     time.Duration // how long an append is retried; defaults to cluster.DefaultLease
+	Eager          bool          // writers wait for readers, so readers must not wait for the next append
 	Logger         *slog.Logger  // defaults to slog.Default()
 }
 

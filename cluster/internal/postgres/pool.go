@@ -23,6 +23,7 @@ var (
 
 	errOldServer = errors.New("the log requires PostgreSQL 14 or later")
 	errMissing   = errors.New("the log is missing from the database")
+	errCanceled  = errors.New("the wait for a synchronous replica was canceled")
 	errClosed    = errors.New("log is closed")
 )
 
@@ -34,14 +35,21 @@ const (
 	connLifetime     = 10 * 365 * 24 * time.Hour // effectively unlimited, because reconnecting would delay appends
 )
 
+// Keys in a pgconn.PgConn's CustomData map.
+const (
+	notifiedKey = "notified" // the connection has received a notification
+	canceledKey = "canceled" // see checkReplicated
+)
+
 // sessionSettings overrides database defaults that may have been tuned for other applications:
 //   - Use "read committed", so that a procedure sees the commits made while it waited for a lock.
 //   - Disable the statement timeout. It could make a commit succeed before a synchronous replica has the data.
+//   - Send warnings, which checkReplicated depends on.
 //   - Force index scans. A plan that was cached while a table was empty must stay fast when the table grows.
 //   - Drop dead clients. A listener that stops reading would fill the notification queue.
 const sessionSettings = `
 	SET default_transaction_isolation = 'read committed';
-	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '2s';
+	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '2s'; SET client_min_messages = warning;
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
 
@@ -67,8 +75,22 @@ func newPool(url string, size int32) (pool, error) {
 	c.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
 	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "leasemq")
 	c.OnNotification = func(conn *pgconn.PgConn, _ *pgconn.Notification) { conn.CustomData()[notifiedKey] = true }
+	c.OnNotice = func(conn *pgconn.PgConn, n *pgconn.Notice) {
+		if n.Routine == "SyncRepWaitForLSN" { // the warning has no SQLSTATE of its own, and its text is translated
+			conn.CustomData()[canceledKey] = true
+		}
+	}
 	p, err := pgxpool.NewWithConfig(context.Background(), config)
 	return pool{p}, err
+}
+
+// checkReplicated fails if a commit on this connection has stopped waiting for the synchronous replicas, as it does
+// after pg_cancel_backend. PostgreSQL reports such a commit as successful, and only adds a warning.
+func checkReplicated(conn *pgx.Conn) error {
+	if conn.PgConn().CustomData()[canceledKey] != nil {
+		return errCanceled
+	}
+	return nil
 }
 
 // prepareSession checks the server behind a new connection and applies sessionSettings.

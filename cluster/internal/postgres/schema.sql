@@ -2,7 +2,8 @@
 -- client. The lock is needed because concurrent CREATE statements fail even with IF NOT EXISTS.
 SELECT pg_advisory_xact_lock(hashtextextended('PREFIX', 0));
 
--- A "total" is the size in bytes of all records from the start of the generation up to a sequence number.
+-- A "total" is the size in bytes of all records from the start of the generation up to a sequence number. A record's
+-- "confirmed" is the last sequence number that its writer knew to be on the synchronous replicas.
 CREATE TABLE IF NOT EXISTS PREFIX_head (
 	singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
 	format        integer NOT NULL, -- covers the tables and the records in them
@@ -16,16 +17,17 @@ CREATE TABLE IF NOT EXISTS PREFIX_head (
 
 DO $$
 BEGIN
-	IF EXISTS (SELECT FROM PREFIX_head WHERE format > 2) THEN
+	IF EXISTS (SELECT FROM PREFIX_head WHERE format > 3) THEN
 		RAISE 'a newer version of the broker wrote the tables PREFIX_*; run the newer version' USING ERRCODE = 'LM000';
-	ELSIF EXISTS (SELECT FROM PREFIX_head WHERE format < 2) THEN
+	ELSIF EXISTS (SELECT FROM PREFIX_head WHERE format < 3) THEN
 		RAISE 'an earlier version of the broker wrote the tables PREFIX_*, and this version cannot read them; use another database, '
 			'schema or cluster.name, and run the earlier version to consume any messages that you still need' USING ERRCODE = 'LM000';
 	END IF;
 	FOR i IN 0..1 LOOP
 		BEGIN
 			-- Rows are short-lived and never updated, so neither vacuuming nor compression is worth its cost.
-			EXECUTE format('CREATE TABLE PREFIX_log_%s (seq bigint PRIMARY KEY, total bigint NOT NULL, data bytea NOT NULL)
+			EXECUTE format('CREATE TABLE PREFIX_log_%s (seq bigint PRIMARY KEY, total bigint NOT NULL, data bytea NOT NULL,
+				confirmed bigint NOT NULL DEFAULT 0)
 				WITH (autovacuum_enabled = false, toast.autovacuum_enabled = false, toast_tuple_target = 8160)', i);
 			EXECUTE format('ALTER TABLE PREFIX_log_%s ALTER data SET STORAGE EXTERNAL', i);
 		EXCEPTION WHEN duplicate_table THEN
@@ -52,16 +54,18 @@ BEGIN
 END $$;
 
 -- Returns the end of the log. Storing it in the head row instead would leave a dead row version for every commit.
-CREATE OR REPLACE FUNCTION PREFIX_end(h record, OUT last_seq bigint, OUT last_total bigint) LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION PREFIX_end(h record, OUT last_seq bigint, OUT last_total bigint, OUT last_confirmed bigint)
+LANGUAGE plpgsql AS $$
 BEGIN
 	IF h.active = 0 THEN
-		SELECT seq, total INTO last_seq, last_total FROM PREFIX_log_0 ORDER BY seq DESC LIMIT 1;
+		SELECT seq, total, confirmed INTO last_seq, last_total, last_confirmed FROM PREFIX_log_0 ORDER BY seq DESC LIMIT 1;
 	ELSE
-		SELECT seq, total INTO last_seq, last_total FROM PREFIX_log_1 ORDER BY seq DESC LIMIT 1;
+		SELECT seq, total, confirmed INTO last_seq, last_total, last_confirmed FROM PREFIX_log_1 ORDER BY seq DESC LIMIT 1;
 	END IF;
 	IF NOT FOUND THEN
 		last_seq := h.sealed_seq;
 		last_total := h.sealed_total;
+		last_confirmed := 0;
 	END IF;
 END $$;
 
@@ -70,7 +74,7 @@ CREATE OR REPLACE PROCEDURE PREFIX_open(gen bigint, replace_earlier boolean) LAN
 DECLARE
 	h record;
 BEGIN
-	INSERT INTO PREFIX_head (format, generation) VALUES (2, gen) ON CONFLICT DO NOTHING;
+	INSERT INTO PREFIX_head (format, generation) VALUES (3, gen) ON CONFLICT DO NOTHING;
 	SELECT * INTO h FROM PREFIX_head FOR UPDATE;
 	IF h.generation < gen THEN
 		IF NOT replace_earlier AND (PREFIX_end(h)).last_seq > 0 THEN
@@ -84,7 +88,7 @@ BEGIN
 END $$;
 
 -- Stores the records if the log ends at prev. It returns the sequence number at which the log ended before the call.
-CREATE OR REPLACE PROCEDURE PREFIX_append(gen bigint, max_bytes bigint, prev bigint, records bytea[], OUT ended bigint)
+CREATE OR REPLACE PROCEDURE PREFIX_append(gen bigint, max_bytes bigint, prev bigint, records bytea[], known bigint, OUT ended bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
 	row_overhead CONSTANT integer := 100;
@@ -105,15 +109,32 @@ BEGIN
 			e.last_seq := e.last_seq + 1;
 			e.last_total := e.last_total + length(r) + row_overhead;
 			IF h.active = 0 THEN
-				INSERT INTO PREFIX_log_0 VALUES (e.last_seq, e.last_total, r);
+				INSERT INTO PREFIX_log_0 VALUES (e.last_seq, e.last_total, r, least(known, prev));
 			ELSE
-				INSERT INTO PREFIX_log_1 VALUES (e.last_seq, e.last_total, r);
+				INSERT INTO PREFIX_log_1 VALUES (e.last_seq, e.last_total, r, least(known, prev));
 			END IF;
 		END LOOP;
 		PERFORM pg_notify('PREFIX', '');
 	END IF;
 	-- The row lock is written to the WAL, so this commit waits for the disk and for synchronous replicas even if nothing
 	-- was inserted. A resend that finds its records already stored can therefore report them as durable.
+	COMMIT;
+END $$;
+
+-- Returns the end of the log after a commit that has waited for the synchronous replicas. They receive the WAL in order,
+-- so they then have every record up to that end. If another writer is active, the procedure returns 0 without waiting.
+CREATE OR REPLACE PROCEDURE PREFIX_confirm(gen bigint, OUT ended bigint) LANGUAGE plpgsql AS $$
+BEGIN
+	ended := (PREFIX_end(PREFIX_state(gen, false))).last_seq;
+	BEGIN
+		-- The row lock is written to the WAL, which makes the commit wait. Rolling back to the start of this block
+		-- releases the lock, so that appends need not wait too.
+		PERFORM FROM PREFIX_head FOR UPDATE NOWAIT;
+		RAISE 'release the lock';
+	EXCEPTION
+		WHEN raise_exception THEN
+		WHEN lock_not_available THEN ended := 0;
+	END;
 	COMMIT;
 END $$;
 
@@ -129,15 +150,22 @@ BEGIN
 	COMMIT;
 END $$;
 
--- Returns up to about 4 MiB of consecutive records starting at from_seq, and the last sequence number of the log.
-CREATE OR REPLACE PROCEDURE PREFIX_read(gen bigint, from_seq bigint, to_seq bigint, OUT records bytea[], OUT last_seq bigint)
-LANGUAGE plpgsql AS $$
+-- Returns up to about 4 MiB of consecutive confirmed records starting at from_seq, and the sequence numbers of the last
+-- confirmed record and of the last record. The caller knows that the records up to "known" are confirmed.
+CREATE OR REPLACE PROCEDURE PREFIX_read(gen bigint, from_seq bigint, to_seq bigint, known bigint,
+	OUT records bytea[], OUT confirmed_seq bigint, OUT last_seq bigint) LANGUAGE plpgsql AS $$
 DECLARE
 	max_bytes CONSTANT integer := 4 << 20;
 	h record := PREFIX_state(gen, false);
+	e record := PREFIX_end(h);
 	highest bigint;
 BEGIN
-	last_seq := (PREFIX_end(h)).last_seq;
+	last_seq := e.last_seq;
+	IF current_setting('synchronous_standby_names') = '' THEN
+		known := last_seq; -- a commit is on the server's own disk before it becomes visible
+	END IF;
+	confirmed_seq := least(greatest(known, e.last_confirmed), last_seq);
+	to_seq := least(to_seq, confirmed_seq);
 	IF (h.active = 0) = (from_seq > h.sealed_seq) THEN
 		SELECT array_agg(data), max(seq) INTO records, highest FROM (
 			SELECT * FROM PREFIX_log_0 WHERE seq BETWEEN from_seq AND to_seq
@@ -151,7 +179,7 @@ BEGIN
 	h := PREFIX_state(gen, false);
 	IF from_seq <= h.trimmed_seq THEN
 		RAISE 'the log starts at record %', h.trimmed_seq + 1 USING ERRCODE = 'LM004';
-	ELSIF records IS NULL AND from_seq <= last_seq OR highest - from_seq + 1 <> cardinality(records) THEN
+	ELSIF records IS NULL AND from_seq <= confirmed_seq OR highest - from_seq + 1 <> cardinality(records) THEN
 		-- Someone deleted rows by hand. As after a trim, the reader needs a snapshot to get past the gap.
 		RAISE 'rows at or after record % were deleted', from_seq USING ERRCODE = 'LM004';
 	END IF;
