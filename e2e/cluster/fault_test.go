@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -230,13 +231,7 @@ func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
 // number of faults.
 func TestClusterSurvivesRandomFaults(t *testing.T) {
 	t.Parallel()
-	faults := defaultFaults
-	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
-		var err error
-		if faults, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
-		}
-	}
+	faults := faultCount(t, defaultFaults)
 	r := harness.NewRand(t)
 	tc := startCluster(t)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -253,6 +248,16 @@ func TestClusterSurvivesRandomFaults(t *testing.T) {
 
 // defaultFaults is the number of random faults unless LEASEMQ_KILLS is set.
 const defaultFaults = 4
+
+// faultCount returns the value of LEASEMQ_KILLS, or the fallback if it is not set.
+func faultCount(t *testing.T, fallback int) int {
+	t.Helper()
+	n, err := strconv.Atoi(cmp.Or(os.Getenv("LEASEMQ_KILLS"), strconv.Itoa(fallback)))
+	if err != nil {
+		t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
+	}
+	return n
+}
 
 // injectFault kills, stops or suspends the given node. After a random delay, it restarts or resumes the node.
 func (tc *testCluster) injectFault(m *member, r *rand.Rand) {

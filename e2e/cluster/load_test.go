@@ -39,6 +39,10 @@ type clusterLoad struct {
 	addrs    []string // SQS addresses that clients rotate through
 	urls     map[string]string
 
+	queuePrefix   string        // distinguishes the queues of several loads on one cluster
+	producerPause time.Duration // added to loadPause
+	holding       atomic.Bool   // the consumers receive nothing
+
 	stopped atomic.Bool
 	wg      sync.WaitGroup
 	clients atomic.Int64
@@ -59,7 +63,13 @@ type loadGroup struct {
 // startLoad creates the queues and starts the clients. Call finish to stop the clients and check the history.
 func startLoad(t *testing.T, j *history.Recorder, addrs ...string) *clusterLoad {
 	t.Helper()
-	l := &clusterLoad{t: t, recorder: j, addrs: addrs, urls: make(map[string]string), backlog: make(map[string]*atomic.Int64)}
+	return (&clusterLoad{t: t, recorder: j, addrs: addrs}).run()
+}
+
+func (l *clusterLoad) run() *clusterLoad {
+	t := l.t
+	t.Helper()
+	l.urls, l.backlog = make(map[string]string), make(map[string]*atomic.Int64)
 	c := l.newClient(callTimeout, rand.Uint64())
 	defer c.Close()
 	visibility := strconv.Itoa(int(loadVisibility / time.Second))
@@ -69,7 +79,7 @@ func startLoad(t *testing.T, j *history.Recorder, addrs ...string) *clusterLoad 
 	} {
 		var out struct{ QueueUrl string }
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
-			o, rejection := c.CallOnce("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
+			o, rejection := c.CallOnce("CreateQueue", map[string]any{"QueueName": l.queuePrefix + name, "Attributes": attributes}, &out)
 			if rejection != "" {
 				return false, errors.New(rejection)
 			}
@@ -81,25 +91,25 @@ func startLoad(t *testing.T, j *history.Recorder, addrs ...string) *clusterLoad 
 		l.urls[name], l.backlog[name] = out.QueueUrl, new(atomic.Int64)
 	}
 	for range loadProducers {
-		l.start(l.produce)
-		l.start(l.produceFIFO)
+		l.start(l.producerPause, l.produce)
+		l.start(l.producerPause, l.produceFIFO)
 	}
 	for range loadConsumers {
-		l.start(func(c *loadClient) { l.consume(c, loadStandard, 5) })
+		l.start(0, func(c *loadClient) { l.consume(c, loadStandard, 5) })
 		// Receive FIFO messages one at a time, because the linearizability check (groupModel) cannot handle batches.
-		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) })
+		l.start(0, func(c *loadClient) { l.consume(c, loadFIFO, 1) })
 	}
 	t.Cleanup(l.stop)
 	return l
 }
 
-func (l *clusterLoad) start(f func(*loadClient)) {
+func (l *clusterLoad) start(pause time.Duration, f func(*loadClient)) {
 	c := l.newClient(callTimeout, rand.Uint64())
 	l.wg.Go(func() {
 		defer c.Close()
 		for !l.stopped.Load() {
 			f(c)
-			time.Sleep(loadPause)
+			time.Sleep(loadPause + pause)
 		}
 	})
 }
@@ -225,7 +235,9 @@ func (l *clusterLoad) group(r *rand.Rand) string {
 
 // consume receives one batch and deletes most of its messages.
 func (l *clusterLoad) consume(c *loadClient, queue string, limit int) {
-	l.receiveAndDelete(c, queue, limit, 1, loadSkipPercent)
+	if !l.holding.Load() {
+		l.receiveAndDelete(c, queue, limit, 1, loadSkipPercent)
+	}
 }
 
 // receiveAndDelete receives one batch of messages and deletes them, except for a random percentage given by
@@ -252,14 +264,18 @@ func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait,
 		took = append(took, got)
 	}
 	for _, got := range took {
-		if c.r.IntN(100) < skipPercent {
-			continue
+		if c.r.IntN(100) >= skipPercent {
+			l.delete(c, got)
 		}
-		d := history.Op{Kind: history.Delete, Queue: queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.recorder.Now()}
-		d.Outcome, d.Rejection = c.CallWithRetry("DeleteMessage", map[string]any{"QueueUrl": l.urls[queue], "ReceiptHandle": got.Receipt}, nil)
-		c.record(d)
 	}
 	return len(took), true
+}
+
+// delete sends a delete request with the receipt handle of a receive.
+func (l *clusterLoad) delete(c *loadClient, got history.Op) {
+	d := history.Op{Kind: history.Delete, Queue: got.Queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.recorder.Now()}
+	d.Outcome, d.Rejection = c.CallWithRetry("DeleteMessage", map[string]any{"QueueUrl": l.urls[got.Queue], "ReceiptHandle": got.Receipt}, nil)
+	c.record(d)
 }
 
 // loadClient is an SQS client that moves to the next address after a failure.

@@ -141,10 +141,11 @@ type testCluster struct {
 	added    []*member // brokers that joined later and store no replica of the replication log
 	recorder *history.Recorder
 
-	mu     sync.Mutex
-	epoch  uint64 // highest epoch that any primary has reported; each promotion increases it
-	leader string // name of the primary of that epoch (not the Raft leader of the log)
-	seen   int64  // when that node last reported being the primary, on the recorder's clock
+	watchInterval time.Duration // defaults to pollInterval
+
+	mu    sync.Mutex
+	epoch uint64 // highest epoch that any primary has reported; each promotion increases it
+	seen  int64  // when the primary of that epoch last reported being the primary, on the recorder's clock
 }
 
 // startCluster starts a cluster and waits until it has a primary.
@@ -275,7 +276,7 @@ func (tc *testCluster) watch(brokers ...*member) {
 			for {
 				_, _ = tc.status(m)
 				select {
-				case <-time.After(pollInterval):
+				case <-time.After(cmp.Or(tc.watchInterval, pollInterval)):
 				case <-stop:
 					return
 				}
@@ -290,27 +291,24 @@ func (tc *testCluster) status(m *member) (status.Cluster, error) {
 	called := tc.recorder.Now()
 	s, err := m.status()
 	if err == nil && s.Role == "primary" {
-		tc.recordClaim(m.name, s.Epoch, called)
+		tc.recordClaim(m.sqs, s.Epoch, called)
 	}
 	return s, err
 }
 
-// recordClaim records that a node reported being the primary.
-func (tc *testCluster) recordClaim(name string, epoch uint64, called int64) {
+// recordClaim records that a node reported being the primary. It identifies the node by its SQS address, as the clients
+// do, because two processes can have the same name.
+func (tc *testCluster) recordClaim(node string, epoch uint64, called int64) {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
-	if epoch == tc.epoch && name == tc.leader {
-		tc.seen = called
+	tc.recorder.Add(history.Op{Kind: history.Claim, Outcome: history.OK, Node: node, Epoch: epoch, Call: called})
+	if epoch < tc.epoch {
 		return
 	}
-	tc.recorder.Add(history.Op{Kind: history.Claim, Outcome: history.OK, Node: name, Epoch: epoch, Call: called})
-	if epoch <= tc.epoch {
-		return
+	if tc.epoch > 0 && epoch > tc.epoch {
+		tc.recorder.Add(history.Op{Kind: history.Fault, Outcome: history.OK, Node: fmt.Sprintf("epoch %d of %s", epoch, node), Call: tc.seen})
 	}
-	if tc.epoch > 0 {
-		tc.recorder.Add(history.Op{Kind: history.Fault, Outcome: history.OK, Node: fmt.Sprintf("epoch %d of %s", epoch, name), Call: tc.seen})
-	}
-	tc.epoch, tc.leader, tc.seen = epoch, name, called
+	tc.epoch, tc.seen = epoch, called
 }
 
 // logEvent logs a cluster event with the elapsed time.
