@@ -30,25 +30,28 @@ const joinPollInterval = 50 * time.Millisecond
 // added reports whether this node is an added broker, that is, a broker without its own replica of the log. See ADR 17.
 func (md *metadata) added() bool { return md.Log != nil && !slices.Contains(md.logMembers(), md.Node) }
 
-// joinObstacle explains why a new node cannot join the cluster yet. It returns "" if the node can join.
+// hasPredecessor reports whether gossip still lists an earlier process with this node's name and address as alive.
+func (m *membership) hasPredecessor() bool {
+	self := m.gossip.Self()
+	return slices.ContainsFunc(m.gossip.Members(), func(p gossip.Member) bool {
+		return p.State == gossip.Alive && p.ID != self.ID && p.Address == self.Address && p.Node.Name == self.Node.Name
+	})
+}
+
+// joinObstacle explains why a new node has not saved the names of the log members yet.
 func (m *membership) joinObstacle() string {
-	names, _ := m.discovered.Load().([]string)
 	alive := m.alive()
 	slices.Sort(alive)
-	missing := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(alive, name) })
-	self := m.gossip.Self()
-	predecessor := func(p gossip.Member) bool {
-		return p.State == gossip.Alive && p.ID != self.ID && p.Address == self.Address && p.Node.Name == self.Node.Name
-	}
-	switch added := !slices.Contains(names, m.opts.Node); {
-	case slices.ContainsFunc(m.gossip.Members(), predecessor):
+	if m.hasPredecessor() {
 		return "waiting for the other nodes to notice that the previous node with this name and address has stopped"
-	case names == nil && len(alive) >= logMemberCount:
-		return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
-	case names == nil, missing && !added:
+	}
+	if len(alive) < logMemberCount {
 		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
 	}
-	return ""
+	if missing := m.gossip.MissingSeeds(); missing != nil {
+		return "a new cluster needs every node in cluster.join, because a missing one may have data; start or remove " + strings.Join(missing, ", ")
+	}
+	return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
 }
 
 // connectAdded connects an added broker to the log members' NATS servers, retrying until ctx is canceled.
@@ -142,7 +145,13 @@ func (r *Replica) connectEmbedded(ctx context.Context) error {
 	case r.meta.get().added() && r.opts.Witness:
 		return gossip.NotMemberError{Node: r.opts.Node, LogMembers: r.meta.get().logMembers()}
 	case r.meta.get().added():
+		if err := r.admission.checkName(ctx); err != nil {
+			return err
+		}
 		return r.log.connectAdded(ctx, r.id)
+	}
+	if err := r.admission.await(ctx); err != nil {
+		return err
 	}
 	if err := r.log.startServer(r.id); err != nil {
 		return err

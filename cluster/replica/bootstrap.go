@@ -16,7 +16,7 @@ import (
 // awaitBootstrap makes a node with an empty store wait until it is safe to follow the log.
 //
 // If the log is empty too, either the cluster is new or the log was lost. To rule out a loss, every broker must confirm
-// that its store is empty.
+// that its store is empty, and every node in cluster.join must be running.
 //
 // If the log is empty but a peer has data, the log was lost, and the error wraps cluster.ErrDiverged. If this node must
 // fetch a snapshot before it can follow the log, the error wraps cluster.ErrGeneration.
@@ -88,6 +88,7 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
 		}
 	}
+	absent = append(absent, r.members.gossip.MissingSeeds()...)
 	if logErr != nil {
 		absent = append(absent, "the log")
 	}

@@ -58,8 +58,8 @@ func (l *logClient) startServer(id *identity.Identity) error {
 	}
 	if l.database != nil {
 		o.NoLog, o.TLS = true, id.Peers()
-	} else if l.opts.Secret != nil {
-		o.TLS = l.meta.get().restrictToLogMembers(id.Peers())
+	} else if o.ID = l.meta.get().ID; l.opts.Secret != nil {
+		o.TLS = id.Peers()
 	}
 	server, err := natsserver.Start(o)
 	if err != nil {

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -30,8 +31,6 @@ type membership struct {
 	holder  atomic.Pointer[leaseHolder]
 	leading atomic.Uint32 // epoch in which this node is the primary, or 0
 	changed chan struct{} // wakes the watch loop; capacity 1
-
-	discovered atomic.Value // holds the names of the log members, as a []string, once bootstrap has found them
 }
 
 // leaseHolder is the primary of an epoch according to the log.
@@ -89,20 +88,16 @@ func (m *membership) bootstrap(ctx context.Context) error {
 	if m.opts.Witness && !slices.Contains(names, m.opts.Node) {
 		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
 	}
-	m.discovered.Store(names)
-	// Wait until nothing prevents this node from joining. Sleep even before the first check, so that gossip has time to
-	// detect another node with the same name. Gossip discovers nodes one at a time and may not have found such a node
-	// yet.
-	for wait.For(ctx.Done(), joinPollInterval) && m.joinObstacle() != "" {
+	if !slices.Contains(names, m.opts.Node) {
+		// Sleep even before the first check, so that gossip has time to detect another node with the same name. Gossip
+		// discovers nodes one at a time and may not have found such a node yet.
+		for wait.For(ctx.Done(), joinPollInterval) && m.hasPredecessor() {
+		}
+		if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
+			return err
+		}
 	}
-	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
-		return err
-	}
-	var list []logMember
-	for _, name := range names {
-		list = append(list, logMember{Node: name})
-	}
-	if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(list, m.gossip.Members()) }); err != nil {
+	if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(namedMembers(names), m.gossip.Members()) }); err != nil {
 		return err
 	}
 	return m.gossip.Update(m.meta.get().announce)
@@ -163,7 +158,7 @@ func withAddresses(list []logMember, members []gossip.Member) []logMember {
 	list = slices.Clone(list)
 	for i := range list {
 		for _, peer := range members {
-			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && n.Route != "" {
+			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && list[i].heldBy(peer) && n.Route != "" {
 				list[i].Route, list[i].Witness = n.Route, !isBroker(peer)
 			}
 		}
@@ -174,8 +169,8 @@ func withAddresses(list []logMember, members []gossip.Member) []logMember {
 // saveRoutes updates cluster.json when gossip reports a new address for a node that stores the log.
 func (m *membership) saveRoutes(members []gossip.Member) {
 	saved := m.meta.get().Log
-	if list := withAddresses(saved, members); !slices.Equal(list, saved) {
-		if err := m.meta.update(func(md *metadata) { md.Log = list }); err != nil {
+	if !slices.Equal(withAddresses(saved, members), saved) {
+		if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(md.Log, members) }); err != nil {
 			m.opts.Logger.Error("saving peer addresses failed", "error", err)
 		}
 	}
@@ -216,7 +211,7 @@ func (m *membership) primary() (p relay.Primary) {
 	holder := m.leaseHolder()
 	for _, peer := range members {
 		switch n := peer.Node; {
-		case n.Relay == "":
+		case n.Relay == "", !findMember(m.meta.get().Log, n.Name).heldBy(peer):
 		case holder.epoch > 0 && n.PrimaryEpoch <= holder.epoch:
 			if n.Name == holder.node {
 				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}
@@ -236,6 +231,22 @@ func (m *membership) alive() (names []string) {
 		}
 	}
 	return names
+}
+
+// sharedNames returns a problem for each name under which gossip knows several live nodes.
+func (m *membership) sharedNames() (problems []string) {
+	seen := map[string]netip.AddrPort{}
+	for _, peer := range m.gossip.Members() {
+		if peer.State != gossip.Alive {
+			continue
+		}
+		// An earlier process at the same address has stopped, although gossip may not have noticed yet.
+		if other, ok := seen[peer.Node.Name]; ok && other != peer.Address {
+			problems = append(problems, fmt.Sprintf("two nodes are named %s, at %s and %s; stop one of them", peer.Node.Name, other, peer.Address))
+		}
+		seen[peer.Node.Name] = peer.Address
+	}
+	return problems
 }
 
 // brokers returns the sorted names of all known brokers, reachable or not.

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/rand"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +21,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/birthtime"
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/peers"
@@ -41,7 +42,7 @@ const (
 func storePath(dir string) string { return filepath.Join(dir, storeDir) }
 
 // metadataVersion is the format of cluster.json. This package reads no other format.
-const metadataVersion = 3
+const metadataVersion = 4
 
 // metadata is the node's persistent identity and its record of the cluster.
 type metadata struct {
@@ -54,6 +55,11 @@ type metadata struct {
 	Generation uint32      `json:"generation"`
 	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
 
+	Created    birthtime.Time `json:"created,omitzero"`     // tells the data directory from a copy of it
+	ClusterID  string         `json:"cluster_id,omitempty"` // random; lists of log members are merged only if it is the same
+	Rebuilding bool           `json:"rebuilding,omitzero"`  // the node has replaced a log member, and its log has not caught up yet
+	Refused    string         `json:"refused,omitempty"`    // why the data directory must never be used again
+
 	Address string `json:"address,omitempty"` // gossip address that the node announced at its latest start
 	Moves   uint32 `json:"moves,omitzero"`    // number of times that Address has changed
 
@@ -65,6 +71,60 @@ type logMember struct {
 	Node    string `json:"node"`
 	Route   string `json:"route"` // last known address of its log server
 	Witness bool   `json:"witness,omitempty"`
+
+	// The remaining fields say who holds the name. They are zero until the node that saves the list has been admitted,
+	// and on added brokers.
+	ID      string         `json:"id,omitempty"`     // the holder's data directory
+	Version uint64         `json:"version,omitzero"` // increases when ID changes
+	Address netip.AddrPort `json:"address,omitzero"` // the holder's gossip address
+	Moves   uint64         `json:"moves,omitzero"`   // increases when only Address changes
+}
+
+// newer reports whether l supersedes old. The order is total, so all nodes that merge the same entries agree.
+func (l logMember) newer(old logMember) bool {
+	return cmp.Or(cmp.Compare(l.Version, old.Version), cmp.Compare(l.ID, old.ID), cmp.Compare(l.Moves, old.Moves), l.Address.Compare(old.Address)) > 0
+}
+
+// heldBy reports whether peer holds the name, as far as is known.
+func (l logMember) heldBy(peer gossip.Member) bool {
+	return l.ID == "" || l.ID == peer.OriginalID() && l.Address == peer.Address
+}
+
+// findMember returns the entry with the given name, or the zero value.
+func findMember(list []logMember, name string) logMember {
+	if i := slices.IndexFunc(list, func(l logMember) bool { return l.Node == name }); i >= 0 {
+		return list[i]
+	}
+	return logMember{}
+}
+
+// mergeMembers returns a copy of list, updated with the entries that are newer.
+func mergeMembers(list, entries []logMember) []logMember {
+	list = slices.Clone(list)
+	for i, l := range list {
+		if e := findMember(entries, l.Node); e.newer(l) {
+			list[i] = e
+		}
+	}
+	return list
+}
+
+func namedMembers(names []string) (list []logMember) {
+	for _, name := range names {
+		list = append(list, logMember{Node: name})
+	}
+	return list
+}
+
+// recorded reports whether this data directory holds a log member's name according to its own list.
+func (md *metadata) recorded() bool { return findMember(md.Log, md.Node).ID == md.ID }
+
+// refusal returns an error if this data directory must never be used again.
+func (md *metadata) refusal() error {
+	if md.Refused == "" {
+		return nil
+	}
+	return fmt.Errorf("%s, so this data directory can no longer join the cluster; to use this machine again, start it with an empty data directory", md.Refused)
 }
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
@@ -83,10 +143,10 @@ func (md *metadata) rank() int {
 	return max(rank, 0)
 }
 
-// routes returns the addresses of all log servers.
+// routes returns the IDs and addresses of all log servers; see natsserver.Options.
 func (md *metadata) routes() (routes []string) {
 	for _, l := range md.Log {
-		routes = append(routes, l.Route)
+		routes = append(routes, l.ID+"@"+l.Route)
 	}
 	return routes
 }
@@ -97,24 +157,6 @@ func (md *metadata) logMembers() (names []string) {
 		names = append(names, l.Node)
 	}
 	return names
-}
-
-// restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
-//
-// NATS would count any other server that connects as an extra voter, permanently. A node with the metadata of another
-// cluster that has the same name and secret could be such a server.
-func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
-	verifyChain, names := c.VerifyConnection, md.logMembers()
-	c.VerifyConnection = func(s tls.ConnectionState) error {
-		if err := verifyChain(s); err != nil {
-			return err
-		}
-		if name := s.PeerCertificates[0].Subject.CommonName; !slices.Contains(names, name) {
-			return gossip.NotMemberError{Node: name, LogMembers: names}
-		}
-		return nil
-	}
-	return c
 }
 
 // The first JSON field of a metadata file is "checksum", a CRC-32 of the rest of the file, and the second is "version".
@@ -148,7 +190,7 @@ func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger)
 		if hasLog(dir) {
 			logger.Warn("cluster metadata is missing; rebuilding it from the other nodes", "file", metadataName)
 		}
-		md = &metadata{Version: metadataVersion, Cluster: clusterName, Node: node, Shard: shard, ID: rand.Text(), Generation: 1}
+		md = &metadata{Version: metadataVersion, Cluster: clusterName, Node: node, Shard: shard, ID: rand.Text(), Generation: 1, Created: birthtime.Of(dir)}
 		err = f.write(md)
 	case md.Cluster != clusterName || md.Node != node:
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
@@ -156,6 +198,12 @@ func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger)
 	case md.Shard != shard:
 		return nil, fmt.Errorf("data directory %s belongs to shard %d, not shard %d; correct cluster.shard (--shard) or use an empty data directory",
 			dir, md.Shard, shard)
+	case md.ClusterID != "" && md.Created.Differs(birthtime.Of(dir)):
+		// The original may be running, or may have acknowledged more writes. So the copy must not vote in its place
+		// until it has been admitted like any replacement.
+		logger.Warn("the data directory is a copy; the other log members must accept it as a replacement")
+		md.ID, md.Created, md.Address, md.Moves = rand.Text(), birthtime.Of(dir), "", 0
+		err = f.write(md)
 	default:
 		// Rewrite both files, in case one is damaged or outdated. A failure, as on a full disk, only causes a warning:
 		// at least one file is intact, so the node can still start.

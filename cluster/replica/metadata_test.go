@@ -2,8 +2,6 @@ package replica
 
 import (
 	"bytes"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"log/slog"
 	"os"
@@ -12,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -22,7 +19,9 @@ func savedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	dir = t.TempDir()
 	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
 	if err == nil {
-		err = f.update(func(md *metadata) { md.Log = []logMember{{"a", "h:1", false}, {"b", "h:2", false}, {"w", "h:3", true}} })
+		err = f.update(func(md *metadata) {
+			md.Log = []logMember{{Node: "a", Route: "h:1"}, {Node: "b", Route: "h:2"}, {Node: "w", Route: "h:3", Witness: true}}
+		})
 	}
 	if err == nil {
 		contents, err = os.ReadFile(filepath.Join(dir, metadataName))
@@ -91,22 +90,5 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	}
 	if _, err := openMetadata(dir, "c", "a", 0, quiet); err != nil {
 		t.Errorf("openMetadata still fails after the damaged files were removed: %v", err)
-	}
-}
-
-func TestLogServerAcceptsOnlyLogMembers(t *testing.T) {
-	_, md, _ := savedMetadata(t)
-	for name, want := range map[string]bool{"b": true, "d": false} {
-		id, err := identity.New([]byte(loopbackSecret), "c", name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		certificates, err := x509.ParseCertificates(id.Client().Certificates[0].Certificate[0])
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := md.restrictToLogMembers(id.Peers()).VerifyConnection(tls.ConnectionState{PeerCertificates: certificates}); (err == nil) != want {
-			t.Errorf("verifying the certificate of node %s returned %v, want success = %t", name, err, want)
-		}
 	}
 }

@@ -17,6 +17,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,14 +49,15 @@ const loopbackSecret = "anyone on this machine"
 
 // Replica is a broker (primary or standby) or a witness. It is safe for concurrent use.
 type Replica struct {
-	opts    *Options
-	logger  *slog.Logger
-	id      *identity.Identity
-	meta    *metadataFile
-	members *membership
-	log     *logClient
-	relay   *clientRelay
-	shards  *shardDialer
+	opts      *Options
+	logger    *slog.Logger
+	id        *identity.Identity
+	meta      *metadataFile
+	members   *membership
+	admission *admission
+	log       *logClient
+	relay     *clientRelay
+	shards    *shardDialer
 
 	latest   atomic.Pointer[status.Cluster] // the most recent result of Status, for readiness and metrics
 	diverged atomic.Bool                    // set while the node is halted because its store conflicts with the log
@@ -86,6 +88,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	if r.meta.get().removed() {
 		return nil, errRemoved
 	}
+	if err := r.meta.get().refusal(); err != nil {
+		return nil, err
+	}
 	secret := o.Secret
 	if secret == nil {
 		secret = []byte(loopbackSecret)
@@ -104,6 +109,8 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		return nil, err
 	}
 	r.log = &logClient{opts: &o, meta: r.meta}
+	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log}
+	r.members.gossip.Serve(r.admission.serve)
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
 	} else if o.Postgres != "" {
@@ -118,8 +125,13 @@ func (r *Replica) Run(ctx context.Context) error {
 	r.relay.start()
 	watchCtx, stopWatch := context.WithCancel(context.WithoutCancel(ctx))
 	var watcher sync.WaitGroup
-	var rejected error
+	var rejected, replaced error
 	watcher.Go(func() { rejected = r.monitor(watchCtx) })
+	watcher.Go(func() {
+		if replaced = r.admission.follow(watchCtx, func() bool { return r.latest.Load().Problems != nil }); replaced != nil {
+			r.opts.Host.Shutdown()
+		}
+	})
 	watcher.Go(func() { r.shards.watch(watchCtx, r.members.gossip) })
 	for _, name := range r.opts.HomeListeners {
 		watcher.Go(func() { r.relay.forward(watchCtx, r.shards.home, name) })
@@ -149,7 +161,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	r.relay.stop()
 	stopWatch()
 	watcher.Wait()
-	return errors.Join(err, rejected, r.leave())
+	return errors.Join(cmp.Or(replaced, err), rejected, r.leave())
 }
 
 // join opens the log and starts serving requests from peers.
@@ -158,7 +170,9 @@ func (r *Replica) join(ctx context.Context) error {
 	if r.log.database != nil {
 		err = r.connectBrokers(ctx)
 	} else if r.opts.NATS != "" {
-		err = r.log.connectExternal(ctx)
+		if err = r.log.connectExternal(ctx); err == nil {
+			err = r.admission.checkName(ctx)
+		}
 	} else {
 		err = r.connectEmbedded(ctx)
 	}

@@ -22,7 +22,9 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := f.get()
-	if err := f.update(func(md *metadata) { md.Generation, md.Log = 2, []logMember{{"w", "host:1", true}} }); err != nil {
+	if err := f.update(func(md *metadata) {
+		md.Generation, md.Log = 2, []logMember{{Node: "w", Route: "host:1", Witness: true}}
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if before.Generation != 1 {

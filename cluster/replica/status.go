@@ -23,6 +23,8 @@ const statusTimeout = time.Second
 
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
 
+const replacementHint = " (replace a permanently lost node with an empty node of the same name)"
+
 func followsLog(s peers.Status) bool {
 	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby
 }
@@ -83,10 +85,11 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
 			n.Lag = primaryApplied - n.Applied
 		}
-		n.LogMember = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
+		n.LogMember = findMember(r.meta.get().Log, name).Node != ""
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
+	st.Problems = append(st.Problems, r.members.sharedNames()...)
 	if r.opts.Secret == nil {
 		// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a reader
 		// could use them to test password guesses.
@@ -186,7 +189,10 @@ func (r *Replica) logWarning() string {
 	}
 	alive := r.members.alive()
 	if r.opts.embeddedLog() && r.meta.get().Log == nil {
-		return cmp.Or(r.members.joinObstacle(), "joining the cluster")
+		return r.members.joinObstacle()
+	}
+	if obstacle, _ := r.admission.obstacle.Load().(string); obstacle != "" {
+		return obstacle
 	}
 	var absent []string
 	for _, l := range r.meta.get().Log {
@@ -203,8 +209,7 @@ func (r *Replica) logWarning() string {
 	if len(absent) == 0 {
 		return "waiting for the log" + problem
 	}
-	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem +
-		" (replace a permanently lost node with an empty node of the same name)"
+	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem + replacementHint
 }
 
 // durabilityWarning returns a warning if the node's settings or state weaken durability, and "" otherwise.

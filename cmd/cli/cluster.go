@@ -41,6 +41,7 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newClusterStatusCommand(std, c),
 		newClusterHandoverCommand(std, c),
 		newClusterRemoveCommand(std, c),
+		newClusterReplaceCommand(std, c),
 		newClusterVerifyCommand(std, c),
 		newClusterReseedCommand(std, c),
 		newClusterAdoptCommand(std),
@@ -55,7 +56,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		Short: "Show the cluster's nodes and replication log",
 		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
 			"no primary, a node is unreachable or not replicating, a log replica is not current, a store is damaged,\n" +
-			"or a standby cannot reach the primary.",
+			"a standby cannot reach the primary, or two nodes have the same name.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -204,6 +205,26 @@ func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		printEscaped(std.err, "removed %s from the cluster\n", args[0])
+		return nil
+	})
+	return cmd
+}
+
+func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
+	var confirm string
+	cmd := &cobra.Command{
+		Use:   "replace NAME",
+		Short: "Let an empty node replace a log member although writes may be lost",
+		Long: "An empty node replaces a log member by itself if the other two log members are running with their data.\n" +
+			"Otherwise it waits for this command. Without --confirm, the command only says what could be lost.",
+		Args: cobra.ExactArgs(1),
+	}
+	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node again, to accept the possible loss")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/replace", admin.ReplaceRequest{Node: args[0], Confirm: confirm}, nil); err != nil {
+			return err
+		}
+		printEscaped(std.err, "%s will join once a node is running under each log member's name\n", args[0])
 		return nil
 	})
 	return cmd

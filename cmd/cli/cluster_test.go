@@ -118,6 +118,14 @@ func (n fakeNode) Remove(_ context.Context, node string) error {
 	return nil
 }
 
+// Replace succeeds if it is confirmed.
+func (n fakeNode) Replace(_ context.Context, node, confirm string) error {
+	if confirm != node {
+		return fmt.Errorf("%w: replacing %s can lose writes", core.ErrInvalidArgument, node)
+	}
+	return nil
+}
+
 // Reseed always fails. If confirm is not this node's name, the error reports the mismatch. Otherwise, the error says
 // that the log needs no reseed.
 func (n fakeNode) Reseed(_ context.Context, confirm string) error {

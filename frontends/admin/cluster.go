@@ -36,6 +36,9 @@ type Cluster interface {
 	Handover(ctx context.Context, to string) error
 	// Remove permanently removes a broker that holds no log replica. If the removed broker is running, it stops.
 	Remove(ctx context.Context, node string) error
+	// Replace lets the waiting node with the given name take a log member's place although writes may be lost. Unless
+	// confirm equals that name, it changes nothing and returns an error that describes the possible loss.
+	Replace(ctx context.Context, node, confirm string) error
 	// Verify checks that all brokers store the same data. It compares them at the same position in the replication log.
 	Verify(ctx context.Context) (ClusterVerify, error)
 	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
@@ -68,6 +71,12 @@ type RemoveRequest struct {
 	Node string `json:"node"`
 }
 
+// ReplaceRequest is the request body for [Cluster.Replace].
+type ReplaceRequest struct {
+	Node    string `json:"node"`
+	Confirm string `json:"confirm,omitempty"`
+}
+
 // ReseedRequest is the request body for [Cluster.Reseed]. Confirm must name the node that receives the request.
 type ReseedRequest struct {
 	Confirm string `json:"confirm"`
@@ -95,6 +104,14 @@ func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Remove(ctx, req.Node)
+	})
+}
+
+func (s *Server) clusterReplace(w http.ResponseWriter, r *http.Request) (int, any, error) {
+	var req ReplaceRequest
+	return http.StatusNoContent, nil, s.callCluster(w, r, statusTimeout, &req, func(ctx context.Context, c Cluster) error {
+		auditResource(r, req.Node)
+		return c.Replace(ctx, req.Node, req.Confirm)
 	})
 }
 

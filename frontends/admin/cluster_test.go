@@ -44,6 +44,10 @@ func (f *fakeCluster) Remove(ctx context.Context, node string) error {
 	return f.record(ctx, "remove "+node)
 }
 
+func (f *fakeCluster) Replace(ctx context.Context, node, confirm string) error {
+	return f.record(ctx, "replace "+node+" "+confirm)
+}
+
 func (f *fakeCluster) Reseed(ctx context.Context, confirm string) error {
 	return f.record(ctx, "reseed "+confirm)
 }
@@ -97,12 +101,13 @@ func TestClusterOperations(t *testing.T) {
 	n.want(204, "POST", "/api/v1/cluster/handover", `{"to":"b"}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/handover", `{}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/remove", `{"node":"d"}`, nil)
+	n.want(204, "POST", "/api/v1/cluster/replace", `{"node":"c","confirm":"c"}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`, nil)
 	var got admin.ClusterVerify
 	if n.want(200, "POST", "/api/v1/cluster/verify", "", &got); !reflect.DeepEqual(got, c.verify) {
 		t.Errorf("verify = %+v, want %+v", got, c.verify)
 	}
-	if want := []string{"handover b", "handover ", "remove d", "reseed a", "verify"}; !reflect.DeepEqual(c.calls, want) {
+	if want := []string{"handover b", "handover ", "remove d", "replace c c", "reseed a", "verify"}; !reflect.DeepEqual(c.calls, want) {
 		t.Errorf("calls = %q, want %q", c.calls, want)
 	}
 	if !c.hasDeadline {

@@ -731,6 +731,27 @@ paths:
         "204": {description: The shard is draining or retired.}
         "404": *notFound
         "409": *conflict
+  /api/v1/cluster/replace:
+    post:
+      operationId: replaceLogMember
+      tags: [cluster]
+      x-required-role: admin
+      summary: Let a waiting node replace a log member although writes may be lost
+      description: >-
+        This operation is needed only if more than one log member has lost its data directory. Unless `confirm` repeats
+        the node's name, nothing changes and the response is a 400 error that describes the possible loss.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ReplaceRequest"}
+            example: {node: c, confirm: c}
+      responses:
+        <<: *errors
+        "204": {description: The waiting node has received the confirmation.}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
   /api/v1/cluster/reseed:
     post:
       operationId: reseedCluster
@@ -1722,6 +1743,14 @@ components:
       required: [node]
       properties:
         node: {type: string, description: Name of the broker.}
+    ReplaceRequest:
+      type: object
+      description: The log member to replace.
+      additionalProperties: false
+      required: [node]
+      properties:
+        node: {type: string, description: Name of the log member.}
+        confirm: {type: string, description: "The same name, to accept the possible loss."}
     ReseedRequest:
       type: object
       description: The confirmation of a reseed.

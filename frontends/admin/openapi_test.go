@@ -154,6 +154,7 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		ClusterVerify{},
 		HandoverRequest{},
 		RemoveRequest{},
+		ReplaceRequest{},
 		ReseedRequest{},
 		PolicyList{},
 		Resources{},

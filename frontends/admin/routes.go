@@ -132,6 +132,7 @@ func (s *Server) nodeRoutes() []route {
 		{"POST /api/v1/cluster/handover", roleAdmin, "cluster.handover", s.local(s.clusterHandover)},
 		{"POST /api/v1/cluster/verify", roleAdmin, "cluster.verify", s.local(s.clusterVerify)},
 		{"POST /api/v1/cluster/remove", roleAdmin, "cluster.remove", s.local(s.clusterRemove)},
+		{"POST /api/v1/cluster/replace", roleAdmin, "cluster.replace", s.local(s.clusterReplace)},
 		{"POST /api/v1/cluster/reseed", roleAdmin, "cluster.reseed", s.local(s.clusterReseed)},
 		{"/api/", roleMonitor, "unknown", s.local(notFound)},
 	}

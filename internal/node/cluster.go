@@ -98,6 +98,10 @@ func (a clusterAdmin) Remove(ctx context.Context, node string) error {
 	return adminError(a.node.replica.Remove(ctx, node))
 }
 
+func (a clusterAdmin) Replace(ctx context.Context, node, confirm string) error {
+	return adminError(a.node.replica.Replace(ctx, node, confirm))
+}
+
 func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
 	return adminError(a.node.replica.Reseed(ctx, confirm))
 }

@@ -54,6 +54,9 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	noError(t, os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
 	noError(t, os.Rename(filepath.Join(c.dir, "a", "store"), filepath.Join(rolledBack, "a", "store")))
 	c.dir = rolledBack
+	for _, name := range []string{"a", "b", "c"} {
+		disguiseCopy(t, filepath.Join(rolledBack, name))
+	}
 	c.start(1)
 	c.start(2)
 	c.await("the log to be trimmed past a's position", func(st status.Cluster) bool {

@@ -92,23 +92,28 @@ func startNodes(t *testing.T, c *testCluster) *testCluster {
 
 func (c *testCluster) start(i int) {
 	c.t.Helper()
+	node, err := c.run(i, filepath.Join(c.dir, string(rune('a'+i))), c.gossip[i], c.log[i])
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.nodes[i] = node
+}
+
+// run starts a node with the name and role of node i, on the given directory and addresses.
+func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) {
 	name := string(rune('a' + i))
 	extra := broker.WithFrontends()
 	if c.perNode != nil {
 		extra = c.perNode[i]
 	}
-	node, err := broker.Run(context.Background(), extra, broker.Data(filepath.Join(c.dir, name)), broker.WithLogger(slog.New(slog.DiscardHandler)),
+	return broker.Run(context.Background(), extra, broker.Data(dir), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
 			s.Cluster.Node, s.Cluster.Witness = name, i == 2
-			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = c.log[i], c.gossip[i], c.gossip
+			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
 			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, time.Second
 			s.Cluster.Lease = cmp.Or(c.lease, s.Cluster.Lease)
 		}))
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.nodes[i] = node
 }
 
 func (c *testCluster) stop(i int) {

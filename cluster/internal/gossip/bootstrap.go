@@ -14,14 +14,14 @@ import (
 const (
 	bootstrapPoll   = 50 * time.Millisecond
 	bootstrapSettle = 200 * time.Millisecond // once enough nodes are found, how long to wait for more
-	seedGrace       = 5 * time.Second        // how long to wait for a node that is listed in cluster.join
 	ballotBytes     = 8
 )
 
 // Bootstrap returns the sorted names of the n nodes that store the log. This node is not necessarily one of them.
 //
 // If a peer has already published such a list, that list is returned. Otherwise, the nodes with RoleLog agree on one:
-//  1. The node with the lowest name proposes a list, identified by a random ID (the ballot).
+//  1. The node with the lowest name waits until no seed is missing, because a missing seed may belong to an existing
+//     cluster. It then proposes a list, identified by a random ID (the ballot).
 //  2. Each node on the list accepts the ballot, and accepts no other until the proposal is withdrawn.
 //  3. Once all have accepted, the proposer publishes the list.
 //
@@ -66,8 +66,8 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 // found lists the candidates, and waited is how long there have been at least n of them.
 func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided []string, err error) {
 	var preferred []string
-	if len(found) >= n && waited >= bootstrapSettle && found[0].ID == g.o.ID {
-		preferred = g.choose(found, n, waited)
+	if len(found) >= n && waited >= bootstrapSettle && found[0].ID == g.o.ID && g.MissingSeeds() == nil {
+		preferred = g.choose(found, n)
 	}
 	err = g.Update(func(self *Node) {
 		self.vote(found, preferred)
@@ -103,17 +103,11 @@ func (n *Node) vote(found []Member, preferred []string) {
 }
 
 // choose selects n of the candidates to store the log. Witnesses come first, because storing the log is their only
-// purpose. The seeds (the nodes in cluster.join) come next. If a seed is neither a candidate nor a node of another
-// shard, choose returns nil so that the caller waits for it. After seedGrace, choose proceeds without the missing seed.
-func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
-	all, _ := g.WatchAll()
-	known := append(slices.DeleteFunc(all, func(m Member) bool { return !g.inOtherShard(m) }), found...)
+// purpose. The seeds (the nodes in cluster.join) come next.
+func (g *Gossip) choose(found []Member, n int) []string {
 	var seeds []netip.AddrPort
 	for _, seed := range g.o.Seeds {
-		addresses, _ := g.resolve(seed) // a seed that does not resolve counts as missing
-		if waited < seedGrace && !slices.ContainsFunc(known, func(m Member) bool { return slices.Contains(addresses, m.Address) }) {
-			return nil
-		}
+		addresses, _ := g.resolve(seed) // a seed that does not resolve gets no preference
 		seeds = append(seeds, addresses...)
 	}
 	rank := func(m Member) int {

@@ -5,6 +5,9 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // Five nodes vote in random order, each with a partial and outdated view of the others. No node learns of another
@@ -60,10 +63,25 @@ func TestWitnessesAndSeedsArePreferredAsLogMembers(t *testing.T) {
 		found = append(found, Member{Address: address, Node: Node{Name: name, Roles: []string{"broker", RoleLog}}})
 	}
 	found[4].Node.Roles = []string{RoleLog}
-	if got := g.choose(found, 3, 0); !slices.Equal(got, []string{"c", "d", "w"}) {
+	if got := g.choose(found, 3); !slices.Equal(got, []string{"c", "d", "w"}) {
 		t.Errorf("chose %v, want the seeds and the witness", got)
 	}
-	if early, late := g.choose(found[:3], 3, 0), g.choose(found[:3], 3, seedGrace); early != nil || len(late) != 3 {
-		t.Errorf("with one seed missing, choose returned %v at once and %v after seedGrace; want no list before seedGrace has passed", early, late)
+}
+
+// A seed that is down may be the last member of an existing cluster that has data.
+func TestNewClusterWaitsForEverySeed(t *testing.T) {
+	late := options("z")
+	late.Bind = netip.MustParseAddrPort(clustertest.FreeAddresses(t, 1)[0])
+	a := start(t, options("a", late.Bind.String()))
+	all := []*Gossip{a, start(t, options("b", address(a))), start(t, options("c", address(a)))}
+	await(t, a, "three members alive", func(ms []Member) bool { return alive(ms) == 3 })
+	found, err := candidates(a.Members(), a.Self(), len(all))
+	if _, _ = a.negotiate(found, len(all), time.Hour); err != nil || a.Self().Node.Proposal != nil {
+		t.Fatalf("proposed %v (error %v) although a seed is missing", a.Self().Node.Proposal, err)
+	}
+	start(t, late)
+	await(t, a, "the seed", func(ms []Member) bool { return alive(ms) == 4 })
+	if _, _ = a.negotiate(found, len(all), time.Hour); a.Self().Node.Proposal == nil {
+		t.Errorf("no proposal after the seed has started; missing seeds: %v", a.MissingSeeds())
 	}
 }

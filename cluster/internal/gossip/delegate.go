@@ -17,10 +17,10 @@ func (d *delegate) NodeMeta(int) []byte {
 	return d.g.encoded
 }
 
-// NotifyMsg does nothing, because this package sends no custom messages through memberlist.
-func (d *delegate) NotifyMsg([]byte) {}
+// NotifyMsg is called with a request or response of Gossip.Call.
+func (d *delegate) NotifyMsg(b []byte) { d.g.receive(b) }
 
-// GetBroadcasts returns nil, because this package sends no custom messages through memberlist.
+// GetBroadcasts returns nil, because this package broadcasts nothing but metadata.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState returns nil, because nodes exchange nothing but their metadata.

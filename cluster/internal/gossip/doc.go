@@ -5,7 +5,7 @@
 //
 // [Start] joins the cluster through the seeds and keeps retrying while the node runs. [Gossip.Members]
 // returns this node's current view, and [Gossip.Watch] signals the next change. Each member publishes its own
-// [Node] metadata, of at most [MaxNodeBytes].
+// [Node] metadata, of at most [MaxNodeBytes]. [Gossip.Call] sends a request to one member.
 //
 // All shards of a cluster share one gossip pool. Only [Gossip.WatchAll] returns the members of other shards. IDs and names
 // are unique across shards.
@@ -25,6 +25,8 @@
 // # Concurrency
 //
 // All methods are safe for concurrent use. One goroutine joins the seeds and another publishes metadata; Leave and
-// Close wait for both. The memberlist library holds its own lock while it calls this package's callbacks. Those
+// Close wait for both, and for the goroutines of calls.
+//
+// The memberlist library holds its own lock while it calls this package's callbacks. Those
 // callbacks therefore hold Gossip.mu only briefly and never call back into memberlist.
 package gossip

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -42,6 +43,8 @@ type Gossip struct {
 	updated chan struct{} // signals changed metadata; capacity 1
 	urgent  chan struct{} // signals that this node has become a primary; capacity 1
 
+	handlers atomic.Int32 // number of requests being handled
+
 	closing sync.Mutex // serializes Leave and Close
 	closed  bool
 
@@ -49,9 +52,12 @@ type Gossip struct {
 	node          Node
 	encoded       []byte // encoding of node
 	members       map[string]Member
-	changed       chan struct{} // closed and replaced to announce a change in the members
-	conflict      string        // address of the last node that claimed this node's ID
-	conflictUntil time.Time     // when Gossip.Conflict stops reporting the ID conflict
+	changed       chan struct{}          // closed and replaced to announce a change in the members
+	conflict      string                 // address of the last node that claimed this node's ID
+	conflictUntil time.Time              // when Gossip.Conflict stops reporting the ID conflict
+	reached       map[string]bool        // the seeds that have responded
+	calls         map[string]chan []byte // pending calls by ID
+	handle        func([]byte) []byte    // see Serve
 }
 
 // Start binds the gossip port and joins in the background, without waiting for other members.
@@ -66,6 +72,7 @@ func Start(o Options) (*Gossip, error) {
 		o: o, timing: o.timing(), log: o.Logger,
 		updated: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 		members: make(map[string]Member), changed: make(chan struct{}),
+		reached: make(map[string]bool), calls: make(map[string]chan []byte),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	var err error
@@ -184,7 +191,7 @@ func (g *Gossip) Leave() error {
 	if g.closed {
 		return nil
 	}
-	g.cancel()
+	g.stop()
 	g.loops.Wait()
 	err := g.Update(func(n *Node) { n.Leaving = true })
 	if err == nil {
@@ -205,7 +212,7 @@ func (g *Gossip) Close() error {
 	if g.closed {
 		return nil
 	}
-	g.cancel()
+	g.stop()
 	err := g.close() // close first, to interrupt calls that are waiting for a peer
 	g.loops.Wait()
 	return err
@@ -306,13 +313,36 @@ func (g *Gossip) joinOnce() (reached int, err error) {
 				return reached, g.ctx.Err()
 			}
 			n, err := g.list.Join([]string{a.String()})
-			reached += n
+			if reached += n; n > 0 {
+				g.mu.Lock()
+				g.reached[seed] = true
+				g.mu.Unlock()
+			}
 			if err != nil {
 				errs = append(errs, errors.New(strings.Join(strings.Fields(err.Error()), " ")))
 			}
 		}
 	}
 	return reached, errors.Join(errs...)
+}
+
+// MissingSeeds returns the seeds that this node has not heard from since it started. Such a seed may be a stopped member
+// that has data. The call may look up names in DNS.
+func (g *Gossip) MissingSeeds() (missing []string) {
+	known, _ := g.WatchAll()
+	for _, seed := range g.o.Seeds {
+		g.mu.Lock()
+		reached := g.reached[seed]
+		g.mu.Unlock()
+		if reached {
+			continue
+		}
+		addresses, _ := g.resolve(seed) // a seed that does not resolve is missing
+		if !slices.ContainsFunc(known, func(m Member) bool { return slices.Contains(addresses, m.Address) }) {
+			missing = append(missing, seed)
+		}
+	}
+	return missing
 }
 
 // resolve looks up the current addresses of a seed.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -105,9 +106,15 @@ func (c *damageCluster) kill(i int) {
 	noError(c.t, os.Rename(image, dir))
 }
 
+// copyDir copies a server's directory as a snapshot of the disk would, so that the server cannot tell it is a copy.
 func copyDir(t testing.TB, dir string) string {
 	to := filepath.Join(t.TempDir(), "copy")
 	noError(t, os.CopyFS(to, os.DirFS(dir)))
+	var p progress
+	if b, _ := readOptional(to, progressName); b != nil {
+		noError(t, json.Unmarshal(b[4:], &p))
+		noError(t, p.write(to, false))
+	}
 	return to
 }
 

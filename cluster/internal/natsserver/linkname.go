@@ -80,10 +80,10 @@ func (s *Server) applyOptions(old, next *server.Options) error {
 	return nil
 }
 
-// without returns the routes whose address is not among the excluded ones.
+// without returns the routes that are not among the excluded ones.
 func without(routes, excluded []*url.URL) []*url.URL {
 	return slices.DeleteFunc(slices.Clone(routes), func(route *url.URL) bool {
-		return slices.ContainsFunc(excluded, func(e *url.URL) bool { return e.Host == route.Host })
+		return slices.ContainsFunc(excluded, func(e *url.URL) bool { return e.String() == route.String() })
 	})
 }
 

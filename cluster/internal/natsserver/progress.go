@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/birthtime"
 	"github.com/leasemq/broker/internal/fsync"
 )
 
@@ -46,6 +47,8 @@ type progress struct {
 	Format int                      `json:"format"`          // always dirFormat; set by write
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
+	// Created identifies the directory that the file was written in. A copy may be older than the original.
+	Created birthtime.Time `json:"created,omitempty"`
 	// OnlyPeer names the connected peer while this server is connected to exactly one.
 	//
 	// Suppose this server then loses Raft entries that are newer than the positions in Groups. Only the connected peer
@@ -74,7 +77,9 @@ func readProgress(dir string) (progress, error) {
 		p.Fence = "has a damaged progress file"
 		return p, nil
 	}
-	err = json.Unmarshal(b[4:], &p)
+	if err = json.Unmarshal(b[4:], &p); p.Created.Differs(birthtime.Of(dir)) {
+		p.Fence, p.OnlyPeer = cmp.Or(p.Fence, "is a copy and may be outdated"), ""
+	}
 	return p, cmp.Or(cluster.CheckFormat("the log in "+dir, p.Format, dirFormat), err)
 }
 
@@ -90,7 +95,7 @@ func CheckFormat(dir string) error {
 // write saves p, with an optional fsync. Without the fsync, a power failure can bring back the previous contents. That
 // is safe, because the file is allowed to lag behind the Raft logs.
 func (p progress) write(dir string, sync bool) error {
-	p.Format = dirFormat
+	p.Format, p.Created = dirFormat, birthtime.Of(dir)
 	text, err := json.Marshal(p)
 	if err != nil {
 		return err

@@ -9,8 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -33,8 +31,12 @@ type Options struct {
 	Name    string // server name; must never change, because it identifies the replica
 	Cluster string // NATS cluster name
 	Dir     string
-	Listen  string   // address on which other NATS servers connect; port 0 picks a free port
-	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
+	Listen  string // address on which other NATS servers connect; port 0 picks a free port
+	// Routes lists the NATS servers, including this one, as "ID@host:port". The first start needs all three.
+	Routes []string
+	// ID identifies the server's data directory. The server talks only to servers with the IDs in Routes, and only if
+	// their Routes have this ID. If ID is empty, it talks to any server, and Routes needs only "host:port".
+	ID string
 	// Secret is the password that this server sends to the others. Without TLS, it must be the same on all servers, and
 	// all traffic is unencrypted. With TLS, servers are authenticated by their certificates instead.
 	Secret   string
@@ -59,9 +61,10 @@ type Options struct {
 // NATS accepts connections from other servers only if it also has a client port, so Server opens one. That port is on
 // loopback, and only this process knows its password.
 type Server struct {
-	o      Options                       // immutable except for o.Routes, which mu guards
-	secret string                        // password for connections from this process
-	server atomic.Pointer[server.Server] // replaced by a restart
+	o        Options                       // immutable except for o.Routes, which mu guards
+	secret   string                        // password for connections from this process
+	server   atomic.Pointer[server.Server] // replaced by a restart
+	accepted atomic.Pointer[acceptedIDs]
 	// problem holds the string that the Problem method returns.
 	problem atomic.Value
 	stop    context.CancelFunc
@@ -91,6 +94,7 @@ func Start(o Options) (*Server, error) {
 		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
 	}
 	s := &Server{o: o, secret: rand.Text()}
+	s.accepted.Store(&acceptedIDs{ids: routeIDs(o.Routes)})
 	if o.NoLog {
 		return s.startWithoutLog()
 	}
@@ -149,9 +153,10 @@ func (s *Server) start(fenced bool) error {
 		JetStream: !o.NoLog, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
-			PingInterval: 2 * time.Second, ConnectRetries: 1 << 30,
+			TLSTimeout: handshakeTimeout.Seconds(), PingInterval: routePingInterval,
 		},
-		Accounts: []*server.Account{system}, SystemAccount: system.Name,
+		CustomRouterAuthentication: routeAuth{s},
+		Accounts:                   []*server.Account{system}, SystemAccount: system.Name,
 		Users: []*server.User{
 			{Username: userLog, Password: s.secret},
 			{Username: userSystem, Password: s.secret, Account: system},
@@ -159,9 +164,9 @@ func (s *Server) start(fenced bool) error {
 		},
 		NoAuthUser: userAnonymous, // otherwise NATS adds an anonymous user with full access to the log
 	}
-	if o.TLS != nil {
-		so.Cluster.TLSTimeout = startWait.Seconds()
-		so.CustomRouterAuthentication = certificateAuth{}
+	if o.ID == "" {
+		// Keep dialing the servers that NATS discovers by itself. With IDs, such attempts could never authenticate.
+		so.Cluster.ConnectRetries = 1 << 30
 	}
 	if fenced {
 		so.Cluster.Permissions = denyVotes()
@@ -180,38 +185,8 @@ func (s *Server) start(fenced bool) error {
 	return nil
 }
 
-// certificateAuth accepts any server that has presented a trusted certificate.
-//
-// It ignores the password, which differs between servers while the cluster secret is being rotated.
-type certificateAuth struct{}
-
-// Check implements server.Authentication.
-func (certificateAuth) Check(c server.ClientAuthentication) bool {
-	state := c.GetTLSConnectionState()
-	// The handshake has verified the certificate. VerifiedChains is not checked, because it is empty on outgoing
-	// connections that are verified by tls.Config.VerifyConnection.
-	return state != nil && state.HandshakeComplete && len(state.PeerCertificates) > 0
-}
-
 // DiskBytes returns the disk space that a log with the given size limit can use.
 func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
-
-// routeURLs returns the URLs of the servers in sorted order.
-//
-// Sorting them here avoids a data race. When NATS reloads its options, it sorts the old URL list in place while another
-// goroutine may be reading the list. Sorting an already sorted list writes nothing.
-func (s *Server) routeURLs(addresses []string) []*url.URL {
-	var urls []*url.URL
-	for _, address := range slices.Sorted(slices.Values(addresses)) {
-		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(userLog, s.o.Secret)})
-	}
-	return urls
-}
-
-// SetRoutes updates the addresses of the other servers. It does not change Raft membership.
-func (s *Server) SetRoutes(addresses []string) error {
-	return s.reload(func(o *server.Options) { s.o.Routes, o.Routes = addresses, s.routeURLs(addresses) })
-}
 
 // reload changes the running server's routes (its connections to the other NATS servers) or their permissions.
 func (s *Server) reload(edit func(*server.Options)) error {

@@ -1,0 +1,68 @@
+package natsserver
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/internal/identity"
+)
+
+// refusalCounter counts the connections that a server refuses.
+type refusalCounter struct {
+	slog.Handler
+	count *atomic.Int32
+}
+
+func (refusalCounter) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h refusalCounter) Handle(_ context.Context, r slog.Record) error {
+	if strings.Contains(r.Message, "authentication error") {
+		h.count.Add(1)
+	}
+	return nil
+}
+
+// Server a has recorded a replacement for c, at the same address. The old c still has the old list. Neither may accept
+// the other's connection, so they cannot form a majority.
+func TestReplacedServerCannotConnect(t *testing.T) {
+	t.Parallel()
+	for _, secure := range []bool{false, true} {
+		address := clustertest.FreeAddresses(t, 2)
+		routes := func(c string) []string { return []string{"A@" + address[0], c + "@" + address[1]} }
+		var refused [2]atomic.Int32
+		var running [2]*Server
+		for i, o := range []Options{{Name: "a", ID: "A", Routes: routes("NEW")}, {Name: "c", ID: "OLD", Routes: routes("OLD")}} {
+			o.Cluster, o.Dir, o.Secret, o.NoLog, o.Listen = "test", t.TempDir(), "secret", true, address[i]
+			o.Logger = slog.New(refusalCounter{slog.DiscardHandler, &refused[i]})
+			id, err := identity.New([]byte("a secret of the test"), o.Cluster, o.Name)
+			if noError(t, err); secure {
+				o.TLS = id.Peers()
+			}
+			running[i], err = Start(o)
+			noError(t, err)
+			t.Cleanup(running[i].Close)
+		}
+		a := running[0]
+		await := func(what string, done func() bool) {
+			for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
+				if time.Now().After(deadline) {
+					t.Fatalf("TLS %t: timed out waiting for %s", secure, what)
+				}
+			}
+		}
+		await("both servers to refuse", func() bool { return refused[0].Load() > 0 && refused[1].Load() > 0 })
+		if a.Connected("c") || !a.Awaits("c", "NEW") || a.Awaits("c", "OLD") {
+			t.Errorf("TLS %t: server a is connected to the old c, or does not wait for the new one", secure)
+		}
+		noError(t, a.SetRoutes(routes("OLD")))
+		await("a connection once the lists agree", func() bool { return a.Connected("c") })
+		if a.Awaits("c", "OLD") {
+			t.Errorf("TLS %t: Awaits ignores an open connection", secure)
+		}
+	}
+}

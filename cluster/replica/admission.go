@@ -1,0 +1,429 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+// callTimeout is how long a node has to respond to an admissionRequest.
+const callTimeout = 2 * time.Second
+
+// admission makes sure that only one process votes under each log member's name. See ADR 21.
+//
+// Each log member saves which data directory holds each of the three names, and its log server exchanges messages only
+// with those directories. The members merge their lists over gossip, which works without a log server. A node starts
+// its log server only after it has been admitted:
+//   - The recorded directory needs a response from one other member.
+//   - Any other directory must first be recorded by both other members.
+//   - Three new directories start a new list.
+type admission struct {
+	opts    *Options
+	members *membership
+	meta    *metadataFile
+	log     *logClient
+
+	confirmed atomic.Bool  // an operator has let this node replace a log member despite a possible loss
+	joined    atomic.Bool  // this node has been admitted, so its log server may be running
+	obstacle  atomic.Value // holds a string that says why this node has not been admitted yet
+}
+
+// admissionRequest asks a node for its admissionReport. The other fields apply only if To is the receiver's ID.
+type admissionRequest struct {
+	To      string     `json:"to,omitempty"`
+	Claim   *logMember `json:"claim,omitempty"`   // an entry to record
+	Confirm bool       `json:"confirm,omitempty"` // passes on an operator's confirmation
+}
+
+// admissionReport describes a node and its list of log members.
+type admissionReport struct {
+	Self      logMember   `json:"self"` // without Version and Moves
+	ClusterID string      `json:"cluster_id,omitempty"`
+	Log       []logMember `json:"log,omitempty"`
+
+	Joined     bool `json:"joined,omitempty"`
+	Confirmed  bool `json:"confirmed,omitempty"`
+	HasLog     bool `json:"has_log,omitempty"`
+	Rebuilding bool `json:"rebuilding,omitempty"`
+
+	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
+}
+
+// recordedIn reports whether the list gives the reporting node's name to that node's data directory.
+func (r *admissionReport) recordedIn(list []logMember) bool {
+	return findMember(list, r.Self.Node).ID == r.Self.ID
+}
+
+func (a *admission) report() admissionReport {
+	md, self := a.meta.get(), a.members.gossip.Self()
+	return admissionReport{
+		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
+		ClusterID: md.ClusterID, Log: md.Log, Rebuilding: md.Rebuilding,
+		Joined: a.joined.Load(), Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir),
+	}
+}
+
+// serve responds to an encoded admissionRequest.
+func (a *admission) serve(encoded []byte) []byte {
+	var req admissionRequest
+	refusal := ""
+	switch err := json.Unmarshal(encoded, &req); {
+	case err != nil || req.To != a.meta.get().ID:
+		refusal = "the request is for another node"
+	case req.Confirm:
+		a.confirmed.Store(true)
+	case req.Claim != nil:
+		refusal = a.record(*req.Claim)
+	}
+	r := a.report()
+	r.Refusal = refusal
+	encoded, _ = json.Marshal(r) // cannot fail for this type
+	return encoded
+}
+
+// record saves another node's claim to a name. It returns "" once the claim is durable and, if it replaces a data
+// directory, the log server can no longer talk to the old one. Otherwise it returns the reason.
+func (a *admission) record(claim logMember) (refusal string) {
+	if server := a.log.server.Load(); claim.newer(findMember(a.meta.get().Log, claim.Node)) && server != nil && server.Connected(claim.Node) {
+		return "it is still connected to the previous node with this name"
+	}
+	// A move need not be durable, so a full disk does not stop another node from starting at a new address.
+	replaces := claim.Moves == 0
+	if err := a.merge([]logMember{claim}); err != nil && replaces {
+		return "it cannot save the list of log members: " + err.Error()
+	}
+	// Read joined only now. If it is false, the log server will start with the new list.
+	switch joined, server := a.joined.Load(), a.log.server.Load(); {
+	case findMember(a.meta.get().Log, claim.Node).newer(claim):
+		return "another node claims this name"
+	case replaces && joined && (server == nil || !server.Awaits(claim.Node, claim.ID)):
+		return "it is closing its connections to the previous node with this name"
+	}
+	return ""
+}
+
+// merge saves the entries that are newer than this node's. If one gives this node's name to another data directory, it
+// also marks the node as replaced.
+func (a *admission) merge(entries []logMember) error {
+	defer a.members.notify()
+	return a.meta.update(func(md *metadata) {
+		recorded := md.recorded()
+		if md.Log = mergeMembers(md.Log, entries); recorded && !md.recorded() {
+			md.Refused = fmt.Sprintf("node %s has been replaced by the node at %s", md.Node, findMember(md.Log, md.Node).Address)
+		}
+	})
+}
+
+func (a *admission) call(ctx context.Context, to netip.AddrPort, req admissionRequest) (r admissionReport, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	encoded, _ := json.Marshal(req) // cannot fail for this type
+	if encoded, err = a.members.gossip.Call(ctx, to, encoded); err == nil {
+		err = json.Unmarshal(encoded, &r)
+	}
+	return r, err
+}
+
+// survey returns the reports of all other processes that run under a name in the list. It tries the addresses in the
+// list and those known to gossip.
+func (a *admission) survey(ctx context.Context, list []logMember) (reports []admissionReport) {
+	addresses := map[netip.AddrPort]bool{}
+	for _, l := range list {
+		addresses[l.Address] = true
+	}
+	for _, peer := range a.members.gossip.Members() {
+		if peer.State == gossip.Alive && findMember(list, peer.Node.Name).Node != "" {
+			addresses[peer.Address] = true
+		}
+	}
+	delete(addresses, netip.AddrPort{})
+	own := a.members.gossip.Self().Address
+	delete(addresses, own)
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for address := range addresses {
+		calls.Go(func() {
+			// Another node may have taken over the address.
+			if r, err := a.call(ctx, address, admissionRequest{}); err == nil && r.Self.Address != own && findMember(list, r.Self.Node).Node != "" {
+				mu.Lock()
+				defer mu.Unlock()
+				reports = append(reports, r)
+			}
+		})
+	}
+	calls.Wait()
+	return reports
+}
+
+// duplicateError refuses this node because another process runs under its name.
+func (a *admission) duplicateError(other logMember) error {
+	if other.ID != a.meta.get().ID {
+		return fmt.Errorf("node %s is already running at %s; stop that node first, or use another name (--node)", other.Node, other.Address)
+	}
+	// Both processes use snapshots of one disk. This one must never vote, not even after the other has stopped,
+	// because it will have missed what the other acknowledged.
+	err := a.meta.update(func(md *metadata) {
+		md.Refused = fmt.Sprintf("node %s was already running at %s, on a copy of this data directory", md.Node, other.Address)
+	})
+	return errors.Join(a.meta.get().refusal(), err)
+}
+
+// checkName fails if another process already runs under this node's name. It is for brokers without a log replica,
+// which need no admission.
+func (a *admission) checkName(ctx context.Context) error {
+	for _, r := range a.survey(ctx, []logMember{{Node: a.opts.Node}}) {
+		if r.Joined {
+			return a.duplicateError(r.Self)
+		}
+	}
+	a.joined.Store(true)
+	return nil
+}
+
+// await returns once this node may start its log server. The metadata must list the names of the log members.
+func (a *admission) await(ctx context.Context) error {
+	for {
+		_, changed := a.members.gossip.Watch()
+		obstacle, err := a.attempt(ctx)
+		if err = cmp.Or(ctx.Err(), err); err != nil {
+			return err
+		}
+		if previous := a.obstacle.Swap(obstacle); obstacle == "" {
+			a.joined.Store(true)
+			return nil
+		} else if obstacle != previous {
+			a.opts.Logger.Info("cannot join the cluster yet", "reason", obstacle)
+		}
+		select {
+		case <-changed:
+		case <-time.After(retryInterval):
+		}
+	}
+}
+
+// view combines the saved list of log members with the lists in the reports. It also returns the reports of the other
+// members of this node's cluster.
+func (a *admission) view(reports []admissionReport) (clusterID string, list []logMember, members []admissionReport) {
+	md := a.meta.get()
+	clusterID, list = md.ClusterID, md.Log
+	for _, r := range reports {
+		// A new cluster's first node has put this node on its list. That replaces any list that came with copied data.
+		if !md.recorded() && r.ClusterID != clusterID && findMember(r.Log, md.Node).ID == md.ID {
+			clusterID, list = r.ClusterID, r.Log
+		}
+	}
+	for _, r := range reports {
+		if r.ClusterID != "" && r.recordedIn(r.Log) && r.ClusterID == cmp.Or(clusterID, r.ClusterID) {
+			clusterID, list = r.ClusterID, mergeMembers(list, r.Log)
+		}
+	}
+	for _, r := range reports {
+		if r.Self.Node != md.Node && r.ClusterID == clusterID && r.recordedIn(r.Log) && r.recordedIn(list) {
+			members = append(members, r)
+		}
+	}
+	return clusterID, list, members
+}
+
+// attempt makes one attempt to have this node admitted. It returns "" on success, and otherwise the reason to wait. An
+// error means that the node must stop.
+func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
+	md, self := a.meta.get(), a.report()
+	reports := a.survey(ctx, md.Log)
+	clusterID, list, members := a.view(reports)
+	if md.recorded() && !slices.Equal(list, md.Log) {
+		_ = a.merge(list) // on a full disk, the list still takes effect in memory
+	}
+	if err := a.meta.get().refusal(); err != nil {
+		return "", err
+	}
+	held := findMember(list, md.Node)
+	for _, r := range reports {
+		if r.Self.Node == md.Node && r.Self.ID == held.ID && r.Self.Address == held.Address {
+			return "", a.duplicateError(r.Self)
+		}
+	}
+	// The recorded directory has been admitted before, unless its claim is still in progress.
+	known := held.ID == md.ID && (md.recorded() || held.Version == 0)
+	others, absent := otherNodes(list, md.Node, members, reports)
+	switch {
+	case known && len(members) == 0, !known && len(absent) > 0:
+		return "waiting for the log; unreachable log members: " + describeAbsent(list, md.Node, members, reports, clusterID), nil
+	case !known && len(members) == 0:
+		return a.found(self, others)
+	case !known && !self.Confirmed && (len(members) < len(others) || slices.ContainsFunc(members, func(r admissionReport) bool { return r.Rebuilding })):
+		return needsConfirmation(md.Node), nil
+	}
+
+	claim := self.Self
+	if claim.Version, claim.Moves = held.Version, held.Moves; held.ID != md.ID {
+		claim.Version, claim.Moves = held.Version+1, 0
+	} else if held.Address != claim.Address && known {
+		claim.Moves++
+	} else if held.Address != claim.Address {
+		claim.Version++
+	}
+	if !known || claim.newer(held) {
+		for _, peer := range members {
+			r, err := a.call(ctx, peer.Self.Address, admissionRequest{To: peer.Self.ID, Claim: &claim})
+			if err != nil {
+				r.Refusal = "it does not respond"
+			}
+			if r.Refusal != "" {
+				obstacle = cmp.Or(obstacle, fmt.Sprintf("waiting for %s to record this node: %s", peer.Self.Node, r.Refusal))
+			}
+		}
+	}
+	if obstacle != "" {
+		return obstacle, nil
+	}
+	if !known {
+		a.opts.Logger.Warn("this node replaces a log member", "previous_address", held.Address, "confirmed", self.Confirmed)
+	}
+	err = a.meta.update(func(next *metadata) {
+		if next.ClusterID == clusterID {
+			list = mergeMembers(list, next.Log) // keep what record has saved in the meantime
+		}
+		next.ClusterID, next.Log, next.Rebuilding = clusterID, mergeMembers(list, []logMember{claim}), next.Rebuilding || !known
+	})
+	if md.recorded() {
+		return "", nil // a full disk must not prevent a restart, and the other members have saved any move
+	}
+	return "", err
+}
+
+// found starts a new list, because none of the three nodes is on an existing one. Only the node whose name sorts first
+// does so. The others find themselves on that node's list.
+func (a *admission) found(self admissionReport, others []admissionReport) (obstacle string, err error) {
+	all := append(others, self)
+	slices.SortFunc(all, func(a, b admissionReport) int { return strings.Compare(a.Self.Node, b.Self.Node) })
+	var list []logMember
+	for _, r := range all {
+		// If only some nodes have a log, the logs of the others were lost.
+		if !r.HasLog && !r.Confirmed && slices.ContainsFunc(all, func(r admissionReport) bool { return r.HasLog }) {
+			return needsConfirmation(r.Self.Node), nil
+		}
+		list = append(list, r.Self)
+	}
+	if list[0].Node != self.Self.Node {
+		return "waiting for " + list[0].Node + " to start the list of log members", nil
+	}
+	return "", a.meta.update(func(md *metadata) { md.ClusterID, md.Log, md.Rebuilding = md.ID, list, false })
+}
+
+func needsConfirmation(node string) string {
+	return fmt.Sprintf("more than one log member has lost its data directory; start them with their data, or run 'broker cluster replace %s'", node)
+}
+
+// otherNodes returns one report for each log member other than self, and the names of those without a report. It
+// prefers the reports in members. Otherwise it takes a node that is itself waiting to be recorded.
+func otherNodes(list []logMember, self string, members, reports []admissionReport) (others []admissionReport, absent []string) {
+	candidates := slices.Concat(members, slices.DeleteFunc(slices.Clone(reports), func(r admissionReport) bool { return r.recordedIn(r.Log) }))
+	for _, l := range list {
+		if i := slices.IndexFunc(candidates, func(r admissionReport) bool { return r.Self.Node == l.Node }); l.Node != self && i >= 0 {
+			others = append(others, candidates[i])
+		} else if l.Node != self {
+			absent = append(absent, l.Node)
+		}
+	}
+	return others, absent
+}
+
+// describeAbsent lists the log members other than self that are not among members, and says what runs in their place.
+func describeAbsent(list []logMember, self string, members, reports []admissionReport, clusterID string) string {
+	var absent []string
+	for _, l := range list {
+		named := func(r admissionReport) bool { return r.Self.Node == l.Node }
+		switch i := slices.IndexFunc(reports, named); {
+		case l.Node == self || slices.ContainsFunc(members, named):
+		case i < 0:
+			absent = append(absent, l.Node)
+		case reports[i].recordedIn(reports[i].Log) && reports[i].ClusterID != clusterID:
+			absent = append(absent, l.Node+" (the running node with this name belongs to another cluster)")
+		default:
+			absent = append(absent, l.Node+" (a replacement is waiting; see 'broker cluster replace "+l.Node+"')")
+		}
+	}
+	return strings.Join(absent, ", ") + replacementHint
+}
+
+// follow keeps an admitted node's list current until ctx is canceled. It asks the other nodes only while unhealthy
+// reports true, which it does for a node that has been replaced. It returns an error if this node must stop.
+func (a *admission) follow(ctx context.Context, unhealthy func() bool) error {
+	for wait.For(ctx.Done(), monitorInterval) {
+		md := a.meta.get()
+		if !a.joined.Load() || !md.recorded() {
+			if err := md.refusal(); err != nil {
+				return err
+			}
+			continue
+		}
+		if md.Rebuilding && a.log.server.Load() != nil && a.log.problem() == "" {
+			_ = a.meta.update(func(md *metadata) { md.Rebuilding = false }) // on failure, it is repeated after a restart
+		}
+		if !unhealthy() {
+			continue
+		}
+		reports := a.survey(ctx, md.Log)
+		_, list, _ := a.view(reports)
+		if !slices.Equal(list, md.Log) {
+			_ = a.merge(list) // on failure, the list still takes effect in memory
+		}
+		held := findMember(list, md.Node)
+		for _, r := range reports {
+			if r.Joined && r.Self.ID == md.ID && r.Self.Address == held.Address {
+				return a.duplicateError(r.Self)
+			}
+		}
+		if err := a.meta.get().refusal(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Replace lets a waiting node take over a log member's name although acknowledged writes may be lost. It may be called
+// on any node. Unless confirm equals name, it changes nothing and returns an error that describes the possible loss.
+func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
+	a, list := r.admission, r.meta.get().Log
+	if findMember(list, name).Node == "" {
+		return fmt.Errorf("%w: no log member is named %.100q", core.ErrInvalidArgument, name)
+	}
+	reports := append(a.survey(ctx, list), a.report())
+	var waiting []logMember
+	var kept []string
+	for _, report := range reports {
+		if report.Self.Node == name && !report.recordedIn(report.Log) {
+			waiting = append(waiting, report.Self)
+		} else if report.HasLog && !report.Rebuilding {
+			kept = append(kept, report.Self.Node)
+		}
+	}
+	if len(waiting) != 1 {
+		return fmt.Errorf("%w: %d nodes are waiting to replace %s, want 1; start one with that name and an empty data directory", ErrState, len(waiting), name)
+	}
+	if slices.Sort(kept); confirm != name {
+		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. A write is acknowledged once two of the "+
+			"three log members have it, so any write that had not reached a running node with its log (%s) is lost, and "+
+			"deleted messages can return. If the previous directory still exists, start %[2]s with it instead. Otherwise, "+
+			"make sure that the previous machine never starts again, and confirm with %[2]q",
+			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"))
+	}
+	if _, err := a.call(ctx, waiting[0].Address, admissionRequest{To: waiting[0].ID, Confirm: true}); err != nil {
+		return fmt.Errorf("%w: %s did not receive the confirmation; try again: %w", ErrState, name, err)
+	}
+	r.logger.Warn("replacement of a log member confirmed", "member", name)
+	return nil
+}
