@@ -140,7 +140,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 // TestAWSSDKSurvivesFailover kills the primary while aws-sdk-go-v2 clients run with their default retries.
 //   - A client of the standby must see no errors.
 //   - A client of the primary sees errors and switches to the other node.
-//   - FIFO messages must arrive exactly once, in order.
+//   - FIFO messages must be stored once and arrive in order, and must not return after an acknowledged delete.
 func TestAWSSDKSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -170,7 +170,7 @@ func TestAWSSDKSurvivesFailover(t *testing.T) {
 			}
 		})
 	}
-	var taken consumedGroups
+	taken := consumedGroups{bodies: map[string][]string{}, gone: map[string]bool{}}
 	for c := range 2 {
 		load.Go(func() {
 			for taken.count() < groups*messages && ctx.Err() == nil {
@@ -188,7 +188,9 @@ func TestAWSSDKSurvivesFailover(t *testing.T) {
 	primary.kill()
 	tc.logEvent("killed the primary, " + primary.name)
 	load.Wait()
-	taken.check(t, groups, messages)
+	if taken.check(t, groups, messages); taken.count() != groups*messages {
+		t.Errorf("deleted %d messages, want %d", taken.count(), groups*messages)
+	}
 	if first.failed > 0 {
 		t.Errorf("%d calls through the standby failed despite retries", first.failed)
 	}
@@ -261,30 +263,54 @@ func (s *retryingSDK) receiveAndDelete(taken *consumedGroups) {
 		}
 		return err
 	})
+	// Record the messages before deleting any. A delete can take effect long before this client learns of it, and the
+	// other client then gets the group's next message.
 	for _, m := range got {
+		taken.received(s.t, m)
+	}
+	for _, m := range got {
+		expired := false
 		s.call("delete", func(c *sqs.Client) error {
 			_, err := c.DeleteMessage(s.ctx, &sqs.DeleteMessageInput{QueueUrl: s.queue, ReceiptHandle: m.ReceiptHandle})
+			if expired = err != nil && strings.Contains(err.Error(), "has expired"); expired {
+				return nil
+			}
 			return err
 		})
-		taken.add(m.Attributes[string(types.MessageSystemAttributeNameMessageGroupId)], *m.Body)
+		if expired {
+			return // the retries outlasted the visibility timeout, so the rest of the batch is delivered again
+		}
+		taken.deleted(m)
 	}
 }
 
-// consumedGroups records the bodies that were received and deleted, by message group.
+// consumedGroups records which messages were received and deleted.
 type consumedGroups struct {
 	mu     sync.Mutex
-	bodies map[string][]string
-	total  int
+	bodies map[string][]string // by message group, in the order of first delivery
+	gone   map[string]bool     // by message ID; true once a delete has been acknowledged
+	total  int                 // number of deleted messages
 }
 
-func (o *consumedGroups) add(group, body string) {
+// received records a delivery. A message may be delivered again until its deletion has been acknowledged.
+func (o *consumedGroups) received(t *testing.T, m types.Message) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.bodies == nil {
-		o.bodies = make(map[string][]string)
+	group := m.Attributes[string(types.MessageSystemAttributeNameMessageGroupId)]
+	if gone, seen := o.gone[*m.MessageId]; gone {
+		t.Errorf("group %s: message %s was delivered after it had been deleted", group, *m.Body)
+	} else if !seen {
+		o.gone[*m.MessageId], o.bodies[group] = false, append(o.bodies[group], *m.Body)
 	}
-	o.bodies[group] = append(o.bodies[group], body)
-	o.total++
+}
+
+func (o *consumedGroups) deleted(m types.Message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.gone[*m.MessageId] {
+		o.gone[*m.MessageId] = true
+		o.total++
+	}
 }
 
 func (o *consumedGroups) count() int {

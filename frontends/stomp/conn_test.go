@@ -95,8 +95,11 @@ func TestGoStomp(t *testing.T) {
 			if err := tx.Commit(); err != nil {
 				t.Fatal(err)
 			}
-			if err := sub.Unsubscribe(); err != nil {
-				t.Error(err)
+			// Unsubscribe can miss the signal that the RECEIPT has arrived, because go-stomp sends that signal without
+			// holding its mutex. Wait for the channel instead, which closes on the RECEIPT.
+			go func() { _ = sub.Unsubscribe() }()
+			for m := range sub.C {
+				t.Errorf("got %q and error %v after the last message", m.Body, m.Err)
 			}
 			if err := conn.Disconnect(); err != nil {
 				t.Error(err)
