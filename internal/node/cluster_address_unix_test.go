@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/internal/status"
 )
 
-// All nodes restart at new addresses. Each node learns the others' addresses through gossip while its embedded NATS
-// server is still starting. The server must still get the new addresses.
+// All nodes restart at new addresses. Two nodes learn the third one's address while their embedded NATS servers are
+// still starting. The servers must still get the new address.
 //
 // To pause a server during startup, the test replaces the server's index file with a named pipe. The server then blocks
 // when it reads the file.
@@ -28,7 +28,8 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	}
 	addr := clustertest.FreeAddresses(t, 6)
 	c.gossip, c.log = addr[:3], addr[3:]
-	disks := make([]*os.File, len(c.nodes))
+	var pipes []string
+	var disks []*os.File
 	for i := range c.nodes {
 		found, err := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "log", "jetstream", "*", "streams", "*", "msgs", "index.db"))
 		if err != nil || len(found) != 1 {
@@ -38,8 +39,13 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.start(i)
-		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // blocks until the server opens the pipe
-			t.Fatal(err)
+		if pipes = append(pipes, found[0]); i == 0 {
+			continue // a node starts its server only once another node has responded
+		}
+		for _, pipe := range pipes[len(disks):] {
+			disk, err := os.OpenFile(pipe, os.O_WRONLY, 0) // blocks until the server opens the pipe
+			noError(t, err)
+			disks = append(disks, disk)
 		}
 	}
 	c.await("the nodes to discover each other", func(st status.Cluster) bool {

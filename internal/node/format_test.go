@@ -94,7 +94,7 @@ func TestClusterFilesOfAnotherFormatAreRefusedAndLeftUntouched(t *testing.T) {
 	}{
 		"log member":           {files: fstest.MapFS{"cluster.json": member, "cluster.json.copy": member, "log/progress": progress}},
 		"only the copy intact": {files: fstest.MapFS{"cluster.json": {Data: []byte("damaged")}, "cluster.json.copy": member}},
-		"newer metadata":       {files: fstest.MapFS{"cluster.json": metadata(`"version": 4, "log": "of another type"`)}},
+		"newer metadata":       {files: fstest.MapFS{"cluster.json": metadata(`"version": 99, "log": "of another type"`)}},
 		"added broker":         {fstest.MapFS{"cluster.json": added}, func(c *configs.Cluster) { c.Shard = 1 }},
 		"witness":              {fstest.MapFS{"cluster.json": member, "log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
 		"metadata lost":        {fstest.MapFS{"log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
