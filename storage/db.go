@@ -243,8 +243,11 @@ func (d *DB) prepareFiles() error {
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir)
 	}
-	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
-		return err
+	if d.opts.Reserve != nil {
+		d.opts.Reserve.ReleaseForStart()
+	}
+	if in.manifest != "" {
+		return nil
 	}
 	// This is a new store. Write Pebble's format version file now, so that even the first WAL uses the current format.
 	//

@@ -178,6 +178,10 @@ type Options struct {
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
+	// Reserve, if set, holds space on the store's disk. Without one, a store on a disk that is completely full can
+	// neither be opened nor free the space of deleted data.
+	Reserve *Reserve
+
 	// MaxBytes, if not 0, is the size limit for the store's table files. The store keeps accepting writes beyond the
 	// limit, so the caller must enforce it.
 	//

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -70,6 +71,35 @@ func (s *smallDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 	defer s.mu.Unlock()
 	f, err := s.FS.Create(name, category)
 	return s.enter(name, f, 0), err
+}
+
+func (s *smallDisk) OpenReadWrite(name string, category vfs.DiskWriteCategory, _ ...vfs.OpenOption) (vfs.File, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f, err := s.FS.OpenReadWrite(name, category)
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	return s.enter(name, f, info.Size()), err
+}
+
+// fill gives all free space to another process.
+func (s *smallDisk) fill() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.used = s.total.Load()
+}
+
+func (s *smallDisk) free() uint64 {
+	usage, _ := s.GetDiskUsage("")
+	return usage.AvailBytes
+}
+
+func withReserve(fs vfs.FS) Options {
+	o := Options{FS: fs, Dir: "data", Logger: quiet()}
+	o.Reserve = NewReserve(o)
+	return o
 }
 
 func (s *smallDisk) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
@@ -138,7 +168,7 @@ func TestFullDiskOpensAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const total = 64 << 20
 		killed, acknowledged := fillAndKill(t, newSmallDisk(t, vfs.NewMem(), total))
-		d, _ := mustOpen(t, Options{FS: newSmallDisk(t, killed, total)})
+		d, _ := mustOpen(t, withReserve(newSmallDisk(t, killed, total)))
 		got := seqs(t, d, 1)
 		if len(got) < acknowledged || got[0] != 1 {
 			t.Errorf("got %d messages starting at %d, but %d were acknowledged", len(got), got[0], acknowledged)
@@ -165,9 +195,9 @@ func TestFullDiskOpensAgain(t *testing.T) {
 // process would leave, and the number of acknowledged messages.
 func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 	t.Helper()
-	d, _ := mustOpen(t, Options{FS: disk})
+	d, _ := mustOpen(t, withReserve(disk))
 	time.Sleep(time.Second)
-	if _, err := disk.Stat(d.opts.reservePath()); err != nil {
+	if _, err := disk.Stat("data/" + startReserveName); err != nil {
 		t.Fatalf("no space is reserved on a small disk: %v", err)
 	}
 	var a commitResults
@@ -204,4 +234,105 @@ func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 		t.Fatal(err)
 	}
 	return killed, acknowledged
+}
+
+// sendIncompressible commits n messages of 64 KiB to queue 1.
+func sendIncompressible(t *testing.T, d *DB, n change.Seq) {
+	t.Helper()
+	random := rand.NewChaCha8([32]byte{})
+	for s := range n {
+		body := make([]byte, 64<<10)
+		_, _ = random.Read(body)
+		mustCommit(t, d, put(ref(1, s+1), body))
+	}
+}
+
+// Another process fills an almost empty disk at once, and also takes the space that the running store releases.
+func TestSuddenlyFullDiskOpensAfterCrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const total = 256 << 20
+		o := Options{FS: newSmallDisk(t, vfs.NewMem(), total), Dir: "data", Logger: quiet(), MinFreeBytes: 1 << 20}
+		o.Reserve = NewReserve(o)
+		disk := o.FS.(*smallDisk)
+		d, _ := mustOpen(t, o)
+		sendIncompressible(t, d, 40)
+		time.Sleep(time.Minute)
+		disk.fill()
+		if !o.Reserve.HasRoom(false) {
+			t.Error("no space was released on a full disk")
+		}
+		disk.fill()
+		killed := vfs.NewMem()
+		_, err := vfs.Clone(disk.FS, killed, "data", "data")
+		noError(t, err)
+		disk.total.Store(2 * total)
+		noError(t, d.Close())
+
+		disk = newSmallDisk(t, killed, total)
+		disk.fill()
+		d, _ = mustOpen(t, withReserve(disk))
+		if got := len(seqs(t, d, 1)); got != 40 {
+			t.Errorf("got %d messages, want 40", got)
+		}
+		noError(t, d.Close())
+	})
+}
+
+func TestSuddenlyFullDiskFreesDeletedMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const messages, total = 300, 128 << 20
+		disk := newSmallDisk(t, vfs.NewMem(), total)
+		o := withReserve(disk)
+		d, _ := mustOpen(t, o)
+		sendIncompressible(t, d, messages)
+		time.Sleep(time.Minute)
+		disk.fill()
+		for s := range change.Seq(messages) {
+			mustCommit(t, d, drop(ref(1, s+1)))
+		}
+		time.Sleep(time.Minute)
+		if _, released, _ := o.Reserve.sizes(total); disk.free() < released+messages*(64<<10)/2 {
+			t.Errorf("%d bytes are free after all messages were deleted, want their space back", disk.free())
+		}
+		noError(t, d.Close())
+	})
+}
+
+func TestReserveFollowsFreeSpace(t *testing.T) {
+	const total = 48 << 20
+	disk := newSmallDisk(t, vfs.NewMem(), total)
+	noError(t, disk.MkdirAll("data", 0o700))
+	r := withReserve(disk).Reserve
+	start, run, floor := r.sizes(total)
+	for i, step := range []struct {
+		free           uint64
+		resuming, room bool
+		wantFree       uint64
+	}{
+		{total, false, true, total - start - run},
+		{0, false, true, run},
+		{floor, false, true, floor},
+		{floor - 1, false, false, floor - 1},
+		{floor, true, false, floor},
+		{2 * floor, true, true, 2 * floor},
+		{total / 2, false, true, total/2 - run},
+	} {
+		disk.used = int64(total - step.free)
+		if room := r.HasRoom(step.resuming); room != step.room || disk.free() != step.wantFree {
+			t.Errorf("step %d: HasRoom = %v with %d bytes left free, want %v and %d", i, room, disk.free(), step.room, step.wantFree)
+		}
+	}
+}
+
+// An exhausted quota or a shortage of inodes does not show in the free space.
+func TestReserveHasNoRoomWhileAllocationsFail(t *testing.T) {
+	fs, quota := vfs.NewMem(), fullDisk(syscall.EDQUOT, "", errorfs.OpFileWriteAt)
+	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 16 << 20, TotalBytes: 16 << 20})
+	noError(t, fs.MkdirAll("data", 0o700))
+	r := withReserve(faulty(fs, quota)).Reserve
+	for _, exceeded := range []bool{true, false} {
+		if quota.set(exceeded); r.HasRoom(true) == exceeded {
+			t.Errorf("quota exceeded: %v, but HasRoom = %[1]v", exceeded)
+		}
+	}
 }

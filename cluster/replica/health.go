@@ -33,7 +33,9 @@ func (r *Replica) monitor(ctx context.Context) error {
 			return err
 		}
 		next := time.Now().Add(monitorInterval)
-		if st := r.Status(ctx); len(st.Problems) == 0 && st.Log.Leader != "" {
+		st := r.Status(ctx)
+		r.opts.Storage.SetQuorumFull(quorumFull(st.Nodes))
+		if len(st.Problems) == 0 && st.Log.Leader != "" {
 			next = next.Add(monitorInterval)
 		}
 		if r.meta.get().removed() {
@@ -55,6 +57,20 @@ func (r *Replica) monitor(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// quorumFull reports whether every majority of the reachable log members includes a nearly full disk. More sends would
+// then stop the log, and consumers could no longer free any space.
+func quorumFull(nodes []status.Node) bool {
+	reachable, full := 0, 0
+	for _, n := range nodes {
+		if n.LogMember && n.Reachable {
+			if reachable++; n.DiskFull {
+				full++
+			}
+		}
+	}
+	return full > 0 && reachable-full <= logMemberCount/2
 }
 
 // Ready is the readiness check. It does not block. On success, it describes the node's role and the cluster's
@@ -142,6 +158,9 @@ func assess(st *status.Cluster, database bool) {
 	brokers, cutOff := 0, map[string]bool{}
 	for _, n := range st.Nodes {
 		cutOff[n.Node] = n.LogMember && (!n.Reachable || n.Relay == relayFailing)
+		if n.DiskFull {
+			st.Problems = append(st.Problems, "the disk of "+n.Node+" is full or nearly full")
+		}
 		switch role := peers.Role(n.Role); {
 		case n.Discovered && len(st.Nodes) < logMemberCount:
 			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")

@@ -43,3 +43,21 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		}
 	}
 }
+
+func TestQuorumFull(t *testing.T) {
+	roomy, down := status.Node{LogMember: true, Reachable: true}, status.Node{LogMember: true}
+	full, addedFull := status.Node{LogMember: true, Reachable: true, DiskFull: true}, status.Node{Reachable: true, DiskFull: true}
+	for i, c := range []struct {
+		nodes []status.Node
+		want  bool
+	}{
+		{[]status.Node{roomy, roomy, full, addedFull}, false},
+		{[]status.Node{roomy, down, down, addedFull}, false},
+		{[]status.Node{roomy, full, full}, true},
+		{[]status.Node{roomy, full, down}, true},
+	} {
+		if got := quorumFull(c.nodes); got != c.want {
+			t.Errorf("case %d: quorumFull = %v, want %v", i, got, c.want)
+		}
+	}
+}

@@ -100,6 +100,11 @@ type Storage interface {
 	Verify(ctx context.Context, dir string) error
 	// DiskFull reports whether the disk is nearly full.
 	DiskFull() bool
+	// HasRoom reports whether the disk has enough space left to write to it at all. Set resuming to ask for more
+	// proof after writing has stopped for lack of space.
+	HasRoom(resuming bool) bool
+	// SetQuorumFull makes publishes fail while the log's quorum depends on a disk that is nearly full.
+	SetQuorumFull(bool)
 	// SetLogFull makes publishes fail with the given error while the log is full. A nil error allows them again.
 	SetLogFull(error)
 }

@@ -145,7 +145,10 @@ func (r *Replica) Run(ctx context.Context) error {
 	})
 	// Open the store before joining the cluster. Joining waits for a quorum, and an open store lets operators take
 	// backups during that wait.
-	err := r.openStore()
+	err := r.awaitRoom(ctx)
+	if err == nil {
+		err = r.openStore()
+	}
 	if err == nil {
 		err = r.join(ctx)
 	}

@@ -54,7 +54,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		byName[s.Node] = status.Node{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
-			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, Digests: s.Digests, Secrets: s.Secrets,
+			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, DiskFull: s.DiskFull, Digests: s.Digests, Secrets: s.Secrets,
 		}
 		if i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
@@ -143,7 +143,7 @@ func (r *Replica) localStatus() peers.Status {
 	self := r.members.gossip.Self().Node
 	s := peers.Status{
 		Node: r.opts.Node, Role: r.role(), Version: r.opts.Version,
-		Relay: self.Relay, Clients: self.Clients, Roster: r.meta.get().Brokers,
+		Relay: self.Relay, Clients: self.Clients, Roster: r.meta.get().Brokers, DiskFull: r.opts.Storage.DiskFull(),
 	}
 	if store := r.store(); store != nil {
 		// Read the durable position before the applied one. In the other order, a concurrent sync could make Durable

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Advice for the operator, added to the error when a broker stops following the log.
@@ -30,6 +31,21 @@ func (r *Replica) storeDamage() error {
 		return *err
 	}
 	return nil
+}
+
+// awaitRoom waits until a broker's disk has room for opening the store. Unlike a broker that exits, one that waits can
+// tell the operator and its peers why it does not work.
+func (r *Replica) awaitRoom(ctx context.Context) error {
+	if r.opts.Witness || r.opts.Storage.HasRoom(false) {
+		return nil
+	}
+	const problem = "this node's disk is full; it starts when you free some space"
+	r.logger.Error(problem)
+	r.activity.Store(problem)
+	defer r.activity.Store("")
+	for wait.For(ctx.Done(), retryInterval) && !r.opts.Storage.HasRoom(true) {
+	}
+	return ctx.Err()
 }
 
 // openStore opens a broker's store, unless the store is already open or known to be damaged.

@@ -41,6 +41,7 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("%s: %w: %w", dir, storage.ErrLocked, err)
 	}
 	n.dirLock = lock
+	n.store.options.Reserve.ReleaseForStart()
 	if err := checkShardFile(dir, c.Shard); err != nil {
 		return err
 	}

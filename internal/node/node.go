@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/storage"
 )
 
 // Node is a running node. It is safe for concurrent use.
@@ -95,6 +96,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.memory = newMemory(n.config.Node, n.log)
 	n.memory.fitStore(&n.store.options)
+	if !n.config.Node.Memory {
+		n.store.options.Reserve = storage.NewReserve(n.store.options)
+	}
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
 	if err := n.open(); err != nil {

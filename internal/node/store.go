@@ -33,6 +33,7 @@ type store struct {
 	engine     *core.Engine // nil while the node is not serving clients
 	diskFull   error        // core.ErrDiskFull or nil
 	logFull    error
+	quorumFull error
 	memoryFull error
 	storeFull  error
 }
@@ -151,8 +152,24 @@ func (s *store) update(edit func()) {
 	defer s.mu.Unlock()
 	edit()
 	if s.engine != nil {
-		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull))
+		s.engine.BlockProducers(s.shortageLocked())
 	}
+}
+
+func (s *store) shortageLocked() error {
+	return cmp.Or(s.diskFull, s.quorumFull, s.logFull, s.memoryFull, s.storeFull)
+}
+
+// errorIf returns err if the condition holds, and nil otherwise.
+func errorIf(condition bool, err error) error {
+	if condition {
+		return err
+	}
+	return nil
+}
+
+func (s *store) SetQuorumFull(full bool) {
+	s.update(func() { s.quorumFull = errorIf(full, core.ErrDiskFull) })
 }
 
 func (s *store) setEngine(engine *core.Engine) { s.update(func() { s.engine = engine }) }
@@ -162,11 +179,7 @@ func (s *store) SetLogFull(err error) { s.update(func() { s.logFull = err }) }
 func (s *store) setMemoryFull(err error) { s.update(func() { s.memoryFull = err }) }
 
 func (s *store) setDiskFull(full bool, _ uint64) {
-	var err error
-	if full {
-		err = core.ErrDiskFull
-	}
-	s.update(func() { s.diskFull = err })
+	s.update(func() { s.diskFull = errorIf(full, core.ErrDiskFull) })
 }
 
 // setStoreFull records whether the store has reached storage.max_size.
@@ -174,25 +187,23 @@ func (s *store) setDiskFull(full bool, _ uint64) {
 // A full store is deliberately not reported by DiskFull, because such a report can trigger a handover. A handover would
 // not help: all brokers of a cluster hold the same data, so their stores are equally large.
 func (s *store) setStoreFull(full bool) {
-	var err error
-	if full {
-		err = core.ErrStoreFull
-	}
-	s.update(func() { s.storeFull = err })
+	s.update(func() { s.storeFull = errorIf(full, core.ErrStoreFull) })
 }
 
 func (s *store) DiskFull() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.diskFull != nil
+	return s.diskFull != nil || s.options.Reserve.NearlyFull() // a witness has no store to report it
 }
+
+func (s *store) HasRoom(resuming bool) bool { return s.options.Reserve.HasRoom(resuming) }
 
 // checkSpace is a readiness check that reports whether producers are blocked for lack of space. It never returns an
 // error: a full node must stay ready, so that consumers can connect and free space.
 func (s *store) checkSpace() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull); err != nil {
+	if err := s.shortageLocked(); err != nil {
 		return fmt.Sprintf("producers are refused: %v", err), nil
 	}
 	return "enough free space", nil

@@ -67,7 +67,8 @@ type Node struct {
 
 	// The remaining fields are inputs to Cluster.Problems, and are not part of the admin API.
 
-	Faulty bool `json:"-"` // the node cannot work as a broker or witness; Warning gives the reason
+	Faulty   bool `json:"-"` // the node cannot work as a broker or witness; Warning gives the reason
+	DiskFull bool `json:"-"` // the node's disk is full or nearly full
 	// Discovered is set if gossip has found the node but the cluster has not formed yet. Until it has, the node's
 	// status cannot be queried.
 	Discovered bool `json:"-"`

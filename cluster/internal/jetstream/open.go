@@ -331,7 +331,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 	for _, name := range peers {
 		s, ok := servers[name]
 		switch {
-		case !ok:
+		case !ok, s.Data.Config.StoreDir == "": // a server whose JetStream is stopped, as on a full disk, sends no settings
 			if synced == Synced {
 				synced = Unverified
 			}
@@ -359,7 +359,8 @@ type serverInfo struct {
 	} `json:"server"`
 	Data struct {
 		Config struct {
-			SyncAlways bool `json:"sync_always"`
+			SyncAlways bool   `json:"sync_always"`
+			StoreDir   string `json:"store_dir"`
 		} `json:"config"`
 	} `json:"data"`
 }

@@ -14,4 +14,9 @@
 //
 // [Start] checks the files before NATS reads them, and moves a damaged log aside. A replica that may have lost entries
 // is fenced: it stays out of elections until it has caught up. See ADR 14.
+//
+// # Full disks
+//
+// The log is suspended before the disk is full, and resumed when there is room. If a write fails nevertheless, NATS is
+// stopped before it can delete anything. See ADR 24.
 package natsserver

@@ -46,6 +46,9 @@ type Options struct {
 	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
 	// with a damaged log fails to start.
 	Quarantine func() (path string, err error)
+	// HasRoom, if set, reports whether the disk has room for the log. The log is suspended while it has none. The
+	// argument is true if the log is not running, or if a write may have failed.
+	HasRoom func(resuming bool) bool
 	// NoLog starts the server without JetStream. Such a server only carries messages between nodes and does not use
 	// Dir.
 	NoLog bool
@@ -69,6 +72,9 @@ type Server struct {
 	problem atomic.Value
 	stop    context.CancelFunc
 	running sync.WaitGroup
+
+	ranOut    atomic.Bool // the log has run out of disk space since it was last started
+	suspended bool        // the server runs without its log, because the disk is full; only the supervisor sets it
 
 	mu      sync.Mutex // serializes starts and reloads
 	options *server.Options
@@ -100,9 +106,7 @@ func Start(o Options) (*Server, error) {
 	}
 	v := &supervisor{s: s}
 	if err := v.start(""); err != nil {
-		if s.nats() != nil {
-			v.stop()
-		}
+		v.stop()
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
@@ -150,7 +154,7 @@ func (s *Server) start(fenced bool) error {
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
 		ServerName: o.Name, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
-		JetStream: !o.NoLog, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
+		JetStream: !o.NoLog && !s.suspended, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
 			TLSTimeout: handshakeTimeout.Seconds(), PingInterval: routePingInterval,
@@ -176,7 +180,7 @@ func (s *Server) start(fenced bool) error {
 	if err != nil {
 		return fmt.Errorf("create log server: %w", err)
 	}
-	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger)}, false, false, false)
+	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger), s.guardSpace}, false, false, false)
 	ns.Start()
 	s.server.Store(ns)
 	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
@@ -238,11 +242,17 @@ func (s *Server) Close() {
 }
 
 // serverLog adapts the NATS logger interface to slog.
-type serverLog struct{ log *slog.Logger }
+type serverLog struct {
+	log   *slog.Logger
+	guard func(format string, v []any) // receives each warning and error after it is logged
+}
 
 func (s serverLog) write(level slog.Level, format string, v []any) {
 	if s.log.Enabled(context.Background(), level) {
 		s.log.Log(context.Background(), level, "log server: "+fmt.Sprintf(format, v...))
+	}
+	if level >= slog.LevelWarn {
+		s.guard(format, v)
 	}
 }
 

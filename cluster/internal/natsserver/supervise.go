@@ -36,6 +36,7 @@ const (
 //   - It keeps the progress file up to date.
 //   - It lets a fenced server vote again once that is safe.
 //   - It restarts a server that stops replicating.
+//   - It suspends the log while the disk is full.
 //
 // Only one goroutine uses the supervisor.
 type supervisor struct {
@@ -51,6 +52,8 @@ type supervisor struct {
 	liftedAt     time.Time           // when this server was last allowed back into elections
 	liftedRoutes []*server.RouteInfo // the peer connections that existed at liftedAt
 
+	suspendedAt time.Time // when the log was last suspended
+
 	checkedAt time.Time // time of the last health check
 	// activity is the sum of the replica's stored bytes and applied Raft indexes at a recent health check. If the sum
 	// changes, the replica is making progress.
@@ -59,9 +62,9 @@ type supervisor struct {
 	restarts int // restarts since the replica was last healthy
 }
 
-// start starts the server. To force a rebuild of the log even if its files look intact, pass a description of known
-// damage.
-func (v *supervisor) start(damage string) (err error) {
+// startLog starts the server with its log. To force a rebuild of the log even if its files look intact, pass a
+// description of known damage.
+func (v *supervisor) startLog(damage string) (err error) {
 	if err := v.prepare(damage); err != nil {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
 	}
@@ -83,8 +86,10 @@ func (v *supervisor) start(damage string) (err error) {
 
 func (v *supervisor) stop() {
 	v.system.Close()
-	v.s.nats().Shutdown()
-	v.s.nats().WaitForShutdown()
+	if ns := v.s.nats(); ns != nil {
+		ns.Shutdown()
+		ns.WaitForShutdown()
+	}
 }
 
 // prepare checks the log before NATS starts, and moves a damaged log aside.
@@ -165,6 +170,9 @@ func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
 	for wait.Sleep(ctx, superviseInterval) == nil {
+		if !v.followSpace(ctx) {
+			continue
+		}
 		// Call trackPeers before reading the Raft positions. When trackPeers finds a single peer, the progress file
 		// states that only this peer can have entries newer than the saved positions (see progress.OnlyPeer). In the
 		// opposite order, that could be false: a second peer could receive newer entries and then disconnect between
@@ -185,6 +193,10 @@ func (v *supervisor) run(ctx context.Context) {
 		if damage != "" || v.stuck(groups) {
 			v.restart(ctx, damage)
 		}
+	}
+	if v.s.suspended {
+		v.stop()
+		return
 	}
 	// Save the Raft positions one last time. Both results of record can be ignored: any damage that it reports is found
 	// again at the next start, and a failed write of the progress file is repeated below.
@@ -246,6 +258,9 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 // discard committed entries. If a committed entry is missing, record saves nothing and returns a description of the
 // damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
+	if v.s.ranOut.Load() {
+		return "", nil // after a failed write, the positions in memory can be ahead of the files
+	}
 	next := v.progress
 	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
 		next.OnlyPeer = ""
@@ -396,13 +411,18 @@ func (v *supervisor) peersHaveLog(n int) bool {
 //
 // The second restart in a row also rebuilds the local log, if two conditions hold:
 //   - Both peers have a copy of the log.
-//   - JetStream is still enabled. NATS disables JetStream on a full disk, where a rebuild would not help.
+//   - JetStream is still enabled. NATS disables JetStream if it may not write, and a rebuild would not help then.
 func (v *supervisor) restart(ctx context.Context, damage string) {
 	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")
 	}
 	v.s.problem.Store("this node's log server has stopped replicating and is being restarted")
 	v.s.o.Logger.Error("log server has stopped replicating; restarting it", "reason", cmp.Or(damage, v.s.nats().Healthz(nil).Error))
+	v.relaunch(ctx, damage)
+}
+
+// relaunch stops the server and starts it again. It retries until that succeeds or ctx is canceled.
+func (v *supervisor) relaunch(ctx context.Context, damage string) {
 	for ; ctx.Err() == nil; damage = "" {
 		v.stop()
 		err := v.start(damage)

@@ -47,6 +47,7 @@ type Status struct {
 	// LogFaulty is set if the node's log replica cannot vote in elections. This can be true even if the replica has
 	// every record.
 	LogFaulty  bool   `json:"log_faulty,omitempty"`
+	DiskFull   bool   `json:"disk_full,omitempty"`   // the node's disk is nearly full
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 

@@ -1,0 +1,90 @@
+package natsserver
+
+import (
+	"context"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+const (
+	// resumeDelay is the shortest time for which the log stays suspended. It limits how often the log restarts on a
+	// disk that has room only briefly.
+	resumeDelay = 2 * time.Second
+	fullProblem = "this node's disk is full, so its log replica is stopped; it resumes when you free some space"
+)
+
+// isNoSpace reports whether v is an error that means a full disk or an exceeded quota. It compares text, because NATS
+// does not wrap errors.
+func isNoSpace(v any) bool {
+	err, ok := v.(error)
+	return ok && slices.ContainsFunc([]string{syscall.ENOSPC.Error(), syscall.EDQUOT.Error(), "not enough space on the disk"},
+		func(text string) bool { return strings.Contains(err.Error(), text) })
+}
+
+// outOfSpace reports whether the log must not run, because it has run out of space or the disk has no room. See
+// Options.HasRoom for the argument.
+func (s *Server) outOfSpace(resuming bool) bool {
+	return s.ranOut.Load() || s.o.HasRoom != nil && !s.o.HasRoom(resuming)
+}
+
+// guardSpace keeps NATS from deleting its Raft log after a write has failed for lack of space. NATS calls it through
+// the logger, on the goroutine that met the error and before that goroutine acts on it.
+//
+// Each of the messages below is followed by a harmful step, so guardSpace ends the goroutine. None is logged with a
+// lock held, and the goroutines clean up in deferred calls. The supervisor then shuts the server down.
+func (s *Server) guardSpace(format string, args []any) {
+	if slices.ContainsFunc(args, isNoSpace) {
+		s.ranOut.Store(true)
+	}
+	for _, prefix := range []string{
+		"Error applying stream entries", // NATS would apply the next entry, find a gap, and delete the Raft log
+		"Stream create failed",          // NATS would delete the Raft log, even that of an existing stream
+		"JetStream out of",              // NATS would start a second shutdown, which the supervisor cannot wait for
+	} {
+		if strings.HasPrefix(format, prefix) && s.outOfSpace(true) {
+			s.ranOut.Store(true)
+			runtime.Goexit()
+		}
+	}
+}
+
+// start starts the server; see startLog. If the disk is full, it suspends the log instead: the server then runs without
+// JetStream and writes nothing. It still carries messages, so that the node can report its state and use the other
+// two replicas.
+func (v *supervisor) start(damage string) error {
+	wasSuspended := v.s.suspended
+	if !v.s.outOfSpace(wasSuspended) {
+		v.s.suspended = false
+		err := v.startLog(damage)
+		if err == nil || !isNoSpace(err) && !v.s.outOfSpace(true) {
+			v.s.suspended = wasSuspended && err != nil
+			return err
+		}
+		v.stop()
+	}
+	v.s.o.Logger.Error("disk is full; the log replica is stopped until there is room", "dir", v.s.o.Dir)
+	v.s.problem.Store(fullProblem)
+	v.s.suspended, v.suspendedAt, v.restarts = true, time.Now(), 0
+	return v.s.start(false)
+}
+
+// followSpace suspends the log when the disk is full, and resumes it when there is room. It reports whether the log is
+// running and was left alone.
+func (v *supervisor) followSpace(ctx context.Context) (running bool) {
+	switch {
+	case !v.s.suspended && !v.s.outOfSpace(false):
+		return true
+	case !v.s.suspended:
+		v.s.ranOut.Store(true) // suspend the log even if its shutdown frees some space
+		v.relaunch(ctx, "")
+	case time.Since(v.suspendedAt) >= resumeDelay:
+		if v.s.ranOut.Store(false); !v.s.outOfSpace(true) {
+			v.s.o.Logger.Info("disk has room again; starting the log replica")
+			v.relaunch(ctx, "")
+		}
+	}
+	return false
+}

@@ -1,0 +1,119 @@
+package natsserver
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
+)
+
+// mountDisk mounts a small file system at dir until the test ends. The returned function fills or frees it.
+func mountDisk(t *testing.T, dir string) (setFull func(bool)) {
+	noError(t, os.MkdirAll(dir, 0o700))
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m"); err != nil {
+		t.Skipf("mounting a small file system needs root: %v", err)
+	}
+	t.Cleanup(func() { noError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
+	return func(full bool) {
+		filler := filepath.Join(dir, ".filler")
+		if !full {
+			noError(t, os.Remove(filler))
+		} else if err := os.WriteFile(filler, make([]byte, 4<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatalf("filling the disk returned %v, want ENOSPC", err)
+		}
+	}
+}
+
+// appendLarge appends records of several pages each, so that every replica needs new space for them.
+func (c *damageCluster) appendLarge(n int) {
+	l := c.open(2)
+	defer l.Close()
+	for end := c.last + uint64(n); c.last < end; {
+		c.await("an append", func() bool {
+			got := make(chan error, 1)
+			l.Append(c.last, bytes.Repeat([]byte{'x'}, 3*pageSize), func(_ uint64, err error) { got <- err })
+			var wrong *cluster.WrongLastError
+			err := <-got
+			return err == nil || errors.As(err, &wrong) && wrong.Last == c.last+1
+		})
+		c.last++
+	}
+}
+
+// The disk fills without warning, so a write of NATS fails. Only one of the log's two directories is on the full disk,
+// which decides whether that write goes to the stream or to the Raft log. The server has no Quarantine function, so it
+// would never start again if it found damage.
+func TestFailedWriteLeavesLogIntact(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	for name, dir := range map[string]string{"stream": filepath.Dir(streamsDir), "Raft log": groupsDir} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var setFull func(bool)
+			c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
+				if i == 0 {
+					setFull = mountDisk(t, filepath.Join(o.Dir, dir))
+				}
+			})}
+			c.append(5)
+			setFull(true)
+			// The server has no HasRoom function, so it restarts on the full disk and replays several entries at once.
+			for round := range 2 {
+				if round > 0 {
+					c.await("the log to be restarted", func() bool { return c.running[0].Problem() != fullProblem })
+				}
+				c.await("the log to be suspended", func() bool {
+					if round == 0 {
+						c.appendLarge(3)
+					}
+					return c.running[0].Problem() == fullProblem
+				})
+			}
+			setFull(false)
+			c.append(1)
+		})
+	}
+}
+
+func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	var full atomic.Bool
+	c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
+		o.HasRoom = func(bool) bool { return i != 0 || !full.Load() }
+	})}
+	c.append(5)
+	files := func() (list string) {
+		noError(t, filepath.Walk(c.options[0].Dir, func(path string, info os.FileInfo, err error) error {
+			if err == nil {
+				list += fmt.Sprintln(path, info.Size(), info.ModTime())
+			}
+			return err
+		}))
+		return list
+	}
+	full.Store(true)
+	c.await("the log to be suspended", func() bool { return c.running[0].Problem() == fullProblem })
+	before := files()
+	for _, i := range []int{1, 0} { // a healthy server restarts, and so does the one with the full disk
+		c.stop(i)
+		c.start(i)
+		c.await("the servers to connect", func() bool { return len(c.running[i].systemRoutes()) == replicas-1 })
+		if got := c.open(i).Durability(); got != jetstream.Unverified {
+			t.Errorf("server %d: durability is %v, want %v", i, got, jetstream.Unverified)
+		}
+	}
+	c.appendLarge(1)
+	if after := files(); after != before || c.running[0].Problem() != fullProblem {
+		t.Errorf("the suspended log has problem %q, and its files changed from\n%s\nto\n%s", c.running[0].Problem(), before, after)
+	}
+	full.Store(false)
+	c.awaitCurrent()
+}

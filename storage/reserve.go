@@ -1,0 +1,148 @@
+package storage
+
+import (
+	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// The files of a Reserve, and their sizes.
+const (
+	// startReserveName holds space for Open, which must write the WAL's data to tables before it can delete the WAL.
+	// Nothing else releases it, so that a node can restart even after it has used up the other file's space.
+	startReserveName = "RESERVE"
+	// runReserveName holds space for a running node: for flushes, for the replication log, and for recording deletes.
+	runReserveName = "RESERVE.run"
+	probeName      = "RESERVE.probe" // exists only during HasRoom
+
+	reserveSlack      = 8 << 20 // extra space for one large batch, a manifest and a new WAL
+	startReserveShare = 6       // the start file uses at most 1/6 of the disk
+	runReserveShare   = 12
+	floorShare        = 8 // the floor, below which there is no room, is 1/8 of the run file's size
+	reserveRetryDelay = 10 * time.Second
+)
+
+// Reserve holds disk space in advance for a node's store and replication log, and releases it when the disk fills up.
+// Consumers can then still delete messages, which frees more space. A Reserve is safe for concurrent use. Its methods
+// may be called only while the directory is locked.
+type Reserve struct {
+	o          Options
+	nearlyFull atomic.Bool
+
+	mu      sync.Mutex
+	held    map[string]bool // by file name; a file without an entry may be left from an earlier process
+	retryAt time.Time       // no space is reserved before this time
+}
+
+// NewReserve returns a reserve that keeps its files in o.Dir and is sized for a store with the given options. It does
+// not touch the disk.
+func NewReserve(o Options) *Reserve { return &Reserve{o: o.withDefaults(), held: map[string]bool{}} }
+
+func (r *Reserve) sizes(total uint64) (start, run, floor uint64) {
+	p := r.o.Profile
+	p.fitDisk(total)
+	size := uint64(p.MaxMemTables)*uint64(p.MemTableBytes) + reserveSlack
+	run = min(size, total/runReserveShare)
+	return min(size, total/startReserveShare), run, run / floorShare
+}
+
+// ReleaseForStart releases the space that is reserved for a start, if the disk has too little free space for one.
+func (r *Reserve) ReleaseForStart() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	usage, err := r.o.FS.GetDiskUsage(r.o.Dir)
+	if start, _, _ := r.sizes(usage.TotalBytes); err == nil && usage.AvailBytes < start {
+		r.release(startReserveName)
+	}
+}
+
+// NearlyFull reports whether free space was below the watermark (see Options.MinFreeBytes) when it was last measured.
+func (r *Reserve) NearlyFull() bool { return r.nearlyFull.Load() }
+
+// HasRoom reports whether the replication log may write to the disk. It first reserves or releases space as needed.
+//
+// Set resuming if the log has stopped for lack of space. HasRoom then requires twice as much, and allocates some of it
+// as a test, because the free space does not reveal an exhausted quota or a shortage of inodes.
+func (r *Reserve) HasRoom(resuming bool) bool {
+	r.adjust(false)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	usage, err := r.o.FS.GetDiskUsage(r.o.Dir)
+	_, _, floor := r.sizes(usage.TotalBytes)
+	if err != nil || !resuming || usage.AvailBytes < 2*floor {
+		return err != nil || !resuming && usage.AvailBytes >= floor
+	}
+	if isNoSpace(errors.Join(r.allocate(probeName, floor), r.o.FS.Remove(r.path(probeName)))) {
+		r.release(runReserveName)
+		return false
+	}
+	return true
+}
+
+// adjust releases the run file if a write has run out of space or is about to. Otherwise, it creates any missing file
+// that fits without making the disk count as full. It reports whether a file is still missing.
+func (r *Reserve) adjust(ranOut bool) (missing bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	usage, err := r.o.FS.GetDiskUsage(r.o.Dir)
+	if err != nil {
+		return false
+	}
+	start, run, floor := r.sizes(usage.TotalBytes)
+	o := r.o
+	o.Profile.fitDisk(usage.TotalBytes)
+	mark := o.watermark(usage.TotalBytes)
+	r.nearlyFull.Store(usage.AvailBytes < mark)
+	if ranOut || usage.AvailBytes < 2*floor {
+		r.release(runReserveName)
+		return true
+	}
+	name, size := startReserveName, start
+	for range 2 {
+		if !r.held[name] {
+			if time.Now().Before(r.retryAt) || usage.AvailBytes < size+max(uint64(fullClearFactor*float64(mark)), 4*floor) {
+				return true
+			}
+			if err := r.allocate(name, size); err != nil {
+				r.retryAt = time.Now().Add(reserveRetryDelay)
+				r.o.Logger.Warn("failed to reserve disk space", "error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
+				return true
+			}
+			r.held[name], usage.AvailBytes = true, usage.AvailBytes-size
+		}
+		name, size = runReserveName, run
+	}
+	return false
+}
+
+func (r *Reserve) path(name string) string { return r.o.FS.PathJoin(r.o.Dir, name) }
+
+// release deletes a file of the reserve. A failure leaves the disk full, which the writers report.
+func (r *Reserve) release(name string) {
+	if r.held[name] = false; r.o.FS.Remove(r.path(name)) == nil {
+		r.o.Logger.Warn("disk is full; releasing reserved space", "file", r.path(name))
+	}
+}
+
+// allocate makes the named file occupy at least size bytes. On Linux, that usually takes no writes and leaves the
+// file's length at zero, so that copies of the directory stay small.
+func (r *Reserve) allocate(name string, size uint64) error {
+	f, err := r.o.FS.OpenReadWrite(r.path(name), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	if runtime.GOOS != "linux" || f.Fd() == vfs.InvalidFd || f.Preallocate(0, int64(size)) != nil {
+		var info vfs.FileInfo
+		if info, err = f.Stat(); err == nil {
+			zeros := make([]byte, logAheadBytes)
+			for at := info.Size(); at < int64(size) && err == nil; at += logAheadBytes {
+				_, err = f.WriteAt(zeros, at)
+			}
+		}
+	}
+	return errors.Join(err, f.Sync(), f.Close())
+}
