@@ -249,7 +249,11 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 	var next pebble.SeqNum
 	_, readErr := scanRecords(vfs.Default, path, number, func(r logRecord) {
 		header, _ := batchrepr.ReadHeader(r.data)
-		if r.afterGap && header.SeqNum != next {
+		if invalid := checkBatch(r.data); invalid != nil {
+			s.skipped(path, fmt.Errorf("the record at offset %d cannot be decoded: %w", r.offset, invalid))
+			return
+		}
+		if (r.afterGap || next != 0) && header.SeqNum != next {
 			s.skipped(path, fmt.Errorf("unreadable records before offset %d", r.offset))
 		}
 		if next = header.SeqNum + pebble.SeqNum(header.Count); header.Count > 0 && err == nil {
@@ -262,6 +266,30 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 		return readErr
 	}
 	return err
+}
+
+// checkBatch returns an error unless a WAL record is a complete batch of the kinds of writes that this package makes.
+//
+// Checksums do not ensure that. They cover only the part of a record within one block, so parts of different records
+// are joined if a block is missing or misplaced.
+func checkBatch(data []byte) error {
+	header, ok := batchrepr.ReadHeader(data)
+	for r := batchrepr.Read(data); ok && len(r) > 0; {
+		kind, _, _, _, err := r.Next()
+		switch {
+		case err != nil:
+			return err
+		case kind == pebble.InternalKeyKindSet, kind == pebble.InternalKeyKindDelete,
+			kind == pebble.InternalKeyKindSingleDelete, kind == pebble.InternalKeyKindRangeDelete:
+			header.Count--
+		case kind != pebble.InternalKeyKindLogData:
+			ok = false
+		}
+	}
+	if !ok || header.Count != 0 {
+		return pebble.ErrInvalidBatch
+	}
+	return nil
 }
 
 // mergeBatch copies the writes in a Pebble batch to the new database. It skips a write if a newer version of the same
@@ -285,7 +313,10 @@ func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error 
 // readTable copies the records from every intact block of a table file to the new database.
 func (s *Salvage) readTable(path string) error {
 	f, err := vfs.Default.Open(path)
-	if err != nil {
+	if isUnreadable(err) {
+		s.skipped(path, err)
+		return nil
+	} else if err != nil {
 		return err
 	}
 	defer f.Close()
@@ -295,9 +326,13 @@ func (s *Salvage) readTable(path string) error {
 		layout = findBlocks(f)
 	}
 	for _, h := range layout.Data {
-		if stored, err := readBlock(f, h.Handle, nil); err != nil {
+		data, err := readBlock(f, h.Handle, nil)
+		if err == nil {
+			data, err = decompress(data)
+		}
+		if err != nil {
 			s.skipped(path, err)
-		} else if err := s.mergeBlock(stored); err != nil {
+		} else if err := s.mergeBlock(data); err != nil {
 			return err
 		}
 	}
@@ -336,17 +371,22 @@ func findBlocks(f vfs.File) *sstable.Layout {
 	return layout
 }
 
-// mergeBlock copies the records of one table block to the new database. The block must come from readBlock. Anything
-// other than a data block, such as an index, is ignored.
-func (s *Salvage) mergeBlock(stored []byte) error {
+// decompress returns the contents of a block from readBlock.
+func decompress(stored []byte) ([]byte, error) {
 	compression, stored := block.CompressionIndicator(stored[len(stored)-1]), stored[:len(stored)-1]
 	n, err := block.DecompressedLen(compression, stored)
-	if err != nil || n < dataBlockHeaderOffset+int(colblk.HeaderSize(dataBlockColumns, 0)) {
-		return err
+	if err != nil {
+		return nil, err
 	}
 	data := make([]byte, n)
-	if err := block.DecompressInto(compression, stored, data); err != nil {
-		return err
+	return data, block.DecompressInto(compression, stored, data)
+}
+
+// mergeBlock copies the records of one decompressed table block to the new database. Anything other than a data block,
+// such as an index, is ignored.
+func (s *Salvage) mergeBlock(data []byte) error {
+	if len(data) < dataBlockHeaderOffset+int(colblk.HeaderSize(dataBlockColumns, 0)) {
+		return nil
 	}
 	if h := colblk.DecodeHeader(data[dataBlockHeaderOffset:]); h.Version != colblk.Version1 || h.Columns != dataBlockColumns {
 		return nil
@@ -358,7 +398,7 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
 	// A table can hold several versions of a key, and Pebble may store the values of the older versions in other
 	// blocks. This function reads only one block, so it sets HideObsoletePoints to skip the older versions.
-	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
+	err := it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())
 	}

@@ -1,10 +1,12 @@
 package storage
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/core/change"
@@ -60,5 +62,43 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 				t.Errorf("reading the message from the old WAL returned %q, %v; want it only if a table or the manifest was damaged", m, err)
 			}
 		})
+	}
+}
+
+// If a block of a WAL is missing or misplaced, parts of different records are joined, and each has a valid checksum.
+func TestSalvageSkipsRecordsThatCannotBeDecoded(t *testing.T) {
+	const batches, size = 40, 5
+	text := func(s change.Seq) []byte { return bytes.Repeat(fmt.Appendf(nil, "Message %3d", s), 90) }
+	for name, edit := range map[string]func(b []byte) []byte{
+		"overwritten": func(b []byte) []byte { copy(b[recordBlockBytes:2*recordBlockBytes], b[2*recordBlockBytes:]); return b },
+		"cut out":     func(b []byte) []byte { return slices.Delete(b, recordBlockBytes, 2*recordBlockBytes) },
+	} {
+		d, _ := mustOpen(t, Options{Dir: t.TempDir(), Sync: SyncNever})
+		for i := range change.Seq(batches) {
+			var edits []change.Edit
+			for s := i*size + 1; s <= (i+1)*size; s++ {
+				edits = append(edits, put(ref(1, s), text(s)))
+			}
+			mustCommit(t, d, edits...)
+		}
+		noError(t, d.Close())
+		path := filepath.Join(d.opts.Dir, "000002.log")
+		wal, err := os.ReadFile(path)
+		noError(t, err)
+		noError(t, os.WriteFile(path, edit(wal), 0o600))
+
+		s := &Salvage{DB: openForTest(t, Options{Dir: t.TempDir(), Sync: SyncNever})}
+		noError(t, s.Read(t.Context(), d.opts.Dir))
+		found := 0
+		noError(t, s.Scan(change.EditPutMessage, func(r change.Ref, value []byte) error {
+			if found++; !bytes.Equal(value, text(r.Seq)) {
+				t.Errorf("%s: message %d has the wrong contents", name, r.Seq)
+			}
+			return nil
+		}))
+		// One block holds parts of at most eight batches.
+		if damage := fmt.Sprint(s.Damage); found < (batches-8)*size || !strings.Contains(damage, "000002.log: the record at offset") {
+			t.Errorf("%s: recovered %d messages with damage %s, want all that are in other blocks", name, found, damage)
+		}
 	}
 }
