@@ -1,13 +1,19 @@
 package storage
 
 import (
+	"bytes"
 	"errors"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -39,8 +45,14 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		}
 	}
 
-	d, _ = mustOpen(t, Options{Dir: dir})
-	defer d.Close()
+	var logged bytes.Buffer
+	d, _ = mustOpen(t, Options{Dir: dir, Logger: slog.New(slog.NewTextHandler(&logged, nil))})
+	defer func() {
+		_ = d.Close()
+		if strings.Contains(logged.String(), "carrier") || strings.Contains(logged.String(), `\n`) {
+			t.Errorf("the log has a line break or Pebble's internal marker in an error: %s", &logged)
+		}
+	}()
 	before := d.Metrics().Corruptions
 	walked := 0
 	err = d.Messages(1, change.Place{}, 0, change.MaxSeq, func(change.Seq, []byte) bool { walked++; return true })
@@ -53,7 +65,9 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		v, err := d.Message(ref(1, i))
 		switch {
 		case errors.Is(err, change.ErrCorrupt):
-			lost++
+			if lost++; strings.ContainsAny(err.Error(), "\n<") {
+				t.Errorf("error %q has a line break or Pebble's internal marker", err)
+			}
 		case err != nil || len(v) != 1000:
 			t.Errorf("reading message %d returned %d bytes, error %v; want 1000 bytes", i, len(v), err)
 		}
@@ -141,5 +155,29 @@ func TestDamagedLogIsRefused(t *testing.T) {
 	flipByte(t, logs[0], 100_000)
 	if _, _, err := Open(Options{Dir: copied, Logger: quiet()}); !errors.Is(err, change.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
+	}
+}
+
+// The power fails before each file operation of the very first start. The next start must not warn of damage.
+func TestInterruptedFirstStartIsNotReported(t *testing.T) {
+	fs := vfs.NewCrashableMem()
+	var mu sync.Mutex
+	var images []*vfs.MemFS
+	d, _ := mustOpen(t, small(Options{FS: errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			images = append(images, fs.CrashClone(vfs.CrashCloneCfg{}))
+		}
+		return nil
+	}))}))
+	noError(t, d.Close())
+	for i, image := range images {
+		var logged bytes.Buffer
+		d, _ := mustOpen(t, small(Options{FS: image, Logger: slog.New(slog.NewTextHandler(&logged, nil))}))
+		noError(t, d.Close())
+		if strings.Contains(logged.String(), "damaged") {
+			t.Errorf("power failure at operation %d of %d: %s", i, len(images), &logged)
+		}
 	}
 }

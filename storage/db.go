@@ -240,7 +240,7 @@ func (d *DB) prepareFiles() error {
 	// Start the tracker with the lengths that SYNCED already records. The files' actual sizes would be wrong for this
 	// purpose, because they can include bytes that were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
-	if in.manifest != "" && in.synced[0].num == 0 {
+	if in.manifest != "" && in.version == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir)
 	}
 	if d.opts.Reserve != nil {
@@ -249,7 +249,11 @@ func (d *DB) prepareFiles() error {
 	if in.manifest != "" {
 		return nil
 	}
-	// This is a new store. Write Pebble's format version file now, so that even the first WAL uses the current format.
+	// This is a new store. Create the SYNCED file first, so that a crash before Open returns does not look like its loss.
+	if err := writeSynced(d.opts.FS, d.opts.Dir, &syncedLengths{}); err != nil {
+		return err
+	}
+	// Write Pebble's format version file now, so that even the first WAL uses the current format.
 	//
 	// Without that file, Pebble would write the first WAL in its default format, which does not record how much of
 	// the WAL has been fsynced, which makes damage harder to detect.

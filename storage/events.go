@@ -29,13 +29,13 @@ func (l pebbleLogger) Infof(format string, args ...any) {
 
 // Errorf implements pebble.Logger.
 func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.log.Error(fmt.Sprintf(format, args...), "source", "pebble")
+	l.log.Error(plainError{fmt.Errorf(format, args...)}.Error(), "source", "pebble")
 }
 
 // Fatalf implements pebble.Logger. It must not return, because Pebble cannot safely continue after a fatal error.
 // Instead of exiting the process, Fatalf marks the database as failed and blocks forever.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
-	l.guard.failAndBlock(fmt.Errorf("pebble: "+format, args...))
+	l.guard.failAndBlock(plainError{fmt.Errorf("pebble: "+format, args...)})
 }
 
 // events holds counters updated by Pebble event handlers.
@@ -101,7 +101,7 @@ func (d *DB) backgroundError(err error) {
 	d.events.backgroundErrors.Add(1)
 	now, last := int64(time.Since(d.openedAt)), d.events.logged.Load()
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
-		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
+		d.log.Error("storage flush or compaction failed; retrying", "error", plainError{err}.Error())
 	}
 	// Slow down Pebble's table statistics collector, which otherwise retries an unreadable table in a busy loop. The
 	// call stack shows whether this error came from the collector. Sleeping is safe, because the collector holds no

@@ -29,6 +29,7 @@ type inspection struct {
 	// synced holds how many bytes of each file are known to have been fsynced. found holds how many bytes the
 	// inspection found intact.
 	synced, found syncedLengths
+	version       uint32 // the format version in the SYNCED file; 0 if that file is missing or damaged
 }
 
 // inspect checks the store in dir for damage, without modifying the store or reading its tables. Damage is reported as
@@ -38,7 +39,7 @@ type inspection struct {
 // a damaged record for the end of the file and ignores all later records. Pebble then deletes files that seem unused
 // but may still hold data.
 func inspect(fs vfs.FS, dir string) (in inspection, err error) {
-	if in.synced, _, err = readSynced(fs, dir); err == nil {
+	if in.synced, in.version, err = readSynced(fs, dir); err == nil {
 		err = in.check(fs, dir)
 	}
 	return in, err
@@ -233,8 +234,17 @@ func openError(err error) error {
 }
 
 func corruptf(format string, args ...any) error {
-	return fmt.Errorf("%w: %w", change.ErrCorrupt, fmt.Errorf(format, args...))
+	return fmt.Errorf("%w: %w", change.ErrCorrupt, plainError{fmt.Errorf(format, args...)})
 }
+
+// plainError presents an error from Pebble on one line, without the marker that Pebble adds for its own use.
+type plainError struct{ error }
+
+func (e plainError) Error() string {
+	return strings.NewReplacer("\n<corruption detail carrier>", "", "\n", "; ").Replace(e.error.Error())
+}
+
+func (e plainError) Unwrap() error { return e.error }
 
 // fileNumber returns the number in a name such as 000012.log or MANIFEST-000012, or 0 if there is none.
 func fileNumber(name string) uint64 {
