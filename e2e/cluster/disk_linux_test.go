@@ -129,7 +129,7 @@ const (
 
 // TestClusterSurvivesAFullDisk fills a broker's disk with an unrelated file, first on the standby and then on the
 // primary. A full disk on the primary causes a handover. In both cases, the broker must recover once the test has
-// deleted the file and restarted the broker.
+// deleted the file.
 func TestClusterSurvivesAFullDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -150,20 +150,18 @@ func TestClusterSurvivesAFullDisk(t *testing.T) {
 		if err := os.Remove(filler); err != nil {
 			t.Fatal(err)
 		}
-		m.kill()
-		m.start()
-		tc.logEvent("freed disk space and restarted " + m.name)
-		tc.awaitStandby()
+		tc.logEvent("freed the disk of " + m.name)
+		tc.awaitProblems()
 		l.awaitProgress(loadStep)
 	}
 	l.finish()
 	tc.verifyReplicas(tc.a)
 }
 
-// fillDisk writes a file until there is no space left.
+// fillDisk appends to a file until there is no space left.
 func fillDisk(t *testing.T, path string) {
 	t.Helper()
-	file, err := os.Create(path)
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -276,12 +276,17 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 		}
 	}
 	slices.Sort(blocks)
+	// An index that a full disk has cut off is harmless, but NATS would report it as corrupt.
+	index := filepath.Join(in.dir, msgs, "index.db")
+	if info, err := os.Stat(index); err == nil && info.Mode().IsRegular() && info.Size()%pageSize == 0 {
+		in.reindex = append(in.reindex, index)
+	}
 	intact = true
 	for _, n := range blocks {
 		b := in.read(msgs, fmt.Sprintf("%d.blk", n))
 		if !scanRecords(b, fmt.Sprintf("%s-%d", filepath.Base(dir), n), visit) {
 			intact = intact && len(b)%pageSize == 0
-			in.reindex = append(in.reindex, filepath.Join(in.dir, msgs, "index.db"))
+			in.reindex = append(in.reindex, index)
 		}
 	}
 	return intact

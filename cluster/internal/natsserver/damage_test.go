@@ -82,6 +82,19 @@ func (c *damageCluster) append(n uint64) {
 	c.awaitCurrent()
 }
 
+// appendRecord adds one record with the given data, and waits only for its acknowledgement.
+func (c *damageCluster) appendRecord(l *jetstream.Log, data []byte) {
+	c.t.Helper()
+	c.await("an append", func() bool {
+		got := make(chan error, 1)
+		l.Append(c.last, data, func(_ uint64, err error) { got <- err })
+		var wrong *cluster.WrongLastError
+		err := <-got
+		return err == nil || errors.As(err, &wrong) && wrong.Last == c.last+1
+	})
+	c.last++
+}
+
 func (c *damageCluster) awaitCurrent() {
 	c.t.Helper()
 	for i, s := range c.running {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -183,6 +184,9 @@ func (s *Server) start(fenced bool) error {
 	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger), s.guardSpace}, false, false, false)
 	ns.Start()
 	s.server.Store(ns)
+	if so.JetStream && s.ranOut.Load() { // do not wait for a server that has given up
+		return fmt.Errorf("start log server: %w", syscall.ENOSPC)
+	}
 	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
 		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}

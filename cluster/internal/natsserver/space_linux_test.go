@@ -1,7 +1,6 @@
 package natsserver
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -10,7 +9,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
@@ -21,11 +19,14 @@ func mountDisk(t *testing.T, dir string) (setFull func(bool)) {
 		t.Skipf("mounting a small file system needs root: %v", err)
 	}
 	t.Cleanup(func() { noError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
+	filler, err := os.Create(filepath.Join(dir, "filler"))
+	noError(t, err)
+	noError(t, os.Remove(filler.Name())) // so that NATS does not see it
+	t.Cleanup(func() { _ = filler.Close() })
 	return func(full bool) {
-		filler := filepath.Join(dir, ".filler")
 		if !full {
-			noError(t, os.Remove(filler))
-		} else if err := os.WriteFile(filler, make([]byte, 4<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			noError(t, filler.Truncate(0))
+		} else if _, err := filler.Write(make([]byte, 4<<20)); !errors.Is(err, syscall.ENOSPC) {
 			t.Fatalf("filling the disk returned %v, want ENOSPC", err)
 		}
 	}
@@ -35,15 +36,8 @@ func mountDisk(t *testing.T, dir string) (setFull func(bool)) {
 func (c *damageCluster) appendLarge(n int) {
 	l := c.open(2)
 	defer l.Close()
-	for end := c.last + uint64(n); c.last < end; {
-		c.await("an append", func() bool {
-			got := make(chan error, 1)
-			l.Append(c.last, bytes.Repeat([]byte{'x'}, 3*pageSize), func(_ uint64, err error) { got <- err })
-			var wrong *cluster.WrongLastError
-			err := <-got
-			return err == nil || errors.As(err, &wrong) && wrong.Last == c.last+1
-		})
-		c.last++
+	for range n {
+		c.appendRecord(l, make([]byte, 3*pageSize))
 	}
 }
 
@@ -63,16 +57,14 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 				}
 			})}
 			c.append(5)
-			setFull(true)
 			// The server has no HasRoom function, so it restarts on the full disk and replays several entries at once.
 			for round := range 2 {
 				if round > 0 {
 					c.await("the log to be restarted", func() bool { return c.running[0].Problem() != fullProblem })
 				}
 				c.await("the log to be suspended", func() bool {
-					if round == 0 {
-						c.appendLarge(3)
-					}
+					setFull(true) // again, because the server frees space when it stops
+					c.appendLarge(3)
 					return c.running[0].Problem() == fullProblem
 				})
 			}

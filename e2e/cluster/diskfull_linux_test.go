@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/status"
+)
+
+// startOnDisks starts a cluster in which each node has its own disk.
+func startOnDisks(t *testing.T, noWitness bool) (*testCluster, *ledger) {
+	t.Helper()
+	requireSoak(t)
+	disks := mountDisks(t, "a", "b", "w")
+	tc := launchCluster(t, func(name string) placement { return placement{dir: disks[name], noWitness: noWitness} }, "--cluster-log-size", diskLogSize)
+	tc.awaitProblems()
+	return tc, newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs)
+}
+
+// awaitProblems waits until node a reports a problem with each of the given texts. Without texts, it waits until there
+// are no problems.
+func (tc *testCluster) awaitProblems(texts ...string) {
+	tc.t.Helper()
+	retry(tc.t, fmt.Sprintf("wait for the problems %q", texts), func() error {
+		s, err := tc.a.status()
+		all := strings.Join(s.Problems, "\n")
+		if err == nil && (len(texts) == 0 && all != "" || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(all, text) })) {
+			err = fmt.Errorf("the problems are %q", s.Problems)
+		}
+		return err
+	})
+	tc.logEvent(fmt.Sprintf("the status shows the problems %q", texts))
+}
+
+// takeAllSpace fills the node's disk, and also takes the space that the node releases, until the node has stopped its
+// log replica.
+func (m *member) takeAllSpace() {
+	m.t.Helper()
+	retry(m.t, "fill the disk of "+m.name, func() error {
+		fillDisk(m.t, m.filler())
+		s, err := m.status()
+		if err == nil && !slices.ContainsFunc(s.Nodes, func(n status.Node) bool {
+			return n.Node == m.name && strings.Contains(n.Warning, "its log replica is stopped")
+		}) {
+			err = fmt.Errorf("the log replica is still running: %+v", s.Nodes)
+		}
+		return err
+	})
+}
+
+// filler returns the path of the file that stands for another process's data.
+func (m *member) filler() string { return filepath.Join(m.dir, "filler") }
+
+func (m *member) freeSpace() { must(m.t, os.Remove(m.filler())) }
+
+func (tc *testCluster) requireNoDamage() {
+	tc.t.Helper()
+	for _, m := range tc.members() {
+		if output := m.earlierOutput + m.process.Log.String(); strings.Contains(output, "damaged") || m.exited() {
+			tc.t.Errorf("node %s has exited or reported damage:\n%s", m.name, output)
+		}
+	}
+}
+
+func TestFullDiskStopsNoOtherNode(t *testing.T) {
+	t.Parallel()
+	for name, noWitness := range map[string]bool{"witness": false, "broker": true} {
+		t.Run(name, func(t *testing.T) {
+			tc, l := startOnDisks(t, noWitness)
+			l.write(100)
+			tc.w.takeAllSpace()
+			tc.awaitProblems("the disk of w is full")
+			l.write(100)
+			for _, m := range []*member{tc.b, tc.a} {
+				m.stop()
+				m.start()
+				l.write(100)
+			}
+			// The first restart releases the space that is reserved for it. The second one finds none.
+			tc.w.kill()
+			tc.w.start()
+			tc.awaitProblems("the disk of w is full")
+			tc.w.takeAllSpace()
+			tc.w.kill()
+			fillDisk(t, tc.w.filler())
+			tc.w.start()
+			tc.awaitProblems("this node's disk is full")
+			l.write(100)
+			tc.w.freeSpace()
+			tc.awaitProblems()
+			l.requireNoLoss()
+			tc.requireNoDamage()
+		})
+	}
+}
+
+func TestFullDisksDamageNoLog(t *testing.T) {
+	t.Parallel()
+	tc, l := startOnDisks(t, true)
+	for range 2 {
+		l.write(200)
+		for _, m := range tc.members() {
+			fillDisk(t, m.filler())
+			_ = l.send() // may fail or be rejected
+		}
+		for _, m := range tc.members() {
+			m.takeAllSpace()
+		}
+		tc.awaitProblems("the disk of a is full", "the disk of b is full", "the disk of w is full")
+		for _, m := range tc.members() {
+			m.freeSpace()
+		}
+		tc.awaitProblems()
+	}
+	l.requireNoLoss()
+	tc.requireNoDamage()
+}
+
+// The brokers' own data fills their disks. Sends must be rejected while the log still works, even if the primary's own
+// disk has room.
+func TestConsumersFreeFullDisks(t *testing.T) {
+	t.Parallel()
+	for name, taken := range map[string]int64{"equal disks": 0, "two smaller disks": 128 << 20} {
+		t.Run(name, func(t *testing.T) {
+			tc, l := startOnDisks(t, true)
+			for _, m := range []*member{tc.b, tc.w} {
+				f, err := os.Create(m.filler())
+				must(t, err)
+				must(t, unix.Fallocate(int(f.Fd()), 0, 0, taken+1))
+				must(t, f.Close())
+			}
+			padding := harness.RandomText(l.r, 200<<10)
+			send := func() error {
+				body := fmt.Sprint(len(l.expected), padding)
+				return l.batch("SendMessageBatch", []map[string]string{{"Id": "0", "MessageBody": body}}, []string{body}, mustExist)
+			}
+			retry(t, "fill the disks", func() error {
+				for before := -1; l.missing() > before; _ = send() {
+					before = l.missing()
+				}
+				if s, err := tc.a.status(); err != nil || strings.Count(fmt.Sprint(s.Problems), "nearly full") < 2 {
+					return fmt.Errorf("a send failed, but the problems are %q, error %v", s.Problems, err)
+				}
+				return nil
+			})
+			tc.logEvent(fmt.Sprintf("the disks are full after %d messages", l.missing()))
+			l.requireNoLoss()
+			tc.logEvent("drained the queue")
+			tc.awaitProblems()
+			l.write(10)
+			l.requireNoLoss()
+			tc.requireNoDamage()
+		})
+	}
+}
