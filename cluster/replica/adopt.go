@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // Adopt turns a standalone broker's data into the data directory of a cluster node. The directory dir must be empty or
@@ -18,7 +19,7 @@ func Adopt(dir string, write func(path string) error) error {
 	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, os.ErrNotExist) {
 		return errors.Join(err, fmt.Errorf("%s is not an empty directory", dir))
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fsync.MkdirAll(dir); err != nil {
 		return err
 	}
 	store := storePath(dir)

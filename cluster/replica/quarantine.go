@@ -19,10 +19,7 @@ const quarantineDir = "quarantine"
 func quarantine(dataDir, name string) (path string, err error) {
 	parent := filepath.Join(dataDir, quarantineDir)
 	path = filepath.Join(parent, name+"-"+time.Now().UTC().Format("20060102T150405.000000Z"))
-	if err = os.MkdirAll(parent, 0o700); err == nil {
-		err = fsync.Dir(dataDir)
-	}
-	if err == nil {
+	if err = fsync.MkdirAll(parent); err == nil {
 		err = os.Rename(filepath.Join(dataDir, name), path)
 	}
 	if err == nil {

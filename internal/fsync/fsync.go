@@ -4,6 +4,7 @@ package fsync
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"runtime"
 )
 
@@ -19,4 +20,23 @@ func Dir(path string) error {
 		return err
 	}
 	return errors.Join(d.Sync(), d.Close())
+}
+
+// MkdirAll creates a directory and any missing parents with mode 0700, and makes each of them survive a crash.
+func MkdirAll(path string) error {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return err
+	}
+	parent := filepath.Dir(path)
+	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) || parent == path {
+		// Whoever created the directory may not have synced it. Ignore a failure: this user may not be allowed to read
+		// the parent.
+		_ = Dir(parent)
+		return os.MkdirAll(path, 0o700)
+	}
+	if err := errors.Join(MkdirAll(parent), os.MkdirAll(path, 0o700)); err != nil {
+		return err
+	}
+	return Dir(parent)
 }

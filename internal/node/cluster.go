@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/storage"
 )
@@ -32,7 +33,7 @@ func (n *Node) openReplica() error {
 	if err := checkFormat(dir); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fsync.MkdirAll(dir); err != nil {
 		return err
 	}
 	// The NATS server that stores the replication log does not lock its files, so lock the whole data directory.

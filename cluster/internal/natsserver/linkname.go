@@ -62,6 +62,20 @@ func campaignAfter(node server.RaftNode, delay time.Duration) {
 	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
 }
 
+// lookupStream, streamStore and field give syncNewBlocks access to the objects that write the log's files. NATS has no
+// option to sync the directory of a new block.
+//
+//go:linkname lookupStream github.com/nats-io/nats-server/v2/server.(*Account).lookupStream
+func lookupStream(a *server.Account, name string) (stream unsafe.Pointer, err error)
+
+//go:linkname streamStore github.com/nats-io/nats-server/v2/server.(*stream).Store
+func streamStore(stream unsafe.Pointer) server.StreamStore
+
+// field returns the address of an unexported field of the struct that p points to. The field must have type T.
+func field[T any](p any, name string) *T {
+	return (*T)(reflect.ValueOf(p).Elem().FieldByName(name).Addr().UnsafePointer())
+}
+
 // routesOption has the same memory layout as the NATS type of that name.
 type routesOption struct{ add, remove []*url.URL }
 

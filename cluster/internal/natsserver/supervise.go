@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -44,6 +45,7 @@ type supervisor struct {
 	system   *nats.Conn
 	progress progress
 	fence    *fence
+	stores   map[server.StreamStore]bool // the open Raft logs and streams; see syncDirectories
 
 	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
@@ -135,7 +137,7 @@ func (v *supervisor) prepare(damage string) error {
 	if damage != "" || in.shortened || in.empty {
 		p.OnlyPeer = ""
 	}
-	if err := errors.Join(os.MkdirAll(o.Dir, 0o700), p.write(o.Dir, true)); err != nil {
+	if err := errors.Join(fsync.MkdirAll(o.Dir), p.write(o.Dir, true)); err != nil {
 		return err
 	}
 	v.progress = p
@@ -155,14 +157,14 @@ func restoreTerm(dir string, term uint64) error {
 	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fsync.MkdirAll(dir); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(filepath.Join(dir, termFile), os.O_WRONLY|os.O_CREATE|os.O_SYNC, 0o600)
 	if err != nil {
 		return err
 	}
-	return errors.Join(binary.Write(f, binary.LittleEndian, term), f.Close())
+	return errors.Join(binary.Write(f, binary.LittleEndian, term), f.Close(), fsync.Dir(dir))
 }
 
 // run supervises the server until ctx is canceled, and then stops it.
@@ -179,11 +181,12 @@ func (v *supervisor) run(ctx context.Context) {
 		// the two calls.
 		v.trackPeers()
 		groups := v.s.groups()
+		syncErr := v.syncDirectories(groups) // first, so that the progress file lists nothing that could still vanish
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
 			err = v.updateFence(groups)
 		}
-		if err != nil {
+		if err = errors.Join(err, syncErr); err != nil {
 			logger.Warn("supervising the log server failed", "error", err)
 		}
 		if v.progress.Fence == "" {
