@@ -96,7 +96,7 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	at := m.chain.At()
 	l := &Lease{
 		member: m, epoch: at.Epoch,
-		boot: change.Boot{Term: at.Epoch, LastTime: at.Time, Clean: clean},
+		boot: change.Boot{LastTime: at.Time, Clean: clean},
 		prev: at.Hash, seq: at.Seq, time: at.Time, sentAt: sent,
 		sendMu: make(chanMutex, 1), wake: make(chan struct{}, 1), trimNeeded: make(chan struct{}, 1), ended: make(chan struct{}),
 	}
@@ -107,8 +107,7 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	return l, nil
 }
 
-// Epoch returns the number of the epoch in which this node is the primary. The core uses it as the term number in each
-// message's Seq.
+// Epoch returns the number of the epoch in which this node is the primary.
 func (l *Lease) Epoch() uint32 { return l.epoch }
 
 // Boot returns the parameters for opening the core.

@@ -182,8 +182,8 @@ func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
 func TestFailoverAfterLeaseExpiry(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		l, n := w.nextPrimary()
-		if l.Boot().Term != 1 || l.Boot().Clean {
-			t.Errorf("Boot() of the first lease = %+v, want Term 1 and Clean false", l.Boot())
+		if l.Epoch() != 1 || l.Boot().Clean {
+			t.Errorf("the first lease has epoch %d and %+v, want epoch 1 and Clean false", l.Epoch(), l.Boot())
 		}
 		if _, err := submit(l, putRecord("k", "v")); err != nil {
 			t.Fatal(err)

@@ -68,9 +68,7 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // maximum bytes of changes in one record; a larger batch is split
 	maxNodeNameBytes  = 255
-	// maxEpoch is the highest allowed epoch number. The epoch is stored in every message's change.Seq, which has 24
-	// bits for it.
-	maxEpoch = 1<<24 - 1
+	maxEpoch          = 1<<32 - 2 // the highest allowed epoch number
 )
 
 // Decoding errors. Each one stops the member.

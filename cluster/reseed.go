@@ -56,7 +56,7 @@ func comparePositions(a, b change.LogPosition) int {
 
 // Reseed makes the store's state the starting point of a new log generation. It returns the store's new position:
 //   - The log sequence number restarts at 0, so the new log must be empty.
-//   - The epoch is kept. It is part of every message's Seq, which must not repeat.
+//   - The epoch is kept.
 //   - The hash is derived from the old position and the new generation. The new log's first record will refer to it.
 //
 // A node with different data has a different hash, so it cannot follow the new log. Such a node must restore a snapshot

@@ -28,6 +28,10 @@ const (
 	// commitDelayStep is the length of each sleep while a batch waits for more operations (CommitDelay). It is roughly
 	// the time that a client needs to send its next request.
 	commitDelayStep = 200 * time.Microsecond
+
+	// reservedSeqs is how far record.SeqLimit is raised at a time. It equals about a millisecond of the clock from which
+	// the next engine starts counting, so that the limit is behind the clock even after a quick restart.
+	reservedSeqs = 1 << 20
 )
 
 // sequencer lets many operations share one commit (group commit). It also assigns sequence numbers.
@@ -223,6 +227,7 @@ func (s *sequencer) flush() {
 
 // run seals and submits batches. After close, it submits the remaining work and returns.
 func (s *sequencer) run(committer Committer) {
+	var limit Seq // the value of record.SeqLimit that this engine wrote last
 	for {
 		s.mu.Lock()
 		for s.sendAsyncAcksLocked(); !s.sealableLocked() && (!s.closed || !s.open.empty()) && s.err == nil; s.sendAsyncAcksLocked() {
@@ -238,7 +243,7 @@ func (s *sequencer) run(committer Committer) {
 			s.mu.Unlock()
 			return
 		}
-		batch := s.open
+		batch, next := s.open, s.next
 		batch.sealedAt = time.Now()
 		s.lastWork, s.recentWork = batch.work(), s.lastWork+batch.work()
 		s.sealed = append(s.sealed, batch)
@@ -255,6 +260,10 @@ func (s *sequencer) run(committer Committer) {
 			// queues.
 			s.committed(batch, nil)
 			continue
+		}
+		if next > limit && len(batch.change.Edits) > 0 {
+			limit = next + reservedSeqs
+			batch.put(record.PutSeq(record.SeqLimit, limit))
 		}
 		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })
 	}

@@ -274,7 +274,7 @@ func (w *crashDriver) checkReaped() {
 			w.failf("%d body segments remain although all queues are empty", len(l.segments))
 		}
 		for segment, b := range l.segments {
-			if core.Seq(segment).Term() != w.tap.term {
+			if core.Seq(segment) < w.tap.firstSeq {
 				w.failf("body segment %d from before the last restart was never removed: %d references, %d bodies", segment, b.refs, len(b.bodies))
 			}
 		}

@@ -19,7 +19,7 @@ func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go don
 // duplicate send depends on the batch of the original send.
 func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
-	seq := newSequencer(life, clock.New(0, life.log), new(event.Bus), change.MakeSeq(1))
+	seq := newSequencer(life, clock.New(0, life.log), new(event.Bus), change.Seq(1<<40))
 	life.background(func() { seq.run(failing{errors.New("no disk")}) })
 	g, err := seq.begin()
 	if err != nil {

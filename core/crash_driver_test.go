@@ -213,9 +213,6 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 		return fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err)
 	}
 	w.db = db
-	if boot.Term != term {
-		w.failf("the reopened storage reports term number %d, want %d", boot.Term, term)
-	}
 	found, n, idle := w.recovered(base, later, boot)
 	w.tap = &tap{db: db, term: term, history: w.history, report: w.report, latency: w.latency, head: found.clone(), durable: found, basePos: pos + change.Pos(n), posSlack: change.Pos(idle)}
 	w.tap.paced.Store(true)
@@ -225,6 +222,7 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	if err != nil {
 		return errors.Join(fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err), db.Close())
 	}
+	w.tap.firstSeq = core.FirstSeq(w.engine)
 	if w.returned > 0 {
 		core.SetMaxReturned(w.engine, w.returned)
 	}

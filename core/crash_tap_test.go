@@ -24,11 +24,12 @@ import (
 // tap is a Committer that intercepts every Change and checks that it leaves storage consistent. It keeps two ledgers
 // (in-memory models of storage): one with all submitted Changes, and one with only the durable Changes.
 type tap struct {
-	db      *storage.DB
-	term    uint32
-	history *history
-	report  func(error)
-	latency *latency // picks how long each read of messages from storage sleeps
+	db       *storage.DB
+	term     uint32
+	firstSeq core.Seq
+	history  *history
+	report   func(error)
+	latency  *latency // picks how long each read of messages from storage sleeps
 
 	// paced makes each read of a page of messages sleep for a random time.
 	//

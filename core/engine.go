@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -110,10 +111,6 @@ const DefaultWindowBytes = 64 << 20
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
 
-// uncleanRecord names the stored record that identifies the most recent crash. The record holds the term number of the
-// engine run that crashed.
-const uncleanRecord = "unclean-term"
-
 // Engine manages the queues and topics of one node. Create it with Open and use it through a Client.
 type Engine struct {
 	store           Store
@@ -121,7 +118,8 @@ type Engine struct {
 	clock           *clock.Clock
 	seq             *sequencer
 	receipts        message.ReceiptKey
-	uncleanTerm     uint32 // last term (run of the engine) that ended in a crash
+	firstSeq        Seq // lower numbers were assigned before this engine started
+	uncleanBelow    Seq // lower numbers were assigned before the latest crash
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool
 
@@ -174,8 +172,16 @@ type Engine struct {
 // Open starts an engine. Queues are loaded lazily on first use.
 func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
+	limit, err := record.ReadSeq(o.Store, record.SeqLimit)
+	if err != nil {
+		return nil, err
+	}
+	first, err := record.FirstSeq(time.Now(), limit)
+	if err != nil {
+		return nil, err
+	}
 	e := &Engine{
-		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
+		store: o.Store, boot: o.Boot, firstSeq: first, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newLoadedQueues(),
 	}
 	e.shard, e.home = o.Shard, settings.HomePlacement()
@@ -195,7 +201,7 @@ func Open(o Options) (*Engine, error) {
 	e.reservedPrefixes, e.interceptors = append([]string{settings.ScheduledPrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.open(o.Observers, log)
-	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, change.MakeSeq(o.Boot.Term)+1)
+	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, first)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
@@ -269,30 +275,18 @@ func (e *Engine) loadReceiptKey() error {
 	return nil
 }
 
-// loadUnclean finds the last term (run of the engine) that ended in a crash.
+// loadUnclean finds the messages that were published before the latest crash.
 //
-// A crash can lose delivery records, so any message published in that term or earlier may already have been delivered.
-// The engine flags such messages as possibly redelivered. loadUnclean also writes the term's number to storage, so that
-// the messages are still flagged after later clean restarts.
-func (e *Engine) loadUnclean() error {
-	b, err := e.store.Record(uncleanRecord)
-	if err != nil {
+// A crash can lose delivery records, so any such message may already have been delivered. The engine flags them as
+// possibly redelivered. loadUnclean stores the boundary, so that they are still flagged after later clean restarts.
+func (e *Engine) loadUnclean() (err error) {
+	if e.boot.Clean {
+		e.uncleanBelow, err = record.ReadSeq(e.store, record.UncleanBelow)
 		return err
 	}
-	if b != nil {
-		if len(b) != 5 || b[0] != 1 {
-			return ErrCorrupt
-		}
-		e.uncleanTerm = binary.BigEndian.Uint32(b[1:])
-	}
-	if e.boot.Clean {
-		return nil
-	}
-	e.uncleanTerm = e.boot.Term - 1
-	// Store the number of the crashed term, but do not wait for the commit. Only another crash can lose this write. In
-	// that case, the next start stores the number of the newer crashed term, which would have overwritten this value
-	// anyway.
-	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
+	e.uncleanBelow = e.firstSeq
+	// Do not wait for the commit. Only another crash can lose this write, and the next start then replaces it anyway.
+	_, err = e.seq.write(record.PutSeq(record.UncleanBelow, e.uncleanBelow))
 	return err
 }
 

@@ -63,3 +63,6 @@ func ScanIdle(e *Engine) error { return e.idle.scan() }
 
 // IsLoaded reports whether the named queue is in memory.
 func IsLoaded(e *Engine, name string) bool { return e.queues.get(name) != nil }
+
+// FirstSeq returns the first sequence number that e assigns.
+func FirstSeq(e *Engine) Seq { return e.firstSeq }

@@ -76,7 +76,7 @@ func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 		return idleRule{} // this shard does not see every use of the queue
 	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
 		return idleRule{}
-	case c.OrphanExpiry > 0 && Seq(rec.ID).Term() < x.engine.boot.Term:
+	case c.OrphanExpiry > 0 && Seq(rec.ID) < x.engine.firstSeq:
 		return idleRule{after: c.OrphanExpiry, discard: true}
 	default:
 		subscription := !c.ForDeadLetters && x.engine.reservedQueue(rec.Name)

@@ -56,7 +56,7 @@ func TestMoveTaskKeysOrderByAge(t *testing.T) {
 	for _, c := range []struct {
 		source QID
 		id     Seq
-	}{{1, 9}, {1, 10}, {1, change.MakeSeq(2)}, {2, 1}, {1 << 41, 1}, {1 << 63, 1}} {
+	}{{1, 9}, {1, 10}, {1, change.Seq(2 << 40)}, {2, 1}, {1 << 41, 1}, {1 << 63, 1}} {
 		key := string((&moveTask{source: c.source, MoveTask: MoveTask{ID: c.id}}).key())
 		if key <= last {
 			t.Errorf("storage key %q (task %d, queue %d) must sort after the previous key %q", key, c.id, c.source, last)

@@ -132,7 +132,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
 	q = e.newQueue(rec, qid, st, false)
-	q.redeliverBelow = min(st.Watermark, change.MakeSeq(e.uncleanTerm+1))
+	q.redeliverBelow = min(st.Watermark, e.uncleanBelow)
 	e.queues.add(q)
 	return q, nil
 }

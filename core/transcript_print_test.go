@@ -66,7 +66,9 @@ func (p *printer) change(c *change.Change) {
 		}
 	}
 	for i := range c.Edits {
-		p.lines = append(p.lines, p.edit(&c.Edits[i], c.Time))
+		if e := &c.Edits[i]; string(e.Key) != record.SeqLimit { // part of whichever Change comes first
+			p.lines = append(p.lines, p.edit(e, c.Time))
+		}
 	}
 	p.lines = append(p.lines, "--")
 }
@@ -82,7 +84,7 @@ func (p *printer) message(s core.Seq) string {
 	if name, ok := p.bySeq[s]; ok {
 		return name
 	}
-	return fmt.Sprintf("seq %d.%d", s.Term(), s-change.MakeSeq(s.Term()))
+	return fmt.Sprintf("seq %d", s)
 }
 
 func (p *printer) edit(e *change.Edit, now int64) string {

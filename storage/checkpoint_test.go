@@ -37,8 +37,8 @@ func TestCheckpointIsPointInTime(t *testing.T) {
 
 	copied, boot := mustOpen(t, small(Options{Dir: filepath.Join(dir, "copy")}))
 	then.check(t, copied, metadataKeys)
-	if boot.Clean || boot.Term != 2 || copied.pos != 100 {
-		t.Errorf("the copy opened with %+v at position %d, want an unclean start in term 2 at position 100", boot, copied.pos)
+	if boot.Clean || copied.pos != 100 {
+		t.Errorf("the copy opened with %+v at position %d, want an unclean start at position 100", boot, copied.pos)
 	}
 	if err := copied.Close(); err != nil {
 		t.Error(err)

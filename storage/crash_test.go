@@ -63,11 +63,11 @@ func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 	history := []*change.Change{nil} // history[p] is the change at commit position p; positions start at 1
 	for range 4 {
 		o := small(Options{FS: fs, Sync: policy})
-		d, boot := mustOpen(t, o)
+		d, _ := mustOpen(t, o)
 		if int(d.pos) != len(history)-1 {
 			t.Errorf("seed %d: commit position after closing and reopening = %d, want %d", seed, d.pos, len(history)-1)
 		}
-		w.restart(w.model, boot.Term)
+		w.restart(w.model)
 		node := &crashNode{t: t, rng: rng, d: d, w: w, fs: fs, history: history}
 		clone, survivors := node.run()
 		if err := d.Close(); err != nil {
@@ -171,6 +171,6 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 	if d.pos > 0 && boot.LastTime != history[d.pos].Time {
 		n.t.Errorf("Boot.LastTime = %d, want %d, the time of the last surviving change", boot.LastTime, history[d.pos].Time)
 	}
-	n.w.restart(truth, boot.Term)
+	n.w.restart(truth)
 	return history, nil
 }

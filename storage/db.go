@@ -24,10 +24,6 @@ var (
 	ErrStandalone = errors.New("database belongs to a standalone node")
 )
 
-// maxTerm is the highest possible term. The term is a counter that each Open increments, and it must fit in the top 24
-// bits of a message's sequence number.
-const maxTerm = 1<<24 - 1
-
 // DB stores one node's state. It implements change.Store and change.Committer. All methods except Submit,
 // Apply and Close are safe for concurrent use.
 type DB struct {
@@ -80,8 +76,8 @@ var (
 	_ change.Committer = (*DB)(nil)
 )
 
-// Open opens or creates the database in o.Dir. Each call starts a new term, whose number (Boot.Term) is durable on
-// return. If the process exits without calling Close, the next Open reports an unclean shutdown.
+// Open opens or creates the database in o.Dir. If the process exits without calling Close, the next Open reports an
+// unclean shutdown.
 //
 // Errors may wrap ErrLocked, ErrFormat, ErrForeign, ErrReplicated, ErrStandalone or change.ErrCorrupt.
 func Open(o Options) (*DB, change.Boot, error) {
@@ -193,7 +189,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	return d
 }
 
-// open opens Pebble, increments the stored term and starts the background goroutines.
+// open opens Pebble and starts the background goroutines.
 func (d *DB) open() (change.Boot, error) {
 	p := d.opts.pebbleOptions()
 	p.FS, p.Lock = d.guard, d.lock
@@ -264,8 +260,8 @@ func (d *DB) prepareFiles() error {
 	return errors.Join(marker.Move(formatMajorVersion.String()), marker.Close())
 }
 
-// boot checks the format version and reads the last committed position. It also increments the term, which counts how
-// many times the database has been opened.
+// boot checks the format version and reads the last committed position. It also durably removes the mark of a clean
+// shutdown.
 func (d *DB) boot() (change.Boot, error) {
 	fresh, err := d.checkFormat()
 	if err != nil {
@@ -273,38 +269,32 @@ func (d *DB) boot() (change.Boot, error) {
 	}
 	boot := change.Boot{Clean: fresh}
 	var last position
-	var term uint32
 	for _, r := range []struct {
 		key  string
 		read func(v []byte) error
 	}{
 		{keyPosition, func(v []byte) (err error) { last, err = decodePosition(v); return err }},
-		{keyTerm, func(v []byte) (err error) { term, err = decodeNumber(v, "term record", termVersion); return err }},
 		{keyClean, func([]byte) error { boot.Clean = true; return nil }},
 	} {
 		if err := d.readMetadata(r.key, r.read); err != nil {
 			return change.Boot{}, err
 		}
 	}
-	if term >= maxTerm {
-		return change.Boot{}, fmt.Errorf("all %d terms are exhausted: migrate the queues to a new database", maxTerm)
-	}
 	if err := d.checkMode(last); err != nil {
 		return change.Boot{}, err
 	}
-	d.pos, boot.LastTime, boot.Term = last.pos, last.time, term+1
+	d.pos, boot.LastTime = last.pos, last.time
 
 	b := d.pebble.NewBatch()
 	err = errors.Join(
 		b.Set([]byte(keyFormat), appendNumber(nil, formatVersion, FormatVersion), nil),
-		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, boot.Term), nil),
 		b.Delete([]byte(keyClean), nil),
 	)
 	if err == nil {
 		err = d.pebble.Apply(b, d.syncOptions())
 	}
 	if err != nil {
-		return change.Boot{}, fmt.Errorf("begin term %d: %w", boot.Term, err)
+		return change.Boot{}, fmt.Errorf("mark the store as open: %w", err)
 	}
 	return boot, b.Close()
 }

@@ -52,7 +52,7 @@ func parseEdit(t *testing.T, td *datadriven.TestData, line string) change.Edit {
 		case "place":
 			e.Place = change.Place{Kind: change.PlaceKind(number(t, td, head, 10)), N: number(t, td, tail, 16)}
 		case "seq":
-			e.Seq = change.MakeSeq(uint32(number(t, td, head, 10))) + change.Seq(number(t, td, tail, 10))
+			e.Seq = change.Seq(number(t, td, head, 10)<<40 + number(t, td, tail, 10))
 		case "minute":
 			e.Minute = uint32(number(t, td, v, 10))
 		case "single":

@@ -10,7 +10,7 @@ import (
 )
 
 // FormatVersion is the version of the format in FORMAT.md. This package reads no other version.
-const FormatVersion = 6
+const FormatVersion = 7
 
 // ErrFormat means that a store has an earlier or a newer format than FormatVersion. Such a store is not damaged, and
 // may be the only copy of its data, so the caller must not replace it.

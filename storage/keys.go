@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/bits"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -29,7 +28,6 @@ const (
 // Node-local metadata keys.
 const (
 	keyFormat   = "!v"
-	keyTerm     = "!t"
 	keyPosition = "!r"
 	keyClean    = "!c"
 	keyHistory  = "!h" // prefix of the keys that record epoch and generation changes; see recordTransition
@@ -43,7 +41,7 @@ const (
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
 	// maxKeyBytes is the maximum length of a delivery record's key. The key is longest if the message has a group.
-	maxKeyBytes = 1 + maxNumberBytes + 1 + 8 + maxNumberBytes
+	maxKeyBytes = 1 + 8 + 1 + 8 + 8
 )
 
 var errKey = errors.New("malformed key")
@@ -73,70 +71,16 @@ func checkPlace(p change.Place) error {
 	return nil
 }
 
-// maxNumberBytes is the maximum length written by appendNumberKey. Most values take 2 to 6 bytes.
-const maxNumberBytes = 4 + 6
-
-// appendNumberKey appends a QID or Seq. Each has a term in its high bits and a counter in its low bits. Both parts are
-// usually small, so encoding them as two variable-length numbers keeps keys short.
-func appendNumberKey(b []byte, n uint64) []byte {
-	term := change.Seq(n).Term()
-	return appendOrdered(appendOrdered(b, uint64(term)), n-uint64(change.MakeSeq(term)))
-}
-
-// takeNumber decodes a value written by appendNumberKey from the start of b.
+// takeNumber decodes a QID or Seq from the start of b.
 func takeNumber(b []byte) (n uint64, rest []byte, err error) {
-	term, b, err := takeOrdered(b)
-	if err != nil {
-		return 0, nil, err
-	}
-	counter, b, err := takeOrdered(b)
-	// The counter must fit in the bits below the term. The first Seq of term 1 is the smallest number that does not
-	// fit.
-	end := uint64(change.MakeSeq(1))
-	if err != nil || term > maxTerm || counter >= end {
+	if len(b) < 8 {
 		return 0, nil, errKey
 	}
-	return term*end + counter, b, nil
-}
-
-// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes. Encoded values sort in numeric order, and none
-// is a prefix of another.
-//
-// The number of leading 1 bits tells how many more bytes follow. For example:
-//
-//	0xxxxxxx           0 to 127
-//	10xxxxxx xxxxxxxx  128 to 16383
-func appendOrdered(b []byte, v uint64) []byte {
-	more := max(bits.Len64(v)-1, 0) / 7
-	b = append(b, byte(uint16(0xff00)>>more)|byte(v>>(8*more)))
-	for more > 0 {
-		more--
-		b = append(b, byte(v>>(8*more)))
-	}
-	return b
-}
-
-// takeOrdered decodes a value written by appendOrdered. It rejects non-minimal encodings.
-func takeOrdered(b []byte) (v uint64, rest []byte, err error) {
-	if len(b) == 0 {
-		return 0, nil, errKey
-	}
-	more := bits.LeadingZeros8(^b[0])
-	if more > 5 || len(b) <= more {
-		return 0, nil, errKey
-	}
-	v = uint64(b[0] & (0x7f >> more))
-	for _, c := range b[1 : 1+more] {
-		v = v<<8 | uint64(c)
-	}
-	if more > 0 && v>>(7*more) == 0 {
-		return 0, nil, errKey
-	}
-	return v, b[1+more:], nil
+	return binary.BigEndian.Uint64(b), b[8:], nil
 }
 
 func appendQID(b []byte, space byte, q change.QID) []byte {
-	return appendNumberKey(append(b, space), uint64(q))
+	return binary.BigEndian.AppendUint64(append(b, space), uint64(q))
 }
 
 // appendPlace appends the part of a key that identifies a lane: p.Kind, followed by p.N (a priority, group hash or due
@@ -170,7 +114,7 @@ func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }
 
-func appendSeq(b []byte, s change.Seq) []byte { return appendNumberKey(b, uint64(s)) }
+func appendSeq(b []byte, s change.Seq) []byte { return binary.BigEndian.AppendUint64(b, uint64(s)) }
 
 func appendMessageKey(b []byte, r change.Ref) []byte {
 	return appendSeq(appendLanePrefix(b, r.QID, r.Place), r.Seq)
@@ -189,7 +133,7 @@ func appendDedupMinute(b []byte, minute uint32) []byte {
 }
 
 func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
-	return append(appendNumberKey(appendDedupMinute(b, minute), uint64(q)), hash...)
+	return append(binary.BigEndian.AppendUint64(appendDedupMinute(b, minute), uint64(q)), hash...)
 }
 
 // successor returns the smallest key that is greater than all keys with the given prefix, such as "ac" for "ab". It

@@ -157,9 +157,9 @@ func newWorkload(pick func(n int, what string) int) *workload {
 }
 
 // restart simulates a restart that recovered the state in m.
-func (w *workload) restart(m *model, term uint32) {
+func (w *workload) restart(m *model) {
 	w.model, w.once, w.segment = m, map[change.Ref]bool{}, 0
-	w.seq = change.MakeSeq(term)
+	w.seq += 1 << 40
 }
 
 func (w *workload) place() change.Place {
@@ -438,8 +438,8 @@ func (f *modelLoader) node() {
 	f.must(f.d.Records("", "", func(name string, v []byte) bool { f.shown.records[name] = string(v); return true }))
 }
 
-// metadataKeys is the number of metadata keys in an open database: format, term and position.
-const metadataKeys = 3
+// metadataKeys is the number of metadata keys in an open database: format and position.
+const metadataKeys = 2
 
 func TestStoreMatchesModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

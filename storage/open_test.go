@@ -27,35 +27,8 @@ func TestOpenCreatesPrivateDirectory(t *testing.T) {
 	}
 }
 
-func TestEachOpenBeginsANewTerm(t *testing.T) {
-	fs := vfs.NewMem()
-	for want := uint32(1); want <= 3; want++ {
-		d, boot := mustOpen(t, Options{FS: fs})
-		if boot.Term != want {
-			t.Errorf("term %d, want %d", boot.Term, want)
-		}
-		if err := d.Close(); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
-func TestTermIsDurableWhenOpenReturns(t *testing.T) {
-	fs := vfs.NewCrashableMem()
-	d, first := mustOpen(t, Options{FS: fs})
-	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
-	d, second := mustOpen(t, Options{FS: crashed})
-	defer d.Close()
-	if second.Term != first.Term+1 {
-		t.Errorf("the store reopened in term %d after a crash in term %d, want the term to increase by 1", second.Term, first.Term)
-	}
-}
-
-// Each run injects an error into a different write operation of Open. The next Open must succeed, lose no messages and
-// use a new term. The test covers both a new database and one with a WAL to replay.
+// Each run injects an error into a different write operation of Open. The next Open must succeed and lose no
+// messages. The test covers both a new database and one with a WAL to replay.
 func TestOpenNeverHidesAFailure(t *testing.T) {
 	used := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: used}))
@@ -69,7 +42,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			inject := newFailNth(n, errors.New("injected"), func(errorfs.Op) bool { return true })
 			inject.set(true)
 			o := small(Options{FS: faulty(fs, inject), Dir: "data", Logger: quiet()})
-			d, boot, err := Open(o)
+			d, _, err := Open(o)
 			inject.set(false)
 			crashed := fs.CrashClone(vfs.CrashCloneCfg{})
 			if err != nil {
@@ -78,14 +51,11 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 				t.Errorf("%s, n=%d: close: %v", name, n, err)
 			}
 			// The failed Open may have left a partially created database. The next Open must still succeed.
-			again, next, openErr := Open(small(Options{FS: crashed, Dir: "data", Logger: quiet()}))
+			again, _, openErr := Open(small(Options{FS: crashed, Dir: "data", Logger: quiet()}))
 			if openErr != nil {
 				t.Errorf("%s, n=%d: the first Open returned %v and the second %v; want the second to succeed",
 					name, n, err, openErr)
 				continue
-			}
-			if err == nil && next.Term <= boot.Term {
-				t.Errorf("%s, n=%d: term %d was reused", name, n, boot.Term)
 			}
 			if got := len(seqs(t, again, 1)); name == "used" && got != 50 {
 				t.Errorf("%s, n=%d: found %d messages after reopening, want 50", name, n, got)
@@ -103,20 +73,6 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 	}
 	if err := d.Close(); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestOpenFailsWhenTermsAreExhausted(t *testing.T) {
-	fs := vfs.NewMem()
-	d, _ := mustOpen(t, Options{FS: fs})
-	if err := d.pebble.Set([]byte(keyTerm), appendNumber(nil, termVersion, maxTerm), pebble.Sync); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()}); err == nil || !strings.Contains(err.Error(), "terms are exhausted") {
-		t.Errorf("Open returned %v, want an error about exhausted terms", err)
 	}
 }
 

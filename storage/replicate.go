@@ -3,7 +3,6 @@ package storage
 import (
 	"crypto/rand"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -175,8 +174,8 @@ func (d *DB) syncLog() error {
 // the caller must not commit anything before then.
 //
 // The converted database has log generation 0, which no replication log uses, so it cannot follow an existing log. The
-// cluster must be reseeded, which starts a new log from this database.
-func (d *DB) Adopt(term uint32) error {
+// cluster must be reseeded, which starts a new log from this database and continues after the given epoch.
+func (d *DB) Adopt(epoch uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
 	}
@@ -184,10 +183,7 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// New messages must get higher Seq values than the stored ones. The high bits of a Seq hold the term on a
-	// standalone node, but the epoch in a cluster. So that Seq keeps increasing after the conversion, use the current
-	// term as the initial epoch.
-	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
+	log := change.LogPosition{Epoch: epoch, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
@@ -203,27 +199,17 @@ func (d *DB) Adopt(term uint32) error {
 //
 // The next Open reports an unclean shutdown, even if Close is called first. The data may have been copied from a
 // running primary, and such a copy is in the same state as a store after a crash.
-func (d *DB) MakeStandalone(term uint32) error {
+func (d *DB) MakeStandalone() error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("convert to standalone: %w", ErrStandalone)
 	}
 	at := d.Applied()
-	b := d.pebble.NewBatch()
-	err := errors.Join(
-		// New messages must get higher Seq values than the stored ones. The high bits of a Seq hold the epoch in a
-		// cluster, but the term on a standalone node. To keep Seq increasing, raise the term to at least the last
-		// epoch.
-		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
-		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
-	)
-	if err == nil {
-		err = d.pebble.Apply(b, d.syncOptions())
-	}
-	if err != nil {
+	p := position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}
+	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.syncOptions()); err != nil {
 		return fmt.Errorf("convert to standalone: %w", err)
 	}
 	d.unclean = true
-	return b.Close()
+	return nil
 }
 
 // historySlots is the number of transitions (changes of epoch or generation) that a database remembers.

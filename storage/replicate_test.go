@@ -106,27 +106,24 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	}
 }
 
-// After MakeStandalone, the reopened database must:
-//   - hold the same data,
-//   - report an unclean shutdown, and
-//   - use a term greater than the cluster's last epoch.
+// After MakeStandalone, the reopened database must hold the same data and report an unclean shutdown.
 func TestMakeStandalone(t *testing.T) {
 	o := onMem()
-	d, boot := mustOpen(t, replicated(o))
+	d, _ := mustOpen(t, replicated(o))
 	mustApply(t, d, at(7), changeOf(put(ref(1, 1), body(1))))
-	if err := errors.Join(d.MakeStandalone(boot.Term), d.Close()); err != nil {
+	if err := errors.Join(d.MakeStandalone(), d.Close()); err != nil {
 		t.Fatal(err)
 	}
-	d, boot = mustOpen(t, o)
+	d, boot := mustOpen(t, o)
 	defer d.Close()
-	if boot.Clean || boot.Term != at(7).Epoch+1 || boot.LastTime != at(7).Time || d.pos != 7 {
-		t.Errorf("the converted database opened with %+v at position %d, want an unclean start in a new term at position 7", boot, d.pos)
+	if boot.Clean || boot.LastTime != at(7).Time || d.pos != 7 {
+		t.Errorf("the converted database opened with %+v at position %d, want an unclean start at position 7", boot, d.pos)
 	}
 	mustCommit(t, d, put(ref(1, 2), body(2)))
 	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
 		t.Errorf("unexpected messages: %v", got)
 	}
-	if err := d.MakeStandalone(boot.Term); !errors.Is(err, ErrStandalone) {
+	if err := d.MakeStandalone(); !errors.Is(err, ErrStandalone) {
 		t.Errorf("MakeStandalone on a standalone database: %v, want ErrStandalone", err)
 	}
 }

@@ -29,11 +29,6 @@ const (
 	// The salvage consults the index so that an older version never replaces a newer one. It can therefore read the
 	// files in any order, and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is how many term numbers a salvage skips after the highest term in the readable data.
-	//
-	// The gap avoids reusing a term that appears only in the unreadable data. The term is part of every message's
-	// sequence number, so reuse could make an old receipt handle refer to a new message.
-	salvageTermGap = 100
 	// liveRank gives current data priority over old WALs that have already been flushed to tables.
 	//
 	// Normally, the version of a key with the highest Pebble sequence number wins. But compactions reset the sequence
@@ -52,7 +47,6 @@ type Salvage struct {
 	Damage  []string           // describes each unreadable part of the damaged database
 	Reached change.LogPosition // the newest log position found in the damaged database
 
-	term uint32 // the highest term found
 	// ranges lists the range deletions found so far, each as [first, last). Finish applies them after all keys have
 	// been copied. Applying a deletion that late cannot remove newer data, because the broker never reuses a key in a
 	// deleted range.
@@ -118,9 +112,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 		return nil
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
-		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
+		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyPosition}, string(key)) {
 		// Do not copy this key. It is one of two kinds. Lane records and the reference counts of body segments are
-		// rebuilt by the core. Metadata keys other than the format version, term and position would not be valid in the
+		// rebuilt by the core. Metadata keys other than the format version and position would not be valid in the
 		// new database.
 		return nil
 	}
@@ -140,11 +134,7 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	if seen {
 		err = errors.Join(err, b.Delete(key, nil))
 	}
-	// Track the highest term number in the copied message keys and queue keys, so that Finish can choose a higher term
-	// for the new database. The parse errors can be ignored: a parser returns zero for any other kind of key.
-	message, _ := parseRef(key)
-	queue, _ := parseQID(key, spaceQueue)
-	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
+	queue, _ := parseQID(key, spaceQueue) // zero for any other kind of key
 	if kind == pebble.InternalKeyKindSet || kind == pebble.InternalKeyKindSetWithDelete {
 		err = errors.Join(err, b.Set(key, value, nil))
 		// This write deletes a queue's record, so the queue was deleted or purged. Remove any of its messages that remain.
@@ -173,18 +163,13 @@ func (s *Salvage) Replay(c *change.Change) error {
 // The next Open reports an unclean shutdown. This tells the core that, as after a crash, some messages may have been
 // delivered even though they have no delivery record.
 func (s *Salvage) Finish() error {
-	err := s.readMetadata(keyTerm, func(v []byte) error {
-		term, err := decodeNumber(v, "term record", termVersion)
-		s.term = max(s.term, term, s.Reached.Epoch)
-		return err
-	})
+	var err error
 	b := s.pebble.NewBatch()
 	for _, r := range append(s.ranges, keySpan{[]byte{spaceSalvage}, []byte{spaceSalvage + 1}}) {
 		err = errors.Join(err, b.DeleteRange(r.first, r.last, nil))
 	}
 	s.pos, s.unclean = change.Pos(max(s.Reached.Seq, 1)), true
 	return errors.Join(err,
-		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, s.term+salvageTermGap), nil),
 		b.Set([]byte(keyPosition), position{pos: s.pos, time: s.Reached.Time}.append(nil), nil),
 		s.apply(b, true), b.Close())
 }

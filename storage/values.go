@@ -15,7 +15,6 @@ const (
 	nameVersion         = 1
 	reapVersion         = 1
 	formatVersion       = 1
-	termVersion         = 1
 	positionVersion     = 1
 	// positionVersionLog is the version byte of the position record in a replicated database.
 	positionVersionLog = 2

@@ -61,7 +61,7 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 		{"state", state, func(v []byte) error { _, err := decodeState(v); return err }},
 		{"name", appendName(nil, 1), func(v []byte) error { _, err := decodeName(v); return err }},
 		{"position", position{pos: 1, time: 2}.append(nil), func(v []byte) error { _, err := decodePosition(v); return err }},
-		{"term", appendNumber(nil, termVersion, 1), func(v []byte) error { _, err := decodeNumber(v, "term", termVersion); return err }},
+		{"format", appendNumber(nil, formatVersion, 1), func(v []byte) error { _, err := decodeNumber(v, "format", formatVersion); return err }},
 	}
 	for _, d := range decoders {
 		if err := d.decode(d.value); err != nil {
@@ -96,7 +96,7 @@ func FuzzDecodeState(f *testing.F) {
 func FuzzDecodeMetadata(f *testing.F) {
 	f.Add(appendName(nil, 1))
 	f.Add(position{pos: 1, time: 2}.append(nil))
-	f.Add(appendNumber(nil, termVersion, 1))
+	f.Add(appendNumber(nil, formatVersion, 1))
 	f.Fuzz(func(t *testing.T, v []byte) {
 		if q, err := decodeName(v); err == nil && string(appendName(nil, q)) != string(v) {
 			t.Errorf("value %x (name record of queue %d) does not survive a round trip", v, q)
@@ -104,8 +104,8 @@ func FuzzDecodeMetadata(f *testing.F) {
 		if p, err := decodePosition(v); err == nil && string(p.append(nil)) != string(v) {
 			t.Errorf("value %x (position %+v) does not survive a round trip", v, p)
 		}
-		if n, err := decodeNumber(v, "term", termVersion); err == nil && string(appendNumber(nil, termVersion, n)) != string(v) {
-			t.Errorf("value %x (term %d) does not survive a round trip", v, n)
+		if n, err := decodeNumber(v, "format", formatVersion); err == nil && string(appendNumber(nil, formatVersion, n)) != string(v) {
+			t.Errorf("value %x (format %d) does not survive a round trip", v, n)
 		}
 	})
 }

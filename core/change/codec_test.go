@@ -21,7 +21,7 @@ import (
 
 // everyEdit has an edit of each kind, with all the fields that the kind uses.
 func everyEdit() *change.Change {
-	q, s := change.QID(change.MakeSeq(3)+7), change.MakeSeq(3)+1000
+	q, s := change.QID(change.Seq(3<<40)+7), change.Seq(3<<40)+1000
 	tail := change.Ref{QID: q, Seq: s}
 	group := change.Ref{QID: q + 5, Place: change.Place{Kind: change.PlaceGroup, N: 0xfedcba9876543210}, Seq: s - 3}
 	delayed := change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: 1_700_000_060_000}, Seq: s + 1}
@@ -55,7 +55,7 @@ func everyEdit() *change.Change {
 
 // sharedEdits has one edit of each kind for shared bodies.
 func sharedEdits() *change.Change {
-	segment := change.QID(change.MakeSeq(3) + 2000)
+	segment := change.QID(change.Seq(3<<40) + 2000)
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
 		{Kind: change.EditPutBody, Ref: change.Ref{QID: segment, Seq: change.Seq(segment) + 9}, Value: []byte("\x01body")},
 		{Kind: change.EditPutSegment, Ref: change.Ref{QID: segment}, Value: []byte{1, 4}},
@@ -292,7 +292,7 @@ func TestForgedEditCountHasBoundedAllocation(t *testing.T) {
 func BenchmarkChangeCodec(b *testing.B) {
 	c := &change.Change{Time: 1_700_000_000_000}
 	for i := range change.Seq(1000) {
-		r := change.Ref{QID: 7, Seq: change.MakeSeq(9) + i}
+		r := change.Ref{QID: 7, Seq: change.Seq(9<<40) + i}
 		c.Edits = append(c.Edits, change.Edit{Kind: change.EditPutMessage, Ref: r, Value: make([]byte, 250)},
 			change.Edit{Kind: change.EditPutState, Ref: r, State: change.MessageState{VisibleAt: c.Time + 30_000, FirstReceived: c.Time, Receives: 1, Nonce: 1 << 31}})
 	}

@@ -2,21 +2,12 @@ package change
 
 import "fmt"
 
-// Seq is a node-wide sequence number that orders messages. It consists of a 24-bit term number followed by a 40-bit
-// counter. The term number increases each time the engine starts, so a Seq is never reused.
+// Seq is a node-wide sequence number that orders messages. An engine counts up from the time of its start in Unix
+// nanoseconds, so a Seq is never reused, even if an older copy of the store is restored (ADR 22).
 type Seq uint64
-
-// seqCounterBits is the number of low bits of a Seq that hold the counter. The high bits hold the term.
-const seqCounterBits = 40
 
 // MaxSeq is greater than the sequence number of any message.
 const MaxSeq = Seq(1<<64 - 1)
-
-// MakeSeq returns the first sequence number of the given term. Terms run from 1 to 1<<24-1.
-func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }
-
-// Term returns the number of the term (run of the engine) in which s was assigned.
-func (s Seq) Term() uint32 { return uint32(s >> seqCounterBits) }
 
 // QID identifies an incarnation of a queue. An incarnation starts when the queue is created or purged, and ends with
 // the next purge or deletion. A QID is never reused.
@@ -50,5 +41,5 @@ type Ref struct {
 
 // String formats the reference for logs and tests.
 func (r Ref) String() string {
-	return fmt.Sprintf("q%d/%d.%x/%d.%d", r.QID, r.Place.Kind, r.Place.N, r.Seq.Term(), uint64(r.Seq)&(1<<seqCounterBits-1))
+	return fmt.Sprintf("q%d/%d.%x/%d", r.QID, r.Place.Kind, r.Place.N, r.Seq)
 }

@@ -58,7 +58,6 @@ type Index interface {
 
 // Boot describes the state of storage at startup.
 type Boot struct {
-	Term     uint32 // number of this run of the engine; incremented and stored on every open
-	LastTime int64  // Time of the last applied Change
-	Clean    bool   // the previous shutdown was clean
+	LastTime int64 // Time of the last applied Change
+	Clean    bool  // the previous shutdown was clean
 }

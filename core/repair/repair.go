@@ -41,6 +41,7 @@ type repairer struct {
 	queues   map[change.QID]*queueRepair
 	current  map[string]change.QID // newest QID found for each queue name
 	segments map[change.QID]int64  // reference counts of the body segments
+	highest  change.Seq            // the highest sequence number or QID found
 	edits    []change.Edit
 	err      error // the first commit error
 }
@@ -72,7 +73,7 @@ func Repair(store Store) ([]Queue, error) {
 		store.Scan(change.EditPutBody, func(r change.Ref, _ []byte) error {
 			// Start each body segment's reference count at zero. The reaper later removes any segment whose count stays
 			// zero.
-			rp.segments[r.QID] = 0
+			rp.segments[r.QID], rp.highest = 0, max(rp.highest, r.Seq)
 			return nil
 		}),
 		store.Scan(change.EditPutMessage, rp.countMessage),
@@ -89,6 +90,9 @@ func Repair(store Store) ([]Queue, error) {
 			return true
 		}),
 	)
+	// The stored limit may be lost or older than the messages. New messages must sort after all of them.
+	limit, limitErr := record.ReadSeq(store, record.SeqLimit)
+	rp.put(record.PutSeq(record.SeqLimit, max(limit, rp.highest+1)))
 	for id, references := range rp.segments {
 		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: record.AppendSegment(nil, references)})
 	}
@@ -104,7 +108,7 @@ func Repair(store Store) ([]Queue, error) {
 	}
 	slices.SortFunc(all, func(a, b Queue) int { return cmp.Compare(a.Name, b.Name) })
 	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding))
-	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
+	return all, errors.Join(err, limitErr, rp.err, store.Commit(rp.edits))
 }
 
 func (rp *repairer) put(e change.Edit) {
@@ -114,6 +118,7 @@ func (rp *repairer) put(e change.Edit) {
 }
 
 func (rp *repairer) queue(qid change.QID) *queueRepair {
+	rp.highest = max(rp.highest, change.Seq(qid))
 	if rp.queues[qid] == nil {
 		rp.queues[qid] = &queueRepair{lanes: map[change.Place]record.Lane{}, stopped: map[change.Place]bool{}}
 	}
@@ -154,6 +159,7 @@ func (rp *repairer) loadQueues() error {
 // countMessage adds a message to the counts of its queue, or deletes the message if its body is lost.
 func (rp *repairer) countMessage(r change.Ref, rec []byte) error {
 	q := rp.queue(r.QID)
+	rp.highest = max(rp.highest, r.Seq)
 	if q.removed {
 		return nil
 	}

@@ -18,13 +18,6 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset is how far packet IDs shift with each new term, that is, after each restart or failover. The value is
-// coprime to maxDerivedID, so the shift takes as many terms as possible to repeat.
-//
-// Packet IDs are computed from a message counter, which starts over after a restart or failover. Without the shift, a
-// new message could get the ID of an older, unacknowledged message, and would have to wait for that ID to be freed.
-const termIDOffset = 20250
-
 // maxStoredUnconfirmed limits the length of state.Session.Sent, the stored list of QoS 2 messages that await PUBREC.
 // Only a client with a very large Receive Maximum can reach the limit.
 const maxStoredUnconfirmed = 8192
@@ -37,10 +30,7 @@ const bridgeWindow = 20
 
 // packetID computes a message's packet ID from its sequence number. Sequence numbers are stored, so a message that is
 // resent after a crash gets the same packet ID as before.
-func packetID(s core.Seq) uint16 {
-	counter := uint64(s) & (1<<40 - 1)
-	return uint16(1 + (counter+termIDOffset*uint64(s.Term()))%maxDerivedID)
-}
+func packetID(s core.Seq) uint16 { return uint16(1 + s%maxDerivedID) }
 
 type deliveryState uint8
 

@@ -6,22 +6,13 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
 func TestPacketIDs(t *testing.T) {
-	for seq, want := range map[core.Seq]uint16{0: 1, 1: 2, maxDerivedID - 1: maxDerivedID, maxDerivedID: 1, change.MakeSeq(1): 1 + termIDOffset} {
+	for seq, want := range map[core.Seq]uint16{0: 1, 1: 2, maxDerivedID - 1: maxDerivedID, maxDerivedID: 1} {
 		if got := packetID(seq); got != want || got != packetID(seq+maxDerivedID) {
 			t.Errorf("packetID(%d) = %d, and packetID(seq+maxDerivedID) = %d; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
-		}
-	}
-	// Each restart or failover begins a new term, but clients may still be using packet IDs from earlier terms. To
-	// avoid collisions, the first ID of a new term must be far from the first IDs of the previous 30 terms.
-	for before := range uint32(30) {
-		was, is := int(packetID(change.MakeSeq(1))), int(packetID(change.MakeSeq(before+2)))
-		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {
-			t.Errorf("the first packet IDs of terms 1 and %d are %d apart, want at least 200", before+2, apart)
 		}
 	}
 }

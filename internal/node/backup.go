@@ -120,14 +120,14 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 // makeStandalone converts the checkpoint in dir from a replicated store to a standalone store. It opens the checkpoint
 // with small caches to save memory, because the node's own store is open at the same time.
 func makeStandalone(dir string, log *slog.Logger) error {
-	db, boot, err := storage.Open(storage.Options{
+	db, _, err := storage.Open(storage.Options{
 		Dir: dir, Replicated: true, Logger: log,
 		Profile: storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20},
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(db.MakeStandalone(boot.Term), db.Close())
+	return errors.Join(db.MakeStandalone(), db.Close())
 }
 
 // List implements admin.Backups.

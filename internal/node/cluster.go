@@ -150,11 +150,11 @@ func Adopt(from, to string, log *slog.Logger) error {
 			return err
 		}
 		o.Dir = path
-		db, boot, err := storage.Open(o)
+		db, _, err = storage.Open(o)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(db.Adopt(boot.Term), db.Close()); err != nil {
+		if err := errors.Join(db.Adopt(1), db.Close()); err != nil {
 			return err
 		}
 		return writeShardFile(to, shard)

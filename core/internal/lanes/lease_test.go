@@ -14,7 +14,7 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex
 		want := make(map[change.Seq]int32)
-		base := change.MakeSeq(3)
+		base := change.Seq(3 << 40)
 		for i := range int32(rapid.IntRange(1, 200).Draw(t, "steps")) {
 			s := change.Seq(rapid.IntRange(0, 40).Draw(t, "seq"))
 			if rapid.Bool().Draw(t, "far") {

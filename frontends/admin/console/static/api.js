@@ -58,7 +58,7 @@ async function send(method, endpoint, body, signal, wait) {
   if (date && Math.abs(date - Date.now()) > 2000) skew = date - Date.now();
   else if (date) skew = 0;
   const text = await response.text();
-  if (response.ok) return text ? JSON.parse(text) : null;
+  if (response.ok) return text ? JSON.parse(text, keepLargeIntegers) : null;
   let error = {};
   try {
     ({ error } = JSON.parse(text));
@@ -69,3 +69,8 @@ async function send(method, endpoint, body, signal, wait) {
 }
 
 const withTimeout = (signal, wait) => AbortSignal.any([AbortSignal.timeout(wait), ...(signal ? [signal] : [])]);
+
+// keepLargeIntegers returns the text of an integer that a JavaScript number would round, such as a sequence number.
+function keepLargeIntegers(key, value, context) {
+  return Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source ?? value : value;
+}
