@@ -31,7 +31,7 @@ func (k *checker) cluster(c Config) {
 		}
 		return
 	}
-	if !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(s.Node) {
+	if !ValidNodeName(s.Node) {
 		k.fail("cluster.node", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", s.Node)
 	}
 	if s.Secret != "" && s.SecretFile != "" {
@@ -121,4 +121,9 @@ func (k *checker) clusterAddress(key, given string, c Config) {
 	if !loopback(host) && c.Cluster.SecretFile == "" && c.Cluster.Secret == "" {
 		k.fail(key, "%s can be reached from other machines: set cluster.secret_file", addr)
 	}
+}
+
+// ValidNodeName reports whether name is a valid value of cluster.node.
+func ValidNodeName(name string) bool {
+	return regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(name)
 }

@@ -104,8 +104,8 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 		string(appendQID(nil, spaceReap, 1))[:2]: "\x01",
 		"nname":                                  "\x01short",
 		"x\x00":                                  "\x01",
-		"g\x00\x01\x07":                          "\x01",
-		"d\x00\x01\x07":                          "\x01",
+		string(appendQID(nil, spaceLane, 1)) + "\x07":    "\x01",
+		string(appendQID(nil, spaceDelayed, 1)) + "\x07": "\x01",
 	} {
 		if err := d.pebble.Set([]byte(key), []byte(value), pebble.Sync); err != nil {
 			t.Fatal(err)

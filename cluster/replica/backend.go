@@ -65,7 +65,7 @@ func checkBackend(o *Options, md *metadata) error {
 		return nil
 	}
 	return fmt.Errorf("data directory %s belongs to a cluster whose log is in %s, but this node is configured for %s: correct cluster.postgres, "+
-		"or move the data to a new cluster with 'broker backup create' and 'broker cluster adopt'", o.Dir, used, o.backendName())
+		"or move the data to a new cluster with 'broker backup download' and 'broker restore'", o.Dir, used, o.backendName())
 }
 
 // checkPeerBackends fails if this node is new and has found a working cluster that uses another log backend.

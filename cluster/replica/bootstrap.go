@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -24,7 +25,7 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	if at := r.store().Applied(); at.Generation > 0 {
 		return nil
 	} else if at != (change.LogPosition{}) {
-		return r.awaitAdoption(ctx, r.opts.Node)
+		return r.reseedRestored(ctx)
 	}
 	if generation := r.meta.get().Generation; generation > 1 {
 		// The log was reseeded from some node's store. That data is not in the log, so this node needs a snapshot.
@@ -33,8 +34,8 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	defer r.activity.Store("")
 	for logged := ""; ; {
 		pending, err := r.checkBootstrap(ctx)
-		if adopted := (adoptedError{}); errors.As(err, &adopted) {
-			if err := cmp.Or(r.awaitAdoption(ctx, adopted.node), r.store().Damage()); err != nil {
+		if errors.As(err, new(restoredError)) {
+			if err := cmp.Or(r.awaitReseed(ctx, err), r.store().Damage()); err != nil {
 				return err
 			}
 			return r.awaitBootstrap(ctx)
@@ -60,6 +61,10 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 // that the node may follow the log.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
+	// Look for a restored backup first, because a log outside the nodes may still hold the history that it replaces.
+	if i := slices.IndexFunc(all, func(s peers.Status) bool { return s.HasState() && s.Generation == 0 }); i >= 0 {
+		return "", restoredError{all[i].Node}
+	}
 	// Query the log after the brokers. In the other order, the first record could be written and applied between the
 	// two queries. This node would then see an empty log and a broker with data, and wrongly conclude that the log was
 	// lost.
@@ -75,8 +80,6 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 		switch {
 		case s.Generation > r.meta.get().Generation:
 			return "", fmt.Errorf("node %s is at log generation %d: %w", s.Node, s.Generation, cluster.ErrGeneration)
-		case s.HasState() && s.Generation == 0:
-			return "", adoptedError{s.Node}
 		case s.HasState() && logErr == nil:
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)

@@ -331,7 +331,7 @@ func CheckStandalone(dir string) error {
 	}
 	if md != nil {
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set cluster.node (--node), "+
-			"start from a copy of a backup ('broker backup create'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
+			"restore a backup ('broker backup download'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
 	}
 	return err
 }

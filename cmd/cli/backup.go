@@ -1,14 +1,23 @@
 package cli
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
 	"net/http"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/archive"
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 const backupsPath = "/api/v1/backups"
@@ -17,15 +26,111 @@ func newBackupCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup",
 		Short: "Back up a running broker",
-		Long: "Backups are stored in the backups folder of the broker's data directory. Each is the data directory\n" +
-			"of a standalone broker: to restore one, copy it and run 'broker --data COPY'. In a sharded cluster, a\n" +
-			"backup covers only the shard of the node at --admin; restore it with 'broker cluster adopt'.",
+		Long: "'download' saves a backup as one file on this machine. The other commands manage backups in the broker's\n" +
+			"data directory. 'broker restore' accepts both kinds. In a sharded cluster, a backup covers only the shard\n" +
+			"of the node at --admin.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newBackupCreateCommand(std, c), newBackupListCommand(std, c), newBackupRemoveCommand(std, c))
+	cmd.AddCommand(newBackupDownloadCommand(std, c), newBackupCreateCommand(std, c), newBackupListCommand(std, c), newBackupRemoveCommand(std, c))
 	return cmd
+}
+
+func newBackupDownloadCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "download FILE",
+		Short: "Save a new backup as an archive",
+		Long: "The archive includes every write acknowledged so far. FILE is created or replaced only once the archive is\n" +
+			"complete and verified. With - as FILE, the archive goes to standard output: check the exit code.",
+		Example: "  broker backup download monday.tar\n  broker backup download - | gzip > monday.tar.gz",
+		Args:    cobra.ExactArgs(1),
+	}
+	keep := cmd.Flags().Uint8("keep", 1, "keep `N` archives, by renaming earlier ones to FILE.1, FILE.2 and so on")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		path := args[0]
+		switch info, err := os.Lstat(path); {
+		case *keep == 0, *keep > 1 && path == "-":
+			return failf(exitUsage, "--keep needs a file name and a number from 1 to 255")
+		case path == "-" && isTerminal(std.out):
+			return failf(exitUsage, "standard output is a terminal; redirect it, or turn off the terminal of docker or kubectl")
+		case path == "-":
+			return download(cmd.Context(), c, std.out, std.err)
+		case err == nil && !info.Mode().IsRegular():
+			return failf(exitUsage, "%s is not a regular file; name a file, or use - for standard output", path)
+		}
+		f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".partial-")
+		if err != nil {
+			return err
+		}
+		defer os.Remove(f.Name())
+		if err = download(cmd.Context(), c, f, std.err); err == nil {
+			err = f.Sync()
+		}
+		if err := errors.Join(err, f.Close()); err != nil {
+			return err
+		}
+		return rotate(f.Name(), path, int(*keep))
+	})
+	return cmd
+}
+
+// download writes a new backup to w, and verifies it on the way.
+func download(ctx context.Context, c *client, w, stderr io.Writer) error {
+	res, err := c.open(ctx, http.MethodPost, backupsPath+"/download", nil)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if warning := res.Header.Get(admin.BackupWarningHeader); warning != "" {
+		printEscaped(stderr, "warning: %s\n", warning)
+	}
+	meter := newProgress(stderr, "downloaded", res.ContentLength)
+	if err := archive.Check(io.TeeReader(res.Body, io.MultiWriter(w, meter))); err != nil {
+		return fmt.Errorf("the download failed after %s: %w", bytesText(meter.done), err)
+	}
+	printEscaped(stderr, "downloaded and verified %s\n", bytesText(meter.done))
+	return nil
+}
+
+// rotate durably renames a new file to path, and keeps up to keep-1 earlier files as path.1, path.2 and so on.
+func rotate(file, path string, keep int) error {
+	names := []string{file, path}
+	for i := 1; i < keep; i++ {
+		names = append(names, path+"."+strconv.Itoa(i))
+	}
+	for i := keep; i > 0; i-- {
+		if err := os.Rename(names[i-1], names[i]); err != nil && (i == 1 || !errors.Is(err, fs.ErrNotExist)) {
+			return err
+		}
+	}
+	return fsync.Dir(filepath.Dir(path))
+}
+
+// progressInterval is the time between the lines that a progress prints.
+const progressInterval = 2 * time.Second
+
+// progress counts the bytes written to it, and reports them from time to time.
+type progress struct {
+	out         io.Writer
+	verb        string
+	done, total int64 // total is not positive if it is unknown
+	printed     time.Time
+}
+
+func newProgress(out io.Writer, verb string, total int64) *progress {
+	return &progress{out: out, verb: verb, total: total, printed: time.Now()}
+}
+
+func (p *progress) Write(b []byte) (int, error) {
+	if p.done += int64(len(b)); time.Since(p.printed) >= progressInterval {
+		text := bytesText(p.done)
+		if p.printed = time.Now(); p.total > 0 {
+			text += " of " + bytesText(p.total)
+		}
+		printEscaped(p.out, "%s %s\n", p.verb, text)
+	}
+	return len(b), nil
 }
 
 func newBackupCreateCommand(std streams, c *client) *cobra.Command {

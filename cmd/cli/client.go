@@ -81,25 +81,45 @@ func (c *client) endpoint(path string) (string, error) {
 // do calls the admin API. The last two arguments are the request body, which is sent as JSON, and a pointer that
 // receives the decoded response. Either may be nil. Returned errors carry an exit code.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
-	endpoint, err := c.endpoint(path)
+	res, err := c.open(ctx, method, path, in)
 	if err != nil {
 		return err
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxResponseBytes))
+	if err != nil {
+		return c.unreachable(ctx, err)
+	}
+	if out == nil {
+		return nil
+	}
+	if err := json.Unmarshal(b, out); err != nil {
+		return failf(exitCannotConnect, "no broker admin API at %s: %w", c.redacted(), err)
+	}
+	return nil
+}
+
+// open sends a request as do does, and returns a successful response with its body unread.
+func (c *client) open(ctx context.Context, method, path string, in any) (*http.Response, error) {
+	endpoint, err := c.endpoint(path)
+	if err != nil {
+		return nil, err
 	}
 	var body io.Reader
 	if in != nil {
 		b, err := json.Marshal(in)
 		if err != nil {
-			return failf(exitUsage, "encode request: %w", err)
+			return nil, failf(exitUsage, "encode request: %w", err)
 		}
 		body = bytes.NewReader(b)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, endpoint, body)
 	if err != nil {
-		return fail(exitUsage, err)
+		return nil, fail(exitUsage, err)
 	}
 	c.load.Do(func() { c.http, c.header, c.loadErr = c.credentials.load() })
 	if c.loadErr != nil {
-		return fail(exitUsage, c.loadErr)
+		return nil, fail(exitUsage, c.loadErr)
 	}
 	if req.URL.User == nil { // credentials in the URL take precedence
 		req.Header = c.header.Clone()
@@ -109,23 +129,17 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 	}
 	res, err := c.http.Do(req)
 	if err != nil {
-		return c.unreachable(ctx, err)
+		return nil, c.unreachable(ctx, err)
+	}
+	if res.StatusCode < 400 {
+		return res, nil
 	}
 	defer res.Body.Close()
 	b, err := io.ReadAll(io.LimitReader(res.Body, maxResponseBytes))
 	if err != nil {
-		return c.unreachable(ctx, err)
+		return nil, c.unreachable(ctx, err)
 	}
-	if res.StatusCode >= 400 {
-		return c.responseError(res, b)
-	}
-	if out == nil {
-		return nil
-	}
-	if err := json.Unmarshal(b, out); err != nil {
-		return failf(exitCannotConnect, "no broker admin API at %s: %w", c.redacted(), err)
-	}
-	return nil
+	return nil, c.responseError(res, b)
 }
 
 func (c *client) unreachable(ctx context.Context, err error) error {

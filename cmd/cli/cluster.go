@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/http"
 	"slices"
@@ -15,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
@@ -44,7 +42,6 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newClusterReplaceCommand(std, c),
 		newClusterVerifyCommand(std, c),
 		newClusterReseedCommand(std, c),
-		newClusterAdoptCommand(std),
 		newClusterDemoCommand(std, list),
 	)
 	return cmd
@@ -286,26 +283,6 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		printEscaped(std.err, "reseeded the log from the data of %s\n", confirm)
-		return nil
-	})
-	return cmd
-}
-
-func newClusterAdoptCommand(std streams) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "adopt FROM TO",
-		Short: "Copy a standalone broker's data to seed a new cluster",
-		Long: "FROM is the data directory of a stopped broker; it is not modified. TO is the data directory of a\n" +
-			"cluster node that has never been started. Once all nodes are up, run 'broker cluster reseed' on that\n" +
-			"node to start the cluster with these messages. FROM can also be a backup. A backup of a shard can\n" +
-			"seed only the shard with the same number, and a standalone broker's data only shard 0.",
-		Args: cobra.ExactArgs(2),
-	}
-	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
-		if err := node.Adopt(args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))); err != nil {
-			return err
-		}
-		printEscaped(std.err, "copied %s to %s for use by a cluster node\n", args[0], args[1])
 		return nil
 	})
 	return cmd

@@ -63,7 +63,7 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			names = append(names, q.Name)
 		}
 		err = out.show(report, t, names...)
-		printEscaped(std.err, "%sTo use the copy, run 'broker --data %s' or 'broker cluster adopt %[2]s NEW'.\n", lines(report.Notes), args[1])
+		printEscaped(std.err, "%sTo use the copy, run 'broker --data %s' or 'broker restore %[2]s --data NEW --node NAME'.\n", lines(report.Notes), args[1])
 		return err
 	})
 	return cmd

@@ -15,7 +15,6 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/mqtt/state"
-	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -105,12 +104,12 @@ func TestFailoverWithLargeState(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	fillStore(t, filepath.Join(dir, "alone"))
-	if err := internal.Adopt(filepath.Join(dir, "alone"), filepath.Join(dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
+	if _, err := runBroker(t, "restore", filepath.Join(dir, "alone"), "--data", filepath.Join(dir, "data"), "--node", "a"); err != nil {
 		t.Fatal(err)
 	}
 	tc := startClusterAt(t, func(name string) placement {
 		if name == "a" {
-			return placement{dir: dir, seed: true}
+			return placement{dir: dir}
 		}
 		return placement{}
 	})

@@ -159,9 +159,6 @@ type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
 	dir    string
-	seed   bool // the new cluster starts with the existing store in dir/data
-
-	noWitness bool // run node "w" as a third broker instead of as a witness
 }
 
 // startClusterAt starts a test cluster, and calls the given function to choose where each node runs.
@@ -215,9 +212,6 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	t.Cleanup(tc.saveLogs)
 	for _, m := range tc.members() {
 		m.await()
-		if where(m.name).seed {
-			m.reseed()
-		}
 	}
 	return tc
 }

@@ -163,7 +163,7 @@ func TestPostgresRecovery(t *testing.T) {
 		"emptied-with-one-broker": (*postgresPair).emptyDatabaseAndBroker,
 		"paused-during-reseed":    (*postgresPair).reseedWithoutPausedBroker,
 		"unsafe-settings":         (*postgresPair).useUnsafeSettings,
-		"adopted-backup":          (*postgresPair).adoptBackup,
+		"restored-backup":         (*postgresPair).restoreBackup,
 	} {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) {
@@ -265,15 +265,15 @@ func (p *postgresPair) useUnsafeSettings() {
 	p.restart(p.b)
 }
 
-func (p *postgresPair) adoptBackup() {
-	p.awaitEqualStores()
-	_, err := runBroker(p.t, "backup", "create", "moved", "--admin", "http://"+p.b.admin)
+// restoreBackup replaces both stores, while the database still holds the log of the old cluster.
+func (p *postgresPair) restoreBackup() {
+	file := filepath.Join(p.t.TempDir(), "backup.tar")
+	_, err := runBroker(p.t, "backup", "download", file, "--admin", "http://"+p.b.admin)
 	must(p.t, err)
 	p.each((*member).stop)
-	p.each(func(m *member) { must(p.t, os.Rename(m.dataDir(), m.dataDir()+".old")) })
-	p.db.Exec(dropTables)
-	_, err = runBroker(p.t, "cluster", "adopt", filepath.Join(p.b.dataDir()+".old", "backups", "moved"), p.b.dataDir())
+	must(p.t, os.RemoveAll(p.a.dataDir()))
+	_, err = runBroker(p.t, "restore", file, "--data", p.b.dataDir(), "--node", p.b.name, "--yes")
 	must(p.t, err)
-	p.each((*member).start)
-	p.b.reseed()
+	p.b.start()
+	p.a.start()
 }

@@ -120,10 +120,9 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	out, _ := runBroker(t, "serve", "--data", backup, "--frontends", "sqs", "--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0")
 	requireContains(t, out, "holds data of shard 1")
 	a := s.Members[0]
-	_, err = runBroker(t, "cluster", "adopt", backup, a.Dir)
+	_, err = runBroker(t, "restore", backup, "--data", a.Dir, "--node", a.Name)
 	must(t, err)
 	s.Start()
-	runOn(t, a, "cluster", "reseed", "--confirm", a.Name)
 	s.AwaitHealthy()
 	runOn(t, home, "shard", "ls")
 	requireContains(t, runOn(t, home, "sub", "pinned", "--count", "1"), "saved")

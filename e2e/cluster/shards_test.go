@@ -31,7 +31,7 @@ func requireContains(t *testing.T, text, want string) {
 	}
 }
 
-// Shard 1 starts from adopted data, gains and loses a fourth node, and hands over. None of this may affect shard 0.
+// Shard 1 starts from restored data, gains and loses a fourth node, and hands over. None of this may affect shard 0.
 func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
 	t.Parallel()
 	c := harness.StartShards(t, 1)
@@ -39,13 +39,12 @@ func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
 	a, b, w := s.Members[0], s.Members[1], s.Members[2]
 	standalone := filepath.Join(t.TempDir(), "data")
 	n := harness.StartNode(t, "--data", standalone)
-	harness.CLI(t, n, "queue", "create", "adopted")
+	harness.CLI(t, n, "queue", "create", "restored")
 	n.Stop()
 	must(t, os.WriteFile(filepath.Join(standalone, "SHARD"), []byte("1\n"), 0o600)) // as in a backup of shard 1
-	_, err := runBroker(t, "cluster", "adopt", standalone, a.Dir)
+	_, err := runBroker(t, "restore", standalone, "--data", a.Dir, "--node", a.Name)
 	must(t, err)
 	s.Start()
-	runOn(t, a, "cluster", "reseed", "--confirm", a.Name)
 	s.AwaitHealthy()
 	requireContains(t, runOn(t, w, "cluster", "status"), "w1 is witness in shard 1; primary ")
 

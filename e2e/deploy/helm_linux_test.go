@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -41,6 +42,10 @@ type manifest struct {
 			Metadata struct{ Labels map[string]string }
 			Spec     podSpec
 		}
+
+		JobTemplate struct {
+			Spec struct{ Template struct{ Spec podSpec } }
+		} `yaml:"jobTemplate"`
 	}
 }
 
@@ -136,7 +141,8 @@ func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, n
 		}
 	}
 	// A new persistent volume belongs to root and fsGroup. On ext4, it already contains lost+found.
-	for _, dir := range []string{mounts["data"], mounts["data"] + "/lost+found"} {
+	volume := cmp.Or(mounts["data"], mounts["backups"])
+	for _, dir := range []string{volume, volume + "/lost+found"} {
 		noError(t, os.MkdirAll(dir, 0o770))
 		noError(t, os.Chown(dir, 0, security.FSGroup))
 		noError(t, os.Chmod(dir, 0o770))
@@ -209,6 +215,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.repository=":                   "image.repository",
 		"shards=2":                            "requires cluster.enabled",
+		"backup.schedule=@daily":              "requires backup.existingClaim",
 		"shards=0":                            "shards",
 		"replicas=2":                          "replicas",
 		"cluster.antiAffinity=never":          "antiAffinity",
@@ -218,5 +225,52 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("--set %s: got %v, want an error about %q:\n%s", values, err, want, out)
 		}
+	}
+}
+
+// The test runs the chart's backup job against a cluster, and then follows the restore procedure in kubernetes.md.
+func TestHelmBackupAndRestore(t *testing.T) {
+	im, network := buildImage(t), harness.NewLAN(t, containerPrefix, 4)
+	objects := renderChart(t, "cluster.enabled=true,backup.schedule=@daily,backup.existingClaim=backups")
+	hosts := network.Address(1) + " mq-leasemq.shop.svc\n"
+	for i := range 3 {
+		hosts += fmt.Sprintf("%s mq-leasemq-%d.mq-leasemq-headless.shop.svc.cluster.local\n", network.Address(i), i)
+	}
+	newPod := func(i int, pod podSpec) *container {
+		c := im.newContainer(t, network, i)
+		objects.configurePod(t, c, pod, fmt.Sprint("mq-leasemq-", i))
+		putFile(t, c.rootfs+"/etc/hosts", []byte(hosts), 0o644)
+		return c
+	}
+	mustExec := func(c *container, args ...string) string {
+		out, err := c.exec(args...)
+		noError(t, err)
+		return out
+	}
+	pod := objects["StatefulSet/mq-leasemq"].Spec.Template.Spec
+	brokers := []*container{newPod(0, pod), newPod(1, pod), newPod(2, pod)}
+	start := func() {
+		for _, c := range brokers {
+			c.start()
+		}
+		for _, c := range brokers {
+			c.await(c.ready...)
+		}
+	}
+	start()
+	brokers[0].await("broker", "pub", "orders", "saved")
+	job := newPod(3, objects["CronJob/mq-leasemq-backup"].Spec.JobTemplate.Spec.Template.Spec)
+	mustExec(job, job.command...)
+	brokers[0].await("broker", "queue", "purge", "orders", "--yes")
+	for _, c := range brokers {
+		c.process.Stop()
+	}
+
+	toolOutput(t, "cp", "-a", job.rootfs+"/backups", brokers[0].rootfs)
+	mustExec(brokers[0], "broker", "restore", "/backups/shard-0.tar", "--data", "/data", "--node", "mq-leasemq-0", "--yes")
+	brokers[1], brokers[2] = newPod(1, pod), newPod(2, pod)
+	start()
+	if out := mustExec(brokers[2], "broker", "sub", "orders", "--count", "1"); !strings.Contains(out, "saved") {
+		t.Errorf("received %q from the restored cluster, want the message in the backup", out)
 	}
 }

@@ -1,8 +1,11 @@
 package admin
 
 import (
+	"context"
 	"errors"
+	"io"
 	"net/http"
+	"strconv"
 	"time"
 )
 
@@ -18,6 +21,9 @@ var errNoStore = errors.New("this node stores no messages on disk")
 // files and copy its write-ahead log.
 const backupTimeout = 10 * time.Minute
 
+// BackupWarningHeader is the response header that says why a downloaded backup may be incomplete.
+const BackupWarningHeader = "Backup-Warning"
+
 // Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.
 type Backups interface {
 	// Create takes a snapshot that includes every acknowledged write.
@@ -25,6 +31,9 @@ type Backups interface {
 	// List returns the backups sorted by name.
 	List() ([]Backup, error)
 	Delete(name string) error
+	// Download takes a temporary snapshot and writes it as an archive to the writer that begin returns. The arguments
+	// of begin are the archive's length in bytes and an optional warning for the user.
+	Download(ctx context.Context, begin func(size int64, warning string) io.Writer) error
 }
 
 // Backup describes a snapshot of the node's data. A standalone broker can use a copy of the snapshot as its data
@@ -83,4 +92,50 @@ func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (int, any,
 		return 0, nil, err
 	}
 	return http.StatusNoContent, nil, s.options.Backups.Delete(r.PathValue("backup"))
+}
+
+// downloadBackup streams an archive. A download has no time limit, but ends if the client stops reading.
+func (s *Server) downloadBackup(w http.ResponseWriter, r *http.Request) {
+	control := http.NewResponseController(w)
+	err := checkNoBody(r)
+	if s.options.Backups == nil {
+		err = errNoStore
+	} else if err == nil {
+		err = errors.Join(control.SetReadDeadline(time.Time{}), control.SetWriteDeadline(time.Time{}))
+	}
+	// The archive holds every message, so the download ends if the user loses access.
+	ctx, stop := s.access.watch(r.Context(), callerOf(r), roleAdmin)
+	defer stop()
+	began := false
+	if err == nil {
+		err = s.options.Backups.Download(ctx, func(size int64, warning string) io.Writer {
+			w.Header().Set("Content-Type", "application/x-tar")
+			w.Header().Set("Content-Length", strconv.FormatInt(size, 10))
+			w.Header().Set("Cache-Control", "no-store")
+			if warning != "" {
+				w.Header().Set(BackupWarningHeader, warning)
+			}
+			began = true
+			return streamWriter{ctx, w}
+		})
+	}
+	if err != nil && began {
+		s.log.Warn("backup download failed", "error", err)
+		panic(http.ErrAbortHandler) // drop the connection, because the status has been sent
+	} else if err != nil {
+		s.respond(w, r.WithContext(ctx), 0, nil, err)
+	}
+}
+
+// streamWriter applies the server's write timeout to each write instead of the whole response.
+type streamWriter struct {
+	ctx context.Context
+	w   http.ResponseWriter
+}
+
+func (s streamWriter) Write(b []byte) (int, error) {
+	if err := errors.Join(context.Cause(s.ctx), http.NewResponseController(s.w).SetWriteDeadline(time.Now().Add(writeWait))); err != nil {
+		return 0, err
+	}
+	return s.w.Write(b)
 }

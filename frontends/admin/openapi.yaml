@@ -607,6 +607,22 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Backup"}}}
         "409": *conflict
         "413": *tooLarge
+  /api/v1/backups/download:
+    post:
+      operationId: downloadBackup
+      tags: [backups]
+      x-required-role: admin
+      summary: Download a new backup as an archive
+      description: >-
+        The node keeps no copy. A standby first catches up with the primary. If the node cannot reach a primary, the
+        response has a Backup-Warning header. The request has no time limit, but ends if the client reads nothing for
+        90 seconds.
+      responses:
+        <<: *errors
+        "200":
+          description: A tar archive for `broker restore`. Its last entry holds a SHA-256 hash of the bytes before it.
+          content: {application/x-tar: {}}
+        "409": *conflict
   /api/v1/backups/{backup}:
     parameters:
       - {name: backup, in: path, required: true, description: Name of the backup., schema: {type: string}, example: monday}

@@ -149,11 +149,17 @@ func (b *fakeBackups) Delete(name string) error {
 	return nil
 }
 
+func (*fakeBackups) Download(_ context.Context, begin func(int64, string) io.Writer) error {
+	_, err := io.WriteString(begin(3, ""), "tar")
+	return err
+}
+
 func TestBackupsNeedNoEngine(t *testing.T) {
 	n := serve(t, nil, func(o *admin.Options) { o.Backups = new(fakeBackups) })
 	n.expect(201, `POST /api/v1/backups {"name":"a"}`)
 	n.expect(201, `POST /api/v1/backups {"name":"b"}`)
 	n.expect(204, "DELETE /api/v1/backups/a")
+	n.expect(200, "POST /api/v1/backups/download")
 	var list admin.BackupList
 	if n.want(200, "GET", "/api/v1/backups", "", &list); len(list.Backups) != 1 || list.Backups[0].Name != "b" {
 		t.Errorf("backups = %+v, want only b", list)

@@ -127,6 +127,7 @@ func (s *Server) nodeRoutes() []route {
 		{"GET /api/v1/openapi.yaml", roleNone, "openapi", s.document("application/yaml", openAPIYAML)},
 		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},
 		{"POST /api/v1/backups", roleAdmin, "backup.create", s.local(s.createBackup)},
+		{"POST /api/v1/backups/download", roleAdmin, "backup.download", http.HandlerFunc(s.downloadBackup)},
 		{"DELETE /api/v1/backups/{backup}", roleAdmin, "backup.delete", s.local(s.deleteBackup)},
 		{"GET /api/v1/cluster", roleMonitor, "cluster.status", s.local(s.clusterStatus)},
 		{"POST /api/v1/cluster/handover", roleAdmin, "cluster.handover", s.local(s.clusterHandover)},

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 func (n *Node) openAdmin() (err error) {
@@ -51,7 +52,10 @@ func (n *Node) openAdmin() (err error) {
 		o.Auth = n.plugins.hostAuth
 	}
 	if !c.Node.Memory && !c.Cluster.Witness {
-		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), shard: c.Cluster.Shard, log: n.log}
+		o.Backups = &backups{
+			store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), shard: c.Cluster.Shard, log: n.log,
+			status: func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) }, downloading: make(chan struct{}, 1),
+		}
 	}
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
 	// the admin API serves its first request.

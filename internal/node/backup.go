@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -10,22 +12,30 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/storage"
 )
 
 // Backups are kept inside the data directory, so that they can hard-link the database files instead of copying them.
 const (
 	backupsDir      = "backups"
-	backupPartial   = ".partial" // temporary directory name of a backup that is being created
-	backupRemoved   = ".removed" // temporary directory name of a backup that is being deleted
+	backupPartial   = ".partial"  // temporary directory name of a backup that is being created
+	backupRemoved   = ".removed"  // temporary directory name of a backup that is being deleted
+	backupDownload  = ".download" // temporary directory name of a backup that is being downloaded
 	maxBackupName   = 128
 	backupNameChars = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 )
+
+// downloadWait bounds how long a download waits for another one to end, and for a standby to catch up.
+const downloadWait = 30 * time.Second
 
 // backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node. A backup of a
 // shard other than 0 also records its shard; see shardFile.
@@ -35,6 +45,9 @@ type backups struct {
 	replicated bool
 	shard      int
 	log        *slog.Logger
+	status     func(context.Context) status.Cluster // used only if replicated
+
+	downloading chan struct{} // allows one Download at a time, which bounds the disk space that downloads hold
 
 	creating sync.Mutex // serializes Create
 
@@ -43,9 +56,9 @@ type backups struct {
 	removing sync.Mutex
 }
 
-// removeIncompleteBackups cleans up after a crash during Create or Delete. The data directory must be locked.
+// removeIncompleteBackups cleans up after a crash during Create, Delete or Download. The data directory must be locked.
 func removeIncompleteBackups(data string, log *slog.Logger) {
-	for _, name := range [...]string{backupPartial, backupRemoved} {
+	for _, name := range [...]string{backupPartial, backupRemoved, backupDownload} {
 		path := filepath.Join(data, backupsDir, name)
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -83,29 +96,13 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	if err := checkBackupName(name); err != nil {
 		return admin.Backup{}, err
 	}
-	db := b.store.db.Load()
-	if db == nil {
-		return admin.Backup{}, fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
-	}
-	if b.replicated && db.Applied() == (change.LogPosition{}) {
-		return admin.Backup{}, fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
-	}
 	b.creating.Lock()
 	defer b.creating.Unlock()
 	dir, partial := filepath.Join(b.dir, name), filepath.Join(b.dir, backupPartial)
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return admin.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
-	if err := os.RemoveAll(partial); err != nil { // remove leftovers from an earlier failed backup
-		return admin.Backup{}, err
-	}
-	_, err := db.Checkpoint(partial)
-	if err == nil && b.replicated {
-		err = makeStandalone(partial, b.log)
-	}
-	if err == nil && b.shard != core.HomeShard {
-		err = writeShardFile(partial, b.shard)
-	}
+	err := b.checkpoint(partial)
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
@@ -117,13 +114,83 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	return backup, err
 }
 
-// makeStandalone converts the checkpoint in dir from a replicated store to a standalone store. It opens the checkpoint
-// with small caches to save memory, because the node's own store is open at the same time.
+// Download implements admin.Backups.
+func (b *backups) Download(ctx context.Context, begin func(size int64, warning string) io.Writer) (err error) {
+	select {
+	case b.downloading <- struct{}{}:
+		defer func() { <-b.downloading }()
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(downloadWait):
+		return fmt.Errorf("%w: another download is in progress", admin.ErrBackupExists)
+	}
+	warning, err := b.catchUp(ctx)
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(b.dir, backupDownload)
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	if err := b.checkpoint(dir); err != nil {
+		return err
+	}
+	files, err := archive.List(dir)
+	if err != nil {
+		return err
+	}
+	return files.Write(begin(files.Size, warning))
+}
+
+// catchUp waits until a standby has applied every write that the primary has acknowledged so far. A cluster without a
+// primary needs a backup most of all, so that case only returns a warning.
+func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
+	if !b.replicated {
+		return "", nil
+	}
+	st := b.status(ctx)
+	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && n.Reachable })
+	if i < 0 {
+		return "this node cannot reach a primary, so the backup may lack acknowledged writes", nil
+	}
+	for deadline := time.Now().Add(downloadWait); time.Now().Before(deadline) && wait.For(ctx.Done(), 10*time.Millisecond); {
+		if db := b.store.db.Load(); db != nil {
+			if at := db.Applied(); at.Generation > 0 && uint64(at.Epoch) >= st.Epoch && at.Seq >= st.Nodes[i].Applied {
+				return "", nil
+			}
+		}
+	}
+	return "", fmt.Errorf("%w: this node is behind the primary; download the backup from %s", admin.ErrClusterState, st.Primary)
+}
+
+// checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure.
+func (b *backups) checkpoint(dir string) error {
+	db := b.store.db.Load()
+	if db == nil {
+		return fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
+	}
+	if b.replicated && db.Applied() == (change.LogPosition{}) {
+		return fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	_, err := db.Checkpoint(dir)
+	if err == nil && b.replicated {
+		err = makeStandalone(dir, b.log)
+	}
+	if err == nil && b.shard != core.HomeShard {
+		err = writeLine(dir, shardFile, b.shard)
+	}
+	return err
+}
+
+// copyProfile has small caches, for a copy of a store that is opened only to convert it.
+func copyProfile() storage.Profile {
+	return storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20}
+}
+
+// makeStandalone converts the checkpoint in dir from a replicated store to a standalone store.
 func makeStandalone(dir string, log *slog.Logger) error {
-	db, _, err := storage.Open(storage.Options{
-		Dir: dir, Replicated: true, Logger: log,
-		Profile: storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20},
-	})
+	db, _, err := storage.Open(storage.Options{Dir: dir, Replicated: true, Logger: log, Profile: copyProfile()})
 	if err != nil {
 		return err
 	}

@@ -182,7 +182,7 @@ func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	data := t.TempDir()
 	left := func(name string) string { return filepath.Join(data, "backups", name) }
 	leave := func() {
-		for _, name := range []string{".partial", ".removed", "whole"} {
+		for _, name := range []string{".partial", ".removed", ".download", "whole"} {
 			if err := os.MkdirAll(left(name), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -193,6 +193,9 @@ func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	run(t, broker.Data(data))
 	if !gone(".partial") || !gone(".removed") || gone("whole") {
 		t.Errorf("after startup: .partial deleted = %v, .removed deleted = %v, complete backup deleted = %v; want true, true, false", gone(".partial"), gone(".removed"), gone("whole"))
+	}
+	if !gone(".download") {
+		t.Error("after startup: .download still exists")
 	}
 	leave()
 	if err := startError(t, broker.Data(data)); gone(".partial") {

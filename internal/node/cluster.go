@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"strconv"
@@ -43,11 +42,15 @@ func (n *Node) openReplica() error {
 	}
 	n.dirLock = lock
 	n.store.options.Reserve.ReleaseForStart()
-	if err := checkShardFile(dir, c.Shard); err != nil {
+	name := c.Node
+	if c.Witness {
+		name = ""
+	}
+	if err := cmp.Or(checkShardFile(dir, c.Shard), checkRestored(dir, name)); err != nil {
 		return err
 	}
 	if hasStore(dir) && replica.CheckStandalone(dir) == nil {
-		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker cluster adopt'", dir)
+		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	o := replica.Options{
 		Cluster: c.Name, Node: c.Node, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
@@ -124,39 +127,4 @@ func adminError(err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: %s", admin.ErrClusterState, strings.TrimPrefix(err.Error(), replica.ErrState.Error()+": "))
-}
-
-// Adopt copies a stopped standalone broker's data directory to a new directory for a cluster node; see
-// [replica.Adopt]. The source remains usable. Within one file system, the copy consists mostly of hard links.
-func Adopt(from, to string, log *slog.Logger) error {
-	if err := cmp.Or(checkFormat(from), replica.CheckStandalone(from)); err != nil {
-		return err
-	}
-	if !hasStore(from) {
-		return fmt.Errorf("%s is not the data directory of a standalone broker", from)
-	}
-	shard, _, err := readShardFile(from)
-	if err != nil {
-		return err
-	}
-	return replica.Adopt(to, func(path string) error {
-		o := storage.Options{Dir: from, Profile: storage.DefaultProfile(), Logger: log}
-		db, _, err := storage.Open(o)
-		if err != nil {
-			return err
-		}
-		_, err = db.Checkpoint(path)
-		if err = errors.Join(err, db.Close()); err != nil {
-			return err
-		}
-		o.Dir = path
-		db, _, err = storage.Open(o)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(db.Adopt(1), db.Close()); err != nil {
-			return err
-		}
-		return writeShardFile(to, shard)
-	})
 }

@@ -65,7 +65,7 @@ func TestDataOfAnotherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 				"serve in a cluster": startError(t, broker.Data(dir), broker.Set("cluster.node", "a"), broker.Set("cluster.join", "127.0.0.1:1"), broker.Set("cluster.secret_file", secret)),
 				"verify":             internal.VerifyStore(t.Context(), dir),
 				"salvage":            salvageErr,
-				"adopt":              internal.Adopt(dir, out, log),
+				"restore":            restoreTo(out, "a").FromDirectory(t.Context(), dir),
 			} {
 				if !errors.Is(err, storage.ErrFormat) {
 					t.Errorf("%s on %s data of format %d returned %v, want ErrFormat", command, layout, version, err)

@@ -99,7 +99,7 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		}
 		shard, err := shardOfStore(dir)
 		if err == nil && shard != core.HomeShard {
-			err = writeShardFile(partial, shard)
+			err = writeLine(partial, shardFile, shard)
 		}
 		if err != nil {
 			return err
@@ -143,8 +143,8 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 	r.Damage = s.Damage
 	// Replay the replication log, which may hold writes that the recovered data lacks.
 	//
-	// One kind of store has no replication log to replay: a store that "broker cluster adopt" has just copied from a
-	// standalone broker. The condition below recognizes such a store by its log position, which has generation 0 and a
+	// One kind of store has no replication log to replay: a store that "broker restore" has just prepared for a
+	// cluster node. The condition below recognizes such a store by its log position, which has generation 0 and a
 	// nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(replica.StoredRecords(log, at.Generation), at, func(c *change.Change) error {

@@ -16,8 +16,8 @@ import (
 
 // shardFile names the file that records which shard a copy of a store came from. It holds the shard's number.
 //
-// A backup or salvaged store has the file unless it came from shard 0 or a standalone broker. A directory that Adopt
-// has filled always has it.
+// A backup or salvaged store has the file unless it came from shard 0 or a standalone broker. A directory that was
+// restored for a cluster node always has it.
 const shardFile = "SHARD"
 
 // readShardFile returns the shard that dir records. Without the file, it returns shard 0 and false.
@@ -37,12 +37,13 @@ func readShardFile(dir string) (shard int, found bool, err error) {
 	return int(n), true, nil
 }
 
-func writeShardFile(dir string, shard int) error {
-	f, err := os.Create(filepath.Join(dir, shardFile))
+// writeLine durably creates a file that holds one value as text.
+func writeLine(dir, name string, value any) error {
+	f, err := os.Create(filepath.Join(dir, name))
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(f, shard)
+	_, err = fmt.Fprintln(f, value)
 	return errors.Join(err, f.Sync(), f.Close(), fsync.Dir(dir))
 }
 
@@ -52,7 +53,7 @@ func checkShardFile(dir string, shard int) error {
 	recorded, found, err := readShardFile(dir)
 	if found && recorded != shard {
 		return fmt.Errorf("data directory %s holds data of shard %d, so only a cluster node with cluster.shard (--shard) %[2]d "+
-			"can use it; see 'broker cluster adopt --help'", dir, recorded)
+			"can use it; see 'broker restore --help'", dir, recorded)
 	}
 	return err
 }

@@ -22,9 +22,13 @@ func TestCopiesOfAStoreStayWithTheirShard(t *testing.T) {
 		}
 	}
 	must(run(t, broker.Data(path("backup"))).Close())
-	must(internal.Adopt(path("backup"), path("home"), log))
+	must(restoreTo(path("home"), "a").FromDirectory(t.Context(), path("backup")))
+	must(restoreTo(path("other"), "b").FromDirectory(t.Context(), path("backup")))
 	must(os.WriteFile(path("backup/SHARD"), []byte("2\n"), 0o600))
-	must(internal.Adopt(path("backup"), path("adopted"), log))
+	must(restoreTo(path("restored"), "a").FromDirectory(t.Context(), path("backup")))
+	if err := restoreTo(path("alone"), "").FromDirectory(t.Context(), path("backup")); err == nil || !strings.Contains(err.Error(), "--node") {
+		t.Errorf("restore of shard 2 for a standalone broker: %v, want an error about --node", err)
+	}
 	_, err := internal.Salvage(t.Context(), path("backup"), path("salvaged"), log)
 	must(err)
 
@@ -37,9 +41,12 @@ func TestCopiesOfAStoreStayWithTheirShard(t *testing.T) {
 	}{
 		{"backup", "data of shard 2", nil},
 		{"salvaged", "data of shard 2", nil},
-		{"adopted", "data of shard 2", inShard("0")},
-		{"adopted", "data of shard 2", inShard("1")},
+		{"restored", "data of shard 2", inShard("0")},
+		{"restored", "data of shard 2", inShard("1")},
 		{"home", "data of shard 0", inShard("2")},
+		{"home", `cluster broker "a"`, nil},
+		{"home", `cluster broker "a"`, append(inShard("0"), "cluster.witness=true")},
+		{"other", `cluster broker "b"`, inShard("0")},
 	} {
 		options := []broker.Option{broker.Data(path(tt.dir)), broker.WithLogger(log)}
 		for _, s := range tt.settings {

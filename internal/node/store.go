@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -69,8 +71,11 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 }
 
 // checkFormat returns an error if dir holds data of another format: a standalone store, or a cluster node's store,
-// metadata or log replica. Call it before anything writes to dir.
+// metadata or log replica. It also refuses an interrupted restore. Call it before anything writes to dir.
 func checkFormat(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, restoreInstall)); err == nil {
+		return fmt.Errorf("a restore into %s was interrupted; run 'broker restore' again", dir)
+	}
 	store, _ := replica.Paths(dir)
 	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store), replica.CheckFormat(dir))
 }
@@ -78,7 +83,7 @@ func checkFormat(dir string) error {
 func (s *store) openStandalone() (core.Boot, error) {
 	o := s.options
 	if !o.Memory {
-		if err := cmp.Or(checkFormat(o.Dir), replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard)); err != nil {
+		if err := cmp.Or(checkFormat(o.Dir), replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard), checkRestored(o.Dir, "")); err != nil {
 			return core.Boot{}, err
 		}
 		warnOfNestedStore(o.Dir, o.Logger)
@@ -86,7 +91,7 @@ func (s *store) openStandalone() (core.Boot, error) {
 	}
 	boot, err := s.open(o)
 	if errors.Is(err, storage.ErrReplicated) {
-		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup create') or a copy ('broker store salvage')", err)
+		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup download') or a copy ('broker store salvage')", err)
 	}
 	return boot, err
 }

@@ -53,6 +53,16 @@ persistence:
   size: 20Gi
   storageClass: "" # empty selects the default class
 
+backup:
+  # A cron schedule, such as "0 3 * * *", on which a job downloads a backup of each shard. Empty turns the job off.
+  schedule: ""
+  # Required with a schedule: the PersistentVolumeClaim that stores the archives.
+  existingClaim: ""
+  # The number of archives to keep for each shard.
+  keep: 7
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+
 metrics:
   # Serve /metrics without authentication on the pods. Metrics include queue names.
   enabled: false

@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node"
+)
+
+func newRestoreCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "restore SOURCE --data DIR",
+		Short: "Put a backup into the data directory of a stopped broker",
+		Long: "SOURCE is an archive from 'broker backup download', or - for standard input. It can also be a directory:\n" +
+			"a backup, a salvaged store or the data of a stopped standalone broker. Nothing changes unless the whole\n" +
+			"backup is intact. For a cluster or a shard, restore one broker with --node, and start the other nodes\n" +
+			"with empty data directories.",
+		Example: "  broker restore monday.tar --data /var/lib/leasemq\n  broker restore - --data /data --node a < monday.tar",
+		Args:    cobra.ExactArgs(1),
+	}
+	var yes bool
+	r := node.Restore{Logger: slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelError}))}
+	cmd.Flags().StringVar(&r.Dir, "data", "", "the data directory `DIR` to restore into")
+	cmd.Flags().StringVar(&r.Node, "node", "", "prepare DIR for the broker `NAME`, as the first node of a new cluster or shard")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "if DIR is not empty, move its contents to DIR/replaced-TIME without asking")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if r.Dir == "" {
+			return failf(exitUsage, "--data is required: pass the data directory to restore into")
+		}
+		if cmd.Flags().Changed("node") && !configs.ValidNodeName(r.Node) {
+			return failf(exitUsage, "--node %q is not a valid value of cluster.node", r.Node)
+		}
+		r.Confirm = func() error {
+			if yes {
+				return nil
+			}
+			return confirm(std, "replace the existing data in "+r.Dir)
+		}
+		if err := restore(cmd.Context(), &r, args[0], std); err != nil {
+			return err
+		}
+		if r.Replaced != "" {
+			printEscaped(std.err, "moved the previous data to %s; delete it once you no longer need it\n", r.Replaced)
+		}
+		printEscaped(std.err, "restored the backup to %s\n", r.Dir)
+		if r.Node != "" {
+			printEscaped(std.err, "start node %s on it, and the other nodes of shard %d with empty data directories\n", r.Node, r.Shard)
+		}
+		return nil
+	})
+	return cmd
+}
+
+func restore(ctx context.Context, r *node.Restore, source string, std streams) error {
+	in, meter := std.in, newProgress(std.err, "read", 0)
+	if source != "-" {
+		f, err := os.Open(source)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		info, err := f.Stat()
+		if err != nil {
+			return err
+		} else if info.IsDir() {
+			return r.FromDirectory(ctx, source)
+		}
+		in, meter.total = f, info.Size()
+	} else if isTerminal(in) {
+		return failf(exitUsage, "standard input is a terminal; redirect it from an archive")
+	}
+	// A read from standard input cannot be interrupted, so leave it to a goroutine that may block until the process exits.
+	piped, out := io.Pipe()
+	go func() {
+		_, err := io.Copy(out, in)
+		out.CloseWithError(err)
+	}()
+	defer piped.Close()
+	defer context.AfterFunc(ctx, func() { out.CloseWithError(ctx.Err()) })()
+	return r.FromArchive(ctx, io.TeeReader(piped, meter))
+}

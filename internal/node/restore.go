@@ -1,0 +1,202 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/archive"
+	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/storage"
+)
+
+// Names that a restore uses inside the data directory. That directory is often a mount point, so it cannot be replaced
+// as a whole.
+const (
+	restoreStaging = ".restore-staging" // the new contents while they are extracted and verified
+	restoreInstall = ".restore-install" // the new contents while they are moved into place
+	replacedPrefix = "replaced-"        // the old contents; a timestamp follows
+	restoredNode   = "NODE"             // holds Restore.Node
+	lockFile       = "LOCK"
+)
+
+// Restore puts a backup into a data directory. Until the backup has been read and verified completely, an error leaves
+// the directory as it was.
+type Restore struct {
+	Dir string
+	// Node, if set, prepares Dir for the cluster node with this name, which then starts a new cluster or shard.
+	Node string
+	// Confirm is called if Dir is not empty. If it returns nil, the old contents are moved to a subdirectory. A nil
+	// function refuses.
+	Confirm func() error
+	Logger  *slog.Logger
+
+	Shard    int    // set on success: the shard that the backup came from
+	Replaced string // set on success: where the old contents are now, if there were any
+}
+
+// FromDirectory restores a backup directory, a salvaged store or the data of a stopped standalone broker. It does not
+// modify the source.
+func (r *Restore) FromDirectory(ctx context.Context, from string) error {
+	if err := cmp.Or(checkFormat(from), replica.CheckStandalone(from)); err != nil {
+		return err
+	}
+	if !hasStore(from) {
+		return fmt.Errorf("%s is neither a backup nor the data directory of a standalone broker", from)
+	}
+	source, _ := os.Stat(from)
+	if target, err := os.Stat(r.Dir); err == nil && os.SameFile(source, target) {
+		return fmt.Errorf("cannot restore %s into itself; choose another data directory", from)
+	}
+	lock, err := storage.LockForReading(from)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	files, err := archive.List(from)
+	if err != nil {
+		return err
+	}
+	in, out := io.Pipe()
+	go func() { out.CloseWithError(files.Write(out)) }()
+	defer in.Close()
+	defer context.AfterFunc(ctx, func() { out.CloseWithError(ctx.Err()) })()
+	return r.FromArchive(ctx, in)
+}
+
+// FromArchive restores the output of "broker backup download".
+func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
+	lockPath, staging := filepath.Join(r.Dir, lockFile), filepath.Join(r.Dir, restoreStaging)
+	var created []string // deepest first
+	for path := lockPath; !exists(path) && path != filepath.Dir(path); path = filepath.Dir(path) {
+		created = append(created, path)
+	}
+	if err := fsync.MkdirAll(r.Dir); err != nil {
+		return err
+	}
+	lock, err := pebble.LockDirectory(r.Dir, vfs.Default)
+	if errors.Is(err, fs.ErrPermission) && errors.As(err, new(*fs.PathError)) {
+		return err
+	} else if err != nil {
+		return fmt.Errorf("%s: %w; stop the broker first: %w", r.Dir, storage.ErrLocked, err)
+	}
+	defer func() {
+		if err = errors.Join(err, os.RemoveAll(staging), lock.Close()); err != nil {
+			for _, path := range created {
+				_ = os.Remove(path) // a directory stays if the installation has begun
+			}
+		}
+	}()
+	old, err := os.ReadDir(r.Dir)
+	if err != nil {
+		return err
+	}
+	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
+		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, "lost+found"}, e.Name()) || strings.HasPrefix(e.Name(), replacedPrefix)
+	})
+	if len(old) > 0 {
+		if r.Confirm == nil {
+			return fmt.Errorf("%s is not empty", r.Dir)
+		} else if err := r.Confirm(); err != nil {
+			return err
+		}
+	}
+	if err := r.stage(ctx, in, staging); err != nil {
+		return err
+	}
+	return r.install(staging, old)
+}
+
+// stage builds the new contents of the data directory in dir.
+func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err error) {
+	store := dir
+	if r.Node != "" {
+		store, _ = replica.Paths(dir)
+	}
+	if err := cmp.Or(os.RemoveAll(dir), os.MkdirAll(store, 0o700)); err != nil {
+		return err
+	}
+	if err := archive.Extract(in, store); err != nil {
+		return err
+	}
+	if err := storage.Verify(ctx, store); err != nil {
+		return fmt.Errorf("verify the store in the backup: %w", err)
+	}
+	if r.Shard, _, err = readShardFile(store); err != nil {
+		return err
+	}
+	if r.Node == "" {
+		if r.Shard != core.HomeShard {
+			return fmt.Errorf("this is a backup of shard %d, which a standalone broker cannot use; name a node of that shard with --node", r.Shard)
+		}
+		return nil
+	}
+	db, _, err := storage.Open(storage.Options{Dir: store, Profile: copyProfile(), Logger: r.Logger})
+	if err != nil {
+		return err
+	}
+	return errors.Join(db.Adopt(replica.RestoredEpoch(time.Now())), db.Close(), os.RemoveAll(filepath.Join(store, shardFile)),
+		fsync.Dir(store), writeLine(dir, shardFile, r.Shard), writeLine(dir, restoredNode, r.Node))
+}
+
+// install moves the old entries of the data directory aside, and the staged ones into their place. If it is
+// interrupted, checkFormat refuses the directory until another restore has succeeded.
+func (r *Restore) install(staging string, old []fs.DirEntry) error {
+	move := func(entries []fs.DirEntry, from, to string) error {
+		for _, e := range entries {
+			if err := os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())); err != nil {
+				return err
+			}
+		}
+		return errors.Join(fsync.Dir(to), fsync.Dir(from))
+	}
+	mark := filepath.Join(r.Dir, restoreInstall)
+	staged, err := os.ReadDir(staging)
+	if err := cmp.Or(err, os.MkdirAll(mark, 0o700), fsync.Dir(r.Dir)); err != nil {
+		return err
+	}
+	if len(old) > 0 {
+		if r.Replaced, err = os.MkdirTemp(r.Dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z-")); err != nil {
+			return err
+		}
+		if err := move(old, r.Dir, r.Replaced); err != nil {
+			return err
+		}
+	}
+	if err := move(staged, staging, r.Dir); err != nil {
+		return err
+	}
+	return cmp.Or(os.Remove(mark), fsync.Dir(r.Dir))
+}
+
+// checkRestored returns an error if a restore prepared dir for another node than the given one, which is empty for a
+// standalone broker or a witness. Neither would use the restored store, so they would start without its messages.
+func checkRestored(dir, node string) error {
+	b, err := os.ReadFile(filepath.Join(dir, restoredNode))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if want := strings.TrimSpace(string(b)); err == nil && want != node {
+		return fmt.Errorf("data directory %s was restored for the cluster broker %q; set cluster.node (--node) to that name, without cluster.witness", dir, want)
+	}
+	return err
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
