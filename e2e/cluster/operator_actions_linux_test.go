@@ -376,6 +376,13 @@ func (s *soak) restartDatabase(sh *soakShard) string {
 
 // promoteReplica fails over to the replica. The old primary becomes the new replica once the brokers serve again.
 func (s *soak) promoteReplica(sh *soakShard) string {
+	if s.sometimes() {
+		sh.logEvent("the database's primary stops responding")
+		for _, h := range s.hosts {
+			h.links[s.db.primary].Freeze()
+			defer h.links[s.db.primary].Heal()
+		}
+	}
 	sh.logEvent("promoting the database replica")
 	s.db.primary.Crash()
 	s.db.replica.Promote()

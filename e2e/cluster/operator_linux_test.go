@@ -75,7 +75,7 @@ type soakHost struct {
 	index  int // in the LAN
 	gossip string
 	args   []string
-	links  []*postgrestest.Proxy // to the database servers
+	links  map[*postgrestest.Server]*postgrestest.Proxy
 }
 
 // soakShard is a cluster or a shard, with a spare machine.
@@ -130,8 +130,9 @@ func (s *soak) newHost(name string) *member {
 		"--admin-listen", m.admin, "--gossip-listen", h.gossip, "--cluster-listen", free[3],
 	}
 	if s.db.primary != nil {
-		h.links = []*postgrestest.Proxy{s.db.primary.Proxy(), s.db.replica.Proxy()}
-		h.args = append(h.args, postgresFlag, strings.Replace(h.links[0].URL(), h.links[0].Addr, h.links[0].Addr+","+h.links[1].Addr, 1))
+		first, second := s.db.primary.Proxy(), s.db.replica.Proxy()
+		h.links = map[*postgrestest.Server]*postgrestest.Proxy{s.db.primary: first, s.db.replica: second}
+		h.args = append(h.args, postgresFlag, strings.Replace(first.URL(), first.Addr, first.Addr+","+second.Addr, 1))
 	}
 	s.hosts[m] = h
 	return m
