@@ -388,6 +388,7 @@ func (s *soak) promoteReplica(sh *soakShard) string {
 	s.db.replica.Promote()
 	s.db.primary, s.db.replica = s.db.replica, s.db.primary
 	sh.load.awaitProgress(soakStep)
+	sh.logEvent("the brokers serve from the promoted replica")
 	s.db.replication = s.db.replica.Follow(s.db.primary)
 	return "promote the database replica"
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -293,7 +294,19 @@ func hostSelection(f *fixture) {
 	first.Cut()
 	f.want(<-send(l, 0, "record"), nil)
 
-	p, err := newPool(f.server.URL()+"&default_transaction_read_only=on", 1)
+	// Later connections stop waiting for the silent host. Each slow one moves on by one host.
+	p, err := newPool(f.o.URL, 1)
+	f.want(err, nil)
+	defer p.Close()
+	for firstPort := uint16(0); firstPort != netip.MustParseAddrPort(f.server.Addr).Port(); {
+		p.Reset()
+		f.want(await(f.ctx, p, f.o.Logger, func(_ context.Context, conn *pgx.Conn) error {
+			firstPort = conn.Config().Port
+			return nil
+		}), nil)
+	}
+
+	p, err = newPool(f.server.URL()+"&default_transaction_read_only=on", 1)
 	f.want(err, nil)
 	defer p.Close()
 	if err := p.Ping(f.ctx); err == nil || permanent(err) || !strings.Contains(err.Error(), "read only") {

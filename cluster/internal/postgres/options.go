@@ -22,7 +22,7 @@ const defaultMaxBytes = 8 << 30
 
 // Options configures a Log.
 type Options struct {
-	// URL is a libpq connection string. If it lists several hosts, the first one that accepts writes is used.
+	// URL is a libpq connection string. If it lists several hosts, the one that accepts writes is used.
 	URL            string
 	Name           string        // broker cluster name; clusters with different names can share a database
 	Generation     uint32        // defaults to 1

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -68,7 +70,7 @@ func newPool(url string, size int32) (pool, error) {
 	config.MaxConns, config.MinConns, config.MinIdleConns = size, 0, 0
 	config.MaxConnLifetime, config.MaxConnIdleTime = connLifetime, connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
-	config.AfterConnect = prepareSession
+	config.BeforeConnect, config.AfterConnect = new(hostOrder).apply, prepareSession
 	c := config.ConnConfig
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, connectTimeout)
 	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
@@ -82,6 +84,27 @@ func newPool(url string, size int32) (pool, error) {
 	}
 	p, err := pgxpool.NewWithConfig(context.Background(), config)
 	return pool{p}, err
+}
+
+// hostOrder moves unresponsive hosts out of the way. After a failover, the URL's first host may be down for a long time.
+// Each new connection would wait for it, and that wait is longer than a broker's attempt to become the primary.
+type hostOrder struct{ first atomic.Int64 }
+
+// apply rotates the hosts for one connection. If that connection still meets a timeout, later ones begin at the next host.
+func (o *hostOrder) apply(_ context.Context, c *pgx.ConnConfig) error {
+	hosts := append([]*pgconn.FallbackConfig{{Host: c.Host, Port: c.Port, TLSConfig: c.TLSConfig}}, c.Fallbacks...)
+	first, began := o.first.Load(), time.Now()
+	hosts = slices.Concat(hosts[first:], hosts[:first])
+	c.Host, c.Port, c.TLSConfig, c.Fallbacks = hosts[0].Host, hosts[0].Port, hosts[0].TLSConfig, hosts[1:]
+	c.AfterConnect = func(context.Context, *pgconn.PgConn) error {
+		// A host has two entries if TLS is optional. They must keep their order.
+		next := slices.IndexFunc(hosts, func(h *pgconn.FallbackConfig) bool { return h.Host != c.Host || h.Port != c.Port })
+		if next > 0 && time.Since(began) >= c.ConnectTimeout {
+			o.first.Store((first + int64(next)) % int64(len(hosts)))
+		}
+		return nil
+	}
+	return nil
 }
 
 // checkReplicated fails if a commit on this connection has stopped waiting for the synchronous replicas, as it does
