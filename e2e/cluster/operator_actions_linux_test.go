@@ -161,9 +161,10 @@ func (s *soak) replaceIsolatedNode(sh *soakShard) string {
 	return "replace an isolated node"
 }
 
-// replaceWithConfirmation replaces a node while a second one is down. Nothing may be lost, because the survivor was part
-// of every majority since the second node went down.
-func (s *soak) replaceWithConfirmation(sh *soakShard) string {
+// replaceDuringOutage replaces a node while a second one is down. The replacement must wait until the second node returns
+// with its data, or until the operator has confirmed the loss of both. Even then nothing may be lost, because the survivor
+// was part of every majority since the second node went down.
+func (s *soak) replaceDuringOutage(sh *soakShard) string {
 	survivor := oneOf(s.r, []*member{sh.a, sh.b})
 	others, i := sh.others(survivor), s.r.IntN(2)
 	down, old := others[i], others[1-i]
@@ -176,10 +177,26 @@ func (s *soak) replaceWithConfirmation(sh *soakShard) string {
 	if m.ready() {
 		s.t.Errorf("the empty node %s joined without a confirmation while %s was down", m.name, down.name)
 	}
-	survivor.command("cluster", "replace", m.name, "--confirm", m.name)
-	sh.load.awaitProgress(soakStep)
+	if s.sometimes() {
+		down.start()
+		return "replace a node while another is down"
+	}
+	sh.logEvent("emptying " + down.name)
+	must(s.t, os.RemoveAll(down.dataDir()))
 	down.start()
-	return "replace a node with a confirmation"
+	time.Sleep(clusterLease)
+	if m.ready() || down.ready() {
+		s.t.Errorf("the empty nodes %s and %s joined without a confirmation", m.name, down.name)
+	}
+	for _, empty := range []*member{m, down} {
+		retry(s.t, "confirm the replacement of "+empty.name, func() error {
+			if _, err := runBroker(s.t, "cluster", "replace", empty.name, "--confirm", empty.name, "--admin", survivor.admin); err != nil && !empty.ready() {
+				return err
+			}
+			return nil
+		})
+	}
+	return "replace two nodes with a confirmation"
 }
 
 func (m *member) ready() bool {

@@ -31,7 +31,7 @@ func TestOperatorSoakOnCluster(t *testing.T) {
 	s.lan = harness.NewLAN(t, "198.18.83.", 4)
 	s.addShard("a", "b", "w")
 	s.run(s.interruptNode, s.interruptNode, s.killShard, s.partition, s.partition, s.fillDisk,
-		s.replaceNode, s.replaceIsolatedNode, s.replaceWithConfirmation, s.startReplacedNode, s.startCopy)
+		s.replaceNode, s.replaceIsolatedNode, s.replaceDuringOutage, s.startReplacedNode, s.startCopy)
 }
 
 // TestOperatorSoakOnShards also restores and empties one of two shards. Each shard has its own queues and history, so
