@@ -159,6 +159,8 @@ type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
 	dir    string
+
+	noWitness bool // run node "w" as a third broker instead of as a witness
 }
 
 // startClusterAt starts a test cluster, and calls the given function to choose where each node runs.
