@@ -400,9 +400,10 @@ func (s *soak) promoteReplica(sh *soakShard) string {
 			defer h.links[s.db.primary].Heal()
 		}
 	}
-	sh.logEvent("promoting the database replica")
 	s.db.primary.Crash()
+	sh.logEvent("promoting the database replica")
 	s.db.replica.Promote()
+	sh.logEvent("promoted the database replica")
 	s.db.primary, s.db.replica = s.db.replica, s.db.primary
 	sh.load.awaitProgress(soakStep)
 	sh.logEvent("the brokers serve from the promoted replica")
