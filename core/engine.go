@@ -211,7 +211,7 @@ func Open(o Options) (*Engine, error) {
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
 	e.claims = claim.NewTable(claimHost{e.broker}, claimHost{e.broker}.awaitWatchers)
 	e.idle = newIdleExpirer(e, o.PermanentQueues)
-	e.seq.onDurable = e.reaper.batchDurable
+	e.seq.onDurable = e.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
 		return nil, errors.Join(err, e.Close())
@@ -310,7 +310,7 @@ func (e *Engine) producersBlocked() error {
 	if p := e.blockReason.Load(); p != nil {
 		return *p
 	}
-	return nil
+	return e.suspended()
 }
 
 // Drain ends all long polls and stops later receives from waiting. It may be called more than once.

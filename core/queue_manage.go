@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -326,7 +327,7 @@ func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error
 	}
 	rec := *q.rec.WithoutPolicies()
 	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
-	rec.Config, rec.ModifiedAt = &cfg, q.engine.clock.Now()
+	rec.Config, rec.ModifiedAt = &cfg, max(q.engine.clock.Now(), rec.ModifiedAt+1)
 	if err := q.engine.place(&rec, q.rec); err != nil {
 		return Queue{}, nil, err
 	}
@@ -384,7 +385,7 @@ func (e *Engine) lookUp(ctx context.Context, name string) (Queue, error) {
 	for {
 		q, err := e.queue(name)
 		if err != nil {
-			return Queue{}, err
+			return Queue{}, cmp.Or(e.suspended(), err) // a suspended shard cannot tell that a queue does not exist
 		}
 		q.mu.Lock()
 		info := q.infoLocked()

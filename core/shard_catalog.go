@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/leasemq/broker/core/internal/record"
@@ -22,11 +23,14 @@ const (
 // shard keeps a copy of each as an ordinary queue, which stays empty unless the shard has a partition of it.
 type Definition struct {
 	Name string
-	// UID is the queue's ID on the home shard. It is 0 for a dead-letter queue that another shard has created on
-	// demand and that the home shard has not defined yet.
-	UID       QID
-	Kind      settings.QueueKind
-	Placement settings.Placement
+	// UID is the ID with which the home shard created the queue. It is 0 for a dead-letter queue that another shard has
+	// created on demand and that the home shard has not defined yet.
+	UID                   QID
+	CreatedAt, ModifiedAt int64 // Unix milliseconds; ModifiedAt rises with every change of the settings
+	Kind                  settings.QueueKind
+	Placement             settings.Placement
+	// Copied says at which point in its history the home shard sent this copy. The engine only stores the value.
+	Copied [2]uint64
 	// Encoded holds the whole definition, without the settings from policies. It is the same on every shard whose copy
 	// is current.
 	Encoded []byte
@@ -48,7 +52,7 @@ func (e *Engine) Definitions() Definitions { return Definitions{e} }
 
 func (e *Engine) uid(rec *record.Queue) QID {
 	if e.shard == HomeShard {
-		return rec.ID
+		return cmp.Or(rec.HomeID, rec.ID)
 	}
 	return rec.HomeID
 }
@@ -119,9 +123,10 @@ func (d Definitions) Get(name string) (_ Definition, messages int64, err error) 
 		return Definition{}, 0, cmp.Or(err, ErrNoQueue)
 	}
 	shared := *rec
-	shared.ID, shared.UsedUntil, shared.HomeID = 0, 0, e.uid(rec)
+	shared.ID, shared.UsedUntil, shared.HomeID, shared.Copied = 0, 0, e.uid(rec), [2]uint64{}
 	return Definition{
 		Name: name, UID: shared.HomeID, Kind: rec.Config.Kind, Placement: e.placement(rec), Encoded: record.EncodeQueue(&shared),
+		CreatedAt: rec.CreatedAt, ModifiedAt: rec.ModifiedAt, Copied: rec.Copied,
 	}, messages, nil
 }
 
@@ -156,14 +161,16 @@ func (d Definitions) Names(ctx context.Context, after string, limit int) (names 
 // Sync waits until every change that the engine has accepted is durable.
 func (d Definitions) Sync(ctx context.Context) error { return d.engine.readBarrier(ctx) }
 
-// Copy creates or updates this shard's copy of an encoded definition. An existing queue keeps its messages, even if it
-// had another UID. Copy returns ErrQueueExists if that queue is of another kind.
-func (d Definitions) Copy(encoded []byte) error {
+// Copy stores a definition from another shard. An existing queue keeps its messages, even if it had another UID. If
+// that queue has messages, Copy calls accept under the queue's lock. It returns ErrQueueExists if accept returns false,
+// or if the queue is of another kind.
+func (d Definitions) Copy(def Definition, accept func(sameSettings bool) bool) error {
 	e := d.engine
-	rec, err := record.DecodeQueue(encoded)
+	rec, err := record.DecodeQueue(def.Encoded)
 	if err != nil {
 		return err
 	}
+	rec.Copied = def.Copied
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
@@ -171,7 +178,7 @@ func (d Definitions) Copy(encoded []byte) error {
 	for {
 		q, err := e.loadQueue(rec.Name)
 		if err == nil {
-			err = q.replaceDefinition(*rec)
+			err = q.replaceDefinition(*rec, accept)
 		}
 		switch err {
 		case errEvicted:
@@ -186,14 +193,14 @@ func (d Definitions) Copy(encoded []byte) error {
 	}
 }
 
-func (q *queue) replaceDefinition(rec record.Queue) error {
+func (q *queue) replaceDefinition(rec record.Queue, accept func(sameSettings bool) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err := q.usableLocked(); err != nil {
 		return err
 	}
-	if rec.Config.Kind != q.rec.Config.Kind {
-		return fmt.Errorf("%w: queue %q is of another kind on this shard", ErrQueueExists, q.name)
+	if own := q.rec.WithoutPolicies().Config; rec.Config.Kind != own.Kind || q.journal.state.Messages > 0 && !accept(reflect.DeepEqual(rec.Config, own)) {
+		return ErrQueueExists
 	}
 	q.engine.queueUsage.add(q.rec, -1)
 	q.engine.queueUsage.add(&rec, 1)
@@ -248,21 +255,6 @@ func (d Definitions) Adopt(encoded []byte) error {
 	e.queueUsage.add(rec, 1) // the queue already holds messages, so a quota must not refuse it
 	_, _, err = e.storeNew("", rec, nil)
 	return err
-}
-
-// Place runs on the home shard. It asks the router for the queue's placement again, adds a partition on each of the
-// given shards, and stores the result if it has changed.
-func (d Definitions) Place(name string, partitions ...int) error {
-	return d.Reassign(name, func(q Queue) (settings.Placement, error) {
-		p, err := d.engine.currentRouter().Place(q, &q)
-		if len(partitions) > 0 {
-			if err != nil {
-				p = q.Placement
-			}
-			p.Partitions, err = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Partitions, partitions)))), nil
-		}
-		return p, err
-	})
 }
 
 // Reassign runs on the home shard. It stores the placement that next returns for the queue, if that placement differs.

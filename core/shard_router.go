@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -108,6 +109,14 @@ type Router interface {
 	// Stranded reports that messages have entered a queue that has no partition on this shard, for example as dead
 	// letters. Consumers on other shards cannot receive them until the placement includes this shard.
 	Stranded(name string)
+
+	// The shard's own state. The same restrictions apply as for the catalog.
+
+	// Committed reports each batch of edits that has become durable. It must not keep the slice.
+	Committed(edits []change.Edit)
+	// Suspended returns an error that wraps ErrShardUnavailable while this shard's data must not be used, because it is
+	// older than data that the shard has had. The engine then refuses publishes, and routes all operations on messages.
+	Suspended() error
 }
 
 // SetRouter makes the engine part of a sharded broker. It may be called once, at any time.
@@ -118,6 +127,20 @@ func (e *Engine) currentRouter() Router {
 		return *r
 	}
 	return nil
+}
+
+func (e *Engine) suspended() error {
+	if r := e.currentRouter(); r != nil {
+		return r.Suspended()
+	}
+	return nil
+}
+
+func (e *Engine) batchDurable(batch *commitBatch) {
+	e.reaper.batchDurable(batch)
+	if r := e.currentRouter(); r != nil {
+		r.Committed(batch.change.Edits)
+	}
 }
 
 // Shard returns the number of the engine's shard.
@@ -193,7 +216,7 @@ func (c *Client) homeRouter() Router {
 // routerFor returns the router if an operation on the named queue may involve another shard.
 func (c *Client) routerFor(name string) Router {
 	r := c.router()
-	if r != nil && c.engine.shard == HomeShard {
+	if r != nil && c.engine.shard == HomeShard && r.Suspended() == nil {
 		if q, err := c.engine.queue(name); err != nil || q.shared.Load().Placement == nil {
 			return nil
 		}

@@ -53,6 +53,16 @@ func (r *Replica) Endpoint() (generation, epoch uint32) {
 	return uint32(both >> 32), uint32(both)
 }
 
+// Continues reports whether the term that is opening follows an earlier term that this process has seen running, as in
+// a failover or handover.
+func (r *Replica) Continues() bool {
+	generation, epoch := r.Endpoint()
+	r.shards.mu.Lock()
+	defer r.shards.mu.Unlock()
+	last, seen := r.shards.announced[r.opts.Shard]
+	return seen && last.Generation == generation && last.PrimaryEpoch < epoch
+}
+
 // DialShard connects to the [ShardListener] of a shard's primary. It waits up to relay.DefaultPrimaryWait for a
 // reachable primary. The connection is closed as soon as another primary or epoch of that shard is known.
 func (r *Replica) DialShard(ctx context.Context, shard int) (net.Conn, error) {
@@ -117,10 +127,11 @@ type shardDialer struct {
 
 	mu         sync.Mutex
 	forwarders map[int]*relay.Forwarder
+	announced  map[int]gossip.Node // the last primary of each shard
 }
 
 func newShardDialer(id *identity.Identity, logger *slog.Logger) (d *shardDialer, err error) {
-	d = &shardDialer{id: id, logger: logger, forwarders: map[int]*relay.Forwarder{}}
+	d = &shardDialer{id: id, logger: logger, forwarders: map[int]*relay.Forwarder{}, announced: map[int]gossip.Node{}}
 	d.home, err = d.forwarder(0)
 	return d, err
 }
@@ -146,6 +157,9 @@ func (d *shardDialer) watch(ctx context.Context, g *gossip.Gossip) {
 	for ctx.Err() == nil {
 		members, changed := g.WatchAll()
 		for shard, n := range announcedPrimaries(members) {
+			d.mu.Lock()
+			d.announced[shard] = n
+			d.mu.Unlock()
 			if f, err := d.forwarder(shard); err == nil { // DialShard reports the error
 				f.SetPrimary(relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.PrimaryEpoch})
 			}

@@ -24,6 +24,9 @@ func (v backlogRouter) locate(ctx context.Context, c *core.Client, name string) 
 	r := v.router
 	route, err := r.route(ctx, c, name)
 	shards := slices.DeleteFunc(slices.Clone(route.Partitions), func(shard int) bool { return r.shards.state(shard) == Retired })
+	if err == nil && slices.Contains(shards, r.shard) {
+		err = r.Suspended()
+	}
 	return queueRef{name, route.UID}, shards, err
 }
 

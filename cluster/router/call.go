@@ -193,12 +193,23 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 		respond := func(out Out, err error) {
 			r.Respond(&response[Out]{Body: out, Err: encodeError(s.shard, err, core.ErrOutcomeUnknown)})
 		}
-		serve := func() error { return f(s, s.client(req.As), req.Body, respond) }
+		serve := func() error {
+			if err := s.router.Suspended(); err != nil && !servedWhileSuspended(r.Op) {
+				return err
+			}
+			return f(s, s.client(req.As), req.Body, respond)
+		}
 		if err := s.chained(req.Chain, func() error { return s.unlessStopping(serve) }); err != nil {
 			r.Respond(m.refusal(s, &req, err))
 		}
 		return nil
 	}
+}
+
+// servedWhileSuspended reports whether a suspended shard serves a method. Those that only release a caller's state are
+// refused too, because the link is about to end.
+func servedWhileSuspended(op link.Op) bool {
+	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) || op == link.Op(barrierMethod)
 }
 
 // handleBlocking serves a method whose function may wait. Each call gets its own goroutine.

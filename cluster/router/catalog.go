@@ -22,11 +22,23 @@ import (
 // tombstonePrefix starts the name of the record that stores a queue's tombstone.
 const tombstonePrefix = "shards/deleted/"
 
+// maxTombstones limits the tombstones that wait for unreachable shards. A shard whose tombstone was dropped keeps the
+// messages of its partition apart from any later queue, and reports them; see catalog.apply.
+const maxTombstones = 1000
+
+// queueID tells apart the queues that have had the same name, even if a restored home shard has reused a UID.
+type queueID struct {
+	UID       core.QID `json:"uid"`
+	CreatedAt int64    `json:"created_at"`
+}
+
+func idOf(d core.Definition) queueID { return queueID{d.UID, d.CreatedAt} }
+
 // tombstone represents a deleted queue until all of its partitions have been deleted. It keeps the name from being
 // reused, because the messages of an unreachable partition would otherwise reappear in the new queue.
 type tombstone struct {
-	UID        core.QID `json:"uid"`
-	Partitions []int    `json:"partitions"`
+	queueID
+	Partitions []int `json:"partitions"`
 
 	announced bool // the queue has been deleted on the home shard, and the copiers know; guarded by catalog.mu
 }
@@ -53,11 +65,13 @@ type catalog struct {
 	tombstones map[string]*tombstone
 	stranded   map[string]struct{} // queues that may have stranded messages; see core.Router.Stranded
 	misplaced  map[string]error    // why a queue could not be placed as its policy asks
+	orphans    map[string]bool     // the partitions that this shard has reported as missing from the catalog
 }
 
 func newCatalog(r *Router) *catalog {
 	return &catalog{
 		router: r, wake: make(chan struct{}, 1), tombstones: map[string]*tombstone{}, stranded: map[string]struct{}{},
+		orphans: map[string]bool{},
 	}
 }
 
@@ -66,10 +80,7 @@ func (c *catalog) schedule(f func()) {
 	c.mu.Lock()
 	f()
 	c.mu.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	poke(c.wake)
 }
 
 // Changed implements core.Router.
@@ -192,7 +203,7 @@ func (c *catalog) review(ctx context.Context) error {
 			return err
 		}
 		if err == nil {
-			err = r.definitions.Place(name)
+			err = c.placeAgain(name)
 		}
 		if !errmatch.Any(err, core.ErrCrossShard, core.ErrInvalidConfig, core.ErrCorrupt) {
 			return err
@@ -244,7 +255,7 @@ func (c *catalog) placeStranded() (failed error) {
 		switch {
 		case err != nil || !c.isStranded(d, messages):
 		case r.isHome():
-			err = r.definitions.Place(name, r.shard)
+			err = c.placeAgain(name, r.shard)
 		default:
 			_, err = adoptMethod.query(r.ctx, r, core.HomeShard, r.broker, adoptCall{name, d.UID, d.Encoded})
 		}
@@ -267,7 +278,7 @@ func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (no
 		}
 	}
 	defer r.catalog.Changed(in.Name)
-	return none{}, r.definitions.Place(in.Name, shard)
+	return none{}, r.catalog.placeAgain(in.Name, shard)
 }
 
 // confirm runs on the home shard. It waits until the given shards have the current definition of a queue. It also waits
@@ -314,6 +325,9 @@ func (c *catalog) tombstone(name string) *tombstone {
 // delete runs on the home shard. It deletes a queue, and waits until all partitions are gone.
 func (c *catalog) delete(ctx context.Context, client *core.Client, name string) error {
 	r := c.router
+	if err := r.Suspended(); err != nil {
+		return err
+	}
 	d, _, err := r.definitions.Get(name)
 	t := c.tombstone(name)
 	if t == nil && (err != nil || d.Placement.HomeOnly()) {
@@ -332,7 +346,7 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 		return err
 	}
 	if t == nil {
-		t = &tombstone{UID: d.UID, Partitions: d.Placement.Partitions}
+		t = &tombstone{queueID: idOf(d), Partitions: d.Placement.Partitions}
 		if err := c.beginDelete(context.WithoutCancel(ctx), client.Local(), d.Name, t); err != nil {
 			return err
 		}
@@ -422,13 +436,21 @@ func (c *catalog) removeTombstones() error {
 	for _, name := range c.deletedNames() {
 		c.mu.Lock()
 		t := c.tombstones[name]
-		announced := t != nil && t.announced
+		announced, excess := t != nil && t.announced, len(c.tombstones) > maxTombstones
 		c.mu.Unlock()
+		var skipped []int
 		if !announced || slices.ContainsFunc(t.Partitions, func(shard int) bool {
 			p := r.peers.all()[shard]
-			return p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
+			waiting := p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
+			if waiting && excess && p.current.Load() == nil {
+				skipped, waiting = append(skipped, shard), false
+			}
+			return waiting
 		}) {
 			continue
+		}
+		if skipped != nil {
+			r.log.Warn("too many deleted queues wait for unreachable shards; leaving partitions there", "queue", name, "shards", skipped)
 		}
 		if err := r.mover.review(r.ctx, movesOf(t.UID)); err != nil {
 			return err

@@ -277,41 +277,6 @@ func TestMovedQueueKeepsItsEarlierPartitions(t *testing.T) {
 	f.consume(0, "q", 2)
 }
 
-func TestPartitionThatARestoredCatalogLacksIsKept(t *testing.T) {
-	f := newFixture(t, 2)
-	f.stop(0)
-	restore := f.Backup(0)
-	f.restart(0)
-	f.declare("lost", standard(1))
-	f.declare("lost copy", standard(0))
-	f.send(1, "lost", "a")
-	f.stop(0)
-	restore()
-	f.restart(0)
-	f.Add(1) // waits until the catalog has been compared
-	_, err := f.Client(1).Queue(t.Context(), "lost copy")
-	f.wantError(err, core.ErrNoQueue)
-	if n := f.local(1, "lost").Messages; n != 1 {
-		t.Fatalf("the partition has %d messages, want 1", n)
-	}
-
-	// Creating the queue again makes the messages available, wherever the new queue is placed.
-	f.declare("lost", standard(0))
-	f.consume(0, "lost", 1)
-}
-
-func TestRestoredShardCatchesUpWithTheCatalog(t *testing.T) {
-	f := newFixture(t, 2)
-	f.stop(1)
-	restore := f.Backup(1)
-	f.restart(1)
-	f.declare("q", standard(1))
-	f.stop(1)
-	restore()
-	f.restart(1)
-	f.eventually("the queue takes messages", func() bool { return f.trySend(0, "q", "", "m") == nil })
-}
-
 func TestOwningShardAuthorizesTheForwardedUser(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("group readers\nqueue read q\n"))
 	if err != nil {

@@ -1,6 +1,8 @@
 package router
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -23,10 +25,21 @@ const shardListKey = ""
 // maxPendingCopies limits the names that a copier remembers while its shard is down.
 const maxPendingCopies = 1 << 16
 
+// problemRetryInterval is how often a copier sends the definitions again that its shard has refused.
+const problemRetryInterval = 5 * time.Second
+
+// inventory is one page of a shard's definitions.
+type inventory struct {
+	Entries []inventoryEntry
+	History history // read before the entries
+}
+
 // inventoryEntry describes a shard's copy of one definition, so that the home shard can tell whether it is current.
 type inventoryEntry struct {
-	Name string
-	Hash []byte
+	Name   string
+	ID     queueID
+	Hash   []byte
+	Copied [2]uint64
 }
 
 func hashDefinition(d core.Definition) []byte {
@@ -34,17 +47,23 @@ func hashDefinition(d core.Definition) []byte {
 	return sum[:16]
 }
 
-// copyCall carries changes to the catalog, in the order in which to apply them. The result names the queues that the
-// shard has left unchanged, each with the reason.
+// copyCall carries changes to the catalog, in the order in which to apply them.
 type copyCall struct {
-	Shards map[int]State // empty if unchanged
-	Queues []queueChange
+	Shards  map[int]State
+	Queues  []queueChange
+	History history // of the home shard; it includes the changes
 }
 
 type queueChange struct {
-	Name    string
-	Encoded []byte   // empty if the catalog has no such queue
-	Deleted core.QID // UID of the queue, if it has a tombstone
+	Name       string
+	Definition core.Definition // zero if the catalog has no such queue
+	Deleted    queueID         // the queue, if it has a tombstone
+}
+
+type copyResult struct {
+	Shards   map[int]State
+	Problems map[string]string // the queues that the shard has left unchanged, each with the reason
+	Newer    []core.Definition // the definitions that the home shard has lost
 }
 
 // copier runs on the home shard, and keeps one other shard's copy of the catalog current.
@@ -60,7 +79,7 @@ type copier struct {
 	changes  uint64            // number of the latest change
 	compared bool              // every difference between the shard's copy and the catalog is in pending
 	overflow bool              // pending is incomplete
-	problems map[string]string // see copyCall
+	problems map[string]string // see copyResult
 
 	// everCompared is set by the first comparison in this term. From then on, pending also covers the changes that the
 	// shard has missed in earlier terms.
@@ -98,10 +117,7 @@ func (x *copier) markLocked(names []string) {
 		x.changes++
 		x.pending[name] = x.changes
 	}
-	select {
-	case x.wake <- struct{}{}:
-	default:
-	}
+	poke(x.wake)
 }
 
 // confirmed reports whether the shard has every change to a definition that was made in this term.
@@ -182,10 +198,16 @@ func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
 func (x *copier) run(k *conn) {
 	var comparing sync.WaitGroup
 	comparing.Go(func() { x.retry(k, x.compare) })
+	again := time.NewTicker(problemRetryInterval)
+	defer again.Stop()
 	for open := true; open; {
 		x.retry(k, x.copyPending)
 		select {
 		case <-x.wake:
+		case <-again.C: // consumers may have emptied a partition that had a problem
+			x.mu.Lock()
+			x.markLocked(slices.Collect(maps.Keys(x.problems)))
+			x.mu.Unlock()
 		case <-k.link.Done():
 			open = false
 		}
@@ -213,32 +235,47 @@ func (x *copier) retry(k *conn, step func(*conn) error) {
 	}
 }
 
+// errUnconfirmed keeps a home shard that has lost data from changing the other shards.
+var errUnconfirmed = errors.New("the home shard is suspended")
+
+// fetchInventory returns a shard's definitions by name, and a history that they are no older than. It calls progress
+// after each page.
+func fetchInventory(ctx context.Context, k *conn, progress func()) (entries map[string]inventoryEntry, h history, err error) {
+	entries = map[string]inventoryEntry{}
+	for after := ""; ; progress() {
+		page, err := inventoryMethod.callOn(ctx, k, k.peer.router.broker, after)
+		if after == "" {
+			h = page.History
+		}
+		if err != nil || len(page.Entries) == 0 {
+			return entries, h, err
+		}
+		for _, e := range page.Entries {
+			entries[e.Name], after = e, e.Name
+		}
+	}
+}
+
 // compare marks every definition that differs between the catalog and the shard's copy.
 func (x *copier) compare(k *conn) error {
 	r := x.catalog.router
-	copies := map[string]string{}
-	for after := ""; ; {
-		entries, err := inventoryMethod.callOn(r.ctx, k, r.broker, after)
-		if err != nil {
-			return err
-		}
-		if len(entries) == 0 {
-			break
-		}
-		x.steps.Add(1)
-		for _, e := range entries {
-			copies[e.Name], after = string(e.Hash), e.Name
-		}
+	own, complete := r.identity.history()
+	if !complete {
+		return errUnconfirmed
+	}
+	copies, _, err := fetchInventory(r.ctx, k, func() { x.steps.Add(1) })
+	if err != nil {
+		return err
 	}
 	differing := []string{shardListKey}
-	err := x.catalog.eachName(r.ctx, func(name string) error {
+	err = x.catalog.eachName(r.ctx, func(name string) error {
 		if err := k.link.Err(); err != nil {
 			return err // do not delay the next link
 		}
 		x.steps.Add(1)
 		d, _, err := r.definitions.Get(name)
 		if err == nil {
-			if copies[name] != string(hashDefinition(d)) {
+			if e := copies[name]; !bytes.Equal(e.Hash, hashDefinition(d)) || !own.includes(e.Copied) {
 				differing = append(differing, name)
 			}
 			delete(copies, name)
@@ -268,26 +305,63 @@ func (x *copier) copyPending(k *conn) error {
 		if err != nil {
 			return err
 		}
-		// Send only what is durable, and only while this node is the primary.
-		if err := errors.Join(r.definitions.Sync(r.ctx), r.broker.ConfirmPrimary()); err != nil {
+		// Send only what is durable and stamped, and only while this node is the primary.
+		if err := cmp.Or(r.definitions.Sync(r.ctx), r.identity.save(false), r.broker.ConfirmPrimary()); err != nil {
 			return err
 		}
-		problems, err := copyMethod.callOn(r.ctx, k, r.broker, in)
+		var complete bool
+		if in.History, complete = r.identity.history(); !complete {
+			return errUnconfirmed
+		}
+		out, err := copyMethod.callOn(r.ctx, k, r.broker, in)
+		if err == nil {
+			err = x.takeBack(out, pending)
+		}
 		if err != nil {
 			return err
 		}
 		x.mu.Lock()
 		for _, name := range names[:n] {
+			if problem := out.Problems[name]; problem != "" && problem != x.problems[name] {
+				r.log.Warn("partition differs from the catalog; keeping it", "shard", k.shard, "queue", name, "reason", problem)
+			}
 			delete(x.problems, name)
 			if x.pending[name] == pending[name] { // otherwise the definition has changed again
 				delete(x.pending, name)
 			}
 		}
-		maps.Copy(x.problems, problems)
+		maps.Copy(x.problems, out.Problems)
 		x.mu.Unlock()
 		x.catalog.schedule(func() {}) // wakes maintain, which may now be able to remove a tombstone
 		x.catalog.progress.broadcast()
 		names = names[n:]
+	}
+	return nil
+}
+
+// takeBack stores the states and definitions that the home shard has lost. It skips a definition that has changed since
+// the call, because the shard has not seen that change.
+func (x *copier) takeBack(out copyResult, pending map[string]uint64) error {
+	c, r := x.catalog, x.catalog.router
+	if err := r.shards.merge(r.ctx, out.Shards); err != nil {
+		return err
+	}
+	for _, d := range out.Newer {
+		x.mu.Lock()
+		changed := x.pending[d.Name] != pending[d.Name]
+		x.mu.Unlock()
+		if changed || c.deleting(d.Name) {
+			continue
+		}
+		d.Copied = [2]uint64{}
+		if err := c.store(d, func(bool) bool { return true }); errmatch.Any(err, core.ErrQueueExists, core.ErrCorrupt) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		r.log.Warn("took a newer queue definition back from another shard", "queue", d.Name, "shard", x.peer.shard)
+		delete(out.Problems, d.Name)
+		c.PoliciesChanged() // the definition may be older than the list of shards
 	}
 	return nil
 }
@@ -332,9 +406,9 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		if err != nil && err != core.ErrNoQueue {
 			return in, 0, err
 		}
-		change := queueChange{Name: name, Encoded: d.Encoded}
+		change := queueChange{Name: name, Definition: d}
 		if t := x.catalog.tombstone(name); t != nil {
-			change.Deleted = t.UID
+			change.Deleted = t.queueID
 		}
 		in.Queues, size = append(in.Queues, change), size+len(d.Encoded)
 	}
@@ -349,86 +423,110 @@ func handleCatalog(h handlers) {
 	copyMethod.handleBlocking(h, serveCopy)
 }
 
-func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (entries []inventoryEntry, err error) {
+func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (out inventory, err error) {
 	definitions := s.router.definitions
+	out.History, _ = s.router.identity.history()
 	names, err := definitions.Names(ctx, after, 4*pageEntries)
 	for _, name := range names {
 		// A damaged copy gets the hash of an empty definition. The home shard then sends the queue, and serveCopy reports it.
 		d, _, err := definitions.Get(name)
 		if err != nil && !errmatch.Any(err, core.ErrNoQueue, core.ErrCorrupt) {
-			return nil, err
+			return out, err
 		}
-		entries = append(entries, inventoryEntry{name, hashDefinition(d)})
+		out.Entries = append(out.Entries, inventoryEntry{name, idOf(d), hashDefinition(d), d.Copied})
 	}
-	return entries, err
+	return out, err
 }
 
-func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (map[string]string, error) {
+func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (out copyResult, err error) {
 	r := s.router
-	err := r.shards.update(ctx, func(states map[int]State) error {
-		if len(in.Shards) > 0 {
-			clear(states)
-			maps.Copy(states, in.Shards)
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
+	if err := r.shards.merge(ctx, in.Shards); err != nil {
+		return out, err
 	}
+	// A shard that has a definition must be able to tell if the home shard loses it.
+	r.identity.record(core.HomeShard, in.History.last())
 	defer r.partitions.valid.Store(false)
-	problems := map[string]string{}
+	out = copyResult{Shards: r.shards.current(), Problems: map[string]string{}}
 	for _, change := range in.Queues {
-		problem, err := r.catalog.apply(change)
+		problem, err := r.catalog.apply(change, in.History, &out)
 		if errors.Is(err, core.ErrCorrupt) {
 			problem = "its stored settings or message count are unreadable; salvage or restore that shard"
 		} else if err != nil {
-			return nil, err
+			return out, err
 		}
 		if problem != "" {
-			r.log.Warn("partition differs from the catalog; keeping it", "queue", change.Name, "reason", problem)
-			problems[change.Name] = problem
+			out.Problems[change.Name] = problem
 		}
 	}
-	return problems, r.definitions.Sync(ctx)
+	return out, cmp.Or(r.identity.save(false), r.definitions.Sync(ctx))
 }
 
-// apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason.
-func (c *catalog) apply(change queueChange) (problem string, err error) {
-	r := c.router
-	if len(change.Encoded) > 0 {
-		err := r.definitions.Copy(change.Encoded)
-		if errors.Is(err, core.ErrQueueExists) {
-			// The shard has an earlier queue of another kind, whose deletion it has missed.
-			var removed bool
-			removed, err = r.definitions.Remove(change.Name, func(_ core.QID, messages int64) bool { return messages == 0 })
-			if err == nil && !removed {
-				return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
-			}
-			if err == nil {
-				err = r.definitions.Copy(change.Encoded)
-			}
-		}
-		if err != nil {
-			return "", err
-		}
-		return "", c.checkStranded(change.Name)
-	}
-	d, _, err := r.definitions.Get(change.Name)
-	if err == core.ErrNoQueue || err == nil && d.UID == 0 {
-		return "", nil // a queue without a UID is waiting to be adopted
-	}
-	if err != nil {
+// apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason. If the copy
+// is newer than the catalog, it also adds the copy to out.
+func (c *catalog) apply(change queueChange, home history, out *copyResult) (problem string, err error) {
+	r, next := c.router, change.Definition
+	own, _, err := r.definitions.Get(change.Name)
+	if err != nil && err != core.ErrNoQueue {
 		return "", err
 	}
-	// A partition is deleted only by a tombstone. If the catalog merely lacks it, the home shard may have been restored
-	// from a backup.
-	isPartition := slices.Contains(d.Placement.Partitions, r.shard)
-	removed, err := r.definitions.Remove(change.Name, func(uid core.QID, messages int64) bool {
-		return uid <= change.Deleted || !isPartition && messages == 0
-	})
-	if err == nil && !removed {
-		problem = fmt.Sprintf("the catalog has no such queue; run 'broker queue create NAME --shards %d' to receive its messages, "+
-			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard)
+	// If the home shard's history includes the copy, whatever the catalog says now has followed from that copy.
+	lost, deleted := !home.includes(own.Copied), idOf(own) == change.Deleted
+	if lost && !deleted && own.ModifiedAt > next.ModifiedAt {
+		out.Newer = append(out.Newer, own)
+		return "shard 0 has lost its definition, and cannot take it back while it has another queue of this name; delete that queue", nil
 	}
-	return problem, err
+	c.mu.Lock()
+	orphan := c.orphans[change.Name]
+	delete(c.orphans, change.Name)
+	c.mu.Unlock()
+	if next.Encoded == nil {
+		if own.UID == 0 {
+			return "", nil // the queue does not exist, or is waiting to be adopted
+		}
+		// Only a tombstone deletes messages, because a salvaged catalog can lack a queue that nobody has deleted.
+		removed, err := r.definitions.Remove(change.Name, func(uid core.QID, messages int64) bool { return uid == own.UID && (deleted || messages == 0) })
+		if err != nil || removed {
+			return "", err
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.orphans[change.Name] = true
+		return fmt.Sprintf("the catalog has no such queue; run 'broker queue create NAME --shards %d' to receive its messages, "+
+			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
+	}
+	next.Copied = home.last().point()
+	err = c.store(next, func(sameSettings bool) bool {
+		if lost {
+			return sameSettings
+		}
+		return own.UID == 0 || idOf(own) == idOf(next) || orphan
+	})
+	switch {
+	case err != core.ErrQueueExists:
+		if err == nil && lost && own.ModifiedAt != next.ModifiedAt {
+			r.log.Warn("queue was changed both before and after shard 0 lost data; using the later settings", "queue", change.Name)
+		}
+		return "", err
+	case own.Kind != next.Kind:
+		return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
+	case lost:
+		return "it keeps settings that shard 0 has lost, because the catalog's might discard its messages; " +
+			"give the queue the settings that 'broker queue show' prints on that shard, or consume the messages there", nil
+	}
+	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or delete the new queue first", nil
+}
+
+// store is like core.Definitions.Copy, but also replaces an empty queue of another kind.
+func (c *catalog) store(d core.Definition, accept func(sameSettings bool) bool) error {
+	definitions := c.router.definitions
+	err := definitions.Copy(d, accept)
+	if err == core.ErrQueueExists {
+		if _, err = definitions.Remove(d.Name, func(_ core.QID, messages int64) bool { return messages == 0 }); err == nil {
+			err = definitions.Copy(d, accept)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return c.checkStranded(d.Name)
 }

@@ -18,6 +18,7 @@
 //   - A send is diverted if it goes to another partition after a refusal. It is offloaded if it skips the local
 //     partition because that partition is slow.
 //   - A held call was refused by a stopping primary, and waits to be repeated on the next link.
+//   - A shard is suspended if it lacks writes that another shard has seen it make. It then counts as down.
 //   - A peer is another shard that this router calls. A peer is usable while its link is open and not stalled.
 //   - A conn is the calling side of a link, and an inbound is the serving side.
 //
@@ -36,6 +37,7 @@
 //   - queues.go finds, creates and changes queues. home.go sends the operations on bindings, retained messages and
 //     records to the home shard.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
+//   - history.go and identity.go detect that a shard has returned empty or older, and confirm.go makes it resume.
 //   - drain.go removes shards, and status.go and monitor.go describe them.
 //   - backlog.go counts, purges and lists the messages in all partitions of a queue, and move.go redrives them.
 //   - claims.go sends claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
@@ -46,7 +48,8 @@
 //   - A call is repeated on another shard only if it was refused. If its outcome is unknown, the client is told.
 //   - No receive waits for messages on another shard. A consumer waits on a watch, and then receives from one partition.
 //   - Session leases on another shard belong to the link. The session is interrupted before that shard releases them.
-//   - A queue's name becomes free only when every partition has been deleted.
+//   - The messages of a deleted queue never join a later queue of its name without being reported first.
+//   - A suspended shard neither serves nor changes its own messages, and does not change the catalog of another shard.
 //
 // # Locks
 //

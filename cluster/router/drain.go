@@ -38,6 +38,9 @@ func (r *Router) Drain(ctx context.Context, shard int) error {
 		_, err := drainMethod.query(ctx, r, core.HomeShard, r.broker, shard)
 		return err
 	}
+	if err := r.Suspended(); err != nil {
+		return err
+	}
 	err := r.shards.update(ctx, func(states map[int]State) error {
 		switch states[shard] {
 		case Draining, Retired:
@@ -166,6 +169,9 @@ func (d *drainer) run() {
 // retire seals this shard if it is empty, and then tells the home shard. It sets *stored once the seal is durable.
 func (d *drainer) retire(stored *bool) error {
 	r := d.router
+	if err := r.Suspended(); err != nil {
+		return err // the shard may be empty only because it has lost its messages
+	}
 	if !r.shards.sealed.Load() {
 		survey := func() (core.Totals, error) { return r.options.Engine.Survey(r.ctx, func(core.Activity) {}) }
 		if err := d.sealIfEmpty(survey); err != nil || !r.shards.sealed.Load() {
@@ -223,8 +229,6 @@ func (d *drainer) problems(c *Contents) (problems []string) {
 	switch state := d.router.shards.state(shard); {
 	case state == Retired && c.Messages > 0:
 		return []string{fmt.Sprintf("shard %d is retired but holds %d messages, probably from a backup; receive them through its own nodes", shard, c.Messages)}
-	case state == Joined && c.Messages > 0:
-		return []string{fmt.Sprintf("shard %d holds %d messages but has not been added, probably because shard 0 was restored; run 'broker shard add %[1]d'", shard, c.Messages)}
 	case state != Draining:
 		return nil
 	}

@@ -207,23 +207,16 @@ func TestDrainAndDependentQueueNeverBothSucceed(t *testing.T) {
 }
 
 func TestRetiredShardIgnoresStaleListOfShards(t *testing.T) {
-	f := newFixture(t, 2)
-	f.declare("q", standard())
-	f.stop(0)
-	restore := f.Backup(0)
-	f.restart(0)
-	f.must(f.tryDrain(0, 1))
-	f.awaitRetired(1, "q")
-	f.stop(0)
-	f.stop(1)
-	restore()
-	f.Network.Cut(1, 0) // the stale list arrives, but the shard cannot correct it
-	f.Start(0)
-	f.Start(1)
-	f.eventually("the shard has the stale catalog", func() bool { return f.status(0).Shards[1].CatalogCurrent })
-	f.wantError(f.trySend(1, "q", "", "a"), core.ErrShardUnavailable)
-	f.Network.Heal(1, 0)
-	f.awaitRetired(1, "q")
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard())
+		restore := s.backUp(0)
+		s.must(s.tryDrain(0, 1))
+		s.awaitRetired(1, "q")
+		s.replace(0, restore)
+		s.wantError(s.trySend(1, "q", "", "a"), core.ErrShardUnavailable)
+		s.confirm(1, 0)
+		s.awaitRetired(1, "q")
+	})
 }
 
 // lastWarning is a log handler that keeps the message of the latest warning or error.

@@ -7,3 +7,5 @@ func (r *Router) SealIfEmpty(survey func() (core.Totals, error)) (bool, error) {
 	err := r.drainer.sealIfEmpty(survey)
 	return r.shards.sealed.Load(), err
 }
+
+const MaxTombstones = maxTombstones

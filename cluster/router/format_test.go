@@ -68,6 +68,8 @@ func operations() map[string]operation {
 		"runMove":           runMoveMethod,
 		"queueReports":      queueReportsMethod,
 		"digests":           digestsMethod,
+		"confirm":           confirmMethod,
+		"stampEvent":        stampEvent,
 		"inventory":         inventoryMethod,
 		"copy":              copyMethod,
 		"announce":          announceMethod,

@@ -25,7 +25,7 @@ type simulation struct {
 func simulate(t *testing.T, shards int, test func(*simulation), tune ...func(*core.Options)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &simulation{holds: make([]atomic.Pointer[chan struct{}], shards)}
+		s := &simulation{holds: make([]atomic.Pointer[chan struct{}], shards+1)} // a test may add a shard
 		s.fixture = &fixture{routertest.New(t, shards, append(tune, func(o *core.Options) {
 			o.Committer = heldCommitter{o.Committer, &s.holds[o.Shard]}
 		})...), t}

@@ -40,6 +40,12 @@ func (cs *callerSet) remove(p *link.Peer) {
 	delete(cs.links, p)
 }
 
+func (cs *callerSet) all() []*link.Peer {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return slices.Collect(maps.Keys(cs.links))
+}
+
 // Leave asks the other shards to finish their pending calls and to hold new ones for this shard's next primary, so that
 // a planned stop fails none of their requests. Call it between core.Engine.Drain and core.Engine.Close. It waits for
 // at most a second.
@@ -47,8 +53,8 @@ func (r *Router) Leave() {
 	cs := &r.callers
 	cs.mu.Lock()
 	cs.leaving = true
-	links := slices.Collect(maps.Keys(cs.links))
 	cs.mu.Unlock()
+	links := cs.all()
 	for _, p := range links {
 		leaveEvent.send(p, none{})
 	}

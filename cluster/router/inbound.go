@@ -8,7 +8,6 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -52,6 +51,9 @@ func newHandlers() handlers {
 	addShardMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, shard int) (none, error) {
 		return none{}, s.router.Add(ctx, shard)
 	})
+	confirmMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, apply bool) ([]string, error) {
+		return s.router.confirm(ctx, apply)
+	})
 	publishMethod.handle(h, servePublish)
 	forgetChainMethod.handle(h, serveForgetChain)
 	receiveMethod.handle(h, serveReceive)
@@ -71,14 +73,16 @@ func newHandlers() handlers {
 	return h
 }
 
-func serveHello(ctx context.Context, s *inbound, _ *core.Client, _ none) (key message.ReceiptKey, err error) {
+func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out hello, err error) {
 	if s.refused {
-		return key, core.ErrDraining
+		return out, core.ErrDraining
 	}
-	if r := s.router; r.isHome() {
-		err = r.shards.join(ctx, s.peer.Remote().Shard)
+	r, shard := s.router, s.peer.Remote().Shard
+	r.identity.check(shard, in.Yours)
+	if r.isHome() {
+		err = r.shards.join(ctx, shard)
 	}
-	return s.router.options.Engine.ReceiptKey(), err
+	return r.identity.greeting(shard), err
 }
 
 // Handle implements link.Handler.

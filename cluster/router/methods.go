@@ -2,7 +2,6 @@ package router
 
 import (
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 )
 
 // This file lists every method and event that crosses a link. Shards may run different versions, so a number must never
@@ -11,7 +10,7 @@ import (
 
 // Methods for messages and transactions. Any shard serves them.
 const (
-	helloMethod           method[none, message.ReceiptKey]      = 1 // the first call on a link
+	helloMethod           method[hello, hello]                  = 1 // the first call on a link
 	publishMethod         method[publishCall, []core.Published] = 2
 	receiveMethod         method[receiveCall, []delivery]       = 3
 	settleMethod          method[settleCall, []settlementError] = 4
@@ -45,14 +44,15 @@ const (
 	runMoveMethod      method[runMoveCall, core.MoveTask]   = 186
 	queueReportsMethod method[[]string, []core.QueueReport] = 200
 	digestsMethod      method[none, map[string]string]      = 201
+	confirmMethod      method[bool, []string]               = 202 // see Router.Confirm
 )
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.
 const (
-	inventoryMethod         method[string, []inventoryEntry]    = 9
-	copyMethod              method[copyCall, map[string]string] = 10
-	announceMethod          method[announcement, none]          = 120
-	directoryCompleteMethod method[none, none]                  = 121
+	inventoryMethod         method[string, inventory]    = 9
+	copyMethod              method[copyCall, copyResult] = 10
+	announceMethod          method[announcement, none]   = 120
+	directoryCompleteMethod method[none, none]           = 121
 )
 
 // Methods for queues, move tasks and shards. Only the home shard serves them, except that any shard can describe its copy
@@ -104,6 +104,7 @@ const (
 	wakeEvent      event[uint64]    = 1   // a watch has fired; carries the watch's ID
 	overflowEvent  event[string]    = 2   // a memory queue has overflowed; carries the queue's name
 	evictedEvent   event[uint64]    = 3   // a session has used too much memory; carries the session's ID
-	leaveEvent     event[none]      = 4   // the primary is about to stop; see Router.Leave
+	leaveEvent     event[none]      = 4   // the caller must open a new link; see Router.Leave and identity.edit
+	stampEvent     event[stamp]     = 5   // the shard has a new stamp
 	challengeEvent event[challenge] = 112 // carries a challenge for a claim's holder; the reply is challengeResponseMethod
 )

@@ -146,6 +146,9 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 // create stores a new task. The record is nil if the source is only on the home shard, whose engine then runs the task.
 func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) (task core.MoveTask, m *moveRecord, err error) {
 	r := v.router
+	if err := r.Suspended(); err != nil {
+		return task, nil, err
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if task, err = core.PartitionOf(c, o.Source).PrepareMove(o); err != nil {
@@ -158,7 +161,11 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	if err != nil {
 		return task, nil, err
 	}
-	earlier, err := v.list(ctx, movesOf(source.ID))
+	route, err := r.definitions.Route(o.Source)
+	if err != nil {
+		return task, nil, err
+	}
+	earlier, err := v.list(ctx, movesOf(route.UID))
 	switch {
 	case err != nil:
 		return task, nil, err
@@ -171,7 +178,7 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 		return task, nil, core.ErrTooManyMoves
 	}
 	m = &moveRecord{
-		ID: task.ID, UID: source.ID, Source: task.Source, Destination: task.Destination, Rate: task.Rate,
+		ID: task.ID, UID: route.UID, Source: task.Source, Destination: task.Destination, Rate: task.Rate,
 		SkipUnroutable: task.SkipUnroutable, StartedAt: task.StartedAt,
 	}
 	for _, shard := range source.Placement.Partitions {
@@ -327,8 +334,8 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 }
 
 func (v *mover) sourceDeleted(m *moveRecord) bool {
-	q, err := v.router.definitions.Describe(m.Source)
-	return err == core.ErrNoQueue || err == nil && q.ID != m.UID
+	d, _, err := v.router.definitions.Get(m.Source)
+	return err == core.ErrNoQueue || err == nil && d.UID != m.UID
 }
 
 // run advances the unfinished tasks until the router is closed. Only the home shard calls it.
@@ -384,6 +391,8 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	share, task := m.Shares[i], m.task()
 	task.Rate = m.rateOf(i)
 	switch shard := share.Shard; {
+	case r.Suspended() != nil:
+		err = r.Suspended()
 	case shard == r.shard:
 		task, err = core.PartitionOf(r.broker, m.Source).RunMove(ctx, task)
 	case r.Reaches(shard) && (share.Started || r.peers.all()[shard].copier.has(m.Destination)):

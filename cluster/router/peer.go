@@ -36,10 +36,12 @@ type peer struct {
 	load   sendLoad
 	copier *copier // nil unless this is the home shard
 
-	current atomic.Pointer[conn]      // nil while there is no link
-	usable  atomic.Pointer[conn]      // like current, but also nil while the link is stalled
-	lostAt  atomic.Pointer[time.Time] // when the shard became unusable; nil while it is usable
-	key     atomic.Pointer[message.ReceiptKey]
+	current   atomic.Pointer[conn]      // nil while there is no link
+	usable    atomic.Pointer[conn]      // like current, but also nil while the link is stalled
+	lostAt    atomic.Pointer[time.Time] // when the shard became unusable; nil while it is usable
+	key       atomic.Pointer[message.ReceiptKey]
+	tried     atomic.Bool          // an attempt to connect has ended
+	suspended atomic.Pointer[conn] // the link, if the shard is suspended; current is then nil
 
 	mu      sync.Mutex
 	waiting map[*core.Watch]struct{} // watches to wake when the shard becomes usable
@@ -159,20 +161,21 @@ func (p *peer) run() {
 	r := p.router
 	defer p.failHeld()
 	for pause := minRedialPause; r.ctx.Err() == nil; pause = min(2*pause, maxRedialPause) {
-		// Only the home shard still calls a retired shard, to keep its definitions current. Restoring the home shard from
-		// a backup can undo the retirement.
-		if changed := r.shards.changed.wait(); !r.isHome() && r.shards.state(p.shard) == Retired {
-			p.failHeld()
-			select {
-			case <-changed:
-			case <-r.ctx.Done():
-			}
-			continue
+		// Only the home shard still calls a retired shard, to keep its definitions current.
+		if !r.isHome() && r.shards.state(p.shard) == Retired {
+			return
 		}
-		if k, err := p.connect(); err == nil {
+		k, err := p.connect()
+		p.tried.Store(true)
+		r.peers.changed.broadcast()
+		switch {
+		case err == nil && k.hello.Suspended != "":
+			p.awaitResume(k)
+			pause = minRedialPause
+		case err == nil:
 			p.use(k)
 			pause = minRedialPause
-		} else if r.shards.state(p.shard) != Retired {
+		case r.shards.state(p.shard) != Retired:
 			r.log.Debug("connecting to shard failed", "shard", p.shard, "error", err)
 		}
 		if r.peers.patienceLeft(p.shard) <= 0 {
@@ -197,19 +200,36 @@ func (p *peer) connect() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, err := helloMethod.callOn(ctx, k, r.broker, none{})
-	if err != nil {
+	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, hello{Yours: r.identity.greeting(p.shard).Yours}); err != nil {
 		k.link.Close()
 		return nil, err
 	}
-	p.key.Store(&key)
+	r.identity.check(p.shard, k.hello.Yours)
 	return k, nil
+}
+
+// awaitResume keeps a link to a suspended shard until it ends. To all callers but Router.Confirm, the shard is down.
+func (p *peer) awaitResume(k *conn) {
+	r := p.router
+	r.log.Error("another shard is suspended", "shard", p.shard, "reason", k.hello.Suspended)
+	p.suspended.Store(k)
+	defer p.suspended.Store(nil)
+	defer k.link.Close()
+	p.failHeld()
+	select {
+	case <-k.leaving:
+		k.leave()
+	case <-k.link.Done():
+	case <-r.ctx.Done():
+	}
 }
 
 // use offers a link to callers until the link ends.
 func (p *peer) use(k *conn) {
 	r := p.router
 	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
+	p.key.Store(&k.hello.Key)
+	r.identity.record(p.shard, k.hello.Mine)
 	p.current.Store(k)
 	p.repeatHeld(k)
 	r.subscribers.restore(k)
@@ -227,6 +247,8 @@ func (p *peer) use(k *conn) {
 		}
 		select {
 		case <-changed:
+		case <-k.stamped:
+			r.identity.record(p.shard, *k.stamp.Load())
 		case <-k.leaving:
 			helpers.Go(k.leave)
 		case <-k.link.Done():

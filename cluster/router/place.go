@@ -26,6 +26,21 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (settings.Placement, e
 	return p, err
 }
 
+// placeAgain runs on the home shard. It places a queue as its settings ask, adds a partition on each of the given shards,
+// and stores the result if it has changed.
+func (c *catalog) placeAgain(name string, partitions ...int) error {
+	return c.router.definitions.Reassign(name, func(q core.Queue) (settings.Placement, error) {
+		p, err := c.Place(q, &q)
+		if len(partitions) > 0 {
+			if err != nil {
+				p = q.Placement
+			}
+			p.Partitions, err = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Partitions, partitions)))), nil
+		}
+		return p, err
+	})
+}
+
 // place returns the placement that the queue's settings ask for.
 func (c *catalog) place(q core.Queue, before *core.Queue) (settings.Placement, error) {
 	// Read the candidate before the states of the shards. Drain changes the two in the opposite order.

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
@@ -75,49 +74,6 @@ func TestPolicyCannotPreventOnDemandDeadLetterQueue(t *testing.T) {
 	f.must(f.trySettle(1, "q", core.SettlePoison, f.handles(1, f.receive(1, "q", 1)...)...)[0])
 	f.wantPlacement(0, "fallback.fifo", []int{0}, []int{0, 1})
 	f.consume(0, "fallback.fifo", 1)
-}
-
-func TestMessagesOnShardThatRestoredCatalogLacksAreReported(t *testing.T) {
-	f := newFixture(t, 1)
-	f.declare("q", standard())
-	f.stop(0)
-	restore := f.Backup(0)
-	f.restart(0)
-	f.Start(1)
-	f.Add(1)
-	f.send(1, "q", "a")
-	f.stop(0)
-	restore()
-	f.restart(0)
-	f.eventually("the status asks for the shard to be added", func() bool {
-		return strings.Contains(strings.Join(f.status(0).Problems, "\n"), "broker shard add 1")
-	})
-	f.Add(1)
-	f.consume(0, "q", 1)
-}
-
-func TestShardIsCalledAgainIfRestoredCatalogUndoesItsRetirement(t *testing.T) {
-	f := newFixture(t, 3)
-	f.declare("q", standard(2))
-	f.stop(0)
-	f.stop(2)
-	restoreHome, restoreShard := f.Backup(0), f.Backup(2)
-	f.restart(0)
-	f.restart(2)
-	f.must(f.Client(0).Delete(t.Context(), "q"))
-	f.must(f.tryDrain(0, 2))
-	f.eventually("shard 1 knows of the retirement", func() bool { return len(f.Shard(1).Router.Links()) == 1 })
-	f.stop(2)
-	f.stop(0)
-	restoreHome()
-	restoreShard()
-	f.wantError(f.trySend(1, "other", "", "a"), core.ErrShardUnavailable) // waits longer than the pause between two dials
-	f.Start(0)
-	f.Start(2)
-	f.eventually("shard 1 reaches the restored shard", func() bool { return f.trySend(1, "q", "", "a") == nil })
-	if got := f.status(1).Shards[2].State; got != router.Active {
-		t.Errorf("shard 2 is %s, want active", got)
-	}
 }
 
 func TestForbiddenUserCannotTellWhetherAQueueExists(t *testing.T) {

@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,8 +60,11 @@ func (r *Router) route(ctx context.Context, c *core.Client, name string) (core.R
 		return r.homeRoute, nil
 	}
 	route, err := r.definitions.Route(name)
-	if err != core.ErrNoQueue || r.isHome() {
+	if err != core.ErrNoQueue {
 		return route, err
+	}
+	if suspended := r.Suspended(); suspended != nil || r.isHome() {
+		return route, cmp.Or(suspended, err)
 	}
 	found, err := lookUpMethod.query(ctx, r, core.HomeShard, r.broker, name)
 	if err != nil {
@@ -97,6 +101,9 @@ type queueRouter struct{ router *Router }
 func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
 	r := v.router
 	if r.isHome() {
+		if err := r.Suspended(); err != nil {
+			return core.Queue{}, false, err
+		}
 		q, created, err := c.Local().DeclareBound(ctx, name, cfg, bindings...)
 		if err != nil {
 			return q, created, err
@@ -122,6 +129,9 @@ func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name stri
 func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string, edit func(*settings.QueueConfig) error) (core.Queue, error) {
 	r := v.router
 	if r.isHome() {
+		if err := r.Suspended(); err != nil {
+			return core.Queue{}, err
+		}
 		q, err := c.Local().Configure(ctx, name, edit)
 		if err == nil {
 			err = r.catalog.confirm(ctx, name, q.Placement.Partitions)

@@ -154,7 +154,7 @@ func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.D
 	return p.try(ctx, route, order, t)
 }
 
-func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotation) (out []core.Delivery, overLimit error) {
+func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotation) (out []core.Delivery, refusal error) {
 	r := p.router
 	for _, shard := range order {
 		var err error
@@ -162,6 +162,10 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotati
 		case shard != r.shard:
 			if out, err = p.remote(ctx, route, shard); len(out) > 0 {
 				t.recent.Store(int64(shard))
+			}
+		case r.Suspended() != nil:
+			if err = errSkipped; slices.Contains(route.Partitions, shard) {
+				refusal = r.Suspended()
 			}
 		case route.Config != r.homeRoute.Config:
 			// Ask the local queue even if it is only a copy. The watch then fires if the queue is deleted or moved.
@@ -173,12 +177,12 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotati
 		case err == nil:
 			p.reached = p.reached || slices.Contains(route.Partitions, shard)
 		case errors.Is(err, core.ErrOverLimit):
-			overLimit = err
+			refusal = err
 		case err != errSkipped:
 			return nil, err
 		}
 	}
-	return nil, overLimit
+	return nil, refusal
 }
 
 // remote receives from the partition on another shard.

@@ -33,15 +33,24 @@ type Options struct {
 	// Shards makes the home shard add the shards from 1 to Shards-1, unless they have been added before. The other
 	// shards ignore this option.
 	Shards int
+	// Running lists the shards that are known to have a primary. The home shard calls them even if its list of
+	// shards lacks them, in case it has lost data.
+	Running []int
+	// Continues is set if the term follows another term of a running shard, as in a failover. Otherwise the shard may have
+	// returned with older data, and Open waits for up to a second until another shard has checked it.
+	Continues bool
+	// Health, if set, returns how many more node failures this shard can survive, and the problems of its nodes.
+	Health func(context.Context) (failuresTolerated int, problems []string)
 	// Patience is how long a call waits for a shard that has become unreachable.
 	Patience time.Duration
 	// Memory, if set, is charged for the leases and memory queues that the clients of other shards have on this one.
 	Memory *budget.Pool
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
-	// OnShardAdded, if set, is called on the home shard after [Router.Add] has made a shard active.
-	OnShardAdded func(context.Context)
-	Logger       *slog.Logger // defaults to slog.Default()
+	// Provision, if set, is called when more queues can be created: on the home shard after [Router.Add] has made a shard
+	// active, and on any shard when it is no longer suspended.
+	Provision func(context.Context)
+	Logger    *slog.Logger // defaults to slog.Default()
 }
 
 // Router connects one engine to the other shards. It is safe for concurrent use.
@@ -59,6 +68,7 @@ type Router struct {
 	peers       peerSet
 	callers     callerSet
 	catalog     *catalog
+	identity    *identity
 	drainer     drainer
 	mover       mover
 	subscribers subscriberRouter
@@ -95,6 +105,7 @@ type coreRouter struct {
 	homeRouter
 	claimRouter
 	*catalog
+	*identity
 }
 
 // Open starts a router for an engine. Call it before the engine serves clients, and then call [Router.Serve].
@@ -111,7 +122,8 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	r.producers, r.callers.links = newProducers(r), map[*link.Peer]struct{}{}
 	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
-	err := r.catalog.loadTombstones(ctx)
+	r.identity = newIdentity(r)
+	err := cmp.Or(r.identity.load(ctx), r.catalog.loadTombstones(ctx))
 	if err == nil {
 		err = r.shards.load(ctx)
 	}
@@ -119,6 +131,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 		r.Close()
 		return nil, fmt.Errorf("load the list of shards: %w", err)
 	}
+	r.identity.start(ctx)
 	return r, nil
 }
 
@@ -144,6 +157,10 @@ func (r *Router) Close() {
 // Sharded reports whether the cluster has more than one shard.
 func (r *Router) Sharded() bool { return r.shards.current() != nil || !r.isHome() }
 
+// Suspended returns an error that wraps core.ErrShardUnavailable if this shard has returned empty or older, and waits for
+// [Router.Confirm]. It does not block.
+func (r *Router) Suspended() error { return r.identity.Suspended() }
+
 func (r *Router) isHome() bool { return r.shard == core.HomeShard }
 
 func (r *Router) endpoint() link.Endpoint {
@@ -166,6 +183,7 @@ func (r *Router) activate() {
 			homeRouter{r},
 			claimRouter{r},
 			r.catalog,
+			r.identity,
 		})
 		r.work.Go(r.catalog.maintain)
 		r.work.Go(r.catalog.keepReviewed)

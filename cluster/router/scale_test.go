@@ -23,8 +23,13 @@ type meteredCommitter struct {
 }
 
 func (m meteredCommitter) Submit(c *change.Change, done func(change.Pos, error)) {
-	encoded, _ := c.AppendBinary(nil) // the store reports an invalid change
-	m.bytes.Add(int64(len(encoded)))
+	// Stamps depend on the time that the workload takes, not on its messages.
+	work := *c
+	work.Edits = slices.DeleteFunc(slices.Clone(c.Edits), func(e change.Edit) bool { return string(e.Key) == "client/shards/identity" })
+	if len(work.Edits) > 0 {
+		encoded, _ := work.AppendBinary(nil) // the store reports an invalid change
+		m.bytes.Add(int64(len(encoded)))
+	}
 	m.Committer.Submit(c, done)
 }
 

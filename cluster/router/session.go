@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
@@ -20,7 +21,10 @@ type conn struct {
 	shard   int
 	link    *link.Link
 	claims  linkClaims
-	leaving chan struct{} // capacity 1; receives a value for a leaveEvent
+	leaving chan struct{}         // capacity 1; receives a value for a leaveEvent
+	hello   hello                 // the shard's response; set before the link is offered
+	stamped chan struct{}         // capacity 1; receives a value for a stampEvent
+	stamp   atomic.Pointer[stamp] // from the latest stampEvent
 
 	// mu is also held while writing a call that refers to this state, so that the shard sees the changes in order.
 	mu          sync.Mutex
@@ -49,7 +53,7 @@ type memoryQueue struct {
 
 func newConn(p *peer) *conn {
 	return &conn{
-		peer: p, shard: p.shard, leaving: make(chan struct{}, 1),
+		peer: p, shard: p.shard, leaving: make(chan struct{}, 1), stamped: make(chan struct{}, 1),
 		watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
 		sessions: map[*core.Owner]*session{}, holders: map[core.Seq]*session{}, memory: map[string]memoryQueue{},
 		consumers: map[*core.StickyConsumer]uint64{}, subscribers: map[*core.Attachment]*linkedSubscriber{},
@@ -104,11 +108,13 @@ func (k *conn) onEvent(op link.Op, decode func(any) error) error {
 				c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
 			}
 		})
+	case link.Op(stampEvent):
+		return stampEvent.receive(decode, func(s stamp) {
+			k.stamp.Store(&s)
+			poke(k.stamped)
+		})
 	case link.Op(leaveEvent):
-		select {
-		case k.leaving <- struct{}{}:
-		default:
-		}
+		poke(k.leaving)
 	case link.Op(challengeEvent):
 		return challengeEvent.receive(decode, k.onChallenge)
 	}

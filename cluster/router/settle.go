@@ -89,6 +89,9 @@ func (v settler) delay(shard int) int {
 func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in settleCall, done func([]error, error)) error {
 	r := v.router
 	if shard == r.shard {
+		if err := r.Suspended(); err != nil {
+			return err
+		}
 		return c.Local().SettleAsync(in.Queue, in.Settlements, done)
 	}
 	errs := make([]error, len(in.Settlements))

@@ -28,6 +28,9 @@ const (
 // inUse reports whether a shard in this state can hold messages.
 func (s State) inUse() bool { return s == Active || s == Draining }
 
+// rank returns the position of s in the order of the states, or -1 for an unknown shard.
+func (s State) rank() int { return slices.Index([]State{Joined, Active, Draining, Retired}, s) }
+
 // shardsRecord names the record that holds the states of all shards, in JSON.
 const shardsRecord = "shards/list"
 
@@ -84,13 +87,27 @@ func (l *shardList) load(ctx context.Context) error {
 		l.applyLocked(states)
 		l.mu.Unlock()
 	}
-	if !r.isHome() || r.options.Shards <= 1 {
+	wanted := map[int]State{}
+	for _, shard := range r.options.Running {
+		if shard != r.shard {
+			wanted[shard] = Joined
+		}
+	}
+	for shard := 1; shard < r.options.Shards; shard++ {
+		wanted[shard] = Active
+	}
+	if !r.isHome() || len(wanted) == 0 {
 		return nil
 	}
+	return l.merge(ctx, wanted)
+}
+
+// merge advances each shard to its state in another list. A state never goes back, so an older list changes nothing.
+func (l *shardList) merge(ctx context.Context, other map[int]State) error {
 	return l.update(ctx, func(states map[int]State) error {
-		for shard := range r.options.Shards {
-			if states[shard] == "" || states[shard] == Joined {
-				states[shard] = Active
+		for shard, state := range other {
+			if state.rank() > states[shard].rank() {
+				states[shard] = state
 			}
 		}
 		return nil
@@ -168,8 +185,8 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 		_, err := addShardMethod.query(ctx, r, core.HomeShard, r.broker, shard)
 		return err
 	}
-	if shard == core.HomeShard {
-		return nil
+	if err := r.Suspended(); err != nil || shard == core.HomeShard {
+		return err
 	}
 	for began := time.Now(); r.peers.all()[shard] == nil; {
 		if time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
@@ -200,7 +217,7 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 		return err
 	}
 	r.log.Info("shard added", "shard", shard)
-	if f := r.options.OnShardAdded; f != nil {
+	if f := r.options.Provision; f != nil {
 		f(ctx)
 	}
 	return r.catalog.confirmAll(ctx, shard)

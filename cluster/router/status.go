@@ -37,8 +37,11 @@ type ShardStatus struct {
 	// do not call, it is also set if the shard responds to the home shard.
 	Reachable bool
 	// CatalogCurrent is set if the home shard confirms that the shard has every queue definition.
-	CatalogCurrent bool
-	Contents       *Contents // nil if the shard has not responded
+	CatalogCurrent    bool
+	Contents          *Contents // nil if the shard has not responded, or is suspended
+	Suspended         bool      // the shard has returned empty or older; see [Router.Confirm]
+	FailuresTolerated *int      // see Options.Health; nil if unknown
+	Problems          []string  // the entries of Status.Problems that concern this shard
 }
 
 // Contents describes the messages on one shard. A draining shard retires when Messages reaches 0.
@@ -59,9 +62,10 @@ type Backlog struct {
 
 // report is one shard's contribution to a Status.
 type report struct {
-	Contents Contents
-	Problems []string
-	Shards   []ShardStatus // without Contents; set only by the home shard
+	Contents          Contents
+	Problems          []string
+	FailuresTolerated []int         // empty if unknown; gob would not tell a pointer to 0 from nil
+	Shards            []ShardStatus // without Contents; set only by the home shard
 }
 
 // Status describes all shards. It may be called on any shard. It skips unreachable shards at once, waits at most two
@@ -95,17 +99,36 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 		s := &shards[i]
 		own, responded := byShard[s.Shard]
 		s.Reachable = responded || s.Reachable && !s.State.inUse()
-		switch {
-		case responded:
-			s.Contents = &own.Contents
-			status.Problems = append(status.Problems, own.Problems...)
-		case s.State == Draining:
-			status.Problems = append(status.Problems, fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns", s.Shard))
-		case s.State == Active:
-			status.Problems = append(status.Problems, fmt.Sprintf("shard %d does not respond", s.Shard))
+		suspension := r.suspension(s.Shard)
+		if len(own.FailuresTolerated) > 0 {
+			s.FailuresTolerated = &own.FailuresTolerated[0]
 		}
+		switch {
+		case suspension != "":
+			s.Reachable, s.Suspended, s.Problems = true, true, []string{suspension}
+		case responded:
+			s.Contents, s.Problems = &own.Contents, own.Problems
+		case s.State == Draining:
+			s.Problems = []string{fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns", s.Shard)}
+		case s.State == Active:
+			s.Problems = []string{fmt.Sprintf("shard %d does not respond", s.Shard)}
+		}
+		status.Problems = append(status.Problems, s.Problems...)
 	}
 	return status, nil
+}
+
+// suspension says why a shard is suspended. It returns "" if the shard is not known to be.
+func (r *Router) suspension(shard int) string {
+	if shard == r.shard {
+		return r.identity.reason()
+	}
+	if p := r.peers.all()[shard]; p != nil {
+		if k := p.suspended.Load(); k != nil {
+			return k.hello.Suspended
+		}
+	}
+	return ""
 }
 
 // shardStatuses describes all shards without calling any.
@@ -132,6 +155,15 @@ func (r *Router) report(ctx context.Context) (out report, err error) {
 	out.Problems = r.drainer.problems(&out.Contents)
 	if r.isHome() {
 		out.Shards, out.Problems = r.shardStatuses(), r.catalog.problems()
+	}
+	if health := r.options.Health; health != nil {
+		tolerated, problems := health(ctx)
+		out.FailuresTolerated = []int{tolerated}
+		for _, problem := range problems {
+			if r.State() != Retired { // the nodes of a retired shard may be stopped
+				out.Problems = append(out.Problems, fmt.Sprintf("shard %d: %s", r.shard, problem))
+			}
+		}
 	}
 	return out, nil
 }

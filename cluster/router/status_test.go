@@ -2,7 +2,6 @@ package router_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -57,21 +56,6 @@ func TestStatusWorksWhileShardsAreDownOrSilent(t *testing.T) {
 	if len(status.Shards) != 3 || len(status.Problems) != 2 {
 		t.Errorf("got %+v", status)
 	}
-}
-
-func TestStatusReportsPartitionThatRestoredCatalogLacks(t *testing.T) {
-	f := newFixture(t, 2)
-	f.stop(0)
-	restore := f.Backup(0)
-	f.restart(0)
-	f.declare("orphan", standard(1))
-	f.send(1, "orphan", "a")
-	f.stop(0)
-	restore()
-	f.restart(0)
-	f.eventually("the partition is reported", func() bool {
-		return strings.Contains(strings.Join(f.status(1).Problems, "\n"), `shard 1 has a partition of queue "orphan"`)
-	})
 }
 
 func TestCountsAreSumsAndNeverSilentlyPartial(t *testing.T) {

@@ -121,6 +121,9 @@ func (v committer) resolve(ctx context.Context, c *core.Client, tx *core.StagedT
 // because the caller's may be older or newer.
 func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxResult, error)) error {
 	r := v.router
+	if err := r.Suspended(); err != nil {
+		return err
+	}
 	r.gate.RLock()
 	defer r.gate.RUnlock()
 	routes := make(map[string]core.Route, len(in.Queues))

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,22 +25,23 @@ const shardPoll = time.Second
 func newShardCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "shard",
-		Short: "List, add and drain the shards of a cluster",
+		Short: "List, add, drain and confirm the shards of a cluster",
 		Long:  "--admin may point to any node of any shard.",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c))
+	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c), newShardConfirmCommand(std, c))
 	return cmd
 }
 
 func newShardListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
-		Short: "List the shards with their message counts",
-		Long: "Reports the problem and exits with 1 if a shard is unreachable, holds orphaned partitions, or has other\n" +
-			"access settings than shard 0. For the nodes of one shard, see 'broker cluster status'.",
+		Short: "List the shards with their redundancy and message counts",
+		Long: "Reports the problem and exits with 1 if a shard is unreachable, suspended or degraded, holds orphaned\n" +
+			"partitions, or has other access settings than shard 0. TOLERATES is the number of node failures that a\n" +
+			"shard can still survive. For the nodes of one shard, see 'broker cluster status'.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -48,11 +50,15 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodGet, shardsPath, nil, &list); err != nil {
 			return err
 		}
-		t := table{header: []string{"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "ADMIN"}}
+		t := table{header: []string{"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "TOLERATES", "ADMIN"}}
 		var names []string
 		for _, s := range list.Shards {
 			names = append(names, strconv.Itoa(s.Shard))
-			t.add(strconv.Itoa(s.Shard), s.State, dash(s.Primary), yesNo(s.Reachable), ifKnown(s.Partitions), ifKnown(s.Messages), dash(s.Admin))
+			if s.Suspended {
+				s.State = "suspended"
+			}
+			t.add(strconv.Itoa(s.Shard), s.State, dash(s.Primary), yesNo(s.Reachable), ifKnown(s.Partitions), ifKnown(s.Messages),
+				ifKnown(s.FailuresTolerated), dash(s.Admin))
 		}
 		if err := out.show(list, t, names...); err != nil {
 			return err
@@ -141,11 +147,61 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 	})
 }
 
+func newShardConfirmCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "confirm NUMBER",
+		Short: "Accept that a shard has lost data, and use it again",
+		Long: "A shard that returns empty or with older data, as after a restore, is suspended. It resumes by itself if you\n" +
+			"start it with its latest volumes. If those are lost, this command makes it resume with the data that it has.\n" +
+			"Without --yes, the command only says what would be lost, and exits with 2. It is safe to repeat.",
+		Args: cobra.ExactArgs(1),
+	}
+	yes := cmd.Flags().BoolP("yes", "y", false, "accept the loss")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		shard, err := parseShard(args[0])
+		if err != nil {
+			return err
+		}
+		method, out := http.MethodGet, admin.ShardConfirmation{}
+		if *yes {
+			method = http.MethodPost
+		}
+		if err := c.do(cmd.Context(), method, fmt.Sprint(shardsPath, "/", shard, "/confirm"), nil, &out); err != nil {
+			return err
+		}
+		for _, effect := range out.Effects {
+			printEscaped(std.out, "- %s\n", effect)
+		}
+		switch {
+		case len(out.Effects) == 0 && !*yes:
+			return failf(exitUsage, "shard %d is not suspended, so there is nothing to confirm", shard)
+		case len(out.Effects) == 0:
+			printEscaped(std.out, "shard %d is not suspended, so there is nothing to confirm\n", shard)
+		case !*yes:
+			return failf(exitUsage, "nothing was changed; pass --yes to accept the loss")
+		default:
+			printEscaped(std.out, "the loss on shard %d is confirmed\n", shard)
+		}
+		return nil
+	})
+	return cmd
+}
+
+func parseShard(arg string) (int, error) {
+	shard, err := strconv.ParseUint(arg, 10, 16)
+	if err != nil {
+		return 0, failf(exitUsage, "invalid shard %q: use a number from 0 to 65535", arg)
+	}
+	return int(shard), nil
+}
+
 // drainProgress describes what keeps a shard from retiring. It returns "" for a retired shard.
 func drainProgress(s admin.Shard) string {
 	switch {
 	case s.State == admin.ShardRetired:
 		return ""
+	case s.Suspended:
+		return strings.Join(s.Problems, "; ")
 	case s.Messages == nil:
 		return "waiting until it responds"
 	}
@@ -173,9 +229,9 @@ func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context
 	timeout := cmd.Flags().Duration("timeout", 0, "stop waiting after this long and exit with 7; 0: no limit")
 	cmd.Args = cobra.ExactArgs(1)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		shard, err := strconv.ParseUint(args[0], 10, 16)
+		shard, err := parseShard(args[0])
 		if err != nil {
-			return failf(exitUsage, "invalid shard %q: use a number from 0 to 65535", args[0])
+			return err
 		}
 		ctx := cmd.Context()
 		if *timeout > 0 {
@@ -183,7 +239,7 @@ func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context
 			ctx, cancel = context.WithTimeout(ctx, *timeout)
 			defer cancel()
 		}
-		if err = run(ctx, shardWaiter{c, std.err, int(shard), *noWait}); errors.Is(err, context.DeadlineExceeded) {
+		if err = run(ctx, shardWaiter{c, std.err, shard, *noWait}); errors.Is(err, context.DeadlineExceeded) {
 			return failf(exitTimeout, "still waiting after %v; repeat the command to continue", *timeout)
 		}
 		return err

@@ -73,7 +73,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	awaitOutput(t, home, "cannot be used again", "shard", "add", "1")
 	s.Kill()
 	out := awaitOutput(t, home, `\n1 +retired +\S+ +no `, "shard", "ls")
-	if !regexp.MustCompile(`\n1 +retired +- +no +- +- +-\n`).MatchString(out) {
+	if !regexp.MustCompile(`\n1 +retired +- +no +- +- +- +-\n`).MatchString(out) {
 		t.Errorf("a shard that is down must have no primary and no admin address:\n%s", out)
 	}
 	runOn(t, home, "shard", "ls") // a retired shard that is down is not a problem
@@ -100,7 +100,9 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	runOn(t, home, "queue", "create", "later", "--shards", "1")
 
 	survivor := s.Primary()
+	awaitOutput(t, home, `\n1 +active +\S+ +yes +2 +1 +1 `, "shard", "ls")
 	s.Standby().Kill()
+	awaitOutput(t, home, `(?s)\n1 +active +\S+ +yes +2 +1 +0 .*degraded: shard 1: `, "shard", "ls")
 	s.Members[2].Kill()
 	must(t, harness.Eventually(clusterTimeout, func() (bool, error) {
 		status, _, err := harness.Get(t, "http://"+survivor.Admin+"/readyz")
@@ -124,6 +126,13 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	must(t, err)
 	s.Start()
 	s.AwaitHealthy()
+	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned`, "shard", "ls")
+	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_suspended{shard="1"} 1`)
+	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
+	if out, err := runBroker(t, "shard", "confirm", "1", "--admin", home.Addr("admin")); err == nil || !strings.Contains(out, "are lost") {
+		t.Errorf("without --yes: got %v, want a failure that describes the loss:\n%s", err, out)
+	}
+	requireContains(t, runOn(t, home, "shard", "confirm", "1", "--yes"), "is confirmed")
 	runOn(t, home, "shard", "ls")
 	requireContains(t, runOn(t, home, "sub", "pinned", "--count", "1"), "saved")
 	runOn(t, home, "pub", "later", "new")

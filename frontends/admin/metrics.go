@@ -145,6 +145,9 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 		return
 	}
 	defer a.release()
+	if a.suspended() {
+		return // an autoscaler must not see the counts of a shard that has lost messages
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
 	n := a.engine.Refused()

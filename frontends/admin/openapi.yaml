@@ -747,6 +747,30 @@ paths:
         "204": {description: The shard is draining or retired.}
         "404": *notFound
         "409": *conflict
+  /api/v1/shards/{shard}/confirm:
+    parameters:
+      - {name: shard, in: path, required: true, description: Number of the shard., schema: {type: integer, minimum: 0, maximum: 65535}, example: 1}
+    get:
+      operationId: previewShardConfirmation
+      tags: [cluster]
+      x-required-role: monitor
+      summary: Describe what a suspended shard has lost
+      responses: &shardConfirmation
+        <<: *errors
+        "200":
+          description: The consequences of the confirmation.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ShardConfirmation"}
+        "404": *notFound
+        "409": *conflict
+    post:
+      operationId: confirmShard
+      tags: [cluster]
+      x-required-role: admin
+      summary: Accept that a suspended shard has lost data, and use it again
+      description: The request does nothing if the shard is not suspended.
+      responses: *shardConfirmation
   /api/v1/cluster/replace:
     post:
       operationId: replaceLogMember
@@ -1728,12 +1752,21 @@ components:
         primary: {type: string, description: Name of the primary. Absent if it is unknown or the shard has stopped responding.}
         admin: {type: string, description: Address of the admin listener of the primary.}
         reachable: {type: boolean, description: Whether the shard has responded to the reporting shard.}
-        partitions: {type: integer, description: Queues that have a partition on the shard. Absent if it is unreachable.}
-        messages: {type: integer, format: int64, description: Messages in those partitions. Absent if the shard is unreachable.}
+        suspended: {type: boolean, description: The shard has returned empty or older. It is not used until its data returns or the loss is confirmed.}
+        failures_tolerated: {type: integer, description: Additional node failures that the shard can survive. Absent if unknown.}
+        problems: {type: array, items: {type: string}, description: The problems in the list of shards that concern this shard.}
+        partitions: {type: integer, description: Queues that have a partition on the shard. Absent if it is unreachable or suspended.}
+        messages: {type: integer, format: int64, description: Messages in those partitions. Absent if the shard is unreachable or suspended.}
         largest:
           type: array
           items: {$ref: "#/components/schemas/ShardBacklog"}
           description: Up to five queues with the most messages on the shard.
+    ShardConfirmation:
+      type: object
+      description: What it means to confirm that a shard has lost data.
+      required: [effects]
+      properties:
+        effects: {type: array, items: {type: string}, description: Empty if the shard is not suspended.}
     ShardBacklog:
       type: object
       description: The message counts of one queue on one shard.

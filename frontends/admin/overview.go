@@ -93,7 +93,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return http.StatusOK, out, nil // the asking shard needs only the totals and the ranking
 	}
 	others, missing := fanOut[Overview](a, r)
-	out.Partial = len(missing) > 0
+	out.Partial = len(missing) > 0 || a.suspended()
 	names := out.merge(others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
 		return 0, nil, err

@@ -273,7 +273,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
 		var counts []PartitionCounts
 		for _, shard := range q.Placement.Partitions {
-			if shard == a.engine.Shard() {
+			if shard == a.engine.Shard() && !a.suspended() {
 				counts = append(counts, partitionCounts(shard, own.Stats))
 			} else if reports := remote[shard]; reports != nil {
 				counts = append(counts, partitionCounts(shard, reports[i].Stats))

@@ -112,6 +112,8 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/shards", roleMonitor, "shard.list", noBody((*backend).listShards)},
 		{"POST /api/v1/shards", roleAdmin, "shard.add", s.atHome(withBody((*backend).addShard))},
 		{"POST /api/v1/shards/{shard}/drain", roleAdmin, "shard.drain", s.atHome(noBody((*backend).drainShard))},
+		{"GET /api/v1/shards/{shard}/confirm", roleMonitor, "shard.preview", noBody((*backend).confirmShard)},
+		{"POST /api/v1/shards/{shard}/confirm", roleAdmin, "shard.confirm", noBody((*backend).confirmShard)},
 	}
 }
 

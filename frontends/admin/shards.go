@@ -31,6 +31,11 @@ type Shards interface {
 	// Add registers a shard, and Drain starts to retire one. They run on shard 0, and succeed if they are repeated.
 	Add(ctx context.Context, shard int) error
 	Drain(ctx context.Context, shard int) error
+	// Confirm returns the consequences of accepting that a suspended shard has lost data, or none if the shard is not
+	// suspended. If apply is set, it also makes the shard resume.
+	Confirm(ctx context.Context, shard int, apply bool) (effects []string, err error)
+	// Suspended reports whether this shard has returned empty or older. It must not block.
+	Suspended() bool
 	// Peers reports, for each other shard that is in use, whether it is reachable. It must not block.
 	Peers() map[int]bool
 	// Reports returns one report per name from each other shard that responds. It skips unreachable shards at once.
@@ -53,8 +58,14 @@ type Shard struct {
 	Primary   string `json:"primary,omitempty"` // empty if unknown, or if the shard has stopped responding
 	Admin     string `json:"admin,omitempty"`   // address of the primary's admin listener
 	Reachable bool   `json:"reachable"`         // whether the shard has responded to the reporting shard
+	// Suspended is set if the shard has returned empty or older. It is not used until its data returns or an operator
+	// confirms the loss.
+	Suspended bool `json:"suspended,omitzero"`
+	// FailuresTolerated is the number of additional node failures that the shard can survive, or nil if unknown.
+	FailuresTolerated *int     `json:"failures_tolerated,omitzero"`
+	Problems          []string `json:"problems,omitempty"` // also listed in ShardList.Problems
 	// Partitions counts the queues that have a partition on the shard, and Messages the messages in them. Both are nil
-	// unless the shard is reachable.
+	// if the shard is unreachable or suspended.
 	Partitions *int   `json:"partitions,omitempty"`
 	Messages   *int64 `json:"messages,omitempty"`
 	// Largest lists up to five queues with the most messages on the shard, largest first.
@@ -69,6 +80,11 @@ type ShardBacklog struct {
 	InFlight    int64  `json:"in_flight"`
 	Delayed     int64  `json:"delayed"`
 	DeadLetters bool   `json:"dead_letters,omitzero"` // the queue is a dead-letter queue
+}
+
+// ShardConfirmation describes what it means to confirm that a shard has lost data.
+type ShardConfirmation struct {
+	Effects []string `json:"effects"` // empty if the shard is not suspended
 }
 
 // AddShardRequest names the shard to add.
@@ -100,6 +116,19 @@ func (a *backend) addShard(r *http.Request, body []byte) (int, any, error) {
 func (a *backend) drainShard(r *http.Request) (int, any, error) {
 	return a.changeShard(r, r.PathValue("shard"), Shards.Drain)
 }
+
+// confirmShard only describes the confirmation unless the method is POST.
+func (a *backend) confirmShard(r *http.Request) (int, any, error) {
+	var out ShardConfirmation
+	_, _, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
+		out.Effects, err = s.Confirm(ctx, shard, r.Method == http.MethodPost)
+		return err
+	})
+	return http.StatusOK, out, err
+}
+
+// suspended reports whether this shard's own counts must not be trusted.
+func (a *backend) suspended() bool { return a.shards != nil && a.shards.Suspended() }
 
 func (a *backend) changeShard(r *http.Request, number string, change func(Shards, context.Context, int) error) (int, any, error) {
 	shard, err := strconv.Atoi(number)

@@ -50,6 +50,12 @@ func (v shardView) Drain(_ context.Context, shard int) error {
 	return nil
 }
 
+func (v shardView) Confirm(ctx context.Context, shard int, apply bool) ([]string, error) {
+	return v.Shard(v.shard).Router.Confirm(ctx, shard, apply)
+}
+
+func (v shardView) Suspended() bool { return v.Shard(v.shard).Router.Suspended() != nil }
+
 func (v shardView) Peers() map[int]bool {
 	peers := map[int]bool{}
 	for _, l := range v.Shard(v.shard).Router.Links() {
@@ -106,6 +112,28 @@ func TestShardChangesAreValidated(t *testing.T) {
 	n.wantError(400, "bad_request", "POST", "/api/v1/shards/x/drain", "")
 	if want := []string{"add 2", "drain 2"}; !slices.Equal(c.changes, want) {
 		t.Errorf("changes = %q, want %q", c.changes, want)
+	}
+}
+
+func TestSuspendedShardReportsPartialCountsUntilItIsConfirmed(t *testing.T) {
+	c := startShards(t, 2)
+	c.nodes[0].create("q", `"shards":[1]`)
+	c.Stop(1)
+	c.Shard(1).Generation++ // after a reseed, a shard waits until another one has checked it
+	c.Stop(0)
+	c.Start(1)
+	n := serve(t, c.Shard(1).Engine, func(o *admin.Options) { o.Shard, o.Shards = 1, shardView{c, 1} })
+	for _, step := range []struct {
+		method    string
+		suspended bool
+	}{{"GET", true}, {"POST", true}, {"POST", false}} {
+		var q admin.Queue
+		var out admin.ShardConfirmation
+		n.want(200, "GET", "/api/v1/queues/q", "", &q)
+		n.want(200, step.method, "/api/v1/shards/1/confirm", "", &out)
+		if q.Stats.Partial != step.suspended || (len(out.Effects) > 0) != step.suspended {
+			t.Errorf("%+v: got partial = %v and the effects %q", step, q.Stats.Partial, out.Effects)
+		}
 	}
 }
 

@@ -41,7 +41,10 @@ func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
 	}
 	shards := map[int]admin.Shard{}
 	for _, s := range status.Shards {
-		out := admin.Shard{Shard: s.Shard, State: string(s.State), Reachable: s.Reachable}
+		out := admin.Shard{
+			Shard: s.Shard, State: string(s.State), Reachable: s.Reachable,
+			Suspended: s.Suspended, FailuresTolerated: s.FailuresTolerated, Problems: s.Problems,
+		}
 		if c := s.Contents; c != nil {
 			out.Partitions, out.Messages = &c.Partitions, &c.Messages
 			for _, b := range c.Largest {
@@ -111,6 +114,19 @@ func (a shardAdmin) Drain(ctx context.Context, shard int) error {
 	return a.change(ctx, shard, (*router.Router).Drain)
 }
 
+func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool) (effects []string, err error) {
+	err = a.change(ctx, shard, func(r *router.Router, ctx context.Context, shard int) (err error) {
+		effects, err = r.Confirm(ctx, shard, apply)
+		return err
+	})
+	return effects, err
+}
+
+func (a shardAdmin) Suspended() bool {
+	r, err := a.router()
+	return err == nil && r.Suspended() != nil
+}
+
 func (a shardAdmin) change(ctx context.Context, shard int, f func(*router.Router, context.Context, int) error) error {
 	r, err := a.router()
 	if err == nil {
@@ -162,6 +178,11 @@ func collectShards(ch chan<- prometheus.Metric, r *router.Router, shard int) {
 	}
 	emit("broker_shard_info", "Always 1; the labels give the number and state of this primary's shard.", prometheus.GaugeValue, 1,
 		prometheus.Labels{"number": strconv.Itoa(shard), "state": string(r.State())})
+	suspended := 0
+	if r.Suspended() != nil {
+		suspended = 1
+	}
+	gauge(ch, "broker_shard_suspended", "1 while this shard has returned empty or older and waits for an operator.", suspended)
 	for _, l := range r.Links() {
 		peer, up := strconv.Itoa(l.Shard), 0.0
 		if l.Reachable {

@@ -14,11 +14,21 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 		return nil
 	}
 	generation, epoch := n.replica.Endpoint()
+	var running []int
+	for _, s := range n.replica.Shards() {
+		if s.Primary != "" {
+			running = append(running, s.Shard)
+		}
+	}
 	t.router, err = router.Open(ctx, router.Options{
 		Engine: t.engine, Generation: generation, Epoch: epoch, Dial: n.replica.DialShard, Shards: n.config.Cluster.Shards,
 		Patience: max(2*n.config.Cluster.Lease, router.DefaultPatience), Memory: n.memory.clients, Logger: n.log,
-		Digests: n.shardDigests,
-		OnShardAdded: func(ctx context.Context) {
+		Digests: n.shardDigests, Running: running, Continues: n.replica.Continues(),
+		Health: func(ctx context.Context) (int, []string) {
+			status := n.replica.Status(ctx)
+			return status.FailuresTolerated, status.Problems
+		},
+		Provision: func(ctx context.Context) {
 			if err := t.provision(ctx); err != nil {
 				n.log.Error("creating the configured queues failed", "error", err)
 			}

@@ -48,7 +48,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	n.store.setEngine(engine)
 	t := &term{node: n, engine: engine, failed: make(chan error, len(n.plugins.enabled))}
-	if err = t.openRouter(ctx); err == nil {
+	if err = t.openRouter(ctx); err == nil && (t.router == nil || t.router.Suspended() == nil) {
 		err = t.provision(ctx)
 	}
 	if err != nil {

@@ -31,6 +31,8 @@ type Cluster struct {
 
 // Shard is one shard. Its fields are nil while it is stopped, and change when it is started again.
 type Shard struct {
+	Generation uint32 // passed to router.Options at the next start
+
 	Engine *core.Engine
 	Router *router.Router
 
@@ -108,7 +110,7 @@ func (c *Cluster) Start(shard int) {
 	s.Engine, err = core.Open(o)
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
-		Engine: s.Engine, Epoch: s.epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
+		Engine: s.Engine, Generation: s.Generation, Epoch: s.epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
 		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)
@@ -148,6 +150,9 @@ func (c *Cluster) Backup(shard int) (restore func()) {
 	c.check(err)
 	return func() { s.disk = saved }
 }
+
+// Empty removes the data of a stopped shard.
+func (c *Cluster) Empty(shard int) { c.shards[shard].disk = vfs.NewMem() }
 
 func (c *Cluster) check(err error) {
 	c.t.Helper()

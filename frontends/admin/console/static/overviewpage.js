@@ -28,10 +28,12 @@ export function overviewPage(_, __, { node }) {
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
   const problems = el('span');
   const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', problems, '. ', link('#/cluster', 'View details'));
+  const shardProblems = el('span');
+  const shardsDegraded = el('p', { class: 'warning', hidden: true }, 'Shards are degraded: ', shardProblems, '. ', link('#/shards', 'View details'));
   const incomplete = partialWarning();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, degraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
+  const rest = el('div', { class: 'stack' }, degraded, shardsDegraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
   const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -50,6 +52,10 @@ export function overviewPage(_, __, { node }) {
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
+    const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
+    const others = shards.problems.filter((p) => !cluster.problems.some((own) => p === `shard ${cluster.shard}: ${own}`));
+    shardsDegraded.hidden = !others.length;
+    setText(shardProblems, others.join('; '));
     degraded.hidden = !cluster.problems.length;
     setText(problems, cluster.problems.join('; '));
     rest.hidden = false;

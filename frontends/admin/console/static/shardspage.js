@@ -1,11 +1,11 @@
-// The Shards page shows the state and backlog of each shard, and adds and drains shards.
+// The Shards page shows the state and backlog of each shard, and adds, drains and confirms shards.
 
 import { request, get, path } from './api.js';
 import { el, sync } from './dom.js';
 import { button, code, dialog, row, table } from './components.js';
 import { cli, count } from './format.js';
 
-const columns = ['Shard', 'State', 'Primary', 'Reachable', '#Partitions', '#Messages', ''];
+const columns = ['Shard', 'State', 'Primary', 'Reachable', '#Failures tolerated', '#Partitions', '#Messages', ''];
 
 export function shardsPage(_, __, { refresh }) {
   const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
@@ -19,19 +19,20 @@ export function shardsPage(_, __, { refresh }) {
       const all = await get('shards', {}, signal);
       problems.hidden = !all.problems.length;
       sync(problems, all.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
-      sync(list.body, all.shards, (s) => `${s.shard} ${s.state} ${all.shard}`, (s) => shardRow(s, all.shard, refresh));
+      sync(list.body, all.shards, (s) => `${s.shard} ${s.state} ${s.suspended} ${all.shard}`, (s) => shardRow(s, all.shard, refresh));
     },
   };
 }
 
-function shardRow({ shard, state }, own, refresh) {
+function shardRow({ shard, state, suspended }, own, refresh) {
   let action = '';
   if (state === 'joined') action = button('Add', () => add(shard, refresh), 'needs-admin');
   if (state === 'active' && shard !== 0) action = button('Drain', () => drain(shard, refresh), 'needs-admin');
-  const r = row([shard === own ? `${shard} (this node)` : String(shard), state, '', '', '', '', action], columns);
+  if (suspended) action = button('Confirm loss', () => confirm(shard, refresh), 'needs-admin');
+  const r = row([shard === own ? `${shard} (this node)` : String(shard), suspended ? `${state}, suspended` : state, '', '', '', '', '', action], columns);
   const known = (n) => (n === undefined ? '–' : count(n));
   return { node: r.node, update(s) {
-    [s.primary ?? '–', s.reachable ? 'yes' : 'no', known(s.partitions), known(s.messages)].forEach((t, i) => r.setText(i + 2, t));
+    [s.primary ?? '–', s.reachable ? 'yes' : 'no', known(s.failures_tolerated), known(s.partitions), known(s.messages)].forEach((t, i) => r.setText(i + 2, t));
   } };
 }
 
@@ -44,6 +45,19 @@ const add = (shard, refresh) => dialog({
     refresh();
   },
 });
+
+async function confirm(shard, refresh) {
+  const route = path('shards', shard, 'confirm');
+  const about = await get(route).then(({ effects }) => `${effects.join('; ')}. This cannot be undone.`, (e) => e.message);
+  dialog({
+    title: `Confirm the loss on shard ${shard}`, label: 'Confirm loss', danger: true, typed: String(shard), about,
+    command: () => `${cli('shard confirm', [String(shard)])} --yes`,
+    async run() {
+      await request('POST', route);
+      refresh();
+    },
+  });
+}
 
 const drain = (shard, refresh) => dialog({
   title: `Drain shard ${shard}`, label: 'Drain shard', danger: true, typed: String(shard),

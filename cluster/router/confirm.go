@@ -1,0 +1,107 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Confirm accepts that a suspended shard has lost data, and makes the shard resume with the data that it has. It returns
+// the consequences, or none if the shard is not suspended. If apply is false, Confirm changes nothing. It may be called
+// on any shard.
+func (r *Router) Confirm(ctx context.Context, shard int, apply bool) ([]string, error) {
+	if shard == r.shard {
+		return r.confirm(ctx, apply)
+	}
+	p := r.peers.all()[shard]
+	if p == nil {
+		return nil, fmt.Errorf("%w: shard %d is not in use; see 'broker shard ls'", ErrState, shard)
+	}
+	k := p.suspended.Load()
+	if k == nil {
+		return confirmMethod.call(ctx, r, shard, r.broker, apply)
+	}
+	effects, err := confirmMethod.callOn(ctx, k, r.broker, apply)
+	// Wait for the next link, so that the caller's next request finds the shard in use.
+	for began := time.Now(); apply && err == nil && !r.Reaches(shard) && time.Since(began) < r.options.Patience && r.sleep(ctx, minRedialPause); {
+	}
+	return effects, err
+}
+
+func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err error) {
+	if _, complete := r.identity.history(); complete {
+		return nil, nil
+	}
+	reason, _, _ := strings.Cut(r.identity.reason(), ";")
+	effects = []string{reason, "the messages that it lacks are lost, and messages that were deleted or purged after its data was copied are delivered again"}
+	deleted, err := r.catalog.deletedSince(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for name := range deleted {
+		names = append(names, strconv.Quote(name))
+	}
+	list := strings.Join(abridge(names, "queues"), ", ")
+	if r.isHome() {
+		effects = append(effects, "it takes newer queue definitions back from the other shards, but not bindings, retained messages or sessions")
+		if names != nil {
+			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+list)
+		}
+	} else if names != nil {
+		effects = append(effects, "these queues have been deleted since, so their messages on this shard are discarded: "+list)
+	}
+	if !apply {
+		return effects, nil
+	}
+	if err := r.identity.save(true); err != nil {
+		return nil, err
+	}
+	defer r.identity.edit(func() { r.identity.resuming = false })
+	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
+	if r.isHome() {
+		// Take the definitions back first, so that no client creates or changes a queue that another shard knows better.
+		// An error leaves the rest to the copiers.
+		_ = r.catalog.confirmAll(ctx, core.HomeShard)
+		return effects, nil
+	}
+	for name, uid := range deleted {
+		if _, err := r.definitions.Remove(name, func(own core.QID, _ int64) bool { return own == uid }); err != nil {
+			return nil, err
+		}
+	}
+	return effects, r.definitions.Sync(ctx)
+}
+
+// deletedSince runs on a suspended shard. It returns the UIDs of its queues that have been deleted, by name, as far as the
+// reachable shards know. On the home shard, the result may include queues that another shard has not received yet.
+func (c *catalog) deletedSince(ctx context.Context) (map[string]core.QID, error) {
+	r := c.router
+	deleted := map[string]core.QID{}
+	for shard, p := range r.peers.all() {
+		k := p.usable.Load()
+		if k == nil || !r.isHome() && shard != core.HomeShard {
+			continue
+		}
+		theirs, h, err := fetchInventory(ctx, k, func() {})
+		if err == nil {
+			err = c.eachName(ctx, func(name string) error {
+				d, _, err := r.definitions.Get(name)
+				// An entry without a UID is damaged. If the home shard has lost the copy's history, it never knew the queue.
+				e, found := theirs[name]
+				if err == nil && d.UID != 0 && (!found || e.ID.UID != 0 && e.ID != idOf(d)) && (r.isHome() || h.includes(d.Copied)) {
+					deleted[name] = d.UID
+				}
+				return err
+			})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return deleted, nil
+}

@@ -1,0 +1,48 @@
+package router
+
+import "slices"
+
+// maxHistory is the number of terms that a history remembers.
+const maxHistory = 64
+
+// A stamp names a point in the history of one shard's store. The shard makes a stamp durable before another shard
+// learns of it, so a store that lacks a stamp has lost writes. See ADR 23.
+type stamp struct {
+	Term      uint64 `json:"term"`               // random, because a restored store may repeat any number that it counts
+	Count     uint64 `json:"count"`              // rises with each stamp of the store
+	Confirmed uint64 `json:"confirmed,omitzero"` // rises each time an operator confirms a loss
+	Time      int64  `json:"time"`               // Unix milliseconds; only shown to operators
+}
+
+// point returns the form of s that is stored in core.Definition.Copied.
+func (s stamp) point() [2]uint64 { return [2]uint64{s.Term, s.Count} }
+
+// history holds the last stamp of each recent term of a store, oldest first. It is replaced, never modified.
+type history []stamp
+
+func (h history) last() (s stamp) {
+	if len(h) > 0 {
+		s = h[len(h)-1]
+	}
+	return s
+}
+
+// with returns the history that follows from a new stamp.
+func (h history) with(s stamp) history {
+	if len(h) > 0 && h.last().Term == s.Term {
+		h = h[:len(h)-1]
+	}
+	return append(slices.Clone(h[max(0, len(h)+1-maxHistory):]), s)
+}
+
+// includes reports whether the store has every write up to the point. Every history includes the zero point.
+func (h history) includes(point [2]uint64) bool {
+	term, count := point[0], point[1]
+	return count == 0 || len(h) == maxHistory && count < h[0].Count ||
+		slices.ContainsFunc(h, func(s stamp) bool { return s.Term == term && s.Count >= count })
+}
+
+// succeeds reports whether the store has every write up to s, or an operator has confirmed their loss.
+func (h history) succeeds(s stamp) bool {
+	return s.Confirmed < h.last().Confirmed || s.Confirmed == h.last().Confirmed && h.includes(s.point())
+}

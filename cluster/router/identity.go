@@ -1,0 +1,312 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
+
+const (
+	identityRecord = "shards/identity"      // names the record that holds the identityState
+	stampInterval  = 100 * time.Millisecond // least time between two background writes of that record
+	startupWait    = time.Second            // how long a starting shard waits for another shard to check it
+)
+
+// identityState is what a shard stores about its own history and those of the others.
+type identityState struct {
+	History    history       `json:"history"`
+	Generation uint32        `json:"generation"` // see Options.Generation
+	Seen       map[int]stamp `json:"seen"`       // the latest stamp of each other shard
+	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
+	// means that the log was reseeded, and no other shard has checked the store since.
+	Missing map[int]stamp `json:"missing"`
+}
+
+// hello is exchanged when a link opens. The caller sets only Yours.
+type hello struct {
+	Yours     stamp // the latest stamp that the sender has seen of the receiver
+	Mine      stamp
+	Key       message.ReceiptKey
+	Suspended string // why the sender must not be used; empty if it may be
+}
+
+// identity detects that this shard has returned empty or older, and keeps the evidence that the other shards need for
+// the same purpose. It implements the methods of core.Router that concern the shard's own state.
+type identity struct {
+	router  *Router
+	term    uint64
+	wake    chan struct{}         // wakes run; capacity 1
+	written atomic.Bool           // the engine has stored something since the latest stamp
+	resumed atomic.Bool           // a suspension has ended, and run must call Options.Provision
+	refusal atomic.Pointer[error] // the result of Suspended; may be nil
+	saving  chan struct{}         // capacity 1; holds a value while the record is being written
+
+	mu        sync.Mutex
+	state     identityState // History is durable; the other fields may be ahead of the record
+	unsaved   bool
+	checked   bool // a shard that is in use has checked this one in this term
+	resuming  bool // Router.Confirm has cleared Missing, but clients must still wait
+	suspended bool // the latest result of Suspended was an error
+}
+
+func newIdentity(r *Router) *identity {
+	id := &identity{router: r, term: rand.Uint64(), wake: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
+	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}}
+	id.written.Store(true) // the previous term may have ended before it stamped its last writes
+	return id
+}
+
+func (id *identity) load(ctx context.Context) error {
+	b, err := id.router.broker.Record(ctx, identityRecord)
+	if b != nil {
+		err = json.Unmarshal(b, &id.state)
+	}
+	id.edit(func() {})
+	return err
+}
+
+// start runs once the list of shards is loaded. Unless the term continues a running shard, it waits for a limited time
+// until another shard has checked this one, or none has responded.
+func (id *identity) start(ctx context.Context) {
+	r, continues := id.router, false
+	defer r.work.Go(id.run)
+	id.edit(func() {
+		s, reseeded := &id.state, id.state.Generation != r.options.Generation
+		for shard, state := range r.shards.current() {
+			if reseeded && len(s.History) > 0 && !id.checked && shard != r.shard && state.inUse() {
+				s.Missing[r.shard] = stamp{}
+			}
+		}
+		s.Generation, continues = r.options.Generation, r.options.Continues && !reseeded && len(s.History) > 0
+	})
+	for timeout := time.After(startupWait); ; {
+		changed, pending := r.peers.changed.wait(), false
+		for _, p := range r.peers.all() {
+			pending = pending || !p.tried.Load()
+		}
+		id.mu.Lock()
+		done := continues || !pending || id.checked
+		id.mu.Unlock()
+		if done {
+			return
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Committed implements core.Router.
+func (id *identity) Committed(edits []change.Edit) {
+	other := func(e change.Edit) bool { return !bytes.HasSuffix(e.Key, []byte(identityRecord)) }
+	if slices.ContainsFunc(edits, other) && !id.written.Swap(true) {
+		poke(id.wake)
+	}
+}
+
+// Suspended implements core.Router.
+func (id *identity) Suspended() error {
+	if err := id.refusal.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// edit runs f under the lock, and puts its changes into effect.
+func (id *identity) edit(f func()) {
+	r := id.router
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	f()
+	id.unsaved = true
+	poke(id.wake)
+	var err error
+	if reason := id.reasonLocked(); reason != "" {
+		err = fmt.Errorf("%w: %s", core.ErrShardUnavailable, reason)
+	}
+	if id.refusal.Store(&err); id.suspended == (err != nil) {
+		return
+	}
+	if id.suspended = err != nil; id.suspended {
+		r.log.Error("shard suspended", "shard", r.shard, "reason", id.reasonLocked())
+	} else {
+		r.log.Info("shard resumed", "shard", r.shard)
+		id.resumed.Store(true)
+	}
+	for _, p := range r.callers.all() {
+		leaveEvent.send(p, none{}) // the next link starts with the new state
+	}
+}
+
+// reasonLocked says why this shard is suspended, or returns "".
+func (id *identity) reasonLocked() string {
+	self, s := id.router.shard, &id.state
+	var latest stamp
+	for _, missing := range s.Missing {
+		if missing.Time > latest.Time {
+			latest = missing
+		}
+	}
+	format := func(s stamp) string { return time.UnixMilli(s.Time).UTC().Format(time.RFC3339) }
+	var what string
+	switch own := s.History.last(); {
+	case len(s.Missing) == 0 && id.resuming:
+		return fmt.Sprintf("shard %d is resuming", self)
+	case len(s.Missing) == 0:
+		return ""
+	case latest.Count == 0:
+		what = "was restored or reseeded, and no other shard has checked its data yet"
+	case latest.Confirmed > own.Confirmed && own.Count > 0:
+		what = "has returned with data whose loss an operator has confirmed, and lacks what it has stored since, until " + format(latest)
+	case own.Count == 0:
+		what = "has returned empty, and lacks what it stored until " + format(latest)
+	default:
+		what = fmt.Sprintf("has returned with other data, last written at %s, and lacks writes that it made until %s", format(own), format(latest))
+	}
+	return fmt.Sprintf("shard %d %s; start it with its latest volumes, or accept the loss with 'broker shard confirm %[1]d'", self, what)
+}
+
+// reason says why this shard is suspended, or returns "".
+func (id *identity) reason() string {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.reasonLocked()
+}
+
+// history returns this shard's durable history, and whether it is free of unconfirmed losses.
+func (id *identity) history() (h history, complete bool) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.state.History, len(id.state.Missing) == 0
+}
+
+// greeting returns the hello for another shard. A shard that holds no partitions has nothing to lose, and is not checked.
+func (id *identity) greeting(shard int) hello {
+	r := id.router
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
+	if shard == core.HomeShard || r.shards.state(shard).inUse() {
+		out.Yours = id.state.Seen[shard]
+	}
+	return out
+}
+
+// check compares this shard's history with the latest stamp that another shard has seen of it.
+func (id *identity) check(shard int, seen stamp) {
+	if seen.Count == 0 {
+		return
+	}
+	id.edit(func() {
+		s := &id.state
+		delete(s.Missing, shard)
+		delete(s.Missing, id.router.shard)
+		if id.checked = true; !s.History.succeeds(seen) {
+			s.Missing[shard] = seen
+		}
+	})
+}
+
+// record remembers a stamp of another shard, which has passed the check on the link that the stamp came from.
+func (id *identity) record(shard int, s stamp) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if old := id.state.Seen[shard]; s.Count > 0 && (s.Term != old.Term || s.Count > old.Count) {
+		id.state.Seen[shard], id.unsaved = s, true
+		poke(id.wake)
+	}
+}
+
+// run saves changes until the router is closed. An idle shard writes nothing.
+func (id *identity) run() {
+	r := id.router
+	for {
+		select {
+		case <-id.wake:
+		case <-r.ctx.Done():
+			return
+		}
+		if r.Sharded() && id.save(false) != nil {
+			poke(id.wake)
+		}
+		if f := r.options.Provision; id.resumed.Swap(false) && f != nil {
+			f(r.ctx)
+		}
+		r.sleep(r.ctx, stampInterval)
+	}
+}
+
+// save stores the state if it has changed. Unless the shard has an unconfirmed loss, the history then includes all
+// earlier commits. If confirm is set, save confirms the loss, and the caller must clear id.resuming.
+func (id *identity) save(confirm bool) error {
+	r := id.router
+	id.saving <- struct{}{}
+	defer func() { <-id.saving }()
+	id.mu.Lock()
+	s, unsaved := id.state, id.unsaved
+	s.Seen, s.Missing, id.unsaved = maps.Clone(s.Seen), maps.Clone(s.Missing), false
+	id.mu.Unlock()
+	next := s.History.last()
+	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)
+	if confirm {
+		for _, missing := range s.Missing {
+			next.Confirmed = max(next.Confirmed, missing.Confirmed)
+		}
+		next.Confirmed++
+		clear(s.Missing)
+	}
+	if stamped {
+		next.Term, next.Count, next.Time = id.term, next.Count+1, time.Now().UnixMilli()
+		s.History = s.History.with(next)
+	} else if !unsaved {
+		return nil
+	}
+	err := r.putRecord(r.ctx, identityRecord, s)
+	if err == nil {
+		err = r.definitions.Sync(r.ctx) // an asynchronous commit returns before it is durable
+	}
+	id.mu.Lock()
+	if id.unsaved = id.unsaved || err != nil; err == nil {
+		id.state.History = s.History
+	}
+	id.mu.Unlock()
+	if err != nil {
+		id.written.Store(true)
+		return err
+	}
+	if confirm {
+		id.edit(func() {
+			maps.DeleteFunc(id.state.Missing, func(shard int, missing stamp) bool { return shard == r.shard || s.History.succeeds(missing) })
+			id.resuming = true
+		})
+	}
+	if stamped {
+		for _, p := range r.callers.all() {
+			stampEvent.send(p, next)
+		}
+	}
+	return nil
+}
+
+// poke sends on a channel of capacity 1, unless a value is already waiting.
+func poke(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
