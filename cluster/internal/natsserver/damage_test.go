@@ -3,6 +3,7 @@ package natsserver
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -82,9 +83,11 @@ func (c *damageCluster) append(n uint64) {
 	c.awaitCurrent()
 }
 
-// appendRecord adds one record with the given data, and waits only for its acknowledgement.
-func (c *damageCluster) appendRecord(l *jetstream.Log, data []byte) {
+// appendRecord adds one incompressible record of the given size, and waits only for its acknowledgement.
+func (c *damageCluster) appendRecord(l *jetstream.Log, size int) {
 	c.t.Helper()
+	data := make([]byte, size)
+	_, _ = rand.Read(data)
 	c.await("an append", func() bool {
 		got := make(chan error, 1)
 		l.Append(c.last, data, func(_ uint64, err error) { got <- err })

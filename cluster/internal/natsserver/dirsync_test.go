@@ -38,9 +38,12 @@ func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
 	const records = 20
 	l := c.open(2)
 	for range records {
-		c.appendRecord(l, make([]byte, 512<<10))
+		c.appendRecord(l, 512<<10)
+		c.await("the record to be stored", func() bool { // a server that lags would get a snapshot instead of entries
+			info, err := s.nats().Jsz(nil)
+			return err == nil && info.Messages == c.last
+		})
 	}
-	c.awaitCurrent()
 	mu.Lock()
 	defer mu.Unlock()
 	for _, pattern := range []string{raftBlock, streamBlock} {

@@ -15,7 +15,7 @@ import (
 // mountDisk mounts a small file system at dir until the test ends. The returned function fills or frees it.
 func mountDisk(t *testing.T, dir string) (setFull func(bool)) {
 	noError(t, os.MkdirAll(dir, 0o700))
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m"); err != nil {
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m,nr_inodes=100"); err != nil {
 		t.Skipf("mounting a small file system needs root: %v", err)
 	}
 	t.Cleanup(func() { noError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
@@ -37,7 +37,7 @@ func (c *damageCluster) appendLarge(n int) {
 	l := c.open(2)
 	defer l.Close()
 	for range n {
-		c.appendRecord(l, make([]byte, 3*pageSize))
+		c.appendRecord(l, 3*pageSize)
 	}
 }
 
@@ -57,7 +57,17 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 				}
 			})}
 			c.append(5)
-			// The server has no HasRoom function, so it restarts on the full disk and replays several entries at once.
+			// Let the server apply several entries at once, so that the failed one is followed by another.
+			node := c.running[0].raftNode(c.group(0))
+			c.await("the server to be a follower", func() bool {
+				_ = node.StepDown() // fails if it is not the leader
+				return node.PauseApply() == nil
+			})
+			c.appendLarge(3)
+			c.await("the entries to arrive", func() bool { return c.running[0].groups()[c.group(0)].WAL.Bytes > 9*pageSize })
+			setFull(true)
+			node.ResumeApply()
+			// The server has no HasRoom function, so it is restarted on the full disk, and fails a second time.
 			for round := range 2 {
 				if round > 0 {
 					c.await("the log to be restarted", func() bool { return c.running[0].Problem() != fullProblem })
@@ -74,6 +84,31 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 	}
 }
 
+// The disk runs out of inodes just as the server starts, so NATS cannot open the stream. Its error does not say why.
+func TestFailedStreamOpenLeavesLogIntact(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	var full atomic.Bool
+	c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
+		if i == 0 {
+			mountDisk(t, filepath.Join(o.Dir, filepath.Dir(streamsDir)))
+			o.HasRoom = func(resuming bool) bool { return !resuming || !full.Load() }
+		}
+	})}
+	c.append(5)
+	c.stop(0)
+	filler := filepath.Join(c.options[0].Dir, filepath.Dir(streamsDir), "inodes")
+	for path := filler; os.Mkdir(path, 0o700) == nil; {
+		path = filepath.Join(path, "x")
+	}
+	full.Store(true)
+	c.start(0)
+	c.await("the log to be suspended", func() bool { return c.running[0].Problem() == fullProblem })
+	noError(t, os.RemoveAll(filler))
+	full.Store(false)
+	c.append(1)
+}
+
 func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -83,12 +118,14 @@ func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
 	})}
 	c.append(5)
 	files := func() (list string) {
-		noError(t, filepath.Walk(c.options[0].Dir, func(path string, info os.FileInfo, err error) error {
-			if err == nil {
+		for _, pattern := range []string{raftBlock, streamBlock, progressName} {
+			paths, _ := filepath.Glob(filepath.Join(c.options[0].Dir, pattern))
+			for _, path := range paths {
+				info, err := os.Stat(path)
+				noError(t, err)
 				list += fmt.Sprintln(path, info.Size(), info.ModTime())
 			}
-			return err
-		}))
+		}
 		return list
 	}
 	full.Store(true)
