@@ -52,20 +52,31 @@ deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, Node.
 .PHONY: test
 test: ## install test dependencies, then run the linters and all tests
 	@$(MAKE) --no-print-directory -j 2 deps lint
-	@$(MAKE) --no-print-directory -j 2 --output-sync test-e2e test-race test-models
+	@$(MAKE) --no-print-directory -j 2 --output-sync test-e2e test-models test-race test-unit
 
 # The end-to-end tests mostly wait, so they run alongside the CPU-bound targets.
-.PHONY: test-e2e test-race test-models
+.PHONY: test-e2e test-models test-race test-unit
 test-e2e:
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 30m \
 		-skip '^($(CONFORMANCE_ONLY))$$' ./e2e/...
 
 # The cluster packages depend on real time, so they come last, when the heaviest end-to-end tests are over.
-RACED := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
-test-race:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -skip '^($(UNRACED))$$' -timeout 30m $(RACED)
+PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
+test-unit:
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(GO) test -count=1 -vet=off -p 2 -parallel 4 -skip '^($(MODELS))$$' -timeout 15m $(PACKAGES)
 
-# Tests that test-race skips or runs with fewer seeds. They use fake time and are fastest on one processor.
+# The race detector slows tests about tenfold. "make test" therefore uses it only on the packages that carry messages
+# concurrently, and leaves out their slowest tests. "make race" covers the rest.
+RACED     := ./core ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./cluster ./cluster/internal/link ./cluster/relay
+SLOW_RACE := TestScripts|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
+test-race:
+	$(RACE) -count=1 -short -skip '^($(UNRACED)|$(SLOW_RACE))$$' -timeout 15m $(RACED)
+
+.PHONY: race
+race: deps build ## run the tests of every package with the race detector (about 15 minutes)
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -count=1 -skip '^($(UNRACED))$$' -timeout 30m $(PACKAGES)
+
+# Long sequential tests. They use fake time and are fastest on one processor.
 MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 # Linking a test binary takes seconds, so only the packages that contain these tests are named.
 MODEL_PACKAGES = $(sort $(dir $(shell grep -rlwE --include='*_test.go' --exclude-dir=e2e '^func ($(MODELS))' $(addprefix ./,$(SOURCES)))))

@@ -499,14 +499,16 @@ func (w *testNode) expect(client, want string) error {
 // next returns the index of the received packet to compare with the expected one.
 //
 // Normally this is the oldest packet. However, the broker may interleave PUBLISH packets and acknowledgements in any
-// way. If the script expects an acknowledgement, next therefore skips PUBLISH packets, and vice versa.
+// way. If the script expects an acknowledgement, next therefore skips PUBLISH packets, and vice versa. A queued message
+// can also overtake the SUBACK of its subscription (MQTT 5.0, section 3.8.4). A retained message never does.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
 	ack := func(packet string) bool {
 		return strings.HasPrefix(packet, "PUBACK ") || strings.HasPrefix(packet, "PUBREC ") || strings.HasPrefix(packet, "PUBCOMP ")
 	}
 	for i, got := range p.got {
-		if !(delivery(got) && ack(want) || ack(got) && delivery(want)) {
+		queued := delivery(got) && !strings.Contains(got, " retain") && strings.HasPrefix(want, "SUBACK ")
+		if !(delivery(got) && ack(want) || ack(got) && delivery(want) || queued) {
 			return i
 		}
 	}
