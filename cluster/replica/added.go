@@ -145,9 +145,6 @@ func (r *Replica) connectEmbedded(ctx context.Context) error {
 	case r.meta.get().added() && r.opts.Witness:
 		return gossip.NotMemberError{Node: r.opts.Node, LogMembers: r.meta.get().logMembers()}
 	case r.meta.get().added():
-		if err := r.admission.checkName(ctx); err != nil {
-			return err
-		}
 		return r.log.connectAdded(ctx, r.id)
 	}
 	if err := r.admission.await(ctx); err != nil {

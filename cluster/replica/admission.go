@@ -34,6 +34,7 @@ type admission struct {
 	members *membership
 	meta    *metadataFile
 	log     *logClient
+	started time.Time
 
 	confirmed atomic.Bool  // an operator has let this node replace a log member despite a possible loss
 	joined    atomic.Bool  // this node has been admitted, so its log server may be running
@@ -53,10 +54,10 @@ type admissionReport struct {
 	ClusterID string      `json:"cluster_id,omitempty"`
 	Log       []logMember `json:"log,omitempty"`
 
-	Joined     bool `json:"joined,omitempty"`
-	Confirmed  bool `json:"confirmed,omitempty"`
-	HasLog     bool `json:"has_log,omitempty"`
-	Rebuilding bool `json:"rebuilding,omitempty"`
+	Uptime     time.Duration `json:"uptime"`
+	Confirmed  bool          `json:"confirmed,omitempty"`
+	HasLog     bool          `json:"has_log,omitempty"`
+	Rebuilding bool          `json:"rebuilding,omitempty"`
 
 	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
 }
@@ -70,8 +71,8 @@ func (a *admission) report() admissionReport {
 	md, self := a.meta.get(), a.members.gossip.Self()
 	return admissionReport{
 		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
-		ClusterID: md.ClusterID, Log: md.Log, Rebuilding: md.Rebuilding,
-		Joined: a.joined.Load(), Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir),
+		ClusterID: md.ClusterID, Log: md.Log, Rebuilding: md.Rebuilding, Uptime: time.Since(a.started),
+		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir),
 	}
 }
 
@@ -180,15 +181,14 @@ func (a *admission) duplicateError(other logMember) error {
 	return errors.Join(a.meta.get().refusal(), err)
 }
 
-// checkName fails if another process already runs under this node's name. It is for brokers without a log replica,
-// which need no admission.
+// checkName fails if an older process runs under this node's name. It is for brokers without a log replica. They need
+// no admission, because the log itself rejects conflicting writes.
 func (a *admission) checkName(ctx context.Context) error {
-	for _, r := range a.survey(ctx, []logMember{{Node: a.opts.Node}}) {
-		if r.Joined {
+	for _, address := range a.members.gossip.Namesakes() {
+		if r, err := a.call(ctx, address, admissionRequest{}); err == nil && r.Self.Node == a.opts.Node && r.Uptime > time.Since(a.started) {
 			return a.duplicateError(r.Self)
 		}
 	}
-	a.joined.Store(true)
 	return nil
 }
 
@@ -237,24 +237,31 @@ func (a *admission) view(reports []admissionReport) (clusterID string, list []lo
 	return clusterID, list, members
 }
 
+// update saves the list that view returned, if this node is a recorded member. It fails if this node has been replaced,
+// or if another process holds its name.
+func (a *admission) update(list []logMember, reports []admissionReport) error {
+	if md := a.meta.get(); md.recorded() && !slices.Equal(list, md.Log) {
+		_ = a.merge(list) // on a full disk, the list still takes effect in memory
+	}
+	err, held := a.meta.get().refusal(), findMember(list, a.opts.Node)
+	for _, r := range reports {
+		if err == nil && r.Self.ID == held.ID && r.Self.Address == held.Address {
+			err = a.duplicateError(r.Self)
+		}
+	}
+	return err
+}
+
 // attempt makes one attempt to have this node admitted. It returns "" on success, and otherwise the reason to wait. An
 // error means that the node must stop.
 func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 	md, self := a.meta.get(), a.report()
 	reports := a.survey(ctx, md.Log)
 	clusterID, list, members := a.view(reports)
-	if md.recorded() && !slices.Equal(list, md.Log) {
-		_ = a.merge(list) // on a full disk, the list still takes effect in memory
-	}
-	if err := a.meta.get().refusal(); err != nil {
+	if err := a.update(list, reports); err != nil {
 		return "", err
 	}
 	held := findMember(list, md.Node)
-	for _, r := range reports {
-		if r.Self.Node == md.Node && r.Self.ID == held.ID && r.Self.Address == held.Address {
-			return "", a.duplicateError(r.Self)
-		}
-	}
 	// The recorded directory has been admitted before, unless its claim is still in progress.
 	known := held.ID == md.ID && (md.recorded() || held.Version == 0)
 	others, absent := otherNodes(list, md.Node, members, reports)
@@ -359,39 +366,24 @@ func describeAbsent(list []logMember, self string, members, reports []admissionR
 	return strings.Join(absent, ", ") + replacementHint
 }
 
-// follow keeps an admitted node's list current until ctx is canceled. It asks the other nodes only while unhealthy
-// reports true, which it does for a node that has been replaced. It returns an error if this node must stop.
-func (a *admission) follow(ctx context.Context, unhealthy func() bool) error {
-	for wait.For(ctx.Done(), monitorInterval) {
+// follow runs until ctx is canceled, or returns an error once this node must stop. It keeps an admitted node's list
+// current. It asks the other nodes only while unhealthy reports true, which it does on a node that has been replaced.
+func (a *admission) follow(ctx context.Context, unhealthy func() bool) (err error) {
+	for err == nil && wait.For(ctx.Done(), monitorInterval) {
 		md := a.meta.get()
-		if !a.joined.Load() || !md.recorded() {
-			if err := md.refusal(); err != nil {
-				return err
-			}
-			continue
-		}
 		if md.Rebuilding && a.log.server.Load() != nil && a.log.problem() == "" {
 			_ = a.meta.update(func(md *metadata) { md.Rebuilding = false }) // on failure, it is repeated after a restart
 		}
-		if !unhealthy() {
-			continue
+		if !a.opts.embeddedLog() || md.added() {
+			err = a.checkName(ctx)
+		} else if a.joined.Load() && unhealthy() {
+			reports := a.survey(ctx, md.Log)
+			_, list, _ := a.view(reports)
+			err = a.update(list, reports)
 		}
-		reports := a.survey(ctx, md.Log)
-		_, list, _ := a.view(reports)
-		if !slices.Equal(list, md.Log) {
-			_ = a.merge(list) // on failure, the list still takes effect in memory
-		}
-		held := findMember(list, md.Node)
-		for _, r := range reports {
-			if r.Joined && r.Self.ID == md.ID && r.Self.Address == held.Address {
-				return a.duplicateError(r.Self)
-			}
-		}
-		if err := a.meta.get().refusal(); err != nil {
-			return err
-		}
+		err = cmp.Or(err, a.meta.get().refusal())
 	}
-	return nil
+	return err
 }
 
 // Replace lets a waiting node take over a log member's name although acknowledged writes may be lost. It may be called

@@ -137,9 +137,6 @@ func (r *Replica) connectBrokers(ctx context.Context) error {
 	if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
 		return err
 	}
-	if err := r.admission.checkName(ctx); err != nil {
-		return err
-	}
 	defer r.members.notify() // addresses may change while the server is starting
 	return r.log.startServer(r.id)
 }

@@ -109,7 +109,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		return nil, err
 	}
 	r.log = &logClient{opts: &o, meta: r.meta}
-	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log}
+	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now()}
 	r.members.gossip.Serve(r.admission.serve)
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
@@ -173,9 +173,7 @@ func (r *Replica) join(ctx context.Context) error {
 	if r.log.database != nil {
 		err = r.connectBrokers(ctx)
 	} else if r.opts.NATS != "" {
-		if err = r.log.connectExternal(ctx); err == nil {
-			err = r.admission.checkName(ctx)
-		}
+		err = r.log.connectExternal(ctx)
 	} else {
 		err = r.connectEmbedded(ctx)
 	}

@@ -98,6 +98,7 @@ func TestFailoverWithExternalNATS(t *testing.T) {
 	c.await("a log verified as synced", func(st status.Cluster) bool {
 		return st.Log.Durability == "synced" && st.Log.Leader != "" && st.Nodes[1-first].Role == "standby"
 	})
+	c.expectRefusal(1-first, t.TempDir(), "is already running")
 	c.stop(first)
 	c.expectMessages(1-first, "one")
 }

@@ -183,6 +183,18 @@ func (g *Gossip) Conflict() error {
 	return nil
 }
 
+// Namesakes returns the addresses of the other live members with this node's name, including those that Members omits.
+func (g *Gossip) Namesakes() (addresses []netip.AddrPort) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, m := range g.members {
+		if m.State == Alive && m.Node.Name == g.node.Name && m.Address != g.members[g.o.ID].Address {
+			addresses = append(addresses, m.Address)
+		}
+	}
+	return addresses
+}
+
 // Leave announces this node's departure and closes g. An error means that peers may have missed the
 // announcement.
 func (g *Gossip) Leave() error {
