@@ -264,10 +264,12 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 	held := findMember(list, md.Node)
 	// The recorded directory has been admitted before, unless its claim is still in progress.
 	known := held.ID == md.ID && (md.recorded() || held.Version == 0)
-	others, absent := otherNodes(list, md.Node, members, reports)
+	others := otherNodes(list, md.Node, members, reports)
 	switch {
-	case known && len(members) == 0, !known && len(absent) > 0:
-		return "waiting for the log; unreachable log members: " + describeAbsent(list, md.Node, members, reports, clusterID), nil
+	case known && len(members) == 0:
+		return "waiting for the log; " + describeAbsent(list, md.Node, members, reports, clusterID), nil
+	case !known && len(others) < logMemberCount-1:
+		return "waiting for all 3 nodes, which a new data directory requires; " + describeAbsent(list, md.Node, members, reports, clusterID), nil
 	case !known && len(members) == 0:
 		return a.found(self, others)
 	case !known && !self.Confirmed && (len(members) < len(others) || slices.ContainsFunc(members, func(r admissionReport) bool { return r.Rebuilding })):
@@ -334,18 +336,16 @@ func needsConfirmation(node string) string {
 	return fmt.Sprintf("more than one log member has lost its data directory; start them with their data, or run 'broker cluster replace %s'", node)
 }
 
-// otherNodes returns one report for each log member other than self, and the names of those without a report. It
-// prefers the reports in members. Otherwise it takes a node that is itself waiting to be recorded.
-func otherNodes(list []logMember, self string, members, reports []admissionReport) (others []admissionReport, absent []string) {
+// otherNodes returns at most one report for each log member other than self. It prefers the reports in members.
+// Otherwise it takes a node that is itself waiting to be recorded.
+func otherNodes(list []logMember, self string, members, reports []admissionReport) (others []admissionReport) {
 	candidates := slices.Concat(members, slices.DeleteFunc(slices.Clone(reports), func(r admissionReport) bool { return r.recordedIn(r.Log) }))
 	for _, l := range list {
 		if i := slices.IndexFunc(candidates, func(r admissionReport) bool { return r.Self.Node == l.Node }); l.Node != self && i >= 0 {
 			others = append(others, candidates[i])
-		} else if l.Node != self {
-			absent = append(absent, l.Node)
 		}
 	}
-	return others, absent
+	return others
 }
 
 // describeAbsent lists the log members other than self that are not among members, and says what runs in their place.
@@ -363,7 +363,7 @@ func describeAbsent(list []logMember, self string, members, reports []admissionR
 			absent = append(absent, l.Node+" (a replacement is waiting; see 'broker cluster replace "+l.Node+"')")
 		}
 	}
-	return strings.Join(absent, ", ") + replacementHint
+	return "unreachable log members: " + strings.Join(absent, ", ") + replacementHint
 }
 
 // follow runs until ctx is canceled, or returns an error once this node must stop. It keeps an admitted node's list
