@@ -38,9 +38,9 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		}
 	}
 	group("Server commands", newInitCommand(std, list),
-		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
-		newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std), newStoreCommand(std),
-		newClusterCommand(std, list), newShardCommand(std), newHealthCommand(std, settings))
+		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
+		newPasswdCommand(std), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
+		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newHealthCommand(std, settings))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
 		newConnectionCommand(std), newSessionCommand(std))
 	group("Other commands", newVersionCommand(std))
@@ -106,11 +106,13 @@ const groupAnnotation = "group"
 func printUsage(cmd *cobra.Command) error {
 	var b strings.Builder
 	b.WriteString("Usage:\n")
-	if !cmd.HasParent() || !cmd.HasSubCommands() {
+	switch {
+	case !cmd.HasSubCommands():
 		fmt.Fprintf(&b, "  %s\n", cmd.UseLine())
-	}
-	if cmd.HasSubCommands() {
+	case cmd.HasParent():
 		fmt.Fprintf(&b, "  %s COMMAND [flags]\n", cmd.CommandPath())
+	default:
+		fmt.Fprintf(&b, "  %s [COMMAND] [flags]\n", cmd.CommandPath())
 	}
 	if cmd.HasExample() {
 		fmt.Fprintf(&b, "\nExamples:\n%s\n", cmd.Example)

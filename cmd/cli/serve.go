@@ -94,7 +94,9 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	systemd := newNotifier(cfg.Cluster, log)
 	systemd.starting()
 	b, fixed := thisBuild(), restartOnlyFields(cfg, list)
+	requests := make(reloadRequests)
 	node, err := broker.Run(ctx,
+		func(o *node.Options) { o.Reload = requests.send },
 		broker.FromConfig(cfg),
 		broker.WithPlugins(list...),
 		broker.WithLogger(log),
@@ -126,7 +128,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	reloaded := make(chan struct{})
 	go func() {
 		defer close(reloaded)
-		reload(node, fixed, hangups, stopped, load, systemd, log)
+		reload(node, fixed, hangups, requests, stopped, load, systemd, log)
 	}()
 	err = node.Wait()
 	systemd.stopping() // the node can also stop without a signal, after a failure
@@ -145,15 +147,17 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 // reloadWait bounds how long shutdown waits for a reload, which can hang on an unresponsive file system.
 const reloadWait = time.Second
 
-// reload reloads the configuration on each signal until the node has stopped. If the new configuration is invalid, the
-// current one stays in effect.
+// reload reloads the configuration on each signal or request until the node has stopped. If the new configuration is
+// invalid, the current one stays in effect.
 //
 // The "fixed" argument lists the settings that take effect only after a restart. If the new configuration changes any
 // of them, reload logs a warning.
-func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
+func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, requests reloadRequests, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
 	for {
+		result := make(chan reloadResult, 1) // nobody reads the result of a signal
 		select {
 		case <-signals:
+		case result = <-requests:
 		case <-stopped:
 			return
 		}
@@ -165,6 +169,7 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 		if err != nil {
 			log.Error("configuration reload failed", "error", err)
 			systemd.reloaded(err, nil)
+			result <- reloadResult{err: err}
 			continue
 		}
 		log.Info("configuration reloaded")
@@ -173,6 +178,7 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 		}
 		systemd.reloaded(nil, keys)
+		result <- reloadResult{needRestart: keys}
 	}
 }
 

@@ -576,6 +576,19 @@ paths:
       responses:
         <<: *errors
         "200": {description: The OpenAPI document., content: {application/yaml: {schema: {type: object}}}}
+  /api/v1/reload:
+    post:
+      operationId: reloadConfiguration
+      tags: [node]
+      x-required-role: admin
+      summary: Reload this node's configuration
+      description: The effect is that of SIGHUP. The status is 400 if a file or setting is invalid.
+      responses:
+        <<: *errors
+        "200":
+          description: The configuration was reloaded.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Reloaded"}}}
+        "404": *notFound
   /api/v1/backups:
     get:
       operationId: listBackups
@@ -1622,6 +1635,11 @@ components:
           format: int64
           description: Total file size in bytes, including hard links shared with the store.
         shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
+    Reloaded:
+      type: object
+      required: [need_restart]
+      properties:
+        need_restart: {type: array, items: {type: string}, description: Keys of the changed settings that need a restart.}
     BackupRequest:
       type: object
       description: A backup to create.

@@ -148,6 +148,7 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		LoginRequest{},
 		Identity{},
 		Node{},
+		Reloaded{},
 		BackupRequest{},
 		BackupList{},
 		status.Cluster{},

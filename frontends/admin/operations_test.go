@@ -166,6 +166,13 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 	}
 }
 
+func TestReloadNeedsAConfigurationSource(t *testing.T) {
+	serve(t, nil, func(*admin.Options) {}).expect(404, "POST /api/v1/reload")
+	serve(t, nil, func(o *admin.Options) {
+		o.Reload = func(context.Context) ([]string, error) { return nil, nil }
+	}).expect(200, "POST /api/v1/reload")
+}
+
 func TestResourcesAndPoliciesComeFromTheOptions(t *testing.T) {
 	n := start(t, func(o *admin.Options) {
 		o.Resources = func() admin.Resources { return admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}} }

@@ -125,6 +125,7 @@ func (s *Server) nodeRoutes() []route {
 		{"GET /api/v1/login", roleMonitor, "login", s.local(s.identity)},
 		{"DELETE /api/v1/login", roleMonitor, "logout", s.local(s.logOut)},
 		{"GET /api/v1/node", roleMonitor, "node.get", s.local(s.node)},
+		{"POST /api/v1/reload", roleAdmin, "config.reload", s.local(s.reload)},
 		{"GET /api/v1/openapi.json", roleNone, "openapi", s.document("application/json", OpenAPI)},
 		{"GET /api/v1/openapi.yaml", roleNone, "openapi", s.document("application/yaml", openAPIYAML)},
 		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},

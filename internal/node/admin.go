@@ -36,6 +36,7 @@ func (n *Node) openAdmin() (err error) {
 		Sessions:      n.plugins.sessionManagers(),
 		Profiles:      c.Dev,
 		Node:          n.describe,
+		Reload:        n.opts.Reload,
 		Console:       c.Admin.Console,
 		SetAttributes: n.plugins.policy().SetAttributes,
 		Access:        c.Admin,

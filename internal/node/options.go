@@ -21,6 +21,8 @@ type Options struct {
 	Edits             []func(*configs.Config) error
 	Logger            *slog.Logger
 	Version, Revision string
+	// Reload, if set, reads the configuration again and calls Node.Reload; see admin.Options.
+	Reload func(context.Context) (needRestart []string, err error)
 
 	editStorage func(*storage.Options) // lets tests inject faults
 	// listen lets tests with fake time replace the sockets.

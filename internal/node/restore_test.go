@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/archive"
 	internal "github.com/leasemq/broker/internal/node"
@@ -265,4 +266,22 @@ func TestRestoreStartsACluster(t *testing.T) {
 		t.Errorf("published %v (error %v), want a sequence number above those of the lost cluster", sent, err)
 	}
 	c.expectMessages(0, "one", "two")
+}
+
+// The salvaged store has lost its limit on sequence numbers, and its numbers are ahead of the clock.
+func TestSalvageKeepsSequenceNumbersIncreasing(t *testing.T) {
+	t.Parallel()
+	const ahead = 1 << 62
+	dir, out, log := t.TempDir(), filepath.Join(t.TempDir(), "out"), slog.New(slog.DiscardHandler)
+	db, _, err := storage.Open(storage.Options{Dir: dir, Logger: log})
+	noError(t, err)
+	done := make(chan error, 1)
+	db.Submit(&change.Change{Edits: []change.Edit{{Kind: change.EditPutName, Ref: change.Ref{QID: ahead}, Key: []byte("q")}}},
+		func(_ change.Pos, err error) { done <- err })
+	noError(t, errors.Join(<-done, db.Close()))
+	_, err = internal.Salvage(t.Context(), dir, out, log)
+	noError(t, err)
+	if got, _ := sendAndReceive(t, run(t, broker.Data(out)).Client(), "q", "m"); got.Ref.Seq <= ahead {
+		t.Errorf("a new message got the number %d, want more than %d", got.Ref.Seq, ahead)
+	}
 }
