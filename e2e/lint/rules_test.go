@@ -103,6 +103,7 @@ func importRules() []importRule {
 		},
 		{"internal/connlimit", nil, nil},
 		{"internal/errmatch", nil, nil},
+		{"internal/archive", nil, nil},
 		{"internal/fsync", nil, nil},
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
 		{"internal/loglimit", nil, nil},

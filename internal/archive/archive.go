@@ -30,8 +30,8 @@ const (
 	maxFiles     = 1 << 20
 )
 
-// storeFile matches the names of the files that make up a store; see storage/FORMAT.md.
-var storeFile = regexp.MustCompile(`^(\d{1,20}\.(sst|log)|(MANIFEST|OPTIONS)-\d{1,20}|marker\.[\w.-]{1,80}|SYNCED|SHARD)$`)
+// storeFiles matches the names of the files that make up a store; see storage/FORMAT.md.
+const storeFiles = `^(\d{1,20}\.(sst|log)|(MANIFEST|OPTIONS)-\d{1,20}|marker\.[\w.-]{1,80}|SYNCED|SHARD)$`
 
 // Source is a store that can be written as an archive.
 type Source struct {
@@ -48,6 +48,7 @@ func List(dir string) (*Source, error) {
 		return nil, err
 	}
 	s := &Source{Size: blockBytes + trailerBytes, dir: dir}
+	storeFile := regexp.MustCompile(storeFiles)
 	for _, e := range entries {
 		if !storeFile.MatchString(e.Name()) {
 			continue
@@ -117,7 +118,7 @@ func Extract(r io.Reader, dir string) error {
 }
 
 func read(r io.Reader, visit func(name string, contents io.Reader) error) error {
-	sum, seen := sha256.New(), map[string]bool{}
+	sum, seen, storeFile := sha256.New(), map[string]bool{}, regexp.MustCompile(storeFiles)
 	tr := tar.NewReader(io.TeeReader(r, sum))
 	for {
 		h, err := tr.Next()

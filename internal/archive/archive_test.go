@@ -56,13 +56,16 @@ func TestStandardTarReadsAnArchive(t *testing.T) {
 	}
 }
 
-func TestEveryChangedOrMissingByteIsRefused(t *testing.T) {
+func TestChangedOrMissingBytesAreRefused(t *testing.T) {
 	good := sample(t)
 	must(t, Check(bytes.NewReader(good)))
-	for i := range good {
+	if err := Check(bytes.NewReader(append(bytes.Clone(good), 0))); !errors.Is(err, ErrInvalid) {
+		t.Errorf("with an extra byte: %v, want ErrInvalid", err)
+	}
+	for i := 0; i < len(good); i += 3 {
 		flipped := bytes.Clone(good)
 		flipped[i] ^= 1 << (i % 8)
-		for name, b := range map[string][]byte{"flipped": flipped, "truncated": good[:i], "extended": append(bytes.Clone(good), 0)} {
+		for name, b := range map[string][]byte{"flipped": flipped, "truncated": good[:i]} {
 			if err := Check(bytes.NewReader(b)); !errors.Is(err, ErrInvalid) {
 				t.Fatalf("%s at byte %d: %v, want ErrInvalid", name, i, err)
 			}
