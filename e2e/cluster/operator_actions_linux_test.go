@@ -391,23 +391,31 @@ func (s *soak) restartDatabase(sh *soakShard) string {
 	return "restart a database server"
 }
 
-// promoteReplica fails over to the replica. The old primary becomes the new replica once the brokers serve again.
+// promoteReplica fails over to the replica. The old primary has either crashed, or keeps running but is unreachable. It
+// becomes the new replica once the brokers serve again.
 func (s *soak) promoteReplica(sh *soakShard) string {
-	if s.sometimes() {
-		sh.logEvent("the database's primary stops responding")
+	old := s.db.primary
+	links := func(fault func(*postgrestest.Proxy)) {
 		for _, h := range s.hosts {
-			h.links[s.db.primary].Freeze()
-			defer h.links[s.db.primary].Heal()
+			fault(h.links[old])
 		}
 	}
-	s.db.primary.Crash()
-	sh.logEvent("promoting the database replica")
+	s.db.replication.Cut()
+	if s.sometimes() {
+		sh.logEvent("the database's primary stops responding")
+		links((*postgrestest.Proxy).Freeze)
+	} else {
+		old.Crash()
+	}
 	s.db.replica.Promote()
 	sh.logEvent("promoted the database replica")
-	s.db.primary, s.db.replica = s.db.replica, s.db.primary
 	sh.load.awaitProgress(soakStep)
 	sh.logEvent("the brokers serve from the promoted replica")
-	s.db.replication = s.db.replica.Follow(s.db.primary)
+	links((*postgrestest.Proxy).Cut) // PostgreSQL does not exit while it waits for a client's first message
+	old.Crash()
+	links((*postgrestest.Proxy).Heal)
+	s.db.primary, s.db.replica = s.db.replica, old
+	s.db.replication = old.Follow(s.db.primary)
 	return "promote the database replica"
 }
 
