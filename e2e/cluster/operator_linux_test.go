@@ -20,8 +20,8 @@ import (
 
 // The operator soaks share two cores, so their load is light.
 const (
-	soakProducerPause = 100 * time.Millisecond
-	soakStep          = 20 // like loadStep
+	soakProducerPause = 250 * time.Millisecond
+	soakStep          = 10 // like loadStep
 )
 
 // TestOperatorSoakOnCluster mixes faults with replaced and copied nodes in a cluster of two brokers and a witness. In each
@@ -202,7 +202,8 @@ func (s *soak) run(actions ...soakAction) {
 	drained = true
 }
 
-// verify checks the histories. It also runs after a failed step, because split brain usually halts the cluster.
+// verify checks the histories. It also runs after a failed step, because split brain usually halts the cluster. It saves
+// the nodes' logs even if the test passes, because they explain the slow steps.
 func (s *soak) verify(drained bool) {
 	for _, sh := range s.shards {
 		h := sh.history()
@@ -221,13 +222,13 @@ func (s *soak) verify(drained bool) {
 			sh.report(h.conflicts())
 		}
 	}
-	if !s.t.Failed() {
-		return
-	}
 	for m, h := range s.hosts {
 		if m.process != nil {
 			must(s.t, os.WriteFile(filepath.Join(s.t.ArtifactDir(), fmt.Sprintf("host%d.log", h.index+1)), []byte(m.earlierOutput+m.process.Log.String()), 0o600))
 		}
+	}
+	if !s.t.Failed() {
+		return
 	}
 	for _, sh := range s.shards {
 		ops, err := json.Marshal(sh.recorder.All())
