@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -41,6 +42,7 @@ type clusterLoad struct {
 
 	queuePrefix   string        // distinguishes the queues of several loads on one cluster
 	producerPause time.Duration // added to loadPause
+	maxBacklog    int64         // defaults to loadMaxBacklog
 	holding       atomic.Bool   // the consumers receive nothing
 
 	stopped atomic.Bool
@@ -191,7 +193,7 @@ func (l *clusterLoad) consumeBacklog() {
 
 // produce sends one message to the standard queue. It never retries, because a retry could create a duplicate.
 func (l *clusterLoad) produce(c *loadClient) {
-	if l.backlog[loadStandard].Load() > loadMaxBacklog {
+	if l.backlog[loadStandard].Load() > cmp.Or(l.maxBacklog, loadMaxBacklog) {
 		return
 	}
 	id := "s" + strconv.FormatInt(l.sends.Add(1), 10)
@@ -204,7 +206,7 @@ func (l *clusterLoad) produce(c *loadClient) {
 
 // produceFIFO sends one FIFO message, retrying with the same deduplication ID until it gets a response.
 func (l *clusterLoad) produceFIFO(c *loadClient) {
-	if l.backlog[loadFIFO].Load() > loadMaxBacklog {
+	if l.backlog[loadFIFO].Load() > cmp.Or(l.maxBacklog, loadMaxBacklog) {
 		return
 	}
 	id := "f" + strconv.FormatInt(l.sends.Add(1), 10)

@@ -21,6 +21,7 @@ import (
 // The operator soaks share two cores, so their load is light.
 const (
 	soakProducerPause = 250 * time.Millisecond
+	soakMaxBacklog    = 40
 	soakStep          = 10 // like loadStep
 )
 
@@ -176,8 +177,11 @@ func (s *soak) run(actions ...soakAction) {
 	}
 	s.awaitHealthy()
 	for _, sh := range s.shards {
-		prefix := fmt.Sprintf("s%d-", sh.number)
-		sh.load = (&clusterLoad{t: s.t, recorder: sh.recorder, addrs: addrs, queuePrefix: prefix, producerPause: soakProducerPause}).run()
+		sh.load = &clusterLoad{
+			t: s.t, recorder: sh.recorder, addrs: addrs,
+			queuePrefix: fmt.Sprintf("s%d-", sh.number), producerPause: soakProducerPause, maxBacklog: soakMaxBacklog,
+		}
+		sh.load.run()
 	}
 	for i := range faultCount(s.t, len(actions)) {
 		if i%len(actions) == 0 {
