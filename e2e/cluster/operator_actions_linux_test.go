@@ -357,13 +357,13 @@ func (s *soak) loseHistory(sh *soakShard, l loss, prepare func()) {
 // loss then cannot hide an earlier one.
 func (sh *soakShard) settle() int64 {
 	now := sh.recorder.Now()
-	for deadline := time.Now().Add(clusterTimeout); ; {
-		time.Sleep(time.Second)
-		missing := sh.history().missing(now)
-		if len(missing) == 0 {
+	for left, progressed := 0, time.Now(); ; time.Sleep(time.Second) {
+		switch missing := sh.history().missing(now); {
+		case len(missing) == 0:
 			return now
-		}
-		if time.Now().After(deadline) {
+		case len(missing) != left:
+			left, progressed = len(missing), time.Now()
+		case time.Since(progressed) > clusterTimeout:
 			sh.report(missing)
 			sh.t.FailNow()
 		}
