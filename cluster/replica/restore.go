@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -31,8 +32,12 @@ func (e restoredError) Error() string {
 func (r *Replica) reseedRestored(ctx context.Context) error {
 	defer r.activity.Store("")
 	for logged := ""; ; {
-		err := r.checkLogIdle(ctx)
-		if err == nil {
+		inUse, err := r.logInUse(ctx)
+		if inUse {
+			// Do not try again: a later pause of that cluster would look as if it had been stopped.
+			r.logger.Error("cannot start the log from the restored backup", "error", errLogInUse)
+			return r.awaitReseed(ctx, errLogInUse)
+		} else if err == nil {
 			err = r.reseed(ctx, r.opts.Node)
 		}
 		if err == nil {
@@ -49,18 +54,18 @@ func (r *Replica) reseedRestored(ctx context.Context) error {
 	}
 }
 
-// checkLogIdle returns an error if a primary is writing to the log. With PostgreSQL or external NATS servers, that can
-// be the primary of a running cluster that this node does not know, whose log a reseed would replace.
-func (r *Replica) checkLogIdle(ctx context.Context) error {
+var errLogInUse = errors.New("this node holds a restored backup, but a running cluster is using the log: " +
+	"stop that cluster and restart this node, or restore again for another cluster.name")
+
+// logInUse reports whether a primary is writing to the log. With PostgreSQL or external NATS servers, that can be the
+// primary of a cluster that this node does not know, whose log a reseed would replace.
+func (r *Replica) logInUse(ctx context.Context) (bool, error) {
 	log := r.log.current.Load()
 	before, err := log.Info(ctx)
 	if err != nil || before.Last == 0 {
-		return err
+		return false, err
 	}
-	wait.For(ctx.Done(), r.opts.Lease)
+	wait.For(ctx.Done(), 2*r.opts.Lease) // longer than a failover
 	after, err := log.Info(ctx)
-	if err == nil && after.Last != before.Last {
-		return fmt.Errorf("%w: a running cluster is using the log; stop it, or choose another cluster.name", ErrState)
-	}
-	return err
+	return err == nil && after.Last != before.Last, err
 }

@@ -265,15 +265,20 @@ func (p *postgresPair) useUnsafeSettings() {
 	p.restart(p.b)
 }
 
-// restoreBackup replaces both stores, while the database still holds the log of the old cluster.
+// restoreBackup replaces both stores, while the database still holds the log of the old cluster. The restored broker
+// must leave that log alone as long as the old cluster uses it.
 func (p *postgresPair) restoreBackup() {
 	file := filepath.Join(p.t.TempDir(), "backup.tar")
 	_, err := runBroker(p.t, "backup", "download", file, "--admin", "http://"+p.b.admin)
 	must(p.t, err)
-	p.each((*member).stop)
-	must(p.t, os.RemoveAll(p.a.dataDir()))
+	p.b.stop()
 	_, err = runBroker(p.t, "restore", file, "--data", p.b.dataDir(), "--node", p.b.name, "--yes")
 	must(p.t, err)
+	p.awaitPrimary("b")
+	p.b.start()
+	p.b.awaitAdminText("/readyz", "a running cluster is using the log")
+	p.each((*member).stop)
+	must(p.t, os.RemoveAll(p.a.dataDir()))
 	p.b.start()
 	p.a.start()
 }
