@@ -61,6 +61,8 @@ type catalog struct {
 	outdated signal                       // requests has risen
 	reviewed atomic.Pointer[reviewResult] // nil until the first review has ended
 
+	takingBack sync.Mutex // held while a copier stores a shard's definitions; see copier.takeBack
+
 	mu         sync.Mutex // taken under engine locks
 	tombstones map[string]*tombstone
 	stranded   map[string]struct{} // queues that may have stranded messages; see core.Router.Stranded

@@ -340,12 +340,14 @@ func (x *copier) copyPending(k *conn) error {
 }
 
 // takeBack stores the states and definitions that the home shard has lost. It skips a definition that has changed since
-// the call, because the shard has not seen that change.
+// the call, for example through another copier, because the shard has not compared its copy with that change.
 func (x *copier) takeBack(out copyResult, pending map[string]uint64) error {
 	c, r := x.catalog, x.catalog.router
 	if err := r.shards.merge(r.ctx, out.Shards); err != nil {
 		return err
 	}
+	c.takingBack.Lock()
+	defer c.takingBack.Unlock()
 	for _, d := range out.Newer {
 		x.mu.Lock()
 		changed := x.pending[d.Name] != pending[d.Name]

@@ -57,6 +57,6 @@
 // With conn.mu held, the router calls only accessors such as core.Owner.Released, and the "failed" callback of
 // ReleaseOwner. Lock conn.mu before a core.PublishChain.
 //
-// These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu and
-// partitionCount.mu.
+// These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu,
+// catalog.takingBack and partitionCount.mu.
 package router

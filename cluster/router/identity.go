@@ -21,13 +21,15 @@ const (
 	identityRecord = "shards/identity"      // names the record that holds the identityState
 	stampInterval  = 100 * time.Millisecond // least time between two background writes of that record
 	startupWait    = time.Second            // how long a starting shard waits for another shard to check it
+	maxEpochStep   = 16                     // more than a restart adds to the epoch
 )
 
 // identityState is what a shard stores about its own history and those of the others.
 type identityState struct {
 	History    history       `json:"history"`
 	Generation uint32        `json:"generation"` // see Options.Generation
-	Seen       map[int]stamp `json:"seen"`       // the latest stamp of each other shard
+	Epoch      uint32        `json:"epoch"`
+	Seen       map[int]stamp `json:"seen"` // the latest stamp of each other shard
 	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
 	// means that the log was reseeded, and no other shard has checked the store since.
 	Missing map[int]stamp `json:"missing"`
@@ -82,13 +84,15 @@ func (id *identity) start(ctx context.Context) {
 	r, continues := id.router, false
 	defer r.work.Go(id.run)
 	id.edit(func() {
-		s, reseeded := &id.state, id.state.Generation != r.options.Generation
-		for shard, state := range r.shards.current() {
-			if reseeded && len(s.History) > 0 && !id.checked && shard != r.shard && state.inUse() {
+		s, o, states := &id.state, &r.options, r.shards.current()
+		// A second restore can repeat a generation, but every restore moves the epoch far ahead.
+		reseeded := len(s.History) > 0 && (s.Generation != o.Generation || !o.Continues && o.Epoch > s.Epoch+maxEpochStep)
+		for shard, state := range states {
+			if reseeded && !id.checked && shard != r.shard && state.inUse() && states[r.shard].inUse() {
 				s.Missing[r.shard] = stamp{}
 			}
 		}
-		s.Generation, continues = r.options.Generation, r.options.Continues && !reseeded && len(s.History) > 0
+		s.Generation, s.Epoch, continues = o.Generation, o.Epoch, o.Continues && !reseeded && len(s.History) > 0
 	})
 	for timeout := time.After(startupWait); ; {
 		changed, pending := r.peers.changed.wait(), false

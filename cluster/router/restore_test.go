@@ -182,7 +182,7 @@ func TestEmptyShardDoesNotRetire(t *testing.T) {
 }
 
 func TestOlderShardIsSuspendedWhileTheHomeShardIsDown(t *testing.T) {
-	for name, shards := range map[string]int{"another shard knows": 3, "the log was reseeded": 2} {
+	for name, shards := range map[string]int{"another shard knows": 3, "the epoch shows a restore": 2} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, shards, func(s *simulation) {
 				s.declare("q", standard(1))
@@ -191,7 +191,7 @@ func TestOlderShardIsSuspendedWhileTheHomeShardIsDown(t *testing.T) {
 				s.settle()
 				s.Stop(0)
 				if shards == 2 {
-					s.Shard(1).Generation++
+					s.Shard(1).Epoch += 1000
 				}
 				s.replace(1, restore)
 				s.wantSuspended(1, "q")

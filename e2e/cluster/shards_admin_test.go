@@ -137,3 +137,61 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	requireContains(t, runOn(t, home, "sub", "pinned", "--count", "1"), "saved")
 	runOn(t, home, "pub", "later", "new")
 }
+
+// swapVolumes kills a shard, and moves its data directories aside under the given suffix.
+func swapVolumes(t *testing.T, s *harness.Shard, suffix string) {
+	s.Kill()
+	for _, m := range s.Members {
+		must(t, os.Rename(m.Dir, m.Dir+suffix))
+	}
+}
+
+func TestShardLossKeepsMessagesOfOtherShards(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1].Primary()
+	runOn(t, other, "queue", "create", "q", "--shards", "1", "--retention", "5s")
+	backup := filepath.Join(t.TempDir(), "shard-0.tar")
+	runOn(t, home.Primary(), "backup", "download", backup)
+	runOn(t, other, "queue", "set", "q", "--retention", "14d")
+	runOn(t, other, "pub", "q", "kept")
+	time.Sleep(6 * time.Second) // the message is now older than the retention in the backup
+	for _, loss := range []string{"restored", "empty"} {
+		swapVolumes(t, home, loss)
+		if a := home.Members[0]; loss == "restored" {
+			_, err := runBroker(t, "restore", backup, "--data", a.Dir, "--node", a.Name)
+			must(t, err)
+		}
+		home.Start()
+		home.AwaitHealthy()
+		for _, m := range []*harness.Member{other, home.Primary()} {
+			awaitOutput(t, m, `(?s)\n0 +suspended .*degraded: shard 0 has returned`, "shard", "ls")
+		}
+		runOn(t, home.Standby(), "shard", "confirm", "0", "--yes")
+		awaitOutput(t, home.Primary(), `(?s)retention +14d.*messages +1 |messages +1 .*retention +14d`, "queue", "show", "q")
+		runOn(t, home.Primary(), "shard", "ls")
+	}
+	requireContains(t, runOn(t, home.Primary(), "sub", "q", "--count", "1"), "kept")
+}
+
+func TestShardLossEndsWhenTheVolumesReturn(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, s := c.Shards[0].Primary(), c.Shards[1]
+	runOn(t, home, "queue", "create", "q", "--shards", "all")
+	runOn(t, s.Primary(), "pub", "q", "kept")
+	runOn(t, home, "shard", "drain", "1", "--no-wait")
+	swapVolumes(t, s, "original")
+	s.Start()
+	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned empty`, "shard", "ls")
+	awaitOutput(t, home, `q +standard +0\+ `, "queue", "ls")
+	swapVolumes(t, s, "empty")
+	for _, m := range s.Members {
+		must(t, os.Rename(m.Dir+"original", m.Dir))
+	}
+	s.Start()
+	awaitOutput(t, home, `\n1 +draining +\S+ +yes +1 +1 +1 `, "shard", "ls")
+	requireContains(t, runOn(t, home, "sub", "q", "--count", "1"), "kept")
+}

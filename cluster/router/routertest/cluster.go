@@ -31,14 +31,13 @@ type Cluster struct {
 
 // Shard is one shard. Its fields are nil while it is stopped, and change when it is started again.
 type Shard struct {
-	Generation uint32 // passed to router.Options at the next start
+	Generation, Epoch uint32 // see router.Options; each start raises Epoch by one
 
 	Engine *core.Engine
 	Router *router.Router
 
-	disk  vfs.FS
-	db    *storage.DB
-	epoch uint32
+	disk vfs.FS
+	db   *storage.DB
 }
 
 // New starts the shards from 0 to n-1 and adds them. The tune functions adjust the options of every engine; see
@@ -102,7 +101,7 @@ func (c *Cluster) Start(shard int) {
 		Dir: "data", FS: s.disk, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
 	c.check(err)
-	s.db, s.epoch = db, s.epoch+1
+	s.db, s.Epoch = db, s.Epoch+1
 	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Shard: shard}
 	for _, f := range c.tune {
 		f(&o)
@@ -110,7 +109,7 @@ func (c *Cluster) Start(shard int) {
 	s.Engine, err = core.Open(o)
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
-		Engine: s.Engine, Generation: s.Generation, Epoch: s.epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
+		Engine: s.Engine, Generation: s.Generation, Epoch: s.Epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
 		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)
