@@ -135,7 +135,7 @@ async function checkNewShard() {
   await api("queues/pinned/messages", { messages: [{ body: "a" }, { body: "b" }] });
   await metric("Ready", "2");
   await page.getByRole("link", { name: "Shards", exact: true }).click();
-  await page.getByRole("row", { name: /^1 active [ab]1 yes 2 2/ }).waitFor();
+  await page.getByRole("row", { name: /^1 active [ab]1 yes \d 2 2/ }).waitFor();
   await accessible("the shards");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await page.getByText("Queued messages on shard 0").waitFor();
