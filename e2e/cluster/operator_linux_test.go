@@ -266,16 +266,21 @@ func (sh *soakShard) start() {
 	}
 }
 
+// awaitHealthy waits for full redundancy. On a saturated machine, a new log replica can take a minute to catch up.
 func (s *soak) awaitHealthy() {
+	deadline := time.Now().Add(2 * clusterTimeout)
 	for _, sh := range s.shards {
-		retry(s.t, fmt.Sprintf("wait for shard %d to be healthy", sh.number), func() error {
+		for err := sh.health(); err != nil; err = sh.health() {
 			for _, m := range sh.members() {
 				if m.exited() {
 					s.t.Fatalf("node %s exited (%v):\n%s", m.name, m.process.Err, m.outputTail())
 				}
 			}
-			return sh.health()
-		})
+			if time.Now().After(deadline) {
+				s.t.Fatalf("shard %d did not become healthy: %v", sh.number, err)
+			}
+			time.Sleep(slowPollInterval)
+		}
 	}
 	if len(s.shards) > 1 {
 		s.shards[0].a.command("shard", "ls")
