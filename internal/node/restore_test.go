@@ -126,7 +126,7 @@ func TestRestoredStoreRepeatsNoIdentifier(t *testing.T) {
 		_, err := c.Publish(t.Context(), "q", []core.Message{{Body: []byte("never delivered")}}, nil)
 		noError(t, err)
 		if slices.ContainsFunc(lost, func(handle string) bool { return deletes(t, c, "q", handle) }) {
-			t.Errorf("%s: a handle of a lost history deleted a new message", way.name)
+			t.Fatalf("%s: a handle of a lost history deleted a new message", way.name)
 		}
 		got, err := c.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1}, nil)
 		noError(t, err)
