@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -14,7 +15,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -57,7 +60,8 @@ type admissionReport struct {
 	Uptime     time.Duration `json:"uptime"`
 	Confirmed  bool          `json:"confirmed,omitempty"`
 	HasLog     bool          `json:"has_log,omitempty"`
-	Rebuilding bool          `json:"rebuilding,omitempty"`
+	Checked    bool          `json:"checked,omitempty"`    // the log has been checked for damage since the node started
+	Rebuilding bool          `json:"rebuilding,omitempty"` // see natsserver.Rebuilding
 
 	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
 }
@@ -71,8 +75,10 @@ func (a *admission) report() admissionReport {
 	md, self := a.meta.get(), a.members.gossip.Self()
 	return admissionReport{
 		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
-		ClusterID: md.ClusterID, Log: md.Log, Rebuilding: md.Rebuilding, Uptime: time.Since(a.started),
+		ClusterID: md.ClusterID, Log: md.Log, Uptime: time.Since(a.started),
 		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir),
+		// Read Checked first: the check records any damage before the server starts.
+		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}
 }
 
@@ -209,6 +215,7 @@ func (a *admission) await(ctx context.Context) error {
 		select {
 		case <-changed:
 		case <-time.After(retryInterval):
+		case <-ctx.Done():
 		}
 	}
 }
@@ -268,12 +275,17 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 	switch {
 	case known && len(members) == 0:
 		return "waiting for the log; " + describeAbsent(list, md.Node, members, reports, clusterID), nil
+	case !known && len(members) > 0 && a.restored():
+		return "this node holds a restored backup, but log members of the previous cluster are running; " +
+			"start them with empty data directories", nil
 	case !known && len(others) < logMemberCount-1:
 		return "waiting for all 3 nodes, which a new data directory requires; " + describeAbsent(list, md.Node, members, reports, clusterID), nil
 	case !known && len(members) == 0:
 		return a.found(self, others)
 	case !known && !self.Confirmed && (len(members) < len(others) || slices.ContainsFunc(members, func(r admissionReport) bool { return r.Rebuilding })):
 		return needsConfirmation(md.Node), nil
+	case !known && !self.Confirmed && slices.ContainsFunc(members, func(r admissionReport) bool { return !r.Checked }):
+		return "waiting for the other log members to check their logs", nil
 	}
 
 	claim := self.Self
@@ -305,12 +317,18 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 		if next.ClusterID == clusterID {
 			list = mergeMembers(list, next.Log) // keep what record has saved in the meantime
 		}
-		next.ClusterID, next.Log, next.Rebuilding = clusterID, mergeMembers(list, []logMember{claim}), next.Rebuilding || !known
+		next.ClusterID, next.Log = clusterID, mergeMembers(list, []logMember{claim})
 	})
 	if md.recorded() {
 		return "", nil // a full disk must not prevent a restart, and the other members have saved any move
 	}
 	return "", err
+}
+
+// restored reports whether this node's store is a restored backup from which no log has been started.
+func (a *admission) restored() bool {
+	store := a.opts.Storage.Current()
+	return store != nil && store.Applied().Generation == 0 && store.Applied() != change.LogPosition{}
 }
 
 // found starts a new list, because none of the three nodes is on an existing one. Only the node whose name sorts first
@@ -329,11 +347,11 @@ func (a *admission) found(self admissionReport, others []admissionReport) (obsta
 	if list[0].Node != self.Self.Node {
 		return "waiting for " + list[0].Node + " to start the list of log members", nil
 	}
-	return "", a.meta.update(func(md *metadata) { md.ClusterID, md.Log, md.Rebuilding = md.ID, list, false })
+	return "", a.meta.update(func(md *metadata) { md.ClusterID, md.Log = md.ID, list })
 }
 
 func needsConfirmation(node string) string {
-	return fmt.Sprintf("more than one log member has lost its data directory; start them with their data, or run 'broker cluster replace %s'", node)
+	return fmt.Sprintf("more than one log member has lost its data; start them with their data, or run 'broker cluster replace %s'", node)
 }
 
 // otherNodes returns at most one report for each log member other than self. It prefers the reports in members.
@@ -371,9 +389,6 @@ func describeAbsent(list []logMember, self string, members, reports []admissionR
 func (a *admission) follow(ctx context.Context, unhealthy func() bool) (err error) {
 	for err == nil && wait.For(ctx.Done(), monitorInterval) {
 		md := a.meta.get()
-		if md.Rebuilding && a.log.server.Load() != nil && a.log.problem() == "" {
-			_ = a.meta.update(func(md *metadata) { md.Rebuilding = false }) // on failure, it is repeated after a restart
-		}
 		if !a.opts.embeddedLog() || md.added() {
 			err = a.checkName(ctx)
 		} else if a.joined.Load() && unhealthy() {
@@ -399,18 +414,20 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 	for _, report := range reports {
 		if report.Self.Node == name && !report.recordedIn(report.Log) {
 			waiting = append(waiting, report.Self)
-		} else if report.HasLog && !report.Rebuilding {
+		} else if !report.Rebuilding {
 			kept = append(kept, report.Self.Node)
 		}
 	}
-	if len(waiting) != 1 {
-		return fmt.Errorf("%w: %d nodes are waiting to replace %s, want 1; start one with that name and an empty data directory", ErrState, len(waiting), name)
+	if len(waiting) == 0 {
+		return fmt.Errorf("%w: no node is waiting to replace %s; if it is lost, start a node with its name and an empty data directory", ErrState, name)
+	} else if len(waiting) > 1 {
+		return fmt.Errorf("%w: several nodes are waiting to replace %s; stop all but one", ErrState, name)
 	}
 	if slices.Sort(kept); confirm != name {
 		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. A write is acknowledged once two of the "+
 			"three log members have it, so any write that had not reached a running node with its log (%s) is lost, and "+
 			"deleted messages can return. If the previous directory still exists, start %[2]s with it instead. Otherwise, "+
-			"make sure that the previous machine never starts again, and confirm with %[2]q",
+			"make sure that the previous machine never starts again, and run 'broker cluster replace %[2]s --confirm %[2]s'",
 			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"))
 	}
 	if _, err := a.call(ctx, waiting[0].Address, admissionRequest{To: waiting[0].ID, Confirm: true}); err != nil {

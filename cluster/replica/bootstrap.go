@@ -34,8 +34,8 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	defer r.activity.Store("")
 	for logged := ""; ; {
 		pending, err := r.checkBootstrap(ctx)
-		if errors.As(err, new(restoredError)) {
-			if err := cmp.Or(r.awaitReseed(ctx, err), r.store().Damage()); err != nil {
+		if restored := (restoredError{}); errors.As(err, &restored) {
+			if err := cmp.Or(r.awaitRestored(ctx, restored), r.store().Damage()); err != nil {
 				return err
 			}
 			return r.awaitBootstrap(ctx)

@@ -55,10 +55,9 @@ type metadata struct {
 	Generation uint32      `json:"generation"`
 	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
 
-	Created    birthtime.Time `json:"created,omitzero"`     // tells the data directory from a copy of it
-	ClusterID  string         `json:"cluster_id,omitempty"` // random; lists of log members are merged only if it is the same
-	Rebuilding bool           `json:"rebuilding,omitzero"`  // the node has replaced a log member, and its log has not caught up yet
-	Refused    string         `json:"refused,omitempty"`    // why the data directory must never be used again
+	Created   birthtime.Time `json:"created,omitzero"`     // distinguishes the data directory from a copy of it
+	ClusterID string         `json:"cluster_id,omitempty"` // random; lists of log members are merged only if it is the same
+	Refused   string         `json:"refused,omitempty"`    // why the data directory must never be used again
 
 	Address string `json:"address,omitempty"` // gossip address that the node announced at its latest start
 	Moves   uint32 `json:"moves,omitzero"`    // number of times that Address has changed

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/internal/wait"
@@ -27,11 +28,25 @@ func (e restoredError) Error() string {
 	return fmt.Sprintf("waiting for node %s to start the log from its restored backup", e.node)
 }
 
-// reseedRestored starts a new log from this node's restored store, as soon as that overrides no other broker's data.
-// The restore was the operator's confirmation.
+// awaitRestored halts this node until the restored node has started a new log or has stopped.
+func (r *Replica) awaitRestored(ctx context.Context, restored restoredError) error {
+	r.activity.Store(restored.Error())
+	for {
+		resume, err := r.halt(ctx, time.After(2*generationPollInterval))
+		if resume || err != nil || !slices.Contains(r.members.alive(), restored.node) {
+			return err
+		}
+	}
+}
+
+// reseedRestored starts a new log from this node's restored store, once every other broker is running and has no
+// newer data. The restore was the operator's confirmation.
 func (r *Replica) reseedRestored(ctx context.Context) error {
 	defer r.activity.Store("")
 	for logged := ""; ; {
+		if r.log.superseded(ctx) { // the log was started from another broker's data
+			return r.openLog(ctx)
+		}
 		inUse, err := r.logInUse(ctx)
 		if inUse {
 			// Do not try again: a later pause of that cluster would look as if it had been stopped.

@@ -221,7 +221,7 @@ func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/replace", admin.ReplaceRequest{Node: args[0], Confirm: confirm}, nil); err != nil {
 			return err
 		}
-		printEscaped(std.err, "%s will join once a node is running under each log member's name\n", args[0])
+		printEscaped(std.err, "%s will join; service resumes once every other lost log member has returned or is replaced and confirmed\n", args[0])
 		return nil
 	})
 	return cmd

@@ -145,6 +145,26 @@ func TestReplacingTwoNodesNeedsConfirmation(t *testing.T) {
 	c.expectMessages(1, "one")
 }
 
+// One node has lost its log, and another its whole directory. Only the latter may still have the latest writes, so an
+// empty node must not displace it without a confirmation.
+func TestReplacementWaitsWhileAnotherLogIsLost(t *testing.T) {
+	t.Parallel()
+	c := startSteadyCluster(t)
+	c.send(c.primary(), "one")
+	for i := range c.nodes {
+		c.stop(i)
+	}
+	unmounted := filepath.Join(t.TempDir(), "c")
+	noError(t, os.Rename(c.nodeDir(2), unmounted))
+	c.restartWithout(logDir(1))
+	awaitAdmin(t, c.nodes[2], "/readyz", 503, "broker cluster replace c")
+	c.stop(2)
+	noError(t, os.RemoveAll(c.nodeDir(2)))
+	noError(t, os.Rename(unmounted, c.nodeDir(2)))
+	c.start(2)
+	c.expectMessages(c.primary(), "one")
+}
+
 // The witness returns with an older copy of its directory while the only other node with the latest write is down. It
 // must not form a majority with the outdated broker.
 func TestOlderCopyOfANodeDoesNotVote(t *testing.T) {

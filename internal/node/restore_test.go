@@ -252,9 +252,12 @@ func TestRestoreStartsACluster(t *testing.T) {
 		c.stop(i)
 	}
 
-	dir = t.TempDir()
-	noError(t, restoreTo(filepath.Join(dir, "b"), "b").FromArchive(t.Context(), bytes.NewReader(tarball)))
-	c = startClusterIn(t, dir)
+	// While the other nodes still have their data, the restored node must not join them.
+	noError(t, os.RemoveAll(c.nodeDir(1)))
+	noError(t, restoreTo(c.nodeDir(1), "b").FromArchive(t.Context(), bytes.NewReader(tarball)))
+	c.restartWithout()
+	awaitAdmin(t, c.nodes[1], "/readyz", 503, "log members of the previous cluster are running")
+	c.restartWithout("a", "c")
 	c.awaitStandby()
 	c.await("a later epoch", func(st status.Cluster) bool { return st.Epoch > epoch })
 	client := c.nodes[c.primary()].Client()

@@ -36,7 +36,7 @@ func (g *Gossip) Call(ctx context.Context, to netip.AddrPort, request []byte) ([
 	response, failed := make(chan []byte, 1), make(chan error, 1)
 	g.mu.Lock()
 	if g.calls[m.ID] = response; g.ctx.Err() == nil {
-		g.loops.Go(func() {
+		g.senders.Go(func() {
 			if err := g.send(to, m); err != nil {
 				failed <- err
 			}
@@ -84,7 +84,7 @@ func (g *Gossip) receive(b []byte) {
 		}
 	case handle != nil && g.ctx.Err() == nil && g.handlers.Load() < maxHandlers:
 		g.handlers.Add(1)
-		g.loops.Go(func() {
+		g.senders.Go(func() {
 			defer g.handlers.Add(-1)
 			_ = g.send(m.ReplyTo, callMessage{ID: m.ID, Body: handle(m.Body)}) // on failure, the caller times out
 		})

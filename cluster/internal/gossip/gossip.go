@@ -43,7 +43,8 @@ type Gossip struct {
 	updated chan struct{} // signals changed metadata; capacity 1
 	urgent  chan struct{} // signals that this node has become a primary; capacity 1
 
-	handlers atomic.Int32 // number of requests being handled
+	senders  sync.WaitGroup // goroutines that send requests or handle them
+	handlers atomic.Int32   // number of requests being handled
 
 	closing sync.Mutex // serializes Leave and Close
 	closed  bool
@@ -232,6 +233,7 @@ func (g *Gossip) Close() error {
 
 func (g *Gossip) close() error {
 	g.closed = true
+	defer g.senders.Wait()
 	return g.list.Shutdown()
 }
 

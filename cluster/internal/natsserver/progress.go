@@ -47,7 +47,7 @@ type progress struct {
 	Format int                      `json:"format"`          // always dirFormat; set by write
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
-	// Created identifies the directory that the file was written in. A copy may be older than the original.
+	// Created is the creation time of the file itself. It reveals a copy, which may be older than the original.
 	Created birthtime.Time `json:"created,omitempty"`
 	// OnlyPeer names the connected peer while this server is connected to exactly one.
 	//
@@ -77,10 +77,20 @@ func readProgress(dir string) (progress, error) {
 		p.Fence = "has a damaged progress file"
 		return p, nil
 	}
-	if err = json.Unmarshal(b[4:], &p); p.Created.Differs(birthtime.Of(dir)) {
+	if err = json.Unmarshal(b[4:], &p); p.Created.Differs(birthtime.Of(filepath.Join(dir, progressName))) {
 		p.Fence, p.OnlyPeer = cmp.Or(p.Fence, "is a copy and may be outdated"), ""
 	}
 	return p, cmp.Or(cluster.CheckFormat("the log in "+dir, p.Format, dirFormat), err)
+}
+
+// fenceIncompleteTail is the value of progress.Fence for a log that ends in an incomplete write.
+const fenceIncompleteTail = "may have lost its last records"
+
+// Rebuilding reports whether the replica in dir is missing, or has not caught up since it was found to be empty, damaged
+// or a copy. An incomplete last write, which any power failure can leave, does not count.
+func Rebuilding(dir string) bool {
+	p, err := readProgress(dir)
+	return err != nil || len(p.Groups) == 0 || p.Fence != "" && p.Fence != fenceIncompleteTail
 }
 
 // CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log replica of another format. It writes
@@ -95,15 +105,12 @@ func CheckFormat(dir string) error {
 // write saves p, with an optional fsync. Without the fsync, a power failure can bring back the previous contents. That
 // is safe, because the file is allowed to lag behind the Raft logs.
 func (p progress) write(dir string, sync bool) error {
-	p.Format, p.Created = dirFormat, birthtime.Of(dir)
-	text, err := json.Marshal(p)
-	if err != nil {
-		return err
-	}
 	f, err := os.OpenFile(filepath.Join(dir, progressName), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
+	p.Format, p.Created = dirFormat, birthtime.Of(f.Name())
+	text, _ := json.Marshal(p) // cannot fail for this type
 	info, err := f.Stat()
 	if err == nil {
 		text = append(text, bytes.Repeat([]byte(" "), max(max(progressSize, int(info.Size()))-4-len(text), 0))...)

@@ -130,7 +130,7 @@ func (v *supervisor) prepare(damage string) error {
 		}
 	case in.suspect:
 		o.Logger.Warn("log ends in an incomplete write; confirming it with the other nodes")
-		p.Fence = cmp.Or(p.Fence, "may have lost its last records")
+		p.Fence = cmp.Or(p.Fence, fenceIncompleteTail)
 	case in.empty:
 		p.Fence = cmp.Or(p.Fence, "started empty")
 	}
