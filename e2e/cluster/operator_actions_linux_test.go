@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -337,20 +338,36 @@ func (s *soak) loseHistory(sh *soakShard, l loss, prepare func()) {
 		}
 		return nil
 	})
-	c, lost := sh.load.newClient(callTimeout, s.r.Uint64()), map[string]bool{}
-	defer c.Close()
-	for _, o := range old {
+	sh.reuseHandles(old, l)
+	sh.load.holding.Store(false)
+	sh.settle()
+}
+
+// reuseHandles deletes once more with every receipt handle of the messages that were lost.
+func (sh *soakShard) reuseHandles(ops []history.Op, l loss) {
+	lost, handles := map[string]bool{}, make(chan history.Op)
+	for _, o := range ops {
 		if o.Kind == history.Send && o.Call > l.saved && o.Return < l.stopped {
 			lost[o.ID] = true
 		}
 	}
-	for _, o := range old {
+	var clients sync.WaitGroup
+	for range loadGroups {
+		clients.Go(func() {
+			c := sh.load.newClient(callTimeout, 0)
+			defer c.Close()
+			for o := range handles {
+				sh.load.delete(c, o)
+			}
+		})
+	}
+	for _, o := range ops {
 		if o.Kind == history.Receive && lost[o.ID] {
-			sh.load.delete(c, o)
+			handles <- o
 		}
 	}
-	sh.load.holding.Store(false)
-	sh.settle()
+	close(handles)
+	clients.Wait()
 }
 
 // settle waits until the consumers have deleted every message that was acknowledged before the returned time. A later
