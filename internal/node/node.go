@@ -165,10 +165,7 @@ func (n *Node) reload(c configs.Config) error {
 	// SetAccess rechecks the admin logins against the current users. Defer it, so that it runs after the reloads below
 	// have updated the users.
 	defer n.admin.SetAccess(c.Admin)
-	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
-		return err
-	}
-	return n.policies.set(c.Policies, n.config.Queues, n.plugins)
+	return errors.Join(n.files.reload(), n.plugins.reload(c.With()), n.policies.set(c.Policies, n.config.Queues, n.plugins))
 }
 
 // Config returns a copy of the settings that the node was started with.
