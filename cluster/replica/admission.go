@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -38,6 +39,7 @@ type admission struct {
 	meta    *metadataFile
 	log     *logClient
 	started time.Time
+	latest  *atomic.Pointer[status.Cluster] // the most recent result of Replica.Status
 
 	confirmed atomic.Bool  // an operator has let this node replace a log member despite a possible loss
 	joined    atomic.Bool  // this node has been admitted, so its log server may be running
@@ -62,6 +64,8 @@ type admissionReport struct {
 	HasLog     bool          `json:"has_log,omitempty"`
 	Checked    bool          `json:"checked,omitempty"`    // the log has been checked for damage since the node started
 	Rebuilding bool          `json:"rebuilding,omitempty"` // see natsserver.Rebuilding
+	Fenced     bool          `json:"fenced,omitempty"`     // the log replica cannot vote
+	Primary    string        `json:"primary,omitempty"`    // as of the node's last status check
 
 	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
 }
@@ -76,7 +80,7 @@ func (a *admission) report() admissionReport {
 	return admissionReport{
 		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
 		ClusterID: md.ClusterID, Log: md.Log, Uptime: time.Since(a.started),
-		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir),
+		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Fenced: a.log.problem() != "", Primary: a.latest.Load().Primary,
 		// Read Checked first: the check records any damage before the server starts.
 		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}
@@ -282,10 +286,10 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 		return "waiting for all 3 nodes, which a new data directory requires; " + describeAbsent(list, md.Node, members, reports, clusterID), nil
 	case !known && len(members) == 0:
 		return a.found(self, others)
-	case !known && !self.Confirmed && (len(members) < len(others) || slices.ContainsFunc(members, func(r admissionReport) bool { return r.Rebuilding })):
-		return needsConfirmation(md.Node), nil
-	case !known && !self.Confirmed && slices.ContainsFunc(members, func(r admissionReport) bool { return !r.Checked }):
-		return "waiting for the other log members to check their logs", nil
+	case !known && !self.Confirmed:
+		if obstacle := possibleLoss(held, members); obstacle != "" {
+			return obstacle, nil
+		}
 	}
 
 	claim := self.Self
@@ -323,6 +327,25 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 		return "", nil // a full disk must not prevent a restart, and the other members have saved any move
 	}
 	return "", err
+}
+
+// possibleLoss returns "" if the other members show that the old holder of a name has no data that only it has.
+// Otherwise, it returns the reason to wait.
+func possibleLoss(old logMember, members []admissionReport) (obstacle string) {
+	some := func(f func(admissionReport) bool) bool { return slices.ContainsFunc(members, f) }
+	switch {
+	case len(members) < logMemberCount-1 || some(func(r admissionReport) bool { return r.Rebuilding }):
+		return needsConfirmation(old.Node)
+	case some(func(r admissionReport) bool { return !r.Checked }):
+		return "waiting for the other log members to check their logs"
+	case old.Witness, some(func(r admissionReport) bool { return r.Primary != "" && r.Primary != old.Node }):
+		return ""
+	case some(func(r admissionReport) bool { return r.Fenced }):
+		return "" // after a power failure, the log may need all three nodes before there can be a primary
+	}
+	// The log holds only recent writes. Only a primary proves that another broker has the rest.
+	return fmt.Sprintf("no other broker has become the primary, so the previous %s may have the only current data; "+
+		"start it with that data, or run 'broker cluster replace %[1]s'", old.Node)
 }
 
 // restored reports whether this node's store is a restored backup from which no log has been started.
@@ -385,13 +408,13 @@ func describeAbsent(list []logMember, self string, members, reports []admissionR
 }
 
 // follow runs until ctx is canceled, or returns an error once this node must stop. It keeps an admitted node's list
-// current. It asks the other nodes only while unhealthy reports true, which it does on a node that has been replaced.
-func (a *admission) follow(ctx context.Context, unhealthy func() bool) (err error) {
+// current. It asks the other nodes only while the status shows a problem, as it does on a node that has been replaced.
+func (a *admission) follow(ctx context.Context) (err error) {
 	for err == nil && wait.For(ctx.Done(), monitorInterval) {
 		md := a.meta.get()
 		if !a.opts.embeddedLog() || md.added() {
 			err = a.checkName(ctx)
-		} else if a.joined.Load() && unhealthy() {
+		} else if a.joined.Load() && a.latest.Load().Problems != nil {
 			reports := a.survey(ctx, md.Log)
 			_, list, _ := a.view(reports)
 			err = a.update(list, reports)
@@ -411,11 +434,14 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 	reports := append(a.survey(ctx, list), a.report())
 	var waiting []logMember
 	var kept []string
+	stores := "no running broker has its data, so every message is lost unless you restore a backup"
 	for _, report := range reports {
 		if report.Self.Node == name && !report.recordedIn(report.Log) {
 			waiting = append(waiting, report.Self)
 		} else if !report.Rebuilding {
-			kept = append(kept, report.Self.Node)
+			if kept = append(kept, report.Self.Node); !report.Self.Witness {
+				stores = "if no running broker has applied the older ones, they are lost too"
+			}
 		}
 	}
 	if len(waiting) == 0 {
@@ -424,11 +450,11 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 		return fmt.Errorf("%w: several nodes are waiting to replace %s; stop all but one", ErrState, name)
 	}
 	if slices.Sort(kept); confirm != name {
-		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. A write is acknowledged once two of the "+
-			"three log members have it, so any write that had not reached a running node with its log (%s) is lost, and "+
-			"deleted messages can return. If the previous directory still exists, start %[2]s with it instead. Otherwise, "+
-			"make sure that the previous machine never starts again, and run 'broker cluster replace %[2]s --confirm %[2]s'",
-			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"))
+		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. Any write that had not reached a "+
+			"running node with its log (%s) is lost, and deleted messages can return. The log holds only recent writes: %s. "+
+			"If the previous directory still exists, start %[2]s with it instead. Otherwise, make sure that the previous "+
+			"machine never starts again, and run 'broker cluster replace %[2]s --confirm %[2]s'",
+			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"), stores)
 	}
 	if _, err := a.call(ctx, waiting[0].Address, admissionRequest{To: waiting[0].ID, Confirm: true}); err != nil {
 		return fmt.Errorf("%w: %s did not receive the confirmation; try again: %w", ErrState, name, err)

@@ -123,7 +123,8 @@ func (md *metadata) refusal() error {
 	if md.Refused == "" {
 		return nil
 	}
-	return fmt.Errorf("%s, so this data directory can no longer join the cluster; to use this machine again, start it with an empty data directory", md.Refused)
+	return fmt.Errorf("%s, so this data directory can no longer join the cluster; "+
+		"keep it until 'broker cluster status' shows a primary, and use an empty one to add this machine again", md.Refused)
 }
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.

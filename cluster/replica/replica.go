@@ -109,14 +109,14 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		return nil, err
 	}
 	r.log = &logClient{opts: &o, meta: r.meta}
-	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now()}
-	r.members.gossip.Serve(r.admission.serve)
+	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now(), latest: &r.latest}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
 	} else if o.Postgres != "" {
 		r.log.database = &postgresBackend{opts: &o, members: r.members}
 		r.log.database.address, _ = postgres.Address(o.Postgres) // an invalid URL is reported when the log opens
 	}
+	r.members.gossip.Serve(r.admission.serve)
 	return r, nil
 }
 
@@ -128,7 +128,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	var rejected, replaced error
 	watcher.Go(func() { rejected = r.monitor(watchCtx) })
 	watcher.Go(func() {
-		if replaced = r.admission.follow(watchCtx, func() bool { return r.latest.Load().Problems != nil }); replaced != nil {
+		if replaced = r.admission.follow(watchCtx); replaced != nil {
 			r.opts.Host.Shutdown()
 		}
 	})

@@ -165,6 +165,32 @@ func TestReplacementWaitsWhileAnotherLogIsLost(t *testing.T) {
 	c.expectMessages(c.primary(), "one")
 }
 
+// The standby is too far behind to catch up from the log, so the primary has the only current store. An empty node must
+// not displace it without a confirmation.
+func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	newest := c.primary()
+	c.send(newest, "one")
+	c.awaitStandby()
+	var applied uint64
+	c.stop(1 - newest)
+	c.send(newest, "two")
+	c.await("the primary's position", func(st status.Cluster) bool { applied = st.Nodes[newest].Applied; return applied > 0 })
+	c.await("the log to be trimmed", func(st status.Cluster) bool { return st.Log.First > applied })
+	c.stop(newest)
+	unmounted := filepath.Join(t.TempDir(), "data")
+	noError(t, os.Rename(c.nodeDir(newest), unmounted))
+	c.start(1 - newest)
+	c.start(newest)
+	awaitAdmin(t, c.nodes[newest], "/readyz", 503, "may have the only current data")
+	c.stop(newest)
+	noError(t, os.RemoveAll(c.nodeDir(newest)))
+	noError(t, os.Rename(unmounted, c.nodeDir(newest)))
+	c.start(newest)
+	c.expectMessages(c.primary(), "one", "two")
+}
+
 // The witness returns with an older copy of its directory while the only other node with the latest write is down. It
 // must not form a majority with the outdated broker.
 func TestOlderCopyOfANodeDoesNotVote(t *testing.T) {
