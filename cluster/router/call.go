@@ -173,7 +173,7 @@ func (m method[In, Out]) query(ctx context.Context, r *Router, shard int, c *cor
 			return out, err
 		}
 	}
-	return out, unavailable(shard)
+	return out, r.peers.unavailable(shard)
 }
 
 // handlers holds the function that serves each method.

@@ -23,7 +23,7 @@ import (
 const tombstonePrefix = "shards/deleted/"
 
 // maxTombstones limits the tombstones that wait for unreachable shards. A shard whose tombstone was dropped keeps the
-// messages of its partition apart from any later queue, and reports them; see catalog.apply.
+// messages of its partition, and reports them; see catalog.apply.
 const maxTombstones = 1000
 
 // queueID tells apart the queues that have had the same name, even if a restored home shard has reused a UID.

@@ -38,7 +38,7 @@ func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err
 	}
 	reason, _, _ := strings.Cut(r.identity.reason(), ";")
 	effects = []string{reason, "the messages that it lacks are lost, and messages that were deleted or purged after its data was copied are delivered again"}
-	deleted, err := r.catalog.deletedSince(ctx)
+	deleted, asked, err := r.catalog.deletedSince(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -52,8 +52,11 @@ func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err
 		if names != nil {
 			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+list)
 		}
+	} else if !asked {
+		effects = append(effects, "shard 0 is unavailable, so the queues to discard are unknown: if it returns before the confirmation, "+
+			"this shard discards its messages of every queue that shard 0 no longer has; otherwise it keeps and reports them")
 	} else if names != nil {
-		effects = append(effects, "these queues have been deleted since, so their messages on this shard are discarded: "+list)
+		effects = append(effects, "shard 0 no longer has these queues, so their messages on this shard are discarded: "+list)
 	}
 	if !apply {
 		return effects, nil
@@ -79,9 +82,10 @@ func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err
 
 // deletedSince runs on a suspended shard. It returns the UIDs of its queues that have been deleted, by name, as far as the
 // reachable shards know. On the home shard, the result may include queues that another shard has not received yet.
-func (c *catalog) deletedSince(ctx context.Context) (map[string]core.QID, error) {
+// The result asked is false if no shard could be asked.
+func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]core.QID, asked bool, err error) {
 	r := c.router
-	deleted := map[string]core.QID{}
+	deleted = map[string]core.QID{}
 	for shard, p := range r.peers.all() {
 		k := p.usable.Load()
 		if k == nil || !r.isHome() && shard != core.HomeShard {
@@ -91,17 +95,20 @@ func (c *catalog) deletedSince(ctx context.Context) (map[string]core.QID, error)
 		if err == nil {
 			err = c.eachName(ctx, func(name string) error {
 				d, _, err := r.definitions.Get(name)
-				// An entry without a UID is damaged. If the home shard has lost the copy's history, it never knew the queue.
+				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
 				e, found := theirs[name]
-				if err == nil && d.UID != 0 && (!found || e.ID.UID != 0 && e.ID != idOf(d)) && (r.isHome() || h.includes(d.Copied)) {
+				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)
+				// If the home shard has lost the copy's history, it never knew the queue.
+				if err == nil && d.UID != 0 && (!found || replaced) && (r.isHome() || h.includes(d.Copied)) {
 					deleted[name] = d.UID
 				}
 				return err
 			})
 		}
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
+		asked = true
 	}
-	return deleted, nil
+	return deleted, asked, nil
 }

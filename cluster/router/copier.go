@@ -58,6 +58,7 @@ type queueChange struct {
 	Name       string
 	Definition core.Definition // zero if the catalog has no such queue
 	Deleted    queueID         // the queue, if it has a tombstone
+	Named      bool            // the queue's own settings list the receiving shard
 }
 
 type copyResult struct {
@@ -157,7 +158,7 @@ func (x *copier) await(ctx context.Context, required bool, condition func() bool
 		}
 		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
 		if wait <= 0 || !required && x.peer.usable.Load() == nil {
-			return unavailable(x.peer.shard)
+			return r.peers.unavailable(x.peer.shard)
 		}
 		select {
 		case <-progress:
@@ -412,6 +413,9 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		if t := x.catalog.tombstone(name); t != nil {
 			change.Deleted = t.queueID
 		}
+		if q, err := r.definitions.Describe(name); err == nil {
+			change.Named = q.Config.InheritedFrom("shards") == "" && slices.Contains(q.Config.Shards.List, x.peer.shard)
+		}
 		in.Queues, size = append(in.Queues, change), size+len(d.Encoded)
 	}
 	// Read the list last and send it with every call, so that it covers each shard that a definition names.
@@ -471,7 +475,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	if err != nil && err != core.ErrNoQueue {
 		return "", err
 	}
-	// If the home shard's history includes the copy, whatever the catalog says now has followed from that copy.
+	// If the home shard's history includes the copy, the catalog is at least as new as the copy.
 	lost, deleted := !home.includes(own.Copied), idOf(own) == change.Deleted
 	if lost && !deleted && own.ModifiedAt > next.ModifiedAt {
 		out.Newer = append(out.Newer, own)
@@ -479,8 +483,14 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	}
 	c.mu.Lock()
 	orphan := c.orphans[change.Name]
-	delete(c.orphans, change.Name)
 	c.mu.Unlock()
+	defer func() {
+		if problem == "" && err == nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			delete(c.orphans, change.Name)
+		}
+	}()
 	if next.Encoded == nil {
 		if own.UID == 0 {
 			return "", nil // the queue does not exist, or is waiting to be adopted
@@ -497,11 +507,14 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
 	}
 	next.Copied = home.last().point()
+	// A client can declare a queue by chance, with settings that discard an orphan's messages. An operator names the shard,
+	// which is impossible while it is draining.
+	intended := change.Named || r.shards.state(r.shard) == Draining
 	err = c.store(next, func(sameSettings bool) bool {
 		if lost {
 			return sameSettings
 		}
-		return own.UID == 0 || idOf(own) == idOf(next) || orphan
+		return own.UID == 0 || idOf(own) == idOf(next) || orphan && (sameSettings || intended)
 	})
 	switch {
 	case err != core.ErrQueueExists:

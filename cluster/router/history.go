@@ -11,10 +11,10 @@ type stamp struct {
 	Term      uint64 `json:"term"`               // random, because a restored store may repeat any number that it counts
 	Count     uint64 `json:"count"`              // rises with each stamp of the store
 	Confirmed uint64 `json:"confirmed,omitzero"` // rises each time an operator confirms a loss
-	Time      int64  `json:"time"`               // Unix milliseconds; only shown to operators
+	Time      int64  `json:"time"`               // Unix milliseconds; only used to describe a loss to operators
 }
 
-// point returns the form of s that is stored in core.Definition.Copied.
+// point returns the term and count of the stamp, as they are stored in core.Definition.Copied.
 func (s stamp) point() [2]uint64 { return [2]uint64{s.Term, s.Count} }
 
 // history holds the last stamp of each recent term of a store, oldest first. It is replaced, never modified.

@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -21,7 +22,7 @@ const (
 	identityRecord = "shards/identity"      // names the record that holds the identityState
 	stampInterval  = 100 * time.Millisecond // least time between two background writes of that record
 	startupWait    = time.Second            // how long a starting shard waits for another shard to check it
-	maxEpochStep   = 16                     // more than a restart adds to the epoch
+	maxEpochStep   = 16                     // a larger jump in the epoch indicates a restore
 )
 
 // identityState is what a shard stores about its own history and those of the others.
@@ -57,7 +58,7 @@ type identity struct {
 	mu        sync.Mutex
 	state     identityState // History is durable; the other fields may be ahead of the record
 	unsaved   bool
-	checked   bool // a shard that is in use has checked this one in this term
+	checked   bool // another shard has checked this one in this term
 	resuming  bool // Router.Confirm has cleared Missing, but clients must still wait
 	suspended bool // the latest result of Suspended was an error
 }
@@ -85,8 +86,8 @@ func (id *identity) start(ctx context.Context) {
 	defer r.work.Go(id.run)
 	id.edit(func() {
 		s, o, states := &id.state, &r.options, r.shards.current()
-		// A second restore can repeat a generation, but every restore moves the epoch far ahead.
-		reseeded := len(s.History) > 0 && (s.Generation != o.Generation || !o.Continues && o.Epoch > s.Epoch+maxEpochStep)
+		// A second restore can repeat a generation, and then looks like a failover. Every restore moves the epoch far ahead.
+		reseeded := len(s.History) > 0 && (s.Generation != o.Generation || o.Epoch > s.Epoch+maxEpochStep)
 		for shard, state := range states {
 			if reseeded && !id.checked && shard != r.shard && state.inUse() && states[r.shard].inUse() {
 				s.Missing[r.shard] = stamp{}
@@ -180,7 +181,12 @@ func (id *identity) reasonLocked() string {
 	case own.Count == 0:
 		what = "has returned empty, and lacks what it stored until " + format(latest)
 	default:
-		what = fmt.Sprintf("has returned with other data, last written at %s, and lacks writes that it made until %s", format(own), format(latest))
+		what = "has returned with other data, and lacks writes that it made until " + format(latest)
+		for _, earlier := range s.History { // skip the stamps that it has made since it returned
+			if earlier.Time <= latest.Time {
+				what = fmt.Sprintf("has returned with data from %s, and lacks writes that it made until %s", format(earlier), format(latest))
+			}
+		}
 	}
 	return fmt.Sprintf("shard %d %s; start it with its latest volumes, or accept the loss with 'broker shard confirm %[1]d'", self, what)
 }
@@ -218,9 +224,11 @@ func (id *identity) check(shard int, seen stamp) {
 	}
 	id.edit(func() {
 		s := &id.state
-		delete(s.Missing, shard)
 		delete(s.Missing, id.router.shard)
-		if id.checked = true; !s.History.succeeds(seen) {
+		// The other shard may have been restored too. An older stamp from it does not disprove a loss.
+		old := s.Missing[shard]
+		later := cmp.Or(cmp.Compare(seen.Confirmed, old.Confirmed), cmp.Compare(seen.Time, old.Time)) >= 0
+		if id.checked = true; later && !s.History.succeeds(seen) {
 			s.Missing[shard] = seen
 		}
 	})

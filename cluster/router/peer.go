@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -107,6 +108,16 @@ func (ps *peerSet) patienceLeft(shards ...int) (left time.Duration) {
 	return left
 }
 
+// unavailable returns the error for a shard that has no usable link. If the shard is suspended, the error says why.
+func (ps *peerSet) unavailable(shard int) error {
+	if p := ps.all()[shard]; p != nil {
+		if k := p.suspended.Load(); k != nil {
+			return fmt.Errorf("%w: %s", core.ErrShardUnavailable, k.hello.Suspended)
+		}
+	}
+	return unavailable(shard)
+}
+
 // await returns the least busy usable link to one of the shards. If there is none, it waits for a limited time.
 func (ps *peerSet) await(ctx context.Context, shards ...int) (*conn, error) {
 	if k := ps.leastBusy(shards...); k != nil {
@@ -122,7 +133,7 @@ func (ps *peerSet) await(ctx context.Context, shards ...int) (*conn, error) {
 		select {
 		case <-changed:
 		case <-timeout.C:
-			return nil, unavailable(shards[0])
+			return nil, ps.unavailable(shards[0])
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-ps.router.ctx.Done():

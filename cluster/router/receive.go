@@ -113,7 +113,7 @@ func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o c
 			return nil, err
 		}
 		if time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
-			return nil, unavailable(route.Partitions[0])
+			return nil, v.router.peers.unavailable(route.Partitions[0])
 		}
 	}
 }

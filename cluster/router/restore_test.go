@@ -65,8 +65,11 @@ func (s *simulation) wantSuspended(shard int, queue string) {
 		if got := status.Shards[i]; !got.Suspended || got.Contents != nil || !strings.Contains(strings.Join(status.Problems, ""), "broker shard confirm") {
 			s.t.Fatalf("through shard %d: got %+v with the problems %q, want a suspended shard", via, got, status.Problems)
 		}
-		s.wantError(s.trySend(via, queue, "", "refused"), core.ErrShardUnavailable)
-		_, err := s.Client(via).Stats(s.t.Context(), queue)
+		err := s.trySend(via, queue, "", "refused")
+		if s.wantError(err, core.ErrShardUnavailable); !strings.Contains(err.Error(), "broker shard confirm") {
+			s.t.Fatalf("send through shard %d: got %q, want the reason for the suspension", via, err)
+		}
+		_, err = s.Client(via).Stats(s.t.Context(), queue)
 		s.wantError(err, core.ErrShardUnavailable)
 		_, err = s.Client(via).Receive(s.t.Context(), queue, core.ReceiveOptions{Max: 1}, nil)
 		s.wantError(err, core.ErrShardUnavailable)
@@ -192,6 +195,7 @@ func TestOlderShardIsSuspendedWhileTheHomeShardIsDown(t *testing.T) {
 				s.Stop(0)
 				if shards == 2 {
 					s.Shard(1).Epoch += 1000
+					s.Shard(1).Continues = true // gossip may still name the primary from before the restore
 				}
 				s.replace(1, restore)
 				s.wantSuspended(1, "q")
@@ -207,6 +211,19 @@ func TestOlderShardIsSuspendedWhileTheHomeShardIsDown(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLossIsNotForgottenWhenTheShardThatProvedItIsRestored(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard(1))
+		restoreHome := s.backUp(0)
+		restore := s.backUp(1)
+		s.send(1, "q", "lost")
+		s.replace(1, restore)
+		s.wantSuspended(1, "q")
+		s.replace(0, restoreHome)
+		s.wantError(s.Shard(1).Router.Suspended(), core.ErrShardUnavailable)
+	})
 }
 
 func TestOlderShardCannotCatchUpByWriting(t *testing.T) {
@@ -279,8 +296,8 @@ func TestRestoredHomeShardTakesNewerDefinitionsBack(t *testing.T) {
 			s.send(1, name, "a")
 		}
 		s.replace(0, restore)
-		if effects := s.confirm(1, 0); !strings.Contains(effects, `"deleted", "recreated"`) {
-			s.t.Errorf("the confirmation does not name the deleted queues:\n%s", effects)
+		if effects := s.confirm(1, 0); !strings.HasSuffix(effects, `shard 0: "deleted"`) {
+			s.t.Errorf("the confirmation does not name only the deleted queue:\n%s", effects)
 		}
 		time.Sleep(10 * time.Second)
 		s.wantHealthy()
@@ -425,6 +442,9 @@ func TestPartitionsOfDeletedQueuesAreReportedIfTheHomeShardMissedTheConfirmation
 		s.Stop(0)
 		s.Shard(1).Generation++
 		s.replace(1, restore)
+		if effects, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, false); !strings.Contains(strings.Join(effects, ""), "queues to discard are unknown") {
+			s.t.Errorf("preview without shard 0: got %q, %v, want a warning", effects, err)
+		}
 		s.confirm(1, 1)
 		s.restart(0)
 
@@ -432,7 +452,17 @@ func TestPartitionsOfDeletedQueuesAreReportedIfTheHomeShardMissedTheConfirmation
 		s.awaitProblem(`"reused"`, "earlier queue")
 		s.must(s.Client(0).Delete(s.t.Context(), "other kind"))
 		s.must(s.Client(0).Delete(s.t.Context(), "reused"))
+
+		// A queue that neither names the shard nor has the same settings must not take the messages over.
+		s.awaitProblem(`"full"`, "no such queue")
+		s.must(s.tryDeclare(0, "full", retaining(time.Second)))
+		s.settle()
+		s.wantRetention(1, "full", standard().Retention)
+		s.awaitProblem(`"full"`, "earlier queue")
+		s.must(s.Client(0).Delete(s.t.Context(), "full"))
+
 		for name, cfg := range queues {
+			cfg.Retention = time.Hour
 			s.awaitProblem(`"`+name+`"`, "--shards 1", "broker queue rm")
 			s.must(s.tryDeclare(1, name, cfg))
 			if name == "full" {

@@ -32,6 +32,7 @@ type Cluster struct {
 // Shard is one shard. Its fields are nil while it is stopped, and change when it is started again.
 type Shard struct {
 	Generation, Epoch uint32 // see router.Options; each start raises Epoch by one
+	Continues         bool   // see router.Options
 
 	Engine *core.Engine
 	Router *router.Router
@@ -110,7 +111,8 @@ func (c *Cluster) Start(shard int) {
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
 		Engine: s.Engine, Generation: s.Generation, Epoch: s.Epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
-		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
+		Continues: s.Continues,
+		Dial:      func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)
 	s.Router.Serve(c.Network.Listen(shard))
