@@ -33,9 +33,10 @@ type Reserve struct {
 	o          Options
 	nearlyFull atomic.Bool
 
-	mu      sync.Mutex
-	held    map[string]bool // by file name; a file without an entry may be left from an earlier process
-	retryAt time.Time       // no space is reserved before this time
+	mu         sync.Mutex
+	held       map[string]bool // by file name; a file without an entry may be left from an earlier process
+	retryAt    time.Time       // no space is reserved before this time
+	allocating bool            // a call of adjust is creating a file, without holding mu
 }
 
 // NewReserve returns a reserve that keeps its files in o.Dir and is sized for a store with the given options. It does
@@ -103,16 +104,27 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 	}
 	name, size := startReserveName, start
 	for range 2 {
+		if r.allocating {
+			return true
+		}
 		if !r.held[name] {
 			if time.Now().Before(r.retryAt) || usage.AvailBytes < size+max(uint64(fullClearFactor*float64(mark)), 4*floor) {
 				return true
 			}
-			if err := r.allocate(name, size); err != nil {
-				r.retryAt = time.Now().Add(reserveRetryDelay)
+			// Writing the file can take seconds, and must not delay the other callers. They may release it meanwhile.
+			r.held[name], r.allocating = true, true
+			r.mu.Unlock()
+			err := r.allocate(name, size)
+			r.mu.Lock()
+			if r.allocating = false; err != nil {
+				r.held[name], r.retryAt = false, time.Now().Add(reserveRetryDelay)
 				r.o.Logger.Warn("failed to reserve disk space", "error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
 				return true
 			}
-			r.held[name], usage.AvailBytes = true, usage.AvailBytes-size
+			if !r.held[name] {
+				return true
+			}
+			usage.AvailBytes -= size
 		}
 		name, size = runReserveName, run
 	}

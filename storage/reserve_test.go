@@ -336,3 +336,25 @@ func TestReserveHasNoRoomWhileAllocationsFail(t *testing.T) {
 		}
 	}
 }
+
+func TestHasRoomDoesNotWaitForAnotherCallersAllocation(t *testing.T) {
+	fs := vfs.NewMem()
+	if err := fs.MkdirAll("data", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var once atomic.Bool
+	var r *Reserve
+	r = NewReserve(Options{Dir: "data", FS: errorfs.Wrap(newSmallDisk(t, fs, 64<<20), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSync && !once.Swap(true) {
+			if !r.mu.TryLock() {
+				t.Error("the reserve is locked during the allocation")
+			} else if r.mu.Unlock(); !r.HasRoom(false) {
+				t.Error("no room during the allocation")
+			}
+		}
+		return nil
+	}))})
+	if missing := r.adjust(false); missing || !once.Load() {
+		t.Errorf("got missing %t and synced %t, want a complete reserve", missing, once.Load())
+	}
+}
