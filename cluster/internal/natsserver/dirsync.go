@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // syncDirectories makes the directories and block files that NATS creates durable. NATS fsyncs a new block, but not
@@ -23,7 +24,14 @@ func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err e
 	for _, store := range v.s.fileStores(groups) {
 		if open[store] = true; !v.stores[store] {
 			added = true
-			syncNewBlocks(store, fsync.Dir)
+			log := loglimit.New(v.s.o.Logger)
+			syncNewBlocks(store, func(dir string) error {
+				err := fsync.Dir(dir)
+				if err != nil {
+					log.Error("failed to sync a log directory; a power failure may lose this replica's newest records", "error", err)
+				}
+				return err
+			})
 		}
 	}
 	if v.stores = open; !added {
@@ -61,8 +69,8 @@ func (s *Server) fileStores(groups map[string]server.RaftzGroup) (stores []serve
 }
 
 // syncNewBlocks makes a store sync its directories whenever it has written the first record to a new block. That
-// happens once per several megabytes, and before NATS can acknowledge the record. A failed sync is repeated with the
-// next record.
+// happens once per several megabytes, and before NATS can acknowledge the record. The callback cannot return an error,
+// so after a failed sync the record is still acknowledged, and the sync is repeated with the next record.
 func syncNewBlocks(store server.StreamStore, syncDir func(string) error) {
 	mu, lastBlock := field[sync.RWMutex](store, "mu"), field[unsafe.Pointer](store, "lmb")
 	mu.Lock()

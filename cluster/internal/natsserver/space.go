@@ -20,8 +20,11 @@ const (
 // does not wrap errors.
 func isNoSpace(v any) bool {
 	err, ok := v.(error)
-	return ok && slices.ContainsFunc([]string{syscall.ENOSPC.Error(), syscall.EDQUOT.Error(), "not enough space on the disk"},
-		func(text string) bool { return strings.Contains(err.Error(), text) })
+	codes := []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT}
+	if runtime.GOOS == "windows" {
+		codes = append(codes, 39, 112, 1295) // ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL, ERROR_DISK_QUOTA_EXCEEDED
+	}
+	return ok && slices.ContainsFunc(codes, func(code syscall.Errno) bool { return strings.Contains(err.Error(), code.Error()) })
 }
 
 // outOfSpace reports whether the log must not run, because it has run out of space or the disk has no room. See
