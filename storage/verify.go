@@ -36,6 +36,28 @@ func Verify(ctx context.Context, dir string) error {
 	return err
 }
 
+// CheckStandalone returns ErrReplicated if the closed database in dir belongs to a cluster. Unlike Open, it does not
+// modify the database.
+func CheckStandalone(dir string) (err error) {
+	db, err := openReadOnly(vfs.Default, dir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	v, closer, err := db.Get([]byte(keyPosition))
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer closer.Close()
+	last, err := decodePosition(v)
+	if err == nil && last.log != nil {
+		return ErrReplicated
+	}
+	return err
+}
+
 // LockForReading keeps other processes from opening the database in dir, without writing to the directory. The calling
 // process must not have the database open. If another process has the database open, the error wraps ErrLocked.
 func LockForReading(dir string) (io.Closer, error) {

@@ -212,8 +212,8 @@ func (s *history) checkEpochs() (found []string) {
 //   - Each number is unique.
 //   - If one send returns before another starts, the later send has the higher number.
 //
-// The second rule also catches an old primary that still acknowledges sends after a failover. The high bits of a
-// sequence number hold the epoch, so the old primary's numbers are lower than the new primary's.
+// The second rule also catches an old primary that still acknowledges sends after a failover. A new primary starts
+// above the stored sequence limit, so the old primary's numbers are lower.
 func (s *history) checkSequences() (found []string) {
 	var called []*Op
 	seen := make(map[uint64]*Op)

@@ -34,8 +34,8 @@ const (
 	lockFile       = "LOCK"
 )
 
-// Restore puts a backup into a data directory. Until the backup has been read and verified completely, an error leaves
-// the directory as it was.
+// Restore puts a backup into a data directory. An error leaves the directory as it was. The subdirectory with the
+// broker's own backups always stays in place.
 type Restore struct {
 	Dir string
 	// Node, if set, prepares Dir for the cluster node with this name, which then starts a new cluster or shard.
@@ -97,7 +97,7 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 	defer func() {
 		if err = errors.Join(err, os.RemoveAll(staging), lock.Close()); err != nil {
 			for _, path := range created {
-				_ = os.Remove(path) // a directory stays if the installation has begun
+				_ = os.Remove(path) // a directory stays if the installation could not be undone
 			}
 		}
 	}()
@@ -106,7 +106,7 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 		return err
 	}
 	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
-		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, "lost+found"}, e.Name()) || strings.HasPrefix(e.Name(), replacedPrefix)
+		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, "lost+found"}, e.Name()) || strings.HasPrefix(e.Name(), replacedPrefix)
 	})
 	if len(old) > 0 {
 		if r.Confirm == nil {
@@ -136,6 +136,11 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 	if err := storage.Verify(ctx, store); err != nil {
 		return fmt.Errorf("verify the store in the backup: %w", err)
 	}
+	if err := storage.CheckStandalone(store); errors.Is(err, storage.ErrReplicated) {
+		return fmt.Errorf("%w: restore a backup ('broker backup download') or a copy ('broker store salvage') instead", err)
+	} else if err != nil {
+		return err
+	}
 	if r.Shard, _, err = readShardFile(store); err != nil {
 		return err
 	}
@@ -153,18 +158,37 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		fsync.Dir(store), writeLine(dir, shardFile, r.Shard), writeLine(dir, restoredNode, r.Node))
 }
 
-// install moves the old entries of the data directory aside, and the staged ones into their place. If it is
-// interrupted, checkFormat refuses the directory until another restore has succeeded.
-func (r *Restore) install(staging string, old []fs.DirEntry) error {
+// install moves the old entries of the data directory aside, and the staged ones into their place. After an error, it
+// moves them back. If it is interrupted, checkFormat refuses the directory until another restore has succeeded.
+func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
+	var undo []func() error
+	defer func() {
+		for i := len(undo) - 1; err != nil && i >= 0; i-- {
+			if failed := undo[i](); failed != nil {
+				err = errors.Join(err, failed)
+				return
+			}
+		}
+	}()
 	move := func(entries []fs.DirEntry, from, to string) error {
 		for _, e := range entries {
-			if err := os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())); err != nil {
+			source, target := filepath.Join(from, e.Name()), filepath.Join(to, e.Name())
+			if err := os.Rename(source, target); err != nil {
 				return err
 			}
+			undo = append(undo, func() error { return os.Rename(target, source) })
 		}
 		return errors.Join(fsync.Dir(to), fsync.Dir(from))
 	}
 	mark := filepath.Join(r.Dir, restoreInstall)
+	if !exists(mark) { // the mark of an earlier, interrupted restore must stay
+		undo = append(undo, func() error {
+			if err := fsync.Dir(r.Dir); err != nil {
+				return err
+			}
+			return os.RemoveAll(mark)
+		})
+	}
 	staged, err := os.ReadDir(staging)
 	if err := cmp.Or(err, os.MkdirAll(mark, 0o700), fsync.Dir(r.Dir)); err != nil {
 		return err
@@ -173,6 +197,7 @@ func (r *Restore) install(staging string, old []fs.DirEntry) error {
 		if r.Replaced, err = os.MkdirTemp(r.Dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z-")); err != nil {
 			return err
 		}
+		undo = append(undo, func() error { return os.Remove(r.Replaced) })
 		if err := move(old, r.Dir, r.Replaced); err != nil {
 			return err
 		}
@@ -180,6 +205,7 @@ func (r *Restore) install(staging string, old []fs.DirEntry) error {
 	if err := move(staged, staging, r.Dir); err != nil {
 		return err
 	}
+	undo = nil // the new contents are complete
 	return cmp.Or(os.Remove(mark), fsync.Dir(r.Dir))
 }
 

@@ -186,6 +186,21 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 			}
 		}
 	}
+	// The last entry cannot be moved aside, because it vanishes after it has been listed.
+	noError(t, os.Mkdir(filepath.Join(data, "zz"), 0o700))
+	stuck := restoreTo(data, "")
+	stuck.Confirm = func() error { return os.Remove(filepath.Join(data, "zz")) }
+	if err := stuck.FromArchive(t.Context(), bytes.NewReader(good)); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("restore with an entry that cannot be moved: %v, want ErrNotExist", err)
+	}
+	replicated := t.TempDir()
+	db, _, err := storage.Open(storage.Options{Dir: replicated, Logger: stuck.Logger})
+	noError(t, err)
+	noError(t, errors.Join(db.Adopt(1), db.Close()))
+	stuck.Confirm = func() error { return nil }
+	if err := stuck.FromDirectory(t.Context(), replicated); !errors.Is(err, storage.ErrReplicated) {
+		t.Errorf("restore of a cluster node's store: %v, want ErrReplicated", err)
+	}
 	if !maps.Equal(before, contents()) {
 		t.Fatal("a refused restore changed files")
 	}
@@ -196,6 +211,9 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 	}
 	r, err := restore(data, true, good)
 	noError(t, err)
+	if _, err := os.Stat(backup); err != nil {
+		t.Errorf("the restore moved the broker's backups: %v", err)
+	}
 	for dir, want := range map[string]error{data: core.ErrNoQueue, r.Replaced: nil} {
 		if _, err := run(t, broker.Data(dir)).Client().Stats(t.Context(), "later"); !errors.Is(err, want) {
 			t.Errorf("the queue that is newer than the backup, in %s: %v, want %v", dir, err, want)
