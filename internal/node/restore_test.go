@@ -186,21 +186,7 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 			}
 		}
 	}
-	// The last entry cannot be moved aside, because it vanishes after it has been listed.
-	noError(t, os.Mkdir(filepath.Join(data, "zz"), 0o700))
-	stuck := restoreTo(data, "")
-	stuck.Confirm = func() error { return os.Remove(filepath.Join(data, "zz")) }
-	if err := stuck.FromArchive(t.Context(), bytes.NewReader(good)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("restore with an entry that cannot be moved: %v, want ErrNotExist", err)
-	}
-	replicated := t.TempDir()
-	db, _, err := storage.Open(storage.Options{Dir: replicated, Logger: stuck.Logger})
-	noError(t, err)
-	noError(t, errors.Join(db.Adopt(1), db.Close()))
-	stuck.Confirm = func() error { return nil }
-	if err := stuck.FromDirectory(t.Context(), replicated); !errors.Is(err, storage.ErrReplicated) {
-		t.Errorf("restore of a cluster node's store: %v, want ErrReplicated", err)
-	}
+	failLate(t, data, good)
 	if !maps.Equal(before, contents()) {
 		t.Fatal("a refused restore changed files")
 	}
@@ -218,6 +204,26 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 		if _, err := run(t, broker.Data(dir)).Client().Stats(t.Context(), "later"); !errors.Is(err, want) {
 			t.Errorf("the queue that is newer than the backup, in %s: %v, want %v", dir, err, want)
 		}
+	}
+}
+
+// failLate attempts two restores that fail although their backups are intact.
+func failLate(t *testing.T, data string, good []byte) {
+	t.Helper()
+	// The last entry cannot be moved aside, because it vanishes after it has been listed.
+	noError(t, os.Mkdir(filepath.Join(data, "zz"), 0o700))
+	stuck := restoreTo(data, "")
+	stuck.Confirm = func() error { return os.Remove(filepath.Join(data, "zz")) }
+	if err := stuck.FromArchive(t.Context(), bytes.NewReader(good)); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("restore with an entry that cannot be moved: %v, want ErrNotExist", err)
+	}
+	replicated := t.TempDir()
+	db, _, err := storage.Open(storage.Options{Dir: replicated, Logger: stuck.Logger})
+	noError(t, err)
+	noError(t, errors.Join(db.Adopt(1), db.Close()))
+	stuck.Confirm = func() error { return nil }
+	if err := stuck.FromDirectory(t.Context(), replicated); !errors.Is(err, storage.ErrReplicated) {
+		t.Errorf("restore of a cluster node's store: %v, want ErrReplicated", err)
 	}
 }
 
