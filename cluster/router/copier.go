@@ -526,7 +526,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
 	case lost:
 		return "it keeps settings that shard 0 has lost, because the catalog's might discard its messages; " +
-			"give the queue the settings that 'broker queue show' prints on that shard, or consume the messages there", nil
+			"give the queue the settings that 'broker queue show' prints on that shard and unset those that it marks as default, or consume the messages there", nil
 	}
 	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or delete the new queue first", nil
 }
