@@ -17,8 +17,8 @@ export GOFLAGS     := $(filter-out -trimpath -buildvcs=false,$(GOFLAGS)) -trimpa
 RACE               := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
 # Tests that run without the race detector: long sequential tests, and tests that count allocations exactly.
 UNRACED            := $(shell paste -sd '|' .ci/unraced)
-# Slow client tests that only "make conformance" runs. "make test" runs TestSignedNewCelery and TestSignedCommandLine.
-CONFORMANCE_ONLY   := TestOldCelery|TestNewCelery|TestSignedOldCelery|TestAWSCommandLine
+# Slow end-to-end tests that "make conformance" runs instead of "make test".
+CONFORMANCE_ONLY   := $(shell paste -sd '|' .ci/conformance-only)
 
 .DEFAULT_GOAL := help
 
@@ -67,8 +67,8 @@ test-unit:
 
 # The race detector slows tests about tenfold. "make test" therefore uses it only on the packages that carry messages
 # concurrently, and leaves out their slowest tests. "make race" covers the rest.
-RACED     := ./core ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./cluster ./cluster/internal/link ./cluster/relay
-SLOW_RACE := TestScripts|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
+RACED     := ./core ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./cluster ./cluster/relay
+SLOW_RACE := TestScripts|Test.*ThroughAnotherShard|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 test-race:
 	$(RACE) -count=1 -short -skip '^($(UNRACED)|$(SLOW_RACE))$$' -timeout 15m $(RACED)
 
@@ -108,6 +108,8 @@ conformance: deps build ## test with third-party clients and suites, and compare
 		LEASEMQ_ENTRY_SHARD=$$shard .ci/with-clients $(GO) test -count=1 -parallel 1 -timeout 30m ./e2e/clients \
 			-run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
 	done
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -p 1 -timeout 30m -run '^($(CONFORMANCE_ONLY))$$' \
+		-skip 'Celery|CommandLine' ./e2e/clients ./e2e/cluster ./e2e/durability
 	.ci/stompjs
 	.ci/mqtt
 	.ci/jms
