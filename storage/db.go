@@ -216,6 +216,11 @@ func (d *DB) open() (change.Boot, error) {
 	d.guard.armed.Store(true)
 	d.pipe.start()
 	d.backlogs.start(d)
+	// The watcher's first check can take a while, because it reserves disk space. Metrics must not report 0 until then.
+	if usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir); err == nil {
+		d.watch.free.Store(usage.AvailBytes)
+		d.watch.total.Store(usage.TotalBytes)
+	}
 	go d.watch.run()
 	if !d.opts.Memory {
 		go d.scrub()

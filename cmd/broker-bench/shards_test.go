@@ -22,8 +22,9 @@ func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			// On a busy machine, an overloaded partition passes some sends to the other shard.
-			if math.Abs(r.greatestShare-k.greatestShare) > 20 || r.logBytes < 200 || r.homeLogBytes > 0 != k.homeCommits {
+			// On a busy machine, an overloaded partition passes some sends to the other shard. Shard 0 always
+			// writes a few bytes, to record the other shard's progress.
+			if math.Abs(r.greatestShare-k.greatestShare) > 20 || r.logBytes < 200 || r.homeLogBytes > 20 != k.homeCommits {
 				t.Errorf("%s: got %+v, want a greatest share of about %v%% and commits on shard 0: %v", k.load.name, r, k.greatestShare, k.homeCommits)
 			}
 		}
