@@ -52,7 +52,7 @@ deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, Node.
 .PHONY: test
 test: ## install test dependencies, then run the linters and all tests
 	@$(MAKE) --no-print-directory -j 2 deps lint
-	@$(MAKE) --no-print-directory -j 2 --output-sync test-e2e test-models test-race test-unit
+	@$(MAKE) --no-print-directory -j 2 --output-sync test-e2e test-models test-unit test-race
 
 # The end-to-end tests mostly wait, so they run alongside the CPU-bound targets.
 .PHONY: test-e2e test-models test-race test-unit

@@ -125,7 +125,13 @@ func (c *damageCluster) kill(i int) {
 // copyDir copies a server's directory as a snapshot of the disk would, so that the server cannot tell it is a copy.
 func copyDir(t testing.TB, dir string) string {
 	to := filepath.Join(t.TempDir(), "copy")
-	noError(t, os.CopyFS(to, os.DirFS(dir)))
+	err := os.CopyFS(to, os.DirFS(dir))
+	// A running server renames temporary files, for example during an election. Start over if one has vanished.
+	for tries := 0; errors.Is(err, os.ErrNotExist) && tries < 100; tries++ {
+		noError(t, os.RemoveAll(to))
+		err = os.CopyFS(to, os.DirFS(dir))
+	}
+	noError(t, err)
 	var p progress
 	if b, _ := readOptional(to, progressName); b != nil {
 		noError(t, json.Unmarshal(b[4:], &p))
