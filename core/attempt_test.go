@@ -51,3 +51,22 @@ func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 		}
 	})
 }
+
+func TestReceiveAttemptBelongsToItsUser(t *testing.T) {
+	n := &node{t: t, fs: vfs.NewCrashableMem()}
+	n.open()
+	defer n.close()
+	ctx, ann, bob := t.Context(), n.engine.Client(core.Principal{Name: "ann"}), n.engine.Client(core.Principal{Name: "bob"})
+	_, _, err := ann.Declare(ctx, "q", settings.DefaultQueueConfig(settings.KindFIFO))
+	if err == nil {
+		_, err = ann.Publish(ctx, "q", []core.Message{{Group: "g", DedupID: "1"}}, nil)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, c := range []*core.Client{ann, bob, ann} {
+		if got, err := c.Receive(ctx, "q", core.ReceiveOptions{AttemptID: "1"}, nil); err != nil || (len(got) == 1) != (c == ann) {
+			t.Errorf("receive %d by %s returned %d messages (%v)", i, c.Principal().Name, len(got), err)
+		}
+	}
+}

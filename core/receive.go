@@ -131,7 +131,7 @@ func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []De
 	out, err = q.receiveOrWait(ctx, o, out)
 	if err == nil && len(out) > n {
 		q.mu.Lock()
-		q.attempts.add(&q.leases, o.AttemptID, out[n:], q.engine.clock.Now())
+		q.attempts.add(&q.leases, o.attemptKey(), out[n:], q.engine.clock.Now())
 		q.mu.Unlock()
 	}
 	return out, err
@@ -745,6 +745,9 @@ type attemptLease struct {
 	deadline int64
 }
 
+// attemptKey scopes the attempt ID to its user, so that nobody can obtain another user's receipts.
+func (o *ReceiveOptions) attemptKey() string { return o.client.principal.Name + "\x00" + o.AttemptID }
+
 // attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
 type attemptCache []*attempt
 
@@ -757,7 +760,7 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 		return out, false, err
 	}
 	now := q.engine.clock.Now()
-	a := q.attempts.find(&q.leases, o.AttemptID, now)
+	a := q.attempts.find(&q.leases, o.attemptKey(), now)
 	if a == nil {
 		q.mu.Unlock()
 		return out, false, nil

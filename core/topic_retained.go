@@ -92,7 +92,7 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {
 		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
-			return true, nil
+			return true, ctx.Err()
 		}
 		var m Stored
 		if err := message.Decode(rec, &m); err != nil {

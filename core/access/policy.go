@@ -288,9 +288,17 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 	return v == 0
 }
 
+// AnyResource stands for all queues and topics in a call to [Rights.Queue] in which v is 0.
+const AnyResource = "\x00any"
+
 // Queue reports whether the client has all the permissions in v on the named queue. As a special case, if v is 0, it
 // reports whether the client has any permission on the queue.
 func (r *Rights) Queue(v Verb, name string) bool {
+	if v == 0 && name == AnyResource {
+		return slices.ContainsFunc(r.rules, func(rules []rule) bool {
+			return slices.ContainsFunc(rules, func(u rule) bool { return !u.deny })
+		})
+	}
 	allowed := Verb(0)
 	for _, rules := range r.rules {
 		for i := range rules {
