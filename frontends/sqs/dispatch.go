@@ -3,6 +3,7 @@ package sqs
 import (
 	"bytes"
 	"errors"
+	"unsafe"
 )
 
 // targetPrefix precedes the action name in the X-Amz-Target header.
@@ -78,7 +79,7 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 	if err := decodeJSON(req.body, &req.arena, &req.params); err != nil {
 		return a.name, err
 	}
-	return a.name, a.run(req)
+	return a.name, req.run(a)
 }
 
 func (req *request) dispatchQuery() (string, error) {
@@ -112,7 +113,23 @@ func (req *request) dispatchQuery() (string, error) {
 	if req.params.queueURL == nil && len(path) > 1 {
 		req.params.queueURL = text(path)
 	}
-	return a.name, a.run(req)
+	return a.name, req.run(a)
+}
+
+// run runs an action. The decoded parameters can be much larger than the body, and a long poll keeps them for up to 20
+// seconds, so the connection pays for them in the meantime.
+func (req *request) run(a action) error {
+	p, account := &req.params, req.reservation.Account
+	items := len(p.entries) + len(p.attributes) + len(p.tags) + len(p.one.attributes) + len(p.one.system)
+	for i := range p.entries {
+		items += len(p.entries[i].attributes) + len(p.entries[i].system)
+	}
+	names := len(p.names) + len(p.messageNames) + len(p.tagKeys) + len(p.accounts) + len(p.grants)
+	if size := req.arena.allocated + items*int(unsafe.Sizeof(entry{})) + names*int(unsafe.Sizeof(text{})); size > connBytes {
+		account.Add(size)
+		defer account.Add(-size)
+	}
+	return a.run(req)
 }
 
 // prefersJSON reports whether an Accept header lists JSON before XML. A wildcard such as */* counts as XML.

@@ -20,7 +20,10 @@ func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) 
 
 // arena hands out byte slices from a reusable buffer, to avoid an allocation for each decoded value. The slices never
 // overlap or move, and stay valid until the arena is reset.
-type arena struct{ b []byte }
+type arena struct {
+	b         []byte
+	allocated int // bytes allocated since the last reset
+}
 
 // Sizes of a request's reusable buffers. A buffer that has grown beyond maxPooledArenaBytes or maxPooledBufferBytes is
 // discarded instead of being reused for the next request.
@@ -36,6 +39,7 @@ func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
 		// Start a new chunk. Slices returned earlier still point into the old chunk and remain valid.
 		a.b = make([]byte, 0, max(n, arenaChunkBytes))
+		a.allocated += cap(a.b)
 	}
 	return a.b[len(a.b):len(a.b):cap(a.b)]
 }
@@ -51,7 +55,7 @@ func (a *arena) reset() {
 	if cap(a.b) > maxPooledArenaBytes {
 		a.b = nil
 	}
-	a.b = a.b[:0]
+	a.b, a.allocated = a.b[:0], 0
 }
 
 // These masks have the lowest or the highest bit of every byte set. They are used to scan text eight bytes at a time,
