@@ -109,7 +109,7 @@ func TestStoredSubscriptionsCountAfterACrash(t *testing.T) {
 	c = harness.DialMQTT(t, f.node.MQTT, session("two"))
 	c.Subscribe(t, "b/1", 1)
 	f.wantError(mqttClient{c}.subscribe("b/2"), "0x97")
-	f.admin("DELETE", "/api/v1/sessions/mqtt%2Fempty")
+	f.admin("DELETE", "/api/v1/sessions/mqtt%2Fbob%2Fempty")
 	c.Subscribe(t, "b/2", 1)
 
 	// The subscription above has an internal queue, which must not count toward the user's queue quota. Temporary

@@ -1,16 +1,17 @@
 package destination
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // topicBinding connects a topic subscription's queue to its topic.
@@ -67,9 +68,6 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		}
 	}
 	if durable {
-		if err := c.authorizeResume(t.queue); err != nil {
-			return err
-		}
 		if err := c.client.ResumeBindings(ctx, t.queue); err != nil {
 			return err
 		}
@@ -78,7 +76,7 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if err != nil {
 		return err
 	}
-	own := durable && !strings.HasPrefix(t.queue, sharedPrefix)
+	own := durable && !strings.HasPrefix(t.queue, globalPrefix(c.user))
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filter })
 	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.selector.Text())
 	switch {
@@ -153,22 +151,21 @@ func (c *Conn) unbind(queue, filter string) error {
 // DurableQueue returns the name of the queue behind a durable subscription of this client. The caller may hold the
 // connection's lock.
 func (c *Conn) DurableQueue(name string) string {
-	return DurablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
+	return DurablePrefix + c.clientKey + "/" + escapeName(name)
 }
 
-// globalQueue returns the name of the queue behind a durable subscription that belongs to a topic filter or routing
-// pattern. Different arguments give different names.
-func globalQueue(filter, name string) string {
-	return sharedPrefix + escapeName(TopicName(filter).Text) + "/" + escapeName(name)
+func globalPrefix(user string) string { return DurablePrefix + userScope(user) + noClientID + "/" }
+
+// globalQueue returns the name of the queue behind a user's durable subscription that belongs to a topic filter or
+// routing pattern. Different arguments give different names.
+func globalQueue(user, filter, name string) string {
+	return globalPrefix(user) + escapeName(TopicName(filter).Text) + "/" + escapeName(name)
 }
 
 // DeleteDurable deletes a durable subscription of this client with its messages. It returns [ErrInUse] if the
 // subscription is active on this connection, and [ErrNotFound] if the subscription does not exist.
 func (c *Conn) DeleteDurable(name string) error {
 	queue, err := c.ownDurable(name, false)
-	if err == nil {
-		err = c.authorizeResume(queue)
-	}
 	if err == nil {
 		err = c.client.Delete(c.conn.Context(), queue)
 	}
@@ -191,45 +188,40 @@ func (c *Conn) ownDurable(name string, shared bool) (string, error) {
 	return queue, c.requireClientID()
 }
 
-// authorizeResume checks that the client may resume or delete an existing durable subscription.
-//
-// A matching client ID is not enough, because a client can send any ID. If another user created the subscription, the
-// client needs read and manage permission on the subscription's queue.
-func (c *Conn) authorizeResume(queue string) error {
-	refused := c.client.CheckQueue(access.Read|access.Manage, queue)
-	if refused == nil {
-		return nil
-	}
-	q, err := c.client.Queue(c.conn.Context(), queue)
-	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
-		c.client.Audit(audit.Denied, "subscription.resume", queue)
-		return refused
-	}
-	return err
-}
-
-// A new subscription receives at most maxReplay retained messages. They are copied into its queue in batches of
-// replayBatch.
+// A new subscription receives at most maxReplay retained messages. They are copied into its queue in batches of at most
+// replayBatch messages. A batch also ends when it exceeds budget.SmallBytes.
 const (
 	maxReplay   = 1000
 	replayBatch = 64
 )
 
 // replay copies the matching retained messages into the subscription's queue.
-func (c *Conn) replay(client *core.Client, t topicBinding) error {
-	var msgs []core.Message
-	err := client.Retained(c.conn.Context(), t.filter, func(topic string, m *core.Stored) bool {
-		if m.Selected(t.selector) {
-			msgs = append(msgs, copyRetained(t.queue, topic, m))
+func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
+	ctx, total, reserved := c.conn.Context(), 0, 0
+	var batch []core.Message
+	flush := func() {
+		if err == nil && len(batch) > 0 {
+			_, err = c.client.Publish(ctx, t.queue, batch, nil)
 		}
-		return len(msgs) < maxReplay
-	})
-	for chunk := range slices.Chunk(msgs, replayBatch) {
-		if err != nil {
-			return err
-		}
-		_, err = c.client.Publish(c.conn.Context(), t.queue, chunk, nil)
+		c.conn.Account.Add(-reserved)
+		batch, reserved = nil, 0
 	}
+	readErr := client.Retained(ctx, t.filter, func(topic string, m *core.Stored) bool {
+		if !m.Selected(t.selector) {
+			return true
+		}
+		size := push.CopyBytes(m)
+		if err = c.conn.Account.Reserve(ctx, size); err != nil {
+			return false
+		}
+		batch, total, reserved = append(batch, copyRetained(t.queue, topic, m)), total+1, reserved+size
+		if len(batch) == replayBatch || reserved > budget.SmallBytes {
+			flush()
+		}
+		return err == nil && total < maxReplay
+	})
+	err = cmp.Or(err, readErr)
+	flush()
 	return err
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/frontends"
 )
@@ -25,12 +24,13 @@ const (
 
 // takeover describes a connection that wants a client ID to the connection that holds the ID.
 type takeover struct {
-	ResumeID, User []byte        // not strings, because JSON would replace invalid UTF-8
-	LoginAge       time.Duration // not a time, because the connections may be on machines with different clocks
+	ResumeID []byte        // not a string, because JSON would replace invalid UTF-8
+	LoginAge time.Duration // not a time, because the connections may be on machines with different clocks
 }
 
-// ClaimClientID takes exclusive use of a client ID among all frontends that use this package. If the ID is still held
-// by a connection whose client has gone away, ClaimClientID ends that connection and waits for its Release call.
+// ClaimClientID takes exclusive use of a client ID among the user's connections to all frontends that use this package.
+// If the ID is still held by a connection whose client has gone away, ClaimClientID ends that connection and waits for
+// its Release call.
 //
 // Call ClaimClientID at most once. It does nothing if id is empty.
 func (c *Conn) ClaimClientID(id string) error {
@@ -40,23 +40,14 @@ func (c *Conn) ClaimClientID(id string) error {
 	if len(id) > MaxClientIDBytes {
 		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
 	}
-	key := claim.Key{Space: clientIDSpace, Name: escapeName(id) + "/"}
-	// Only one connection can hold a client ID, so a user could lock out another user by taking the same ID first. To
-	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
-	//
-	// There is one exception. The ACL can allow a user to resume other users' durable subscriptions for this client ID.
-	// All users with that permission reach the same subscriptions, so only one of them may hold the ID at a time. For
-	// these users, the key does not include the user name.
-	if c.client.CheckQueue(access.Read|access.Manage, DurablePrefix+key.Name) != nil {
-		key.Name += "/" + c.user
-	}
+	key := claim.Key{Space: clientIDSpace, Name: userScope(c.user) + escapeName(id)}
 	optional := c.options.GeneratedID
 	err := c.takeOver(claim.Claim{Key: key, Value: id, Optional: optional})
 	if optional && errors.Is(err, core.ErrShardUnavailable) {
 		err = nil
 	}
 	if err == nil {
-		c.clientID, c.clientKey, c.publisher = id, key.Name, publisherPrefix+id
+		c.clientID, c.clientKey, c.publisher = id, key.Name, publisherPrefix+key.Name
 		c.idOptional.Store(optional)
 	}
 	return err
@@ -86,7 +77,7 @@ func (c *Conn) takeOver(wanted claim.Claim) error {
 		if began.IsZero() {
 			began = time.Now()
 		}
-		t := takeover{User: []byte(c.user), LoginAge: c.conn.LoginAge()}
+		t := takeover{LoginAge: c.conn.LoginAge()}
 		if !c.conn.LoginAbandoned() {
 			t.ResumeID = []byte(c.options.ResumeID)
 		}
@@ -112,7 +103,7 @@ func (c *Conn) yieldClientID(request string) bool {
 	}
 	var t takeover
 	resumes := json.Unmarshal([]byte(request), &t) == nil && len(t.ResumeID) > 0 &&
-		string(t.ResumeID) == c.options.ResumeID && string(t.User) == c.user && t.LoginAge <= c.conn.LoginAge()
+		string(t.ResumeID) == c.options.ResumeID && t.LoginAge <= c.conn.LoginAge()
 	if !resumes && frontends.PeerAlive(c.conn.Socket) {
 		return false
 	}

@@ -52,7 +52,7 @@ type Conn struct {
 
 	// Set by ClaimClientID.
 	clientID  string
-	clientKey string // name of the client ID's claim
+	clientKey string // the client ID with the user's scope; see userScope
 	publisher string
 
 	idOptional atomic.Bool // the client ID's claim is optional, and may be missing

@@ -33,6 +33,7 @@ queue all work*
 topic readwrite news/#
 user bob
 queue write temp/jms/*
+topic read news/#
 `
 
 // node runs the STOMP frontend and a second frontend whose connections the test drives directly.
@@ -312,7 +313,7 @@ func TestTemporaryDestinations(t *testing.T) {
 		owner, bob := n.connectWithID("ann", "ID:a"), n.connect("bob", "")
 		must(t, owner.CreateTemporary(name))
 		var events []bool
-		stop := n.server.WatchTemporaries(func(got destination.Name, exists bool) { events = append(events, exists) })
+		stop := n.server.WatchTemporaries(func(_ destination.Name, _ string, exists bool) { events = append(events, exists) })
 		s := owner.subscribe(name, destination.SubscribeOptions{})
 
 		want(t, n.connectWithID("ann", "ID:a").CreateTemporary(name), destination.ErrInUse)
@@ -360,6 +361,32 @@ func TestTemporaryNamesAreReservedForTheirUser(t *testing.T) {
 		wantRefused()
 		must(t, n.connectWithID("ann", "ID:a").CreateTemporary(first))
 	}
+}
+
+func TestUsersHaveSeparateDurableSubscriptionsAndDedupIDs(t *testing.T) {
+	n := newNode(t)
+	ann, bob := n.connect("ann", "id"), n.connect("bob", "id")
+	for _, global := range []bool{false, true} {
+		o := destination.SubscribeOptions{Durable: "s", Global: global, NoLocal: true}
+		own, other := ann.subscribe(topic("news.x"), o), bob.subscribe(topic("news.x"), o)
+		if own.Queue == other.Queue {
+			t.Errorf("both users have the queue %s", own.Queue)
+		}
+		must(t, ann.send(topic("news.x"), "from ann"))
+		bob.expect(other, "from ann")
+	}
+	if id := ann.DedupID("1"); id == bob.DedupID("1") || id == ann.DedupID("2") || id != n.connect("ann", "").DedupID("1") {
+		t.Error("a deduplication ID must depend on the user and the client's ID, and on nothing else")
+	}
+}
+
+func TestUserWithoutPermissionsReservesNoConnectionID(t *testing.T) {
+	n, name := newNode(t), destination.Name{Kind: destination.TempTopic, Text: "ID:a:1"}
+	eve := n.connectWithID("eve", "ID:a")
+	must(t, eve.CreateTemporary(name))
+	eve.hangUp()
+	must(t, n.connectWithID("ann", "ID:a").CreateTemporary(name))
+	want(t, n.connectWithID("eve", "ID:a").CreateTemporary(name), core.ErrForbidden)
 }
 
 func TestReplyToSTOMPClient(t *testing.T) {

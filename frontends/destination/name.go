@@ -2,6 +2,7 @@ package destination
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"slices"
@@ -15,13 +16,13 @@ import (
 
 // Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
 const (
-	DurablePrefix = "dsub/"
-	// sharedPrefix starts the queue name of a durable subscription that belongs to no client ID. All connections share
-	// such a subscription.
-	sharedPrefix         = DurablePrefix + "~/"
+	DurablePrefix        = "dsub/"
 	TemporaryPrefix      = "temp/"
 	TemporaryTopicPrefix = "$temp/"
 )
+
+// noClientID takes the place of the client ID in the name of a durable subscription that all connections of a user share.
+const noClientID = "~"
 
 // MaxParts is the maximum number of destinations that a composite name can list.
 const MaxParts = 64
@@ -68,6 +69,7 @@ func (n Name) Parts() ([]Name, error) {
 			}
 		}
 		if !slices.Contains(parts, part) {
+			part.Text = strings.Clone(part.Text) // a queue must not keep a long list in memory
 			parts = append(parts, part)
 		}
 	}
@@ -200,10 +202,28 @@ func parseTopic(name string) (filter string, wild bool, err error) {
 
 // escapeName escapes s for use as one segment of a queue name.
 func escapeName(s string) string {
-	if s == "~" {
+	if s == noClientID {
 		return "%7E"
 	}
 	return strings.NewReplacer("%", "%25", "/", "%2F").Replace(s)
+}
+
+// maxUserBytes is the length above which userScope replaces an escaped user name with its hash.
+const maxUserBytes = 64
+
+// userScope returns the prefix of a user's client IDs and durable subscriptions. It is empty for anonymous clients.
+//
+// Names are unambiguous because no escaped segment contains a slash or equals noClientID. An anonymous client's
+// subscriptions are CLIENT/NAME and ~/TOPIC/NAME, and a user's are USER/CLIENT/NAME and USER/~/TOPIC/NAME.
+func userScope(user string) string {
+	switch name := escapeName(user); {
+	case name == "":
+		return ""
+	case len(name) <= maxUserBytes:
+		return name + "/"
+	}
+	sum := sha256.Sum256([]byte(user))
+	return "%%" + hex.EncodeToString(sum[:16]) + "/"
 }
 
 // AppendTopic appends a core topic or filter with dots between its levels. Special characters within a level are

@@ -2,6 +2,7 @@ package destination
 
 import (
 	"cmp"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -62,6 +64,28 @@ func (c *Conn) target(n Name) (Target, error) {
 		err = fmt.Errorf("%w: %.300q contains wildcards, which are allowed only in subscriptions", ErrInvalid, n.Text)
 	}
 	return Target{Topic: topic}, err
+}
+
+// AuthorizeSend checks that the client may send to t. The core checks again when the message is published. Call
+// AuthorizeSend before buffering a message or doing costly work on it.
+func (c *Conn) AuthorizeSend(t Target) error {
+	switch {
+	case t.Temporary:
+		return nil
+	case t.Topic != "":
+		return c.client.AuthorizeTopic(access.Write, t.Topic)
+	}
+	return c.client.AuthorizeQueue(access.Write, t.Queue)
+}
+
+// DedupID returns the value for core.Message.DedupID, given the ID that the client chose. It scopes the ID to the user,
+// so that a FIFO queue never takes one user's message for a duplicate of another user's.
+func (c *Conn) DedupID(id string) string {
+	if id == "" || c.user == "" {
+		return id
+	}
+	key := dedup.MakeKey(c.user, id)
+	return hex.EncodeToString(key[:])
 }
 
 // DropReply reports whether to ignore the failure of a publish to a temporary queue. If the queue is deleted or full,

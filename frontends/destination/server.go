@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
@@ -41,11 +43,20 @@ type Options struct {
 
 // registry lists the node's running servers.
 type registry struct {
+	temporaries quota.Ledger // counts each user's temporary destinations as quota.Queues
+
 	mu      sync.Mutex
 	servers map[string]*Server
 }
 
-func newRegistry() *registry { return &registry{servers: map[string]*Server{}} }
+func newRegistry(memory *budget.Pool) *registry {
+	r, shares := &registry{servers: map[string]*Server{}}, new(quota.Policy)
+	if memory != nil {
+		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
+	}
+	r.temporaries.Source = func() *quota.Policy { return shares }
+	return r
+}
 
 // Server serves one frontend's clients until this node stops being the primary.
 type Server struct {
@@ -59,7 +70,8 @@ type Server struct {
 func NewServer(o Options) *Server {
 	return &Server{
 		Server: push.NewServer(o.Options), options: o,
-		client: o.Broker.Client(core.Principal{Broker: true}), shared: plugins.Share(o.Host, newRegistry),
+		client: o.Broker.Client(core.Principal{Broker: true}),
+		shared: plugins.Share(o.Host, func() *registry { return newRegistry(o.Host.Memory) }),
 	}
 }
 
@@ -164,8 +176,8 @@ func (f *Frontend) Sessions(ctx context.Context, after string, visit func(plugin
 				return err
 			}
 			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(subscribers) > 0}
-			if !strings.HasPrefix(name, sharedPrefix) {
-				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, DurablePrefix), "/")
+			if !strings.HasPrefix(name, globalPrefix(out.User)) {
+				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, DurablePrefix+userScope(out.User)), "/")
 				// The broker always escapes client IDs correctly. Unescaping can fail only if an operator created the
 				// queue by hand.
 				out.ClientID, _ = url.PathUnescape(escaped)

@@ -26,8 +26,8 @@ type SubscribeOptions struct {
 	Durable string
 	// Shared lets the durable subscription have several consumers.
 	Shared bool
-	// Global makes the durable subscription belong to its topic instead of a client ID, so that all connections share
-	// it, as in RabbitMQ. Global implies Shared.
+	// Global makes the durable subscription belong to its topic instead of a client ID, so that all connections of the
+	// user share it. Global implies Shared.
 	Global bool
 	// Queue names an ordinary queue to bind to the topic and to consume from, as in RabbitMQ. It overrides Durable.
 	Queue string
@@ -243,7 +243,7 @@ func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
 func (s *Subscription) chooseDurableQueue(from Source, o SubscribeOptions) (err error) {
 	s.Type = DurableSubscription
 	if o.Global {
-		s.Queue = globalQueue(cmp.Or(from.Pattern, s.Filter), o.Durable)
+		s.Queue = globalQueue(s.conn.user, cmp.Or(from.Pattern, s.Filter), o.Durable)
 	} else {
 		s.Queue, err = s.conn.ownDurable(o.Durable, o.Shared)
 	}
@@ -258,7 +258,7 @@ func (s *Subscription) openStored(t topicBinding, o SubscribeOptions) error {
 	}
 	if !ValidName(s.Queue) {
 		return fmt.Errorf("%w: the client ID and the subscription name must be text of at most %d bytes together",
-			ErrInvalid, settings.MaxQueueNameBytes-len(DurablePrefix+"/"))
+			ErrInvalid, settings.MaxQueueNameBytes-len(DurablePrefix+userScope(c.user)+"/"))
 	}
 	// The core already counts a durable subscription's queue toward the quota, so its first consumer on this connection
 	// is free.

@@ -21,7 +21,32 @@ const MaxTemporaries = 1000
 const namedPrefix = TemporaryPrefix + "jms/"
 
 // temporaryOverhead estimates the memory for one temporary destination, in bytes, not counting its name.
-const temporaryOverhead = 256
+const temporaryOverhead = 1024
+
+// budgetPerTemporary sets each user's share: one temporary destination per this many bytes of the node's client budget.
+// A connection costs more than this, so the share is enough for one destination on every connection.
+const budgetPerTemporary = 8 << 10
+
+// CountTemporary counts one temporary queue or topic toward the user's share and the user's quota of queues. A frontend
+// calls it for the temporary destinations that it creates without [Conn.CreateTemporary].
+func (c *Conn) CountTemporary() error {
+	shares := &c.server.shared.temporaries
+	if shares.Take(c.user, quota.Queues) != nil {
+		return fmt.Errorf("%w: user %.100q has %d temporary destinations, the most that node.memory_limit allows one user",
+			core.ErrQuota, c.user, shares.Policy().Limit(c.user, quota.Queues))
+	}
+	err := c.client.TakeQuota(quota.Queues)
+	if err != nil {
+		shares.Add(c.user, quota.Queues, -1)
+	}
+	return err
+}
+
+// UncountTemporaries undoes n calls to [Conn.CountTemporary]. The caller may hold the connection's lock.
+func (c *Conn) UncountTemporaries(n int) {
+	c.server.shared.temporaries.Add(c.user, quota.Queues, -int64(n))
+	c.client.Account().Add(quota.Queues, -int64(n))
+}
 
 // claimKey returns the key of a temporary destination's claim.
 func (n Name) claimKey() claim.Key {
@@ -54,7 +79,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 	if err := c.requireClientID(); err != nil {
 		return err
 	}
-	if err := c.claims.Reserve(c.conn.Context(), claim.Key{Space: connectionSpace, Name: c.options.ResumeID}); err != nil {
+	if err := c.reserveConnectionID(); err != nil {
 		return fmt.Errorf("reserve the connection ID: %w", err)
 	}
 	c.temporaryMu.Lock()
@@ -65,7 +90,13 @@ func (c *Conn) CreateTemporary(n Name) error {
 	if len(c.temporaries) >= MaxTemporaries {
 		return fmt.Errorf("%w: a connection can have at most %d temporary destinations", ErrLimit, MaxTemporaries)
 	}
+	if err := c.CountTemporary(); err != nil {
+		return err
+	}
 	target, err := c.declareTemporary(n)
+	if err != nil {
+		c.UncountTemporaries(1)
+	}
 	if errors.Is(err, claim.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
 		return fmt.Errorf("%w: another connection has the temporary destination %.300q", ErrInUse, n.Text)
 	} else if err != nil {
@@ -79,6 +110,17 @@ func (c *Conn) CreateTemporary(n Name) error {
 	return nil
 }
 
+// reserveConnectionID reserves the ResumeID for the connection's user. A user without permissions may store nothing,
+// and is treated like an anonymous client: the ID must be free, but it is not reserved.
+func (c *Conn) reserveConnectionID() error {
+	claims := c.claims
+	if c.client.CheckQueue(0, access.AnyResource) != nil {
+		claims = c.server.client.Claims().NewSession(claim.Holder{Lost: func(error) {}})
+		defer claims.Close()
+	}
+	return claims.Reserve(c.conn.Context(), claim.Key{Space: connectionSpace, Name: c.options.ResumeID})
+}
+
 // declareTemporary creates the queue or topic behind a temporary destination, and then announces the destination.
 func (c *Conn) declareTemporary(n Name) (Target, error) {
 	claim := claim.Claim{Key: n.claimKey(), Announced: true}
@@ -88,17 +130,11 @@ func (c *Conn) declareTemporary(n Name) (Target, error) {
 		return Target{Topic: claim.Value, Temporary: true}, c.claims.Acquire(c.conn.Context(), claim)
 	}
 	claim.Value = namedPrefix + n.Text
-	if err := c.client.TakeQuota(quota.Queues); err != nil {
-		return Target{}, err
-	}
 	err := c.DeclareMemory(claim.Value, n.Text, nil)
 	if err == nil {
 		if err = c.claims.Acquire(c.conn.Context(), claim); err != nil {
 			_ = c.client.Delete(context.Background(), claim.Value) // if this fails, the queue ends with the connection
 		}
-	}
-	if err != nil {
-		c.client.Account().Add(quota.Queues, -1)
 	}
 	return Target{Queue: claim.Value, Temporary: true}, err
 }
@@ -129,9 +165,7 @@ func (c *Conn) DeleteTemporary(n Name) error {
 func (c *Conn) forgetLocked(n Name) {
 	delete(c.temporaries, n)
 	c.conn.Account.Add(-temporaryOverhead - len(n.Text))
-	if n.Kind == TempQueue {
-		c.client.Account().Add(quota.Queues, -1)
-	}
+	c.UncountTemporaries(1)
 	c.claims.Release(n.claimKey())
 }
 
@@ -173,7 +207,7 @@ func (c *Conn) ownTemporaryLocked(n Name) (Target, error) {
 
 // temporaryTarget returns the queue or topic behind a temporary destination, if the client may send to it.
 //
-// Any client can learn the name from [Server.WatchTemporaries], so knowing the name is not enough. A user other than
+// A client can guess the name, so knowing the name is not enough. A user other than
 // the destination's creator needs the write permission on the queue name temp/jms/NAME.
 func (c *Conn) temporaryTarget(n Name) (Target, error) {
 	c.temporaryMu.Lock()
@@ -195,18 +229,24 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 	return Target{Queue: claim.Value, Temporary: true}, nil
 }
 
+// SeesTemporary reports whether the client should be told about a temporary destination that the named user created.
+// The caller may hold the connection's lock.
+func (c *Conn) SeesTemporary(n Name, creator string) bool {
+	return c.user == creator || c.client.CheckQueue(access.Write, namedPrefix+n.Text) == nil
+}
+
 // WatchTemporaries calls notify for each existing temporary destination that a client has named. It then calls notify
 // whenever such a destination is created or deleted, until stop is called.
 //
 // The calls are never concurrent, and a new destination is reported before CreateTemporary returns. The notify
-// function may take a connection's lock, but must not block or call this package. Call stop without that lock.
-func (s *Server) WatchTemporaries(notify func(n Name, exists bool)) (stop func()) {
+// function runs under a lock that all connections need. It must only record the change.
+func (s *Server) WatchTemporaries(notify func(n Name, creator string, exists bool)) (stop func()) {
 	return s.client.Claims().Watch(func(c claim.Claim, held bool) {
 		switch c.Space {
 		case tempQueueSpace:
-			notify(Name{TempQueue, c.Name}, held)
+			notify(Name{TempQueue, c.Name}, c.User, held)
 		case tempTopicSpace:
-			notify(Name{TempTopic, c.Name}, held)
+			notify(Name{TempTopic, c.Name}, c.User, held)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestEncoderSendsReasonStringOnlyIfAccepted(t *testing.T) {
 }
 
 func TestDecoderResolvesAliasesAndBoundsItsCache(t *testing.T) {
-	d := newPublishDecoder("a", wire.V5)
+	d := newPublishDecoder("", "a", wire.V5)
 	for _, alias := range []uint16{1, maxAliases + 1} {
 		if _, err := d.topic(&wire.Publish{Alias: alias}); err == nil {
 			t.Errorf("the decoder accepted topic alias %d, which the client never defined; want an error", alias)

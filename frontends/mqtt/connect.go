@@ -9,7 +9,8 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -56,9 +57,10 @@ func (c *conn) connect(pk *wire.Packet) error {
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
 	if c.version == wire.V5 {
-		c.inbound = receiveWindow{limit: config.ReceiveMaximum}
+		c.inbound.limit = config.ReceiveMaximum
 	}
-	c.replayer = replayer{session: c.session, subs: &c.subs, system: c.server.systemValues}
+	c.inbound.account = c.Account
+	c.replayer = replayer{session: c.session, subs: &c.subs, account: c.Account, system: c.server.systemValues}
 	c.reader.Connected(c.version, int(config.MaxPacket))
 	c.server.connects.Add(1)
 	c.Lock()
@@ -105,22 +107,18 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	id := cmp.Or(in.ClientID, ack.AssignedClientID)
 	principal.ClientID = id
 	client, store := c.server.broker.Client(principal), c.server.sessions
-	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
+	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(principal.Name, id, c.version)
+	dropUnauthorized(client, in, ack)
 	if !c.encoder.fits(ack.Append(nil, c.version)) {
 		return wire.Errorf(packets.ErrPacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
-	defer func() {
-		if errors.Is(err, errClientIDOwned) {
-			client.Audit(audit.Denied, "session.resume", id)
-		}
-	}()
-	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
+	if c.claim, err = store.registry.claim(c.session.key, c); err != nil {
 		return err
 	}
 	// BeginSession registers the connection and may refuse it. Call it before opening the stored session, so that a
 	// refused client leaves that session unchanged.
 	if err = c.BeginSession(client); err == nil {
-		ack.Present, err = c.session.open(principal.Name, in)
+		ack.Present, err = c.session.open(in)
 	}
 	if err != nil {
 		store.registry.release(c.claim)
@@ -131,6 +129,19 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		store.recheck(c.session.key, 0)
 	}
 	return err
+}
+
+// dropUnauthorized removes from a CONNECT what the client may not store: a will that it may not publish, and a
+// persistent session if it has no permissions at all.
+func dropUnauthorized(client *core.Client, in *wire.Connect, ack *wire.Connack) {
+	if w := in.Will; w != nil && client.AuthorizeTopic(access.Write, w.Topic) != nil {
+		client.CountDiscarded(discard.Refused, w.Topic, 1)
+		in.Will = nil
+	}
+	if client.CheckQueue(0, access.AnyResource) != nil {
+		ack.SessionExpiryInterval, ack.SessionExpiryIntervalFlag = 0, in.SessionExpiry > 0
+		in.SessionExpiry, in.Clean = 0, true
+	}
 }
 
 // superseded reports whether a login must be refused because a newer login already has the same client ID. The claimant

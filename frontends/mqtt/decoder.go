@@ -14,6 +14,7 @@ import (
 const (
 	maxCachedTopics     = 64
 	maxCachedTopicBytes = 256
+	cachedTopicOverhead = 64
 	maxIdleAttributes   = 16
 )
 
@@ -21,22 +22,24 @@ const (
 // connection's reader uses it.
 type publishDecoder struct {
 	clientID   string
+	idType     string // see clientIDType
 	from       string // the client's name as a publisher; see publisherName
 	version    wire.Version
 	attrs      []core.Attribute
 	msgs       *[1]core.Message  // nil until the client publishes
 	topics     map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
 	aliases    []string          // topic names, indexed by the aliases that the client has defined
-	aliasBytes int               // total length of those names
+	cacheBytes int               // estimated memory of topics
+	memory     int               // estimated memory of topics and aliases
 }
 
-func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
-	return publishDecoder{clientID: clientID, from: publisherName(clientID), version: v}
+func newPublishDecoder(user, clientID string, v wire.Version) publishDecoder {
+	return publishDecoder{clientID: clientID, idType: clientIDType(user), from: publisherName(state.SessionKey(user, clientID)), version: v}
 }
 
 // publisherName returns the name that identifies a client as a publisher. The core uses it for No Local subscriptions,
 // which must not receive the client's own messages.
-func publisherName(clientID string) string { return "mqtt:" + clientID }
+func publisherName(sessionKey string) string { return "mqtt:" + sessionKey }
 
 // topic returns the topic name of a PUBLISH.
 //   - If the packet has only a topic alias, the name is looked up.
@@ -60,13 +63,15 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 			d.topics = make(map[string]string)
 		} else if len(d.topics) >= maxCachedTopics {
 			clear(d.topics)
+			d.memory, d.cacheBytes = d.memory-d.cacheBytes, 0
 		}
 		if topic = string(p.Topic); len(topic) <= maxCachedTopicBytes {
-			d.topics[topic] = topic
+			size := cachedTopicOverhead + len(topic)
+			d.topics[topic], d.memory, d.cacheBytes = topic, d.memory+size, d.cacheBytes+size
 		}
 	}
 	if p.Alias > 0 {
-		d.aliasBytes += len(topic) - len(d.aliases[p.Alias])
+		d.memory += len(topic) - len(d.aliases[p.Alias])
 		d.aliases[p.Alias] = topic
 	}
 	return topic, nil
@@ -79,7 +84,7 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	if p.Retain {
 		a = append(a, property(propRetain, []byte("true")))
 	}
-	a = append(a, property(propClientID, []byte(d.clientID)))
+	a = append(a, core.Attribute{Kind: core.AttributeProperty, Name: propClientID, Type: d.idType, Value: []byte(d.clientID)})
 	if len(p.ResponseTopic) > 0 {
 		a = append(a, property(propResponseTopic, p.ResponseTopic))
 	}
@@ -93,7 +98,11 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 		a = append(a, property(propZeros, []byte{'0' + p.Zeros}))
 	}
 	if p.Users > 0 {
-		p.EachUser(func(name, value []byte) { a = append(a, userProperty(string(name), value)) })
+		p.EachUser(func(name, value []byte) {
+			if len(a) <= core.MaxAttributes { // one too many is enough for the core to refuse the message
+				a = append(a, userProperty(string(name), value))
+			}
+		})
 	}
 	d.attrs = a
 	if d.msgs == nil {
@@ -123,7 +132,7 @@ func (d *publishDecoder) release() {
 // willPublish converts a session's will to a core publish request, as if an MQTT 5 client had published it.
 func willPublish(rec *state.Session) core.TopicPublish {
 	w := rec.Will
-	d := newPublishDecoder(rec.ClientID, wire.V5)
+	d := newPublishDecoder(rec.Principal, rec.ClientID, wire.V5)
 	p := d.message(w.Topic, &wire.Publish{
 		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, Zeros: w.Zeros,
 		HasExpiry: w.Expiry > 0 || w.Zeros&wire.ZeroExpiry != 0, Expiry: w.Expiry,

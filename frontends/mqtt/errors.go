@@ -13,9 +13,8 @@ import (
 )
 
 var (
-	errClientIDOwned = wire.Errorf(packets.ErrNotAuthorized, "client identifier belongs to another user")
-	errSuperseded    = wire.Errorf(packets.ErrServerUnavailable, "a newer connection uses the client identifier")
-	errTakenOver     = wire.Errorf(packets.ErrSessionTakenOver, "another connection took over the client identifier")
+	errSuperseded = wire.Errorf(packets.ErrServerUnavailable, "a newer connection uses the client identifier")
+	errTakenOver  = wire.Errorf(packets.ErrSessionTakenOver, "another connection took over the client identifier")
 )
 
 // ignore returns nil if err matches one of the expected errors, and err otherwise.

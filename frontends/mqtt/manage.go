@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/url"
+	"path"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -32,7 +33,7 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 		if rec.Expiry == 0 && !rec.HasQueue {
 			return true // skip a non-persistent session, which has a record only to store its will
 		}
-		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.ClientID) != nil
+		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.Key()) != nil
 		if !out.Connected {
 			out.Expires = store.deadline(rec)
 		}
@@ -44,8 +45,7 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 }
 
 // DeleteSession implements [plugins.SessionManager]. It ends a persistent session. As whenever a session ends, a
-// pending will is published. While the session exists, only its user may connect with its client ID. After the
-// deletion, any user may.
+// pending will is published.
 func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	key, ok := strings.CutPrefix(id, state.Queue(""))
 	if !ok {
@@ -58,8 +58,11 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	store := server.sessions
 	load := func() (*state.Session, error) {
 		rec, err := store.load(ctx, key)
-		if clientID, _ := url.PathUnescape(key); errors.Is(err, state.ErrCorrupt) && state.Key(clientID) == key {
-			return &state.Session{ClientID: clientID}, nil
+		var named state.Session // a name that does not unescape stays empty, and the keys then differ
+		user, clientID := path.Split(key)
+		named.Principal, _ = url.PathUnescape(strings.TrimSuffix(user, "/"))
+		if named.ClientID, _ = url.PathUnescape(clientID); errors.Is(err, state.ErrCorrupt) && named.Key() == key {
+			return &named, nil
 		}
 		return rec, err
 	}
@@ -69,7 +72,7 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	} else if rec == nil {
 		return plugins.ErrNoSession
 	}
-	claim := store.registry.seize(rec.ClientID)
+	claim := store.registry.seize(key)
 	defer store.registry.release(claim)
 	// Locking the client ID disconnected the client, if it was online. A disconnect can change or delete the session's
 	// record, so load the record again.

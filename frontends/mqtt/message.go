@@ -1,6 +1,8 @@
 package mqtt
 
 import (
+	"crypto/sha256"
+	"encoding/base64"
 	"slices"
 
 	"github.com/leasemq/broker/core"
@@ -28,6 +30,16 @@ const (
 
 func property(name string, value []byte) core.Attribute {
 	return core.Attribute{Kind: core.AttributeProperty, Name: name, Value: value}
+}
+
+// clientIDType returns the type of the property propClientID for one user's messages. It tells the user's client IDs
+// apart from those of other users, without adding the user's name to every message.
+func clientIDType(user string) string {
+	if user == "" {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(user))
+	return "." + base64.RawURLEncoding.EncodeToString(sum[:6])
 }
 
 func userProperty(name string, value []byte) core.Attribute {

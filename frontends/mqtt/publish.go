@@ -32,9 +32,9 @@ func (c *conn) publish(pk *wire.Packet) error {
 	if err := wire.ParsePublish(pk, c.version, &p); err != nil {
 		return err
 	}
-	before := c.decoder.aliasBytes
+	before := c.decoder.memory
 	topic, err := c.decoder.topic(&p)
-	c.Account.Add(c.decoder.aliasBytes - before)
+	c.Account.Add(c.decoder.memory - before)
 	if err != nil {
 		return err
 	}

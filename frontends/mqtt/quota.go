@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"fmt"
 	"maps"
 	"sync"
 
@@ -13,10 +14,27 @@ import (
 //
 // Lock a session's client ID in the registry before calling reserve or set.
 type sessionUsage struct {
-	loaded chan struct{} // closed once the stored sessions have been counted
+	loaded      chan struct{} // closed once the stored sessions have been counted
+	maxSessions int           // each user's share of sessions that are persistent or have subscriptions; 0 means unlimited
 
-	mu      sync.Mutex
-	charges map[string]sessionCharge // by session key
+	mu       sync.Mutex
+	charges  map[string]sessionCharge // by session key
+	sessions map[quota.Account]int    // number of charges with a count above zero
+}
+
+// budgetPerSession sets each user's share: one session per this many bytes of the node's client budget. An offline
+// session belongs to no connection, but its timer and its charge stay in memory.
+const budgetPerSession = 1 << 10
+
+func (u *sessionUsage) putLocked(key string, next sessionCharge) {
+	if old := u.charges[key]; old.count > 0 {
+		if u.sessions[old.account]--; u.sessions[old.account] == 0 {
+			delete(u.sessions, old.account)
+		}
+	}
+	if u.charges[key] = next; next.count > 0 {
+		u.sessions[next.account]++
+	}
 }
 
 type sessionCharge struct {
@@ -32,16 +50,20 @@ func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 		<-u.loaded
 	}
 	u.mu.Lock()
-	held := u.charges[key].count
+	held, sessions := u.charges[key].count, u.sessions[account]
 	u.mu.Unlock()
 	if n <= held {
 		return nil
+	}
+	if held == 0 && u.maxSessions > 0 && sessions >= u.maxSessions {
+		return fmt.Errorf("%w: user %.100q has %d MQTT sessions, the most that node.memory_limit allows one user",
+			core.ErrQuota, client.Principal().Name, u.maxSessions)
 	}
 	err := client.TakeQuota(quota.Subscriptions)
 	if err == nil {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		u.charges[key] = sessionCharge{account, u.charges[key].count + 1}
+		u.putLocked(key, sessionCharge{account, u.charges[key].count + 1})
 	}
 	return err
 }
@@ -57,7 +79,7 @@ func (u *sessionUsage) set(key string, next sessionCharge) {
 		old.count = 0
 	}
 	next.account.Add(quota.Subscriptions, int64(next.count-old.count))
-	u.charges[key] = next
+	u.putLocked(key, next)
 	select {
 	case <-u.loaded:
 		if next.count == 0 {
@@ -76,7 +98,7 @@ func (u *sessionUsage) restore(key string, stored sessionCharge) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if _, known := u.charges[key]; !known {
-		u.charges[key] = stored
+		u.putLocked(key, stored)
 		stored.account.Add(quota.Subscriptions, int64(stored.count))
 	}
 }

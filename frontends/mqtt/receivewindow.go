@@ -3,6 +3,7 @@ package mqtt
 import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 )
@@ -28,7 +29,13 @@ type receiveWindow struct {
 	// count.
 	held    map[uint16]bool
 	replies push.Replies[reply]
+
+	account  *budget.Account
+	mostHeld int // the largest size of held; a map never shrinks, so the account pays for this size
 }
+
+// heldBytes estimates the memory of an entry in receiveWindow.held.
+const heldBytes = 16
 
 func (w *receiveWindow) pending() int { return w.replies.Len() }
 
@@ -68,7 +75,10 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
 	}
-	w.held[id] = counted
+	if w.held[id] = counted; len(w.held) > w.mostHeld {
+		w.mostHeld++
+		w.account.Add(heldBytes)
+	}
 }
 
 // release handles a PUBREL. It frees the packet ID and reserves a position in the reply queue for the PUBCOMP. It

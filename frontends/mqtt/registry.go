@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// registry locks client IDs, so that only one connection or background task at a time works on a session. The zero
-// value is ready to use.
+// registry locks client IDs, so that only one connection or background task at a time works on a session. Each user
+// has separate client IDs, so an ID here is a state.SessionKey. The zero value is ready to use.
 type registry struct {
 	mu     sync.Mutex
 	claims map[string]*claim
@@ -29,21 +29,16 @@ type claim struct {
 	// waiting for the lock, only the one with the highest number succeeds.
 	tickets uint64
 	holder  evictable // nil unless a connection holds the ID
-	user    string    // user name of the connection that holds the ID
 }
 
 // claim locks a client ID for conn. If another connection holds the ID, claim closes that connection and waits for it
 // to unlock the ID.
 //
-// It fails in two cases:
-//   - The other connection belongs to a different user.
-//   - A newer login asks for the same ID during the wait.
-func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
+// It fails if a newer login has the ID, or asks for it during the wait.
+func (r *registry) claim(id string, conn evictable) (*claim, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if c := r.claims[id]; c != nil && c.holder != nil && c.user != user {
-		return nil, errClientIDOwned
-	} else if c != nil && superseded(conn, c.holder) {
+	if c := r.claims[id]; c != nil && superseded(conn, c.holder) {
 		return nil, errSuperseded
 	}
 	c := r.refLocked(id)
@@ -59,7 +54,7 @@ func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 		r.releaseLocked(c)
 		return nil, errTakenOver
 	}
-	c.holder, c.user = conn, user
+	c.holder = conn
 	r.online.Add(1)
 	return c, nil
 }
@@ -76,8 +71,7 @@ func (r *registry) tryClaim(id string) *claim {
 	return c
 }
 
-// seize locks a client ID on behalf of an operator. It disconnects any client that is using the ID, regardless of the
-// client's user.
+// seize locks a client ID on behalf of an operator. It disconnects any client that is using the ID.
 func (r *registry) seize(id string) *claim {
 	r.mu.Lock()
 	c := r.refLocked(id)

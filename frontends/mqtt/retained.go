@@ -11,15 +11,17 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 // Limits on how fast retained messages are copied into a new subscriber's queues.
 const (
 	replayBatchMessages = 256       // maximum number of messages copied in one commit
-	replayBatchBytes    = 256 << 10 // limit on the body bytes copied in one commit
+	replayBatchBytes    = 256 << 10 // limit on the bytes copied in one commit
 	replayBacklogBytes  = 4 << 20   // copying pauses while a queue holds this many bytes; see waitForCapacity
 	replayPollInterval  = 5 * time.Millisecond
 )
@@ -41,6 +43,7 @@ type pendingRetained struct {
 type replayer struct {
 	session *session
 	subs    *subscriptions
+	account *budget.Account
 	system  func() map[string]string // returns the current $SYS values
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
 	worker  sync.WaitGroup
@@ -64,7 +67,7 @@ type replay struct {
 	sub            state.Sub
 	after          string // last topic whose retained message was read; the replay continues after it
 	reliable, qos0 replayBatch
-	bytes          int64            // body bytes in both batches
+	bytes          int64            // memory of both batches, charged to the account
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
 }
@@ -238,6 +241,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 			}
 		}
 	}
+	defer p.release(r)
 	batchSize, _, maxBytes := p.limits()
 	readErr := p.session.client.RetainedAfter(ctx, r.sub.Filter, r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
@@ -251,8 +255,9 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
 			batch = &r.qos0
 		}
-		batch.messages = append(batch.messages, copyMessage(m, topic, marker))
-		r.bytes += int64(len(m.Body))
+		size := push.CopyBytes(m)
+		p.account.Add(size)
+		batch.messages, r.bytes = append(batch.messages, copyMessage(m, topic, marker)), r.bytes+int64(size)
 		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= batchSize || r.bytes >= min(replayBatchBytes, maxBytes/4) {
 			err = p.flush(ctx, r)
 		}
@@ -273,7 +278,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 
 // flush publishes the retained messages collected so far to the session's queues. It waits for space in each queue.
 func (p *replayer) flush(ctx context.Context, r *replay) error {
-	r.bytes = 0
+	defer p.release(r)
 	p.copied.Store(true)
 	for _, batch := range []*replayBatch{&r.reliable, &r.qos0} {
 		if len(batch.messages) == 0 {
@@ -293,9 +298,14 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		if err != nil {
 			return err
 		}
-		batch.messages = batch.messages[:0]
+		batch.messages = nil
 	}
 	return nil
+}
+
+func (p *replayer) release(r *replay) {
+	p.account.Add(-int(r.bytes))
+	r.bytes = 0
 }
 
 // commitReliable uses one transaction to publish the batch of QoS 1 and 2 messages and store the replay's progress.

@@ -42,6 +42,9 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
+	if host.Memory != nil {
+		s.sessions.usage.maxSessions = int(host.Memory.Stats().Capacity / budgetPerSession)
+	}
 	s.push = push.NewServer(push.Options{
 		Name: "mqtt", Host: host, Config: config.Config, Broker: b, NewHandler: s.newConn,
 		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,

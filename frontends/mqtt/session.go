@@ -30,21 +30,21 @@ type session struct {
 	store      *sessionStore
 	client     *core.Client // acts as the logged-in user
 	id         string       // client ID
-	key        string       // client ID, escaped for use in queue and record names
+	key        string       // user and client ID; see state.SessionKey
 	openedAt   int64        // Unix milliseconds
 	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
 	record     state.Session
 }
 
 func (s *sessionStore) newSession(client *core.Client, id string) *session {
-	return &session{store: s, client: client, id: id, key: state.Key(id)}
+	return &session{store: s, client: client, id: id, key: state.SessionKey(client.Principal().Name, id)}
 }
 
 // open resumes or replaces the client's previous session. The caller must have locked the client ID.
 //
 // open cannot be canceled, even if a newer connection takes over. Stopping halfway would leave the stored session
 // looking as if the broker had crashed.
-func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) {
+func (s *session) open(in *wire.Connect) (resumed bool, err error) {
 	ctx := context.Background()
 	s.openedAt = s.store.now()
 	old, err := s.store.load(ctx, s.key)
@@ -52,14 +52,11 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 		return false, err
 	}
 	if old != nil {
-		if old.ClientID != s.id || old.Principal != user && !s.store.expired(old) {
-			return false, errClientIDOwned
-		}
 		if resumed, err = s.store.resumeOrErase(ctx, old, in.Clean); err != nil {
 			return false, err
 		}
 	}
-	s.record = state.Session{ClientID: s.id, Principal: user, Connected: true, Will: (*state.Will)(in.Will)}
+	s.record = state.Session{ClientID: s.id, Principal: s.client.Principal().Name, Connected: true, Will: (*state.Will)(in.Will)}
 	if in.Will != nil {
 		s.record.Groups = s.client.Principal().Groups
 	}
@@ -98,8 +95,14 @@ func (s *session) setExpiry(seconds uint32) {
 func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil }
 
 // skipsOwn reports whether the subscription has the No Local option and this client published the message.
-func (s *session) skipsOwn(sub *state.Sub, m *core.Stored) bool {
-	return sub.NoLocal && string(findProperty(m, propClientID)) == s.id
+func (s *session) skipsOwn(sub *state.Sub, m *core.Stored) (own bool) {
+	if sub.NoLocal {
+		m.Attributes(func(a core.Attribute) bool {
+			own = a.Kind == core.AttributeProperty && a.Name == propClientID && string(a.Value) == s.id && a.Type == clientIDType(s.client.Principal().Name)
+			return !own
+		})
+	}
+	return own
 }
 
 // save writes the session record, or deletes it if there is nothing to store.

@@ -1,12 +1,17 @@
 package mqtt
 
 import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -20,26 +25,82 @@ func newTestStore(t *testing.T) *sessionStore {
 
 func openSession(t *testing.T, store *sessionStore, user string) (s *session, resumed bool) {
 	t.Helper()
-	s = store.newSession(store.client, "a")
-	resumed, err := s.open(user, &wire.Connect{Version: wire.V5, SessionExpiry: 60})
+	s = store.newSession(store.broker.Client(core.Principal{Name: user}), "a")
+	resumed, err := s.open(&wire.Connect{Version: wire.V5, SessionExpiry: 60})
 	must(t, err)
 	return s, resumed
 }
 
-func TestSessionBelongsToItsUserUntilExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := newTestStore(t)
-		for _, want := range []bool{false, true} {
-			s, resumed := openSession(t, store, "ann")
-			equal(t, "resumed", resumed, want)
+// The records of one session must never lie under the prefix of another, or erasing a session would erase both.
+func TestSessionNamesAreUnambiguous(t *testing.T) {
+	long := strings.Repeat("é", 300)
+	names := []string{"", "a", "b", "a/b", "a:b", "a%2Fb", "~qos0", "1", long, long + "x", state.Key(long)}
+	var prefixes []string
+	for _, user := range names {
+		for _, id := range names[1:] {
+			key := state.SessionKey(user, id)
+			if queue := state.Queue(key); !settings.ValidQueueName(queue) || strings.HasPrefix(queue, "mqtt/~") {
+				t.Errorf("user %q with client ID %q has the queue %q", user, id, queue)
+			}
+			prefixes = append(prefixes, state.In(key))
+		}
+	}
+	slices.Sort(prefixes)
+	for i := range prefixes[1:] {
+		if strings.HasPrefix(prefixes[i+1], prefixes[i]) {
+			t.Errorf("the record prefix %q includes %q", prefixes[i], prefixes[i+1])
+		}
+	}
+}
+
+func TestEachUserHasAShareOfSessions(t *testing.T) {
+	store := newTestStore(t)
+	store.usage.maxSessions = 2
+	open := func(user, id string, in wire.Connect) error {
+		s := store.newSession(store.broker.Client(core.Principal{Name: user}), id)
+		_, err := s.open(&in)
+		if err == nil {
 			must(t, s.close(nil, false, nil))
 		}
-		_, err := store.newSession(store.client, "a").open("bob", &wire.Connect{Clean: true})
-		equal[error](t, "error for another user", err, errClientIDOwned)
-		time.Sleep(time.Minute)
-		_, resumed := openSession(t, store, "bob")
-		equal(t, "resumed after expiry", resumed, false)
+		return err
+	}
+	persistent, clean := wire.Connect{Version: wire.V5, SessionExpiry: 60}, wire.Connect{Version: wire.V5, Clean: true}
+	for _, id := range []string{"a", "b", "a"} {
+		must(t, open("ann", id, persistent))
+	}
+	if err := open("ann", "c", persistent); !errors.Is(err, core.ErrQuota) {
+		t.Errorf("a third session: %v", err)
+	}
+	must(t, open("bob", "c", persistent))
+	must(t, open("ann", "a", clean))
+	equal(t, "timers after a session was erased", store.timers.heap.Len(), 2)
+	must(t, open("ann", "c", persistent))
+}
+
+func TestTimersOfOneUserDoNotDelayOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := newTimers()
+		for i, name := range []string{"ann/1", "ann/2", "bob/1"} {
+			q.add(timer{at: int64(i), name: name})
+		}
+		fired := make(chan string, 3)
+		go q.run(t.Context(), func() int64 { return 10 }, func(due timer) {
+			fired <- due.name
+			<-t.Context().Done()
+		})
+		synctest.Wait()
+		equal(t, "timers that fired", len(fired), 2)
+		equal(t, "names", slices.Sorted(slices.Values([]string{<-fired, <-fired})), []string{"ann/1", "bob/1"})
 	})
+}
+
+func TestExcessUserPropertiesAreNotDecoded(t *testing.T) {
+	const n = 100_000
+	body := append(binary.AppendUvarint([]byte("\x00\x01t"), 5*n), strings.Repeat("\x26\x00\x00\x00\x00", n)...)
+	var p wire.Publish
+	must(t, wire.ParsePublish(&wire.Packet{Body: body}, wire.V5, &p))
+	d := newPublishDecoder("a", "a", wire.V5)
+	equal(t, "attributes", len(d.message("t", &p).Messages[0].Attributes), core.MaxAttributes+1)
 }
 
 func TestRegisteredReplayIsResumedExactlyOnce(t *testing.T) {
@@ -69,18 +130,18 @@ func TestRegistryGrantsClientIDToNewestConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r registry
 		var holder evictionCounter
-		held, err := r.claim("a", "ann", &holder)
+		held, err := r.claim("a", &holder)
 		must(t, err)
 		equal(t, "tryClaim of a held ID", r.tryClaim("a"), nil)
-		errs := make([]error, 3)
-		for i, user := range []string{"bob", "ann", "ann"} {
-			go func() { _, errs[i] = r.claim("a", user, &evictionCounter{}) }()
+		errs := make([]error, 2)
+		for i := range errs {
+			go func() { _, errs[i] = r.claim("a", &evictionCounter{}) }()
 			synctest.Wait()
-			equal(t, "evictions", holder.Load(), int32(i))
+			equal(t, "evictions", holder.Load(), int32(i+1))
 		}
 		r.release(held)
 		synctest.Wait()
-		equal(t, "results", errs, []error{errClientIDOwned, errTakenOver, nil})
+		equal(t, "results", errs, []error{errTakenOver, nil})
 		equal(t, "online", r.online.Load(), 1)
 	})
 }
@@ -95,5 +156,5 @@ func TestOnlyEarliestTimerOfANameFires(t *testing.T) {
 	first, _ := q.pop(100)
 	equal(t, "first timer", first.at, 10)
 	_, sleep = q.pop(100)
-	equal(t, "sleep with only stale timers", sleep, maxTimerSleep)
+	equal(t, "sleep without timers", sleep, maxTimerSleep)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
@@ -44,7 +45,7 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 	return &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
-		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge)},
+		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge), sessions: make(map[quota.Account]int)},
 	}
 }
 
@@ -102,7 +103,7 @@ func (s *sessionStore) dueAt(rec *state.Session) int64 {
 }
 
 func (s *sessionStore) schedule(rec *state.Session) {
-	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
+	s.timers.add(timer{at: s.dueAt(rec), name: rec.Key()})
 }
 
 // recheck sets a timer for the session. After the delay, the broker checks whether it is time to publish the session's
@@ -118,7 +119,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	if resume && rec.HasQueue {
 		// Check that the session's queue still exists. If the queue was deleted, the subscriptions bound to it are gone
 		// too. The session must then end, so that CONNACK tells the client to subscribe again.
-		_, err := s.client.Touch(ctx, state.Queue(state.Key(rec.ClientID)))
+		_, err := s.client.Touch(ctx, state.Queue(rec.Key()))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err
 		}
@@ -143,7 +144,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 // saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If the client's will is
 // due, the same transaction publishes it.
 func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
-	next, name := *rec, state.Name(state.Key(rec.ClientID))
+	next, name := *rec, state.Name(rec.Key())
 	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
 		if rec.Will != nil && rec.WillAt <= s.now() {
 			next.Will, err = nil, s.addWill(tx, rec)
@@ -186,7 +187,7 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 	next := *rec
 	next.Will, next.WillAt = nil, 0
 	err := transact(ctx, s.client, func(tx *core.Tx) error {
-		return cmp.Or(s.addWill(tx, rec), tx.PutRecord(state.Name(state.Key(rec.ClientID)), next.Append(nil)))
+		return cmp.Or(s.addWill(tx, rec), tx.PutRecord(state.Name(rec.Key()), next.Append(nil)))
 	})
 	if err == nil {
 		*rec = next
@@ -199,7 +200,7 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 // The main session record is deleted last, so that the broker can still find a partly erased session after a crash and
 // finish the job.
 func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
-	key := state.Key(rec.ClientID)
+	key := rec.Key()
 	if err := s.publishWill(ctx, rec); err != nil {
 		return err
 	}
@@ -225,6 +226,7 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 		return err
 	}
 	s.usage.set(key, sessionCharge{})
+	s.timers.cancel(key)
 	return nil
 }
 
@@ -249,11 +251,7 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
 	s.usage.finishLoading()
-	for {
-		t, ok := s.timers.wait(ctx, s.now)
-		if !ok {
-			return
-		}
+	s.timers.run(ctx, s.now, func(t timer) {
 		check := s.check
 		if t.group {
 			check = s.groups.sweep
@@ -263,7 +261,7 @@ func (s *sessionStore) run(ctx context.Context) {
 			t.at = s.now() + retryInterval.Milliseconds()
 			s.timers.add(t)
 		}
-	}
+	})
 }
 
 // scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
@@ -283,10 +281,10 @@ func (s *sessionStore) scan(ctx context.Context) error {
 		}
 		for _, sub := range rec.Subs {
 			if q, _ := parseShared(sub.Filter); q.isGroup() {
-				s.groups.addMember(q.name, state.Key(rec.ClientID))
+				s.groups.addMember(q.name, rec.Key())
 			}
 		}
-		if key := state.Key(rec.ClientID); rec.Expiry > 0 {
+		if key := rec.Key(); rec.Expiry > 0 {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
@@ -305,7 +303,7 @@ func (s *sessionStore) check(ctx context.Context, key string) error {
 	if rec == nil {
 		return err
 	}
-	claim := s.registry.tryClaim(rec.ClientID)
+	claim := s.registry.tryClaim(key)
 	if claim == nil {
 		return nil // the client is back online; its will and expiry are scheduled again when it disconnects
 	}

@@ -55,13 +55,13 @@ func (r *subscribeRequest) check(err error) bool {
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
-	// Reserve much more memory than the packet's size. A packet can hold many short filters, and processing a filter
-	// takes far more memory than its encoded form.
-	const expansion = 32
-	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
+	// Processing a short filter takes far more memory than its encoded form, which has at least three bytes.
+	const filterBytes = 512
+	memory := 2*pk.Size + filterBytes*min(pk.Size/3, wire.MaxFilters)
+	if err := c.Account.Reserve(c.Context(), memory); err != nil {
 		return err
 	}
-	defer c.Account.Add(-expansion * pk.Size)
+	defer c.Account.Add(-memory)
 	in, err := wire.ParseSubscribe(pk, c.version)
 	if err != nil {
 		return err
@@ -251,7 +251,7 @@ func (c *conn) bindQoS0(sub *state.Sub) error {
 func (c *conn) bind(sub *state.Sub, queue string, accept core.Accept) error {
 	b := core.Binding{Filter: sub.Filter, Queue: queue, Origin: core.OriginMQTT, Options: core.BindingOptions{Accept: accept}}
 	if sub.NoLocal {
-		b.Options.NoLocal = publisherName(c.session.id)
+		b.Options.NoLocal = publisherName(c.session.key)
 	}
 	switch accept {
 	case core.AcceptAll:

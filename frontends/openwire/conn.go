@@ -44,16 +44,18 @@ type conn struct {
 	reader     *wire.Reader
 	loggedIn   bool
 	producers  map[localID]struct{} // only those that expect a ProducerAck
-	advisories map[localID]func()   // stops each consumer of temporary destination advisories
 	txs        map[int64]*transaction
 	lastTarget cachedTarget
+	reserve    func(int) error // the method value c.reserveMemory, created once
+	reserved   int             // bytes that reserveMemory has charged for the current message
 
-	// Guarded by the connection's lock. Only the reader modifies the consumers map, so it may read the map without the
-	// lock.
-	consumers map[localID]*consumer
-	keptBytes int64 // size of the messages in all consumers' keptLists; guarded by the lock
-	backlog   push.Backlog
-	keepAlive keepAlive
+	// Guarded by the connection's lock. Only the reader modifies the two maps, so it may read them without the lock.
+	consumers     map[localID]*consumer
+	advisories    map[localID]*advisoryConsumer
+	advisoryBytes int   // size of the advisories written since the last flush
+	keptBytes     int64 // size of the messages in all consumers' keptLists; guarded by the lock
+	backlog       push.Backlog
+	keepAlive     keepAlive
 	// clean is true if the connection was ended on purpose. Its unacknowledged messages then do not count as failed
 	// deliveries.
 	clean bool
@@ -61,7 +63,7 @@ type conn struct {
 
 func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{Conn: base, server: s, consumers: make(map[localID]*consumer)}
-	c.OnFlush = c.flushed
+	c.OnFlush, c.reserve = c.flushed, c.reserveMemory
 	c.reader = wire.NewReader(c, wire.Limits{FrameBytes: maxLoginFrame, BeforeLogin: true})
 	c.reader.OnResize(c.ResizeReadBuffer)
 	c.reader.SetPool(&s.readBuffers)
@@ -204,9 +206,6 @@ func (c *conn) Finish(err error) {
 	c.Unlock()
 	c.reader.Close()
 	c.WaitConsumers()
-	for id := range c.advisories {
-		c.removeAdvisoryConsumer(id)
-	}
 	if c.Owner != nil {
 		c.rollbackAll()
 		for _, k := range c.consumers {

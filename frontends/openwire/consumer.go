@@ -131,7 +131,7 @@ func (k *consumer) nonDurable() bool {
 	return k.subscription.Type == destination.NonDurableSubscription
 }
 
-func (k *consumer) memoryBytes() int { return 512 + len(k.destination.Name) + len(k.id.ConnectionID) }
+func (k *consumer) memoryBytes() int { return 1024 + len(k.destination.Name) + len(k.id.ConnectionID) }
 
 func clampPrefetch(n int32) int { return min(max(int(n), 0), core.MaxInFlight) }
 

@@ -57,6 +57,9 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		sequence++
 		k.fill(&m, d)
 		m.MessageID.BrokerSequenceID, dispatch.RedeliveryCounter = sequence, m.RedeliveryCounter
+		if m.ReplyTo.IsTemporary() {
+			b = c.appendAdvisoryForLocked(b, m.ReplyTo)
+		}
 		var err error
 		start := len(b)
 		if b, err = wire.Append(b, &dispatch, c.version); err != nil {

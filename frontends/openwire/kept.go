@@ -132,8 +132,8 @@ func (k *consumer) ackKeptInTxLocked(t *transaction, ack *wire.MessageAck) {
 	for i := from; i < to; i++ {
 		k.kept.all[i].tx = t
 	}
-	if from < to && !slices.Contains(t.consumers, k) {
-		t.consumers = append(t.consumers, k)
+	if from < to {
+		t.addConsumer(k)
 	}
 }
 

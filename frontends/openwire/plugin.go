@@ -3,6 +3,7 @@ package openwire
 import (
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -52,5 +53,11 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	s := newServer(p, b)
 	p.server.Store(s)
 	defer p.server.Store(nil)
+	defer s.WatchTemporaries(s.temporaries.record)()
+	var announcer sync.WaitGroup
+	defer announcer.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	announcer.Go(func() { s.announce(ctx) })
 	return s.Serve(ctx, listeners)
 }

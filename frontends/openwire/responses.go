@@ -12,6 +12,10 @@ func (c *conn) flushed() {
 	c.Lock()
 	defer c.Unlock()
 	c.backlog.Flushed(c.BufferedLocked())
+	if c.advisoryBytes > 0 {
+		c.advisoryBytes = 0
+		c.writeAdvisoriesLocked()
+	}
 }
 
 // beginCommit counts a command of the given size as pending. Call endCommitLocked when its result is known.

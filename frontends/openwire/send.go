@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -18,13 +17,21 @@ const (
 	producerBytes = 64     // estimated memory for such a producer
 	// windowOverhead is the number of bytes that Java clients add to a message's size when they charge it to the window.
 	windowOverhead = 1024
+	// smallFrameBytes is the size up to which a message is cheap to convert and its destination is worth caching.
+	smallFrameBytes = 2 << 10
 )
 
 // addProducer handles ProducerInfo. It checks the producer's destination so that mistakes surface early. Each message
 // names its destination again and is authorized separately.
 func (c *conn) addProducer(info *wire.ProducerInfo) error {
-	// Skip a temporary destination, because after a failover its owner may not have restored it yet.
-	if d := info.Destination; !d.IsZero() && !d.IsTemporary() {
+	// Do not check a temporary destination, because after a failover its owner may not have restored it yet.
+	if d := info.Destination; d.IsTemporary() {
+		c.Lock()
+		before := c.BufferedLocked()
+		c.WriteLocked(c.appendAdvisoryForLocked(c.BufferLocked(), d))
+		c.backlog.Responded(c.BufferedLocked() - before)
+		c.Unlock()
+	} else if !d.IsZero() {
 		targets, err := c.targets(d)
 		if err != nil {
 			return err
@@ -58,13 +65,7 @@ func (c *conn) removeProducer(id localID) {
 
 // prepareTarget checks that the client may send to t, and creates a missing queue.
 func (c *conn) prepareTarget(t destination.Target) error {
-	switch {
-	case t.Temporary:
-		return nil
-	case t.Topic != "":
-		return c.Client.AuthorizeTopic(access.Write, t.Topic)
-	}
-	if err := c.Client.AuthorizeQueue(access.Write, t.Queue); err != nil {
+	if err := c.destinations.AuthorizeSend(t); err != nil || t.Temporary || t.Topic != "" {
 		return err
 	}
 	return c.destinations.EnsureQueue(t.Queue)
@@ -86,7 +87,7 @@ func (c *conn) targets(d wire.Destination) ([]destination.Target, error) {
 		return nil, err
 	}
 	targets, err := c.destinations.Targets(name)
-	if err == nil && len(targets) == 1 && !targets[0].Temporary {
+	if err == nil && len(targets) == 1 && !targets[0].Temporary && len(d.Name) <= smallFrameBytes {
 		c.lastTarget = cachedTarget{d, targets}
 	}
 	return targets, err
@@ -100,7 +101,8 @@ type outgoing struct {
 	retain     bool // store as the topic's retained message
 }
 
-// convert returns the message to publish for m. The result points into m's byte slices.
+// convert returns the message to publish for m. The result points into m's byte slices. The caller must release
+// c.reserved when it no longer needs the result.
 func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 	switch {
 	case m.TransactionID.XA:
@@ -111,7 +113,19 @@ func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 	if o.targets, err = c.targets(m.Destination); err != nil {
 		return o, err
 	}
-	options := jms.Options{MaxBodyBytes: int(c.server.config.MaxBody), Now: c.server.broker.Now()}
+	// The core authorizes every publish. Authorize now as well if the message is costly to convert or will be buffered.
+	inTx := !m.TransactionID.IsZero()
+	if inTx || m.Compressed || c.reader.FrameBytes() > smallFrameBytes {
+		for _, t := range o.targets {
+			if err := c.destinations.AuthorizeSend(t); err != nil {
+				return o, err
+			}
+		}
+	}
+	if inTx { // the transaction outlives the read buffer
+		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
+	}
+	options := jms.Options{MaxBodyBytes: int(c.server.config.MaxBody), Now: c.server.broker.Now(), Reserve: c.reserve}
 	if c.server.config.PopulateUserID {
 		options.UserID = c.Client.Principal().Name
 	}
@@ -119,8 +133,18 @@ func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 	if o.msg, err = jms.ToCore(m, options); err != nil {
 		return o, err
 	}
+	o.msg.DedupID = c.destinations.DedupID(o.msg.DedupID)
 	err = o.takeRetain()
 	return o, err
+}
+
+// reserveMemory charges the connection for memory that the current message needs; see [jms.Options].
+func (c *conn) reserveMemory(bytes int) error {
+	err := c.Account.Reserve(c.Context(), bytes)
+	if err == nil {
+		c.reserved += bytes
+	}
+	return err
 }
 
 // takeRetain applies the property ActiveMQ.Retain. It removes the property, so that a consumer that forwards the message
@@ -149,10 +173,11 @@ func (c *conn) send(m *wire.Message) {
 		windowAck = &wire.ProducerAck{ProducerID: m.ProducerID, Size: int32(windowOverhead + len(m.Content) + len(m.Properties))}
 	}
 	inTx := !m.TransactionID.IsZero()
-	if inTx { // the transaction outlives the read buffer
-		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
-	}
 	o, err := c.convert(m)
+	defer func() {
+		c.Account.Add(-c.reserved)
+		c.reserved = 0
+	}()
 	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.msg.Body))*max(len(o.targets), 1)
 	c.beginCommit(size)
 	targets := o.targets

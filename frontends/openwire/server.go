@@ -24,6 +24,7 @@ type server struct {
 	txMemory    *budget.Limit // shared by all open transactions
 	readBuffers bufpool.Pool
 	counters    counters
+	temporaries temporaryLog
 
 	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from
 	// before a failover is lower than those of its new deliveries.
@@ -37,6 +38,7 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
 		config: c, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
 		seed: maphash.MakeSeed(), txMemory: budget.NewLimit(maxTxMemory),
+		temporaries: temporaryLog{changed: make(chan struct{}, 1), live: map[destination.Name]*temporaryChange{}},
 	}
 	s.sequence.Store(b.Now() << 20)
 	s.Server = destination.NewServer(destination.Options{

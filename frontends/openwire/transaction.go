@@ -30,7 +30,7 @@ type transaction struct {
 	consumers []*consumer
 	ops       int
 	bytes     int          // size of the sends
-	memory    int          // memory of the sends
+	memory    int          // memory of the sends and consumers
 	share     budget.Share // reserves that memory in server.txMemory
 	// failure is the first error of an operation whose result the client did not wait for. It makes the commit fail.
 	failure error
@@ -44,6 +44,14 @@ func (t *transaction) grow(ops, bytes int) error {
 	t.ops += ops
 	t.bytes += bytes
 	return nil
+}
+
+// addConsumer adds k to t.consumers. The transaction pays for k, because it keeps k in memory even if k is closed.
+func (t *transaction) addConsumer(k *consumer) {
+	if !slices.Contains(t.consumers, k) {
+		t.consumers, t.memory = append(t.consumers, k), t.memory+k.memoryBytes()
+		k.conn.Account.Add(k.memoryBytes())
+	}
 }
 
 // transact handles TransactionInfo.
@@ -253,8 +261,6 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 	for d := range k.unacked.covered(cover) {
 		d.tx = t
 	}
-	if !slices.Contains(t.consumers, k) {
-		t.consumers = append(t.consumers, k)
-	}
+	t.addConsumer(k)
 	return nil
 }

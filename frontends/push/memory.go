@@ -2,7 +2,9 @@ package push
 
 import (
 	"net"
+	"unsafe"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 )
@@ -92,3 +94,13 @@ func (k *Consumer) awaitMemory() error {
 }
 
 func (k *Consumer) memoryBytes() int { return consumerBytes + k.options.Selector.MemoryBytes() }
+
+// CopyBytes estimates the memory for a copy of a stored message.
+func CopyBytes(m *core.Stored) int {
+	n := len(m.Body)
+	m.Attributes(func(a core.Attribute) bool {
+		n += int(unsafe.Sizeof(a)) + len(a.Name) + len(a.Value)
+		return true
+	})
+	return n
+}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
-	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
@@ -54,7 +53,7 @@ type conn struct {
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
 	temps        map[string]string      // maps temporary destination names to random IDs; see conn.token
-	tempQueues   int                    // temporary queues counted toward the user's quota
+	cacheBytes   int                    // memory of the destinations cache
 	attrs        []core.Attribute       // scratch space for SEND
 
 	// Guarded by the connection's lock.
@@ -189,7 +188,7 @@ func (c *conn) release() {
 		c.freeTx(tx)
 	}
 	failed := make(map[core.MessageKey]bool)
-	c.Client.Account().Add(quota.Queues, -int64(c.tempQueues))
+	c.dest.UncountTemporaries(len(c.temps))
 	for _, s := range c.byNumber {
 		s.ReleaseQuota() // the client may already be reconnecting
 		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {

@@ -43,6 +43,7 @@ type destination struct {
 const (
 	maxCachedDestinations = 64 // per connection
 	maxCachedTextBytes    = 256
+	cachedOverhead        = 256 // estimated memory of a cache entry, not counting its names
 )
 
 // resolve parses a destination header, using the connection's cache.
@@ -50,7 +51,7 @@ func (c *conn) resolve(text string) (destination, *fault) {
 	if d, ok := c.destinations[text]; ok {
 		return d, nil
 	}
-	d, f := parseDestination(c.Client, text)
+	d, f := parseDestination(c.Client, strings.Clone(text)) // the cache must not keep the other headers in memory
 	if f != nil {
 		return d, f
 	}
@@ -58,9 +59,12 @@ func (c *conn) resolve(text string) (destination, *fault) {
 		return d, nil
 	}
 	if c.destinations == nil || len(c.destinations) >= maxCachedDestinations {
-		c.destinations = make(map[string]destination)
+		c.Account.Add(-c.cacheBytes)
+		c.destinations, c.cacheBytes = make(map[string]destination), 0
 	}
-	c.destinations[d.text] = d
+	size := cachedOverhead + 2*len(text)
+	c.destinations[d.text], c.cacheBytes = d, c.cacheBytes+size
+	c.Account.Add(size)
 	return d, nil
 }
 
@@ -106,8 +110,8 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 }
 
 func parseOne(client *core.Client, text string) (destination, *fault) {
-	named, _, _ := strings.Cut(text, optionsPrefix) // strip options such as ?consumer.priority=1; SUBSCRIBE handles them
-	d, bad := parseKind(client, named)
+	named, _, _ := strings.Cut(text, optionsPrefix)   // strip options such as ?consumer.priority=1; SUBSCRIBE handles them
+	d, bad := parseKind(client, strings.Clone(named)) // a queue must not keep a long header in memory
 	d.text = text
 	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(dest.AppendTopic(nil, d.topic))
 	return d, bad

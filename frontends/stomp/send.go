@@ -55,11 +55,26 @@ func (c *conn) send(f *frame.Frame) *fault {
 
 // topicPublish builds the request that asks the core to publish the message to its topic.
 func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
-	token, temporary := strings.CutPrefix(o.to.topic, dest.TemporaryTopicPrefix)
 	return core.TopicPublish{
 		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.dest.Publisher(), Unreliable: o.transient,
-		Reply: temporary && dest.IsToken(token),
+		Reply: o.to.isReplyTopic(),
 	}
+}
+
+func (d *destination) isReplyTopic() bool {
+	token, temporary := strings.CutPrefix(d.topic, dest.TemporaryTopicPrefix)
+	return temporary && dest.IsToken(token)
+}
+
+// authorizeSend checks that the client may send to d, or to all of its parts.
+func (c *conn) authorizeSend(d *destination) (err error) {
+	if d.kind != toMany {
+		return c.dest.AuthorizeSend(dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic()})
+	}
+	for i := 0; i < len(d.parts) && err == nil; i++ {
+		err = c.authorizeSend(&d.parts[i])
+	}
+	return err
 }
 
 // outgoing is a message from a SEND frame, with its destination.
@@ -228,7 +243,9 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	case groupName, "message_group", "_AMQ_GROUP_ID":
 		return headerProperty, setShort(&m.Group, h)
 	case "_AMQ_DUPL_ID":
-		return headerProperty, setShort(&m.DedupID, h)
+		bad := setShort(&m.DedupID, h)
+		m.DedupID = c.dest.DedupID(m.DedupID)
+		return headerProperty, bad
 	case "persistent":
 		if o.transient = isFalse(h.Value); o.transient {
 			copy(h.Bytes, "false") // normalize "False" from Python clients; the core recognizes only "false"

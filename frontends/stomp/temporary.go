@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/quota"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -13,37 +12,33 @@ import (
 // token returns the random ID of one of this connection's temporary destinations, and generates the ID on first use.
 // The destination's name is private to this connection, so other connections must use the ID to send to the
 // destination.
-func (c *conn) token(text string) string {
+func (c *conn) token(text string) (token string, created bool, bad *fault) {
 	if t, ok := c.temps[text]; ok {
-		return t
+		return t, false, nil
+	}
+	if len(c.temps) >= dest.MaxTemporaries {
+		return "", false, fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
+	}
+	if err := c.dest.CountTemporary(); err != nil {
+		return "", false, coreFault(err, text)
 	}
 	if c.temps == nil {
 		c.temps = make(map[string]string)
 	}
-	t := dest.NewToken()
-	c.temps[text] = t
-	c.Account.Add(len(text) + len(t))
-	return t
+	token = dest.NewToken()
+	c.temps[strings.Clone(text)] = token
+	c.Account.Add(len(text) + 3*len(token)) // including the map entry
+	return token, true, nil
 }
 
 // temporaryQueue returns the queue behind a temporary destination, creating it on first use.
 func (c *conn) temporaryQueue(text string) (string, *fault) {
-	_, exists := c.temps[text]
-	if !exists && len(c.temps) >= dest.MaxTemporaries {
-		return "", fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
+	token, created, bad := c.token(text)
+	queue := dest.TemporaryPrefix + token
+	if created {
+		bad = coreFault(c.dest.DeclareMemory(queue, strings.Clone(text), nil), text)
 	}
-	queue := dest.TemporaryPrefix + c.token(text)
-	if exists {
-		return queue, nil
-	}
-	if err := c.Client.TakeQuota(quota.Queues); err != nil {
-		return "", coreFault(err, text)
-	}
-	c.tempQueues++
-	if err := c.dest.DeclareMemory(queue, text, nil); err != nil {
-		return "", coreFault(err, text)
-	}
-	return queue, nil
+	return queue, bad
 }
 
 // sendTarget checks that the destination accepts messages, and resolves a temporary destination to its queue
@@ -59,10 +54,9 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 		d.kind, d.queue = toReply, queue
 		return d, bad
 	case toTempTopic:
-		if _, exists := c.temps[d.text]; !exists && len(c.temps) >= dest.MaxTemporaries {
-			return d, fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
-		}
-		d.kind, d.topic = toTopic, dest.TemporaryTopicPrefix+c.token(d.text)
+		token, _, bad := c.token(d.text)
+		d.kind, d.topic = toTopic, dest.TemporaryTopicPrefix+token
+		return d, bad
 	case toNamed:
 		return c.namedTarget(d)
 	case toMany:

@@ -98,6 +98,9 @@ func (c *conn) begin(f *frame.Frame, name string) *fault {
 
 // sendInTx adds a message to the named transaction.
 func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
+	if err := c.authorizeSend(&o.to); err != nil {
+		return coreFault(err, o.to.text)
+	}
 	var size int
 	o.msg, size = cloneMessage(o.msg)
 	parts := o.parts()

@@ -164,9 +164,9 @@ func TestActiveMQExampleRemovesDeadLettersIdleQueuesAndOfflineSubscribers(t *tes
 		n.expect(3*day-2*time.Hour, "ActiveMQ.DLQ", 1)
 		n.expect(2*time.Hour, "ActiveMQ.DLQ", 0)
 		n.expect(4*day-2*time.Hour, "orders", 0)
-		n.expect(0, "dsub/app/d", 1)
+		n.expect(0, "dsub/app/app/d", 1)
 		n.expect(2*time.Hour, "orders", noQueue)
-		n.expect(0, "dsub/app/d", noQueue)
+		n.expect(0, "dsub/app/app/d", noQueue)
 		n.expect(0, "orders.kept", 1)
 	})
 }
@@ -228,8 +228,8 @@ func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
 		n.publish(1)
 		c.Must(t, "NACK", "", "id", c.Next(t).Headers["ack"], "requeue", "false")
 		c.Subscribe(t, "ActiveMQ.DLQ", "auto")
-		if h := c.Next(t).Headers; h["original-destination"] != "/topic/orders" || h["x-first-death-queue"] != "dsub/admin/d" {
-			t.Errorf("the dead letter has headers %v, want them to name topic orders and queue dsub/admin/d as its source", h)
+		if h := c.Next(t).Headers; h["original-destination"] != "/topic/orders" || h["x-first-death-queue"] != "dsub/admin/admin/d" {
+			t.Errorf("the dead letter has headers %v, want them to name topic orders and queue dsub/admin/admin/d as its source", h)
 		}
 	})
 }

@@ -128,7 +128,7 @@ func TestDisconnectingAStuckConsumerRequeuesItsMessages(t *testing.T) {
 	other.awaitClose()
 }
 
-func TestDeletingASessionFreesItsClientID(t *testing.T) {
+func TestDeletingASessionEndsOnlyThatUsersSession(t *testing.T) {
 	n, _ := runWithUsers(t)
 	for i := range 8 {
 		subscribed, online, route := i&1 != 0, i&2 != 0, []string{"sessions", "queues"}[i/4]
@@ -141,11 +141,11 @@ func TestDeletingASessionFreesItsClientID(t *testing.T) {
 			_ = ann.Close()
 		}
 		awaitAdmin(t, n, "/api/v1/sessions?user=ann", 200, fmt.Sprintf(`"client_id":%q,"connected":%t`, id, online))
-		mqttAs(t, n, "bob", id, "\x05").awaitClose()
-		deleteAdmin(t, n, route+"/mqtt%2F"+id, 204)
-		deleteAdmin(t, n, route+"/mqtt%2F"+id, 404)
+		bob := mqttAs(t, n, "bob", id, "\x00")
+		deleteAdmin(t, n, route+"/mqtt%2Fann%2F"+id, 204)
+		deleteAdmin(t, n, route+"/mqtt%2Fann%2F"+id, 404)
 		ann.awaitClose()
-		_ = mqttAs(t, n, "bob", id, "\x00").Close()
+		bob.exchange(mqttSubscribeQoS1, mqttGrantedQoS1)
 	}
 }
 
@@ -164,14 +164,14 @@ func TestSessionsAreListedApartFromQueues(t *testing.T) {
 		s := page.Sessions[0]
 		got, after = append(got, fmt.Sprintf("%s %s %s %v %d", s.ID, s.User, s.ClientID, s.Topics, s.Messages)), page.Next
 	}
-	if want := []string{"dsub/app/s bob app [t] 1", "mqtt/one ann one [t] 1", "mqtt/two ann two [t] 1"}; !slices.Equal(got, want) {
+	if want := []string{"dsub/bob/app/s bob app [t] 1", "mqtt/ann/one ann one [t] 1", "mqtt/ann/two ann two [t] 1"}; !slices.Equal(got, want) {
 		t.Errorf("sessions = %q, want %q", got, want)
 	}
-	for query, first := range map[string]string{"": "orders", "limit=1": "orders", "internal=true": "dsub/app/s", "prefix=mqtt/": "mqtt/one"} {
+	for query, first := range map[string]string{"": "orders", "limit=1": "orders", "internal=true": "dsub/bob/app/s", "prefix=mqtt/": "mqtt/ann/one"} {
 		awaitAdmin(t, n, "/api/v1/queues?"+query, 200, `"queues":[{"name":"`+first)
 	}
 	deleteAdmin(t, n, "sessions/orders", 404)
-	deleteAdmin(t, n, "sessions/dsub/app/s", 204)
+	deleteAdmin(t, n, "sessions/dsub/bob/app/s", 204)
 	durable.exchange("", "Queue was deleted").awaitClose()
 	awaitAdmin(t, n, "/api/v1/sessions?protocol=stomp", 200, `"sessions":[]`)
 }

@@ -18,8 +18,9 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// connectMQTT sends an MQTT 5 CONNECT for a persistent session and returns the CONNACK reason code.
-func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
+// connectMQTT sends an MQTT 5 CONNECT for a persistent session and returns the CONNACK's reason code and Session
+// Present flag.
+func connectMQTT(t *testing.T, c net.Conn, id, user, password string) (reason byte, resumed bool) {
 	t.Helper()
 	text := func(s string) string { return string([]byte{byte(len(s) >> 8), byte(len(s))}) + s }
 	flags, login := byte(0), ""
@@ -38,7 +39,7 @@ func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
 	if err != nil {
 		t.Fatalf("connect as %s: %v", id, err)
 	}
-	return response[3]
+	return response[3], response[2] == 1
 }
 
 // An MQTT client with a TLS certificate logs in as the user in the certificate's common name, and its session belongs
@@ -92,19 +93,20 @@ func TestMQTTClientCertificateLogin(t *testing.T) {
 		what, id, user, password string
 		conn                     net.Conn
 		want                     byte
+		resumed                  bool
 	}{
-		{"a certificate", "lamp", "", "", tcp("lamp"), 0},
-		{"another certificate claims the session", "lamp", "", "", tcp("door"), 0x87},
-		{"another certificate claims the session over WebSocket", "lamp", "", "", web("door"), 0x87},
-		{"the owner resumes over WebSocket", "lamp", "", "", web("lamp"), 0},
-		{"a certificate without a name", "nameless", "", "", tcp(""), 0x86},
-		{"a password login", "work", "worker", "secret", tcp("lamp"), 0},
-		{"a certificate claims the user's session", "work", "", "", tcp("lamp"), 0x87},
-		{"a user with a wrong password", "work", "worker", "guess", tcp("worker"), 0x86},
-		{"a certificate with the user's name resumes the session", "work", "", "", tcp("worker"), 0},
+		{"a certificate", "lamp", "", "", tcp("lamp"), 0, false},
+		{"another certificate with the same client ID", "lamp", "", "", tcp("door"), 0, false},
+		{"a third certificate over WebSocket", "lamp", "", "", web("gate"), 0, false},
+		{"the owner resumes over WebSocket", "lamp", "", "", web("lamp"), 0, true},
+		{"a certificate without a name", "nameless", "", "", tcp(""), 0x86, false},
+		{"a password login", "work", "worker", "secret", tcp("lamp"), 0, false},
+		{"a certificate with the user's client ID", "work", "", "", tcp("lamp"), 0, false},
+		{"a user with a wrong password", "work", "worker", "guess", tcp("worker"), 0x86, false},
+		{"a certificate with the user's name resumes the session", "work", "", "", tcp("worker"), 0, true},
 	} {
-		if got := connectMQTT(t, step.conn, step.id, step.user, step.password); got != step.want {
-			t.Errorf("%s: reason code 0x%02X, want 0x%02X", step.what, got, step.want)
+		if got, resumed := connectMQTT(t, step.conn, step.id, step.user, step.password); got != step.want || resumed != step.resumed {
+			t.Errorf("%s: reason code 0x%02X and session present %t, want 0x%02X and %t", step.what, got, resumed, step.want, step.resumed)
 		}
 	}
 }

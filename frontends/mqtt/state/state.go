@@ -19,34 +19,48 @@ const (
 	version = 1
 	// maxNameBytes limits the length of an escaped client ID. Key uses a hash for an ID that would be longer.
 	maxNameBytes = 200
+	maxUserBytes = 48 // like maxNameBytes, for a user name; together they fit the name of a queue
 )
 
 // Prefix is the name prefix of every session record.
 const Prefix = "mqtt/session/"
 
 // Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and other bytes
-// become %XX. If the result would be too long, a hash is used instead.
-func Key(clientID string) string {
-	plain := true
-	for i := range len(clientID) {
-		plain = plain && verbatim(clientID[i])
+// become %XX. If the result would be too long, "%%" and a hash are used instead.
+func Key(clientID string) string { return escape(clientID, maxNameBytes) }
+
+// SessionKey identifies a user's session. It is USER/CLIENT, with both parts encoded as by [Key]. For an anonymous
+// client, it is only CLIENT.
+func SessionKey(user, clientID string) string {
+	if user == "" {
+		return Key(clientID)
 	}
-	if plain && len(clientID) <= maxNameBytes {
-		return clientID
-	}
+	return escape(user, maxUserBytes) + "/" + Key(clientID)
+}
+
+// Key returns the session's [SessionKey].
+func (s *Session) Key() string { return SessionKey(s.Principal, s.ClientID) }
+
+func escape(name string, limit int) string {
 	var b strings.Builder
-	for i := range len(clientID) {
-		if c := clientID[i]; verbatim(c) {
+	for i := 0; i < len(name) && b.Len() <= limit; i++ {
+		if c := name[i]; verbatim(c) {
 			b.WriteByte(c)
 		} else {
 			fmt.Fprintf(&b, "%%%02X", c)
 		}
 	}
-	if b.Len() <= maxNameBytes {
+	if b.Len() <= limit {
 		return b.String()
 	}
-	sum := sha256.Sum256([]byte(clientID))
-	return "%" + hex.EncodeToString(sum[:])
+	sum := sha256.Sum256([]byte(name))
+	return "%%" + hex.EncodeToString(sum[:16])
+}
+
+// recordPrefix returns the prefix of a session's records of one kind. It replaces the slash in the key, because the
+// prefix of the anonymous client "ann" would otherwise include all sessions of the user "ann".
+func recordPrefix(kind, key string) string {
+	return "mqtt/" + kind + "/" + strings.Replace(key, "/", ":", 1) + "/"
 }
 
 func verbatim(c byte) bool {
@@ -61,14 +75,14 @@ func Name(key string) string { return Prefix + key }
 
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
 // each packet ID that awaits PUBREL.
-func In(key string) string { return "mqtt/in/" + key + "/" }
+func In(key string) string { return recordPrefix("in", key) }
 
 // Out returns the name prefix of the records that track unfinished QoS 2 deliveries to a client. There is one record
 // for each packet ID that awaits PUBCOMP.
-func Out(key string) string { return "mqtt/out/" + key + "/" }
+func Out(key string) string { return recordPrefix("out", key) }
 
 // Replays returns the prefix of a session's [Replay] records.
-func Replays(key string) string { return "mqtt/replay/" + key + "/" }
+func Replays(key string) string { return recordPrefix("replay", key) }
 
 // ReplayName returns the name of the [Replay] record for a subscription.
 func ReplayName(key, filter string) string {

@@ -48,7 +48,7 @@ func TestKeys(t *testing.T) {
 			t.Errorf("Key(%q) = %q, want %q", id, got, want)
 		}
 	}
-	if a, b := Key(long), Key(long+"x"); a == b || len(Queue(a)) > 256 || len(a) != 65 {
+	if a, b := Key(long), Key(long+"x"); a == b || len(Queue(a)) > 256 || len(a) != 34 || Key(a) == a {
 		t.Errorf("long client IDs have keys %q and %q, want distinct digests", a, b)
 	}
 	if id, ok := ID(WithID(In("a"), 0xbeef)); !ok || id != 0xbeef {

@@ -115,12 +115,8 @@ func FuzzDecodeAgainstMochi(f *testing.F) {
 				compareConnect(t, pk, theirs())
 			}
 		case packets.Subscribe, packets.Unsubscribe:
-			if checkSubscribe(pk, v) == nil {
+			if s, err := ParseSubscribe(pk, v); err == nil {
 				m := theirs()
-				s, err := ParseSubscribe(pk, v)
-				if err != nil {
-					t.Fatal(err)
-				}
 				clear(pk.Body) // the result must not point into the read buffer
 				same(t, s.ID, m.PacketID, s.Filters, m.Filters)
 			}
@@ -283,7 +279,7 @@ func TestFrequentPacketsDoNotAllocate(t *testing.T) {
 // mochi-mqtt allocates for every filter and user property, so the most expensive packets consist of the shortest ones.
 func TestControlPacketMemoryIsBounded(t *testing.T) {
 	users := block(strings.Repeat("\x26"+text("")+text(""), 12_000))
-	filters := strings.Repeat(text("a"), maxFilters)
+	filters := strings.Repeat(text("a"), MaxFilters)
 	for name, c := range map[string]struct {
 		first    byte
 		body     string

@@ -2,8 +2,8 @@ package wire
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 )
@@ -14,45 +14,49 @@ type Subscribe struct {
 	Filters packets.Subscriptions
 }
 
-// maxFilters limits the number of topic filters per packet.
-const maxFilters = 10_000
+// MaxFilters limits the number of topic filters per packet.
+const MaxFilters = 10_000
 
 // ParseSubscribe decodes a SUBSCRIBE or an UNSUBSCRIBE. It may modify pk.Body.
+//
+// It does not use mochi-mqtt's decoder, which panics if the last filter has no options, and which allocates memory for
+// any number of filters and user properties.
 func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
-	if err := checkSubscribe(pk, v); err != nil {
-		return nil, err
-	}
-	in := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: pk.Type}}
-	decode := in.SubscribeDecode
-	if pk.Type == packets.Unsubscribe {
-		decode = in.UnsubscribeDecode
-	}
-	if err := decode(pk.Body); err != nil {
-		return nil, Errorf(packets.ErrMalformedPacket, "%v", err)
-	}
-	for i := range in.Filters {
-		in.Filters[i].Filter = strings.Clone(in.Filters[i].Filter) // mochi-mqtt's strings point into the read buffer
-	}
-	return &Subscribe{ID: in.PacketID, Filters: in.Filters}, nil
-}
-
-// checkSubscribe validates a SUBSCRIBE or an UNSUBSCRIBE. It must run before mochi-mqtt's decoder, which panics if the
-// last filter has no options and which does not limit the number of filters.
-func checkSubscribe(pk *Packet, v Version) error {
-	_, b, err := cutID(pk.Body)
+	id, b, err := cutID(pk.Body)
+	identifier := 0
 	if err == nil && v == V5 {
-		_, b, err = skipProperties(b, pk.Type)
+		var s scanner
+		for s, b, err = properties(b, pk.Type); s.next(); {
+			if s.id == packets.PropSubscriptionIdentifier {
+				identifier = int(s.number)
+			}
+		}
+		err = cmp.Or(err, s.err)
 	}
 	if err == nil && len(b) == 0 {
-		return Errorf(packets.ErrProtocolViolation, "at least one topic filter is required")
+		return nil, Errorf(packets.ErrProtocolViolation, "at least one topic filter is required")
 	}
-	for n := 0; err == nil && len(b) > 0; n++ {
-		if n == maxFilters {
-			return Errorf(packets.ErrQuotaExceeded, "packet has more than %d topic filters", maxFilters)
+	n := 0
+	for rest := b; err == nil && len(rest) > 0; n++ {
+		if n == MaxFilters {
+			return nil, Errorf(packets.ErrQuotaExceeded, "packet has more than %d topic filters", MaxFilters)
 		}
-		b, err = checkFilter(b, v, pk.Type)
+		rest, err = checkFilter(rest, v, pk.Type)
 	}
-	return err
+	if err != nil {
+		return nil, err
+	}
+	in := &Subscribe{ID: id, Filters: make(packets.Subscriptions, n)}
+	for i := range in.Filters {
+		f := &in.Filters[i]
+		filter, rest, _ := cutBytes(b) // validated above
+		if f.Filter, b = string(filter), rest; pk.Type == packets.Subscribe {
+			o := b[0]
+			f.Qos, f.NoLocal, f.RetainAsPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4
+			f.Identifier, b = identifier, b[1:]
+		}
+	}
+	return in, nil
 }
 
 // checkFilter validates the filter at the start of b, with its options, and returns the remaining bytes.
@@ -69,7 +73,7 @@ func checkFilter(b []byte, v Version, t byte) ([]byte, error) {
 		return nil, Errorf(packets.ErrMalformedPacket, "truncated SUBSCRIBE")
 	}
 	if v == V31 {
-		b[0] &= 3 // keep only the QoS; MQTT 3.1 ignores the other bits, but mochi-mqtt would reject them
+		b[0] &= 3 // keep only the QoS; MQTT 3.1 ignores the other bits
 	}
 	switch o := b[0]; {
 	case o&3 == 3 || o>>6 != 0 || v != V5 && o>>2 != 0:

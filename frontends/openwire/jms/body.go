@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -28,15 +29,16 @@ func opaqueContentType(kind wire.Type) string {
 }
 
 // decodeBody returns the body to store, which is at most limit bytes long. It returns nil for a null body.
-func decodeBody(m *wire.Message, limit int) (body []byte, err error) {
-	body = m.Content
+func decodeBody(m *wire.Message, limit int, reserve func(int) error) (body []byte, err error) {
+	body, decodeText := m.Content, wire.DecodeText
 	if m.Compressed && len(body) > 0 {
-		if body, err = inflateContent(m, limit); err != nil {
+		if body, err = inflateContent(m, limit, reserve); err != nil {
 			return nil, err
 		}
+		decodeText = wire.DecodeTextInPlace
 	}
 	if m.Kind == wire.TypeTextMessage && body != nil {
-		if body, err = wire.DecodeText(body); err != nil {
+		if body, err = decodeText(body); err != nil {
 			return nil, fmt.Errorf("%w: text body: %w", core.ErrInvalidArgument, err)
 		}
 	}
@@ -51,17 +53,18 @@ func tooLarge(limit int) error {
 }
 
 // inflateContent decompresses the content of m. It stops as soon as the body must exceed limit.
-func inflateContent(m *wire.Message, limit int) ([]byte, error) {
+func inflateContent(m *wire.Message, limit int, reserve func(int) error) ([]byte, error) {
 	if m.Kind != wire.TypeBytesMessage {
 		most := limit
 		if m.Kind == wire.TypeTextMessage {
 			most = lengthBytes + 2*limit // modified UTF-8 takes up to twice the space of UTF-8
 		}
-		content, err := inflate(m.Content, most+1)
-		if len(content) > most {
-			return nil, tooLarge(limit)
-		}
-		return content, err
+		return inflate(m.Content, most+1, func(size int) error {
+			if size > most {
+				return tooLarge(limit)
+			}
+			return reserve(size)
+		})
 	}
 	if len(m.Content) < lengthBytes {
 		return nil, fmt.Errorf("%w: the compressed body has no length", core.ErrInvalidArgument)
@@ -71,21 +74,35 @@ func inflateContent(m *wire.Message, limit int) ([]byte, error) {
 		return nil, tooLarge(limit)
 	}
 	// Java clients compress their whole buffer, including its unused end. Only the stated length is the body.
-	content, err := inflate(m.Content[lengthBytes:], int(length))
+	content, err := inflate(m.Content[lengthBytes:], int(length), reserve)
 	if err == nil && len(content) < int(length) {
 		return nil, fmt.Errorf("%w: the compressed body has %d bytes instead of %d", core.ErrInvalidArgument, len(content), length)
 	}
 	return content, err
 }
 
-// inflate returns at most the first n bytes of a zlib stream.
-func inflate(compressed []byte, n int) (content []byte, err error) {
+// inflate returns at most the first n bytes of a zlib stream, unless admit refuses their number.
+//
+// A stream does not state its size. If it is large, inflate therefore reads it twice: first to measure it, and then
+// into a buffer that admit has allowed.
+func inflate(compressed []byte, n int, admit func(size int) error) (content []byte, err error) {
+	var rest int64
 	r, err := zlib.NewReader(bytes.NewReader(compressed))
 	if err == nil {
-		content, err = io.ReadAll(io.LimitReader(r, int64(n)))
+		content, err = io.ReadAll(io.LimitReader(r, int64(min(n, budget.SmallBytes))))
+	}
+	if err == nil && len(content) == budget.SmallBytes {
+		rest, err = io.Copy(io.Discard, io.LimitReader(r, int64(n-len(content))))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: compressed body: %w", core.ErrInvalidArgument, err)
 	}
-	return content, nil
+	if err = admit(len(content) + int(rest)); err != nil || rest == 0 {
+		return content, err
+	}
+	content = make([]byte, len(content)+int(rest))
+	if err = r.(zlib.Resetter).Reset(bytes.NewReader(compressed), nil); err == nil {
+		_, err = io.ReadFull(r, content)
+	}
+	return content, err
 }

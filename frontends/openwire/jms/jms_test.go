@@ -242,3 +242,20 @@ func TestPropertiesCannotPassForSystemAttributes(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeAllocationsAreReservedFirst(t *testing.T) {
+	var content bytes.Buffer
+	w := zlib.NewWriter(&content)
+	_, _ = w.Write(make([]byte, 1<<20)) // writing to a buffer never fails
+	_ = w.Close()
+	for want, m := range map[int]wire.Message{
+		1 << 20:     {Kind: wire.TypeMapMessage, Compressed: true, Content: content.Bytes()},
+		16 * 10_000: {Properties: encode(wire.Map{{Name: "a", Value: make([]any, 10_000)}})},
+	} {
+		refusal, asked := errors.New("no memory"), 0
+		_, err := ToCore(&m, Options{Reserve: func(n int) error { asked = n; return refusal }})
+		if !errors.Is(err, refusal) || asked < want {
+			t.Errorf("asked for %d bytes and returned %v, want at least %d bytes and the refusal", asked, err, want)
+		}
+	}
+}

@@ -26,7 +26,16 @@ type Options struct {
 	MaxBodyBytes int
 	// Now is the broker's time in Unix milliseconds. If it is 0, ToCore reads the system clock when necessary.
 	Now int64
+	// Reserve, if set, is called before ToCore allocates much memory. ToCore returns its error.
+	Reserve func(bytes int) error
 }
+
+const (
+	// maxPropertyBytes limits the encoded properties. Their encoding is less than three times their stored size.
+	maxPropertyBytes = 3 * core.MaxAttributeBytes
+	smallProperties  = 1 << 10 // encoded properties up to this size need no reservation
+	valueBytes       = 48      // memory of one decoded value, not counting its text
+)
 
 // ToCore converts a message that a client sent. The result may point into m.Content and m.Properties. The caller must
 // not change the result's ID, because a new ID marks a message as redriven.
@@ -39,7 +48,18 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	if len(m.GroupID) > core.MaxGroupBytes {
 		return core.Message{}, fmt.Errorf("%w: JMSXGroupID is longer than %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
 	}
-	body, err := decodeBody(m, min(cmp.Or(o.MaxBodyBytes, core.MaxBodyBytes), core.MaxBodyBytes))
+	if o.Reserve == nil {
+		o.Reserve = func(int) error { return nil }
+	}
+	if n := len(m.Properties); n > maxPropertyBytes {
+		return core.Message{}, fmt.Errorf("%w: the properties exceed %d bytes", core.ErrTooLarge, core.MaxAttributeBytes)
+	} else if n > smallProperties {
+		// A value can take a single byte on the wire. Text is copied when it is decoded and again when it is converted.
+		if err := o.Reserve(valueBytes*min(n, wire.MaxMapValues) + 2*n); err != nil {
+			return core.Message{}, err
+		}
+	}
+	body, err := decodeBody(m, min(cmp.Or(o.MaxBodyBytes, core.MaxBodyBytes), core.MaxBodyBytes), o.Reserve)
 	if err != nil {
 		return core.Message{}, err
 	}

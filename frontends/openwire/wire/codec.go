@@ -134,7 +134,7 @@ func (c *codec) readString(n int) string {
 	if slot != nil && *slot == string(b) {
 		return *slot
 	}
-	text, ok := fromModifiedUTF8(b)
+	text, ok := fromModifiedUTF8(nil, b)
 	if !ok {
 		c.fail(ErrMalformed, "a string is not modified UTF-8")
 		return ""

@@ -3,13 +3,19 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"unicode/utf16"
 	"unicode/utf8"
 )
 
 // DecodeText converts the uncompressed Content of a text message to UTF-8. The result may point into content. It is nil
 // if the text is null. An unpaired surrogate becomes U+FFFD.
-func DecodeText(content []byte) ([]byte, error) {
+func DecodeText(content []byte) ([]byte, error) { return decodeText(content, nil) }
+
+// DecodeTextInPlace is like [DecodeText], but overwrites content instead of allocating.
+func DecodeTextInPlace(content []byte) ([]byte, error) { return decodeText(content, content[:0]) }
+
+func decodeText(content, dst []byte) ([]byte, error) {
 	if content == nil {
 		return nil, nil
 	}
@@ -22,7 +28,7 @@ func DecodeText(content []byte) ([]byte, error) {
 	if err := c.finish(); err != nil {
 		return nil, fmt.Errorf("text body: %w", err)
 	}
-	text, ok := fromModifiedUTF8(b)
+	text, ok := fromModifiedUTF8(dst, b)
 	if !ok {
 		return nil, fmt.Errorf("%w: the text body is not modified UTF-8", ErrMalformed)
 	}
@@ -79,14 +85,15 @@ func appendModifiedUTF8[T string | []byte](dst []byte, s T) []byte {
 }
 
 // fromModifiedUTF8 converts b to UTF-8, and reports whether b is valid. It returns b itself if b is ASCII.
+// Otherwise it appends to text, which may be nil. The result is never longer than b, so text may share memory with b.
 //
 // It accepts only sequences that Java writes. The result therefore never grows when it is encoded again, so a string
 // that a producer could send also fits the frame for a consumer.
-func fromModifiedUTF8(b []byte) ([]byte, bool) {
+func fromModifiedUTF8(text, b []byte) ([]byte, bool) {
 	if plainPrefix(b) == len(b) {
 		return b, true
 	}
-	text := make([]byte, 0, len(b))
+	text = slices.Grow(text, len(b))
 	for {
 		n := plainPrefix(b)
 		text, b = append(text, b[:n]...), b[n:]
