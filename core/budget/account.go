@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // SmallBytes is the size of the largest allocation that counts as small. When the pool's usage exceeds its capacity,
@@ -26,6 +28,7 @@ type Account struct {
 	disconnect func()
 	used       atomic.Int64
 	evicted    atomic.Bool
+	slot       connlimit.Slot // entry in Pool.addresses until the client logs in
 
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // the part of used that the pool's and the user's totals include
@@ -54,12 +57,12 @@ func (p *Pool) Open(bytes int, disconnect func()) *Account {
 	return a
 }
 
-// SetUser assigns the account to an authenticated user.
+// SetUser assigns the account to an authenticated user. The empty name is the anonymous user.
 func (a *Account) SetUser(name string) {
 	if a == nil {
 		return
 	}
-	if u := a.user.Load(); u == nil || u.name == name {
+	if u := a.user.Load(); u == nil || u.name == name && !a.Pending() {
 		return
 	}
 	a.pool.mu.Lock()
@@ -80,9 +83,7 @@ func (a *Account) Close() {
 	defer a.pool.mu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.leaveLocked() {
-		a.pool.add(-a.reported.Load())
-	}
+	a.leaveLocked()
 }
 
 func (a *Account) joinLocked(name string) {
@@ -93,6 +94,7 @@ func (a *Account) joinLocked(name string) {
 	}
 	u.accounts[a] = struct{}{}
 	u.used.Add(a.reported.Load())
+	a.pool.add(a.reported.Load())
 	a.user.Store(u)
 }
 
@@ -104,6 +106,11 @@ func (a *Account) leaveLocked() bool {
 		return false
 	}
 	u.used.Add(-a.reported.Load())
+	if u == &a.pool.pending {
+		a.pool.addresses.Release(&a.slot)
+		return true
+	}
+	a.pool.add(-a.reported.Load())
 	if delete(u.accounts, a); len(u.accounts) == 0 {
 		delete(a.pool.users, u.name)
 	}
@@ -117,7 +124,9 @@ func (a *Account) Add(n int) {
 		return
 	}
 	if change := a.used.Add(int64(n)) - a.reported.Load(); max(change, -change) >= reportBytes {
-		a.report()
+		if a.report(); n > 0 && a.Pending() {
+			a.pool.trimPending()
+		}
 	}
 }
 
@@ -135,7 +144,11 @@ func (a *Account) report() {
 		}
 		a.reported.Add(change)
 		u.used.Add(change)
-		a.pool.add(change)
+		if u == &a.pool.pending {
+			a.pool.addresses.SetWeight(&a.slot, a.reported.Load())
+		} else {
+			a.pool.add(change)
+		}
 	}
 }
 
@@ -146,7 +159,7 @@ func (a *Account) OverShare() bool {
 		return false
 	}
 	u := a.user.Load()
-	return u != nil && u.used.Load() > a.pool.capacity/8
+	return u != nil && u != &a.pool.pending && u.used.Load() > a.pool.capacity/8
 }
 
 func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }

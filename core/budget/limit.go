@@ -36,7 +36,7 @@ type Share struct {
 
 // TryResize grows or shrinks s to the given size, and reports whether there was enough memory. Shrinking always
 // succeeds. The memory counts toward the limit of the account's user. If the account is nil, only the overall limit
-// applies.
+// applies. A pending account takes nothing from the limit, because its pool bounds it; see [Pool.Admit].
 func (l *Limit) TryResize(s *Share, a *Account, size int64) bool {
 	return l.resize(s, a, size, (*semaphore.Weighted).TryAcquire)
 }
@@ -54,7 +54,7 @@ func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bo
 
 func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
 	more := size - s.bytes
-	if more == 0 {
+	if more == 0 || s.bytes == 0 && a.Pending() {
 		return true
 	}
 	if s.bytes == 0 && a != nil {

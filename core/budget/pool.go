@@ -6,6 +6,8 @@
 //  2. If the shortage lasts, the pool evicts (closes) the largest connections of the user with the most memory.
 //  3. When usage reaches the ceiling (125% of the capacity), eviction starts at once, and only small accounts
 //     may grow.
+//
+// Clients that have not logged in never cause a shortage; see [Pool.Admit].
 package budget
 
 import (
@@ -17,6 +19,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 const (
@@ -46,13 +50,16 @@ type Pool struct {
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
 
+	pending   user            // accounts whose client has not logged in; the used field above excludes them
+	addresses connlimit.Table // the same accounts by client address, weighted by their memory
+
 	mu     sync.Mutex // taken before Account.mu
 	users  map[string]*user
 	opened uint64     // number of accounts opened so far
 	doomed []*Account // evicted accounts whose connections Run has yet to close
 }
 
-// user groups the accounts of one user. Clients that have not logged in count as the anonymous user.
+// user groups the accounts of one user.
 type user struct {
 	name     string
 	used     atomic.Int64
@@ -65,6 +72,7 @@ func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
 		capacity: capacity, ceiling: capacity + capacity/4, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
+		pending: user{name: "(not logged in)"},
 	}
 }
 
@@ -77,7 +85,7 @@ type Stats struct {
 
 // Stats returns the pool's current state.
 func (p *Pool) Stats() Stats {
-	return Stats{Capacity: p.capacity, Used: p.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
+	return Stats{Capacity: p.capacity, Used: p.used.Load() + p.pending.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
 }
 
 // Refuse increments the pool's counter of requests refused for lack of memory, and returns ErrExhausted. The pool may
@@ -91,7 +99,7 @@ func (p *Pool) Refuse() error {
 
 func (p *Pool) add(n int64) {
 	used := p.used.Add(n)
-	if short, wasShort := used > p.capacity, used-n > p.capacity; short && !wasShort {
+	if short, wasShort := used > p.capacity, used-n > p.capacity; short && !wasShort || n > 0 && p.tooManyPending() {
 		p.signal()
 	} else if wasShort && !short {
 		p.recovered.Store(true)
@@ -119,6 +127,7 @@ func (p *Pool) Run(ctx context.Context) {
 		if p.recovered.Swap(false) || poll == nil {
 			shortSince = time.Now()
 		}
+		p.trimPending()
 		used := p.used.Load()
 		if poll = nil; used > p.capacity {
 			poll = time.After(pollInterval)
@@ -144,7 +153,10 @@ func (p *Pool) Run(ctx context.Context) {
 func (p *Pool) largestUser() (name string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	most := int64(0)
+	most := p.pending.used.Load()
+	if most > 0 {
+		name = p.pending.name
+	}
 	for _, u := range p.users {
 		if used := u.used.Load(); used > most {
 			name, most = u.name, used

@@ -7,19 +7,20 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
 const (
-	backlog      = 16 << 10    // events buffered per observer
-	flushTimeout = time.Second // how long Close waits for observers to catch up
+	backlog      = (16 << 10) * 4 / 3 // events buffered per observer; one user can fill 16,384 of them
+	flushTimeout = time.Second        // how long Close waits for observers to catch up
 )
 
 // Bus delivers events to observers. Without observers it starts no goroutines.
 type Bus struct {
 	log    *slog.Logger
-	queues []chan Event // one per observer
-	byKind map[string][]chan Event
+	queues []*observerQueue // one per observer
+	byKind map[string][]*observerQueue
 	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
 	closing, exited   chan struct{}
 	abandoned         atomic.Bool // set when Close gives up waiting for the observers
@@ -27,19 +28,37 @@ type Bus struct {
 	dropLog, panicLog loglimit.Limiter
 }
 
+// observerQueue holds the events that one observer has yet to see.
+type observerQueue struct {
+	events chan Event
+	shares fairshare.Gate
+}
+
+// offer queues the event unless the queue, or the share of the event's user, is full.
+func (q *observerQueue) offer(event *Event) bool {
+	if q.shares.Allow(event.User, len(q.events), backlog) {
+		select {
+		case q.events <- *event:
+			return true
+		default:
+		}
+	}
+	return false
+}
+
 // Start starts one goroutine per observer. Call it once, before any other method, and end the bus with Close.
 func (b *Bus) Start(observers []Observer, log *slog.Logger) {
 	b.log, b.closing, b.exited = log, make(chan struct{}), make(chan struct{}, len(observers))
-	b.byKind = make(map[string][]chan Event)
+	b.byKind = make(map[string][]*observerQueue)
 	for _, o := range observers {
-		queue := make(chan Event, backlog)
+		queue := &observerQueue{events: make(chan Event, backlog)}
 		b.queues = append(b.queues, queue)
 		for _, kind := range kindsOf(o) {
 			if !slices.Contains(b.byKind[kind], queue) {
 				b.byKind[kind] = append(b.byKind[kind], queue)
 			}
 		}
-		go b.run(o, queue)
+		go b.run(o, queue.events)
 	}
 }
 
@@ -61,9 +80,7 @@ func (b *Bus) Wants(kind string) bool { return len(b.queues) > 0 && b.byKind[kin
 func (b *Bus) Emit(events ...Event) {
 	for _, event := range events {
 		for _, queue := range b.byKind[event.Kind] {
-			select {
-			case queue <- event:
-			default:
+			if !queue.offer(&event) {
 				if dropped := b.dropped.Add(1); b.dropLog.Allow() {
 					b.log.Warn("observer is too slow, dropping events", "dropped", dropped)
 				}

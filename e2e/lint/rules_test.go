@@ -55,7 +55,7 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. They import nothing from this module.
 func sharedLeaves() []string {
-	return []string{"internal/errmatch", "internal/loglimit", "internal/wait"}
+	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/wait"}
 }
 
 // importRules returns the rules from most to least specific. The first match applies.
@@ -78,7 +78,7 @@ func importRules() []importRule {
 		{"cluster/internal/link", []string{"cluster/internal/natsserver"}, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
-		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
+		{"cluster/relay", []string{"core/budget"}, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/...", "internal/fsync", "internal/hostaddr", "internal/status"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
 		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd"}},
@@ -93,7 +93,7 @@ func importRules() []importRule {
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/queuesettings", "internal/status"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
-		{"frontends", []string{"core/...", "internal/connlimit", "configs", "plugins"}, []string{"storage"}},
+		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
 		{"plugins", []string{"core/..."}, nil},
 		{
@@ -103,6 +103,7 @@ func importRules() []importRule {
 		},
 		{"internal/connlimit", nil, nil},
 		{"internal/errmatch", nil, nil},
+		{"internal/fairshare", nil, nil},
 		{"internal/archive", nil, nil},
 		{"internal/fsync", nil, nil},
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},

@@ -38,6 +38,7 @@ type address struct {
 	ip        netip.Addr
 	open      int
 	evictable list.List // connections that may be evicted, as *Slot values, oldest first
+	weight    int64     // sum of the weights of the evictable connections
 	rank      int       // index in Table.ranking, if there are evictable connections
 }
 
@@ -46,6 +47,7 @@ type Slot struct {
 	address *address      // nil unless the connection is in the table
 	element *list.Element // nil unless the connection is evictable
 	since   uint64        // value of Table.sequence when the connection became evictable; lower is older
+	weight  int64         // see Table.SetWeight
 	conn    Evicter
 }
 
@@ -60,7 +62,7 @@ type Evicter interface {
 // If the table is full, Admit makes room. It picks the address with the most evictable connections and evicts that
 // address's oldest evictable connection.
 func (t *Table) Admit(s *Slot, remote net.Addr, conn Evicter) error {
-	victim, err := t.admit(s, addressOf(remote), conn)
+	victim, err := t.admit(s, AddressOf(remote), conn)
 	if victim != nil {
 		victim.conn.Evict()
 	}
@@ -82,7 +84,7 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 			return nil, ErrFull
 		}
 		from := t.ranking[0]
-		if a.evictable.Len() == from.evictable.Len() {
+		if a.weight == from.weight {
 			// If the new connection's address has as many evictable connections as the top-ranked address, evict from
 			// the new connection's address.
 			from = a
@@ -90,13 +92,13 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 		if from == a && t.OnlyEvictOthers {
 			return nil, ErrFull
 		}
-		victim = from.oldest()
+		victim = from.victim()
 		t.releaseLocked(victim)
 	}
 	if t.addresses == nil {
 		t.addresses = make(map[netip.Addr]*address)
 	}
-	t.addresses[ip], s.address, s.conn = a, a, conn
+	t.addresses[ip], s.address, s.conn, s.weight = a, a, conn, 1
 	t.open++
 	a.open++
 	t.setEvictableLocked(s, true)
@@ -110,7 +112,7 @@ func (t *Table) EvictOne() bool {
 		t.mu.Unlock()
 		return false
 	}
-	victim := t.ranking[0].oldest()
+	victim := t.ranking[0].victim()
 	t.releaseLocked(victim)
 	t.mu.Unlock()
 	victim.conn.Evict()
@@ -135,12 +137,25 @@ func (t *Table) setEvictableLocked(s *Slot, evictable bool) {
 	if evictable {
 		t.sequence++
 		s.element, s.since = a.evictable.PushBack(s), t.sequence
+		a.weight += s.weight
 	} else {
 		a.evictable.Remove(s.element)
 		s.element = nil
+		a.weight -= s.weight
 	}
 	if a.evictable.Len() > 0 {
 		heap.Push(&t.ranking, a)
+	}
+}
+
+// SetWeight makes an evictable connection count as n connections when a victim is chosen. It does not affect the limits.
+func (t *Table) SetWeight(s *Slot, n int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s.element != nil {
+		s.address.weight += n - s.weight
+		s.weight = n
+		heap.Fix(&t.ranking, s.address.rank)
 	}
 }
 
@@ -166,9 +181,20 @@ func (t *Table) releaseLocked(s *Slot) {
 
 func (a *address) oldest() *Slot { return a.evictable.Front().Value.(*Slot) }
 
-// addressOf returns the address under which a client's connections are counted. One IPv6 host usually controls a whole
+// victim returns the heaviest of the address's 16 oldest evictable connections, and among equals the oldest.
+func (a *address) victim() *Slot {
+	victim := a.oldest()
+	for e, n := a.evictable.Front(), 0; e != nil && n < 16; e, n = e.Next(), n+1 {
+		if s := e.Value.(*Slot); s.weight > victim.weight {
+			victim = s
+		}
+	}
+	return victim
+}
+
+// AddressOf returns the address under which a client's connections are counted. One IPv6 host usually controls a whole
 // /64 network, so all addresses in that network count as one.
-func addressOf(remote net.Addr) netip.Addr {
+func AddressOf(remote net.Addr) netip.Addr {
 	tcp, _ := remote.(*net.TCPAddr)
 	ip := tcp.AddrPort().Addr().Unmap()
 	if ip.Is6() {
@@ -184,7 +210,7 @@ type ranking []*address
 func (r ranking) Len() int { return len(r) }
 
 func (r ranking) Less(i, j int) bool {
-	if a, b := r[i].evictable.Len(), r[j].evictable.Len(); a != b {
+	if a, b := r[i].weight, r[j].weight; a != b {
 		return a > b
 	}
 	return r[i].oldest().since < r[j].oldest().since
