@@ -23,8 +23,7 @@ import (
 )
 
 const (
-	burstSeconds = 10       // the burst limit is Config.MaxRate * burstSeconds events
-	maxPending   = 16 << 10 // events waiting to be published
+	burstSeconds = 10 // the burst limit is Config.MaxRate * burstSeconds events
 	// maxAge is the age at which an unpublished event is dropped. Without this limit, a node that became the primary
 	// again would publish stale events left over from its previous term.
 	maxAge = 30 * time.Second
@@ -34,7 +33,7 @@ const (
 type Config struct {
 	Enabled bool     `yaml:"enabled" doc:"Publish broker events on the ActiveMQ.Advisory topics, and MQTT presence events under $SYS."`
 	Events  []string `yaml:"events" doc:"Events to publish: connection, presence, consumer, destination, slow-consumer, no-consumer, queue-full, expired and dead-letter."`
-	MaxRate int      `yaml:"max_rate" min:"1" max:"1000000" doc:"Maximum events per second of each kind, with bursts of ten times as many. Further events are dropped and counted."`
+	MaxRate int      `yaml:"max_rate" min:"1" max:"1000000" doc:"Maximum events per second of each kind and user, with bursts of ten times as many. Further events are dropped and counted."`
 }
 
 // kindsByName maps each value of Config.Events to the core events that it needs.
@@ -67,8 +66,7 @@ func (c *Config) Validate() error {
 type Plugin struct {
 	config             Config
 	host               plugins.Host
-	limits             map[string]*rate.Limiter // by event kind, so that a flood of one kind does not suppress the others
-	pending            chan *event.Event
+	pending            *backlog
 	published, dropped prometheus.Counter
 	warnings           rate.Sometimes
 }
@@ -101,10 +99,7 @@ func (p *Plugin) EventKinds() (kinds []string) {
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
-	p.host, p.pending, p.limits = host, make(chan *event.Event, maxPending), map[string]*rate.Limiter{}
-	for _, kind := range p.EventKinds() {
-		p.limits[kind] = rate.NewLimiter(rate.Limit(p.config.MaxRate), burstSeconds*p.config.MaxRate)
-	}
+	p.host, p.pending = host, newBacklog(p.config.MaxRate)
 	p.published = prometheus.NewCounter(prometheus.CounterOpts{Name: "published_total", Help: "Advisories published."})
 	p.dropped = prometheus.NewCounter(prometheus.CounterOpts{Name: "dropped_total", Help: "Advisories that could not be published."})
 	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
@@ -113,32 +108,22 @@ func (p *Plugin) Init(host plugins.Host) error {
 // Observe implements [event.Observer]. It only buffers the event, and Run publishes it later. Observe cannot publish
 // directly, because it may be called before Run has started.
 func (p *Plugin) Observe(e event.Event) {
-	if !p.limits[e.Kind].Allow() {
-		p.drop(e.Kind, "advisory.max_rate exceeded")
-		return
-	}
-	select {
-	case p.pending <- new(e):
-	default:
-		p.drop(e.Kind, "too many events are waiting")
+	if err := p.pending.add(&e); err != nil {
+		p.drop(e.Kind, err.Error())
 	}
 }
 
 // Run implements [plugins.Runner].
 func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	client := b.Client(core.Principal{Broker: true})
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case e := <-p.pending:
-			if b.Now()-e.At > maxAge.Milliseconds() {
-				p.drop(e.Kind, "the event is out of date")
-			} else {
-				p.publish(client, e)
-			}
+	for e := p.pending.next(ctx); e != nil; e = p.pending.next(ctx) {
+		if b.Now()-e.At > maxAge.Milliseconds() {
+			p.drop(e.Kind, "the event is out of date")
+		} else {
+			p.publish(client, e)
 		}
 	}
+	return nil
 }
 
 func (p *Plugin) publish(client *core.Client, e *event.Event) {

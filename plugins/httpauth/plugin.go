@@ -234,10 +234,14 @@ func (s *service) store(body []byte, p core.Principal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.cache) == maxCached {
-		for arbitrary := range s.cache {
-			delete(s.cache, arbitrary)
-			break
+		// Prefer one of the user's own entries. A user with many client IDs could otherwise empty the cache for everyone.
+		victim, sampled := "", 0
+		for other, entry := range s.cache {
+			if victim, sampled = other, sampled+1; entry.principal.Name == p.Name || sampled == 256 {
+				break
+			}
 		}
+		delete(s.cache, victim)
 	}
 	s.cache[key] = cached{p, time.Now().Add(s.CacheTTL)}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins"
 )
@@ -55,7 +56,7 @@ func (r *Rule) matches(to *core.Target) bool {
 
 type compiledRule struct {
 	Rule
-	schema *jsonschema.Schema
+	schema *schema
 }
 
 func compile(c *Config) ([]compiledRule, error) {
@@ -64,7 +65,7 @@ func compile(c *Config) ([]compiledRule, error) {
 	compiler.UseLoader(jsonschema.SchemeURLLoader{"file": jsonschema.FileLoader{}}) // never fetch a remote $ref
 	rules := make([]compiledRule, len(c.Rules))
 	for i, r := range c.Rules {
-		schema, err := compiler.Compile(r.SchemaFile)
+		schema, err := newSchema(compiler, r.SchemaFile)
 		if err != nil {
 			return nil, fmt.Errorf("jsonschema.rules: %s: %w", r.SchemaFile, err)
 		}
@@ -77,7 +78,8 @@ func compile(c *Config) ([]compiledRule, error) {
 type Plugin struct {
 	config   Config
 	rules    atomic.Pointer[[]compiledRule]
-	slots    chan struct{} // semaphore that bounds the number of parsed bodies in memory
+	memory   *budget.Pool
+	slots    *budget.Limit // bounds the number of expensive validations that run at once
 	rejected *prometheus.CounterVec
 }
 
@@ -101,7 +103,7 @@ func (p *Plugin) CheckFiles() error {
 
 // Init compiles the schemas and registers the metric and the admin route.
 func (p *Plugin) Init(host plugins.Host) error {
-	p.slots = make(chan struct{}, 2*runtime.GOMAXPROCS(0))
+	p.memory, p.slots = host.Memory, budget.NewLimit(int64(max(4, runtime.GOMAXPROCS(0))))
 	p.rejected = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "rejected_total", Help: "Messages rejected by JSON Schema validation, by schema file.",
 	}, []string{"schema"})
@@ -126,7 +128,7 @@ func (p *Plugin) Reload(config any) error {
 }
 
 // BeforePublish implements [core.Interceptor].
-func (p *Plugin) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, m *core.Message) error {
+func (p *Plugin) BeforePublish(ctx context.Context, by core.Principal, to *core.Target, m *core.Message) error {
 	if to.Topic != "" && to.Retain && len(m.Body) == 0 {
 		return nil // allow the empty body, which is the only way to clear a retained message
 	}
@@ -134,7 +136,7 @@ func (p *Plugin) BeforePublish(_ context.Context, _ core.Principal, to *core.Tar
 		if !r.matches(to) {
 			continue
 		}
-		if err := p.validate(r.schema, m.Body); err != nil {
+		if err := p.validate(ctx, by.Name, r.schema, m.Body); err != nil {
 			p.rejected.WithLabelValues(r.SchemaFile).Inc()
 			return err
 		}

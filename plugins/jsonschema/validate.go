@@ -2,6 +2,8 @@ package jsonschema
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +11,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
+
+	"github.com/leasemq/broker/core/budget"
 )
 
 // These limits on a message's JSON keep validation cheap. Even a small message could otherwise be expensive, because
@@ -23,11 +27,46 @@ const (
 	maxExponentDigits = 3
 )
 
+const (
+	// A validation within these two limits is cheap, so it needs no slot and no memory reservation.
+	cheapBytes, cheapSteps = 4 << 10, 1000
+	// maxDetailedSteps limits the validations whose errors are described, because each step can add an error.
+	maxDetailedSteps = 10_000
+	valueBytes       = 256 // estimated memory of a decoded value and of its error
+)
+
+// reserve waits until the user may run an expensive validation of a body with the given size.
+func (p *Plugin) reserve(ctx context.Context, user string, size int) (release func(), err error) {
+	account, slot := p.memory.Open(0, func() {}), new(budget.Share) // a validation ends soon without being evicted
+	account.SetUser(user)
+	release = func() { p.slots.TryResize(slot, account, 0); account.Close() }
+	for ctx.Err() == nil && !p.slots.Resize(ctx, slot, account, 1) {
+	}
+	if err = cmp.Or(ctx.Err(), account.Reserve(ctx, 3*size+min(size/2, maxValues)*valueBytes)); err != nil {
+		release()
+	}
+	return release, err
+}
+
 // validate checks body against the schema. If the body violates the schema in several ways, the error describes only
 // one of them.
-func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
-	p.slots <- struct{}{}
-	defer func() { <-p.slots }()
+func (p *Plugin) validate(ctx context.Context, user string, s *schema, body []byte) error {
+	if len(body) <= cheapBytes {
+		if err := s.validate(body, cheapSteps); err != errTooComplex {
+			return err
+		}
+	}
+	release, err := p.reserve(ctx, user, len(body))
+	if err != nil {
+		return err
+	}
+	defer release()
+	return s.validate(body, maxSteps)
+}
+
+var errTooComplex = errors.New("body takes more than 1,000,000 steps to check against the JSON schema")
+
+func (s *schema) validate(body []byte, steps int) error {
 	if !utf8.Valid(body) || !json.Valid(body) {
 		return errors.New("body is not valid JSON")
 	}
@@ -37,8 +76,18 @@ func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	if err != nil {
 		return err
 	}
+	c := counter{schema: s, left: steps}
+	switch {
+	case !c.add(s.root, document, 0):
+		return errTooComplex
+	case steps-c.left <= maxDetailedSteps:
+	case s.negations[s.root].Validate(document) == nil:
+		return errors.New("body does not match the JSON schema")
+	default:
+		return nil
+	}
 	var violation *jsonschema.ValidationError
-	if err := schema.Validate(document); !errors.As(err, &violation) {
+	if err := s.root.Validate(document); !errors.As(err, &violation) {
 		return err
 	}
 	// The validator returns a tree of errors. Report only one leaf: the whole tree can be huge, and its root would

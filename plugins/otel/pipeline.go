@@ -10,7 +10,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/trace"
 	"golang.org/x/time/rate"
+
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 const (
@@ -34,6 +37,7 @@ type pipeline struct {
 	sdk.SpanProcessor
 	otlp     *otlptrace.Exporter
 	pending  atomic.Int64
+	shares   fairshare.Gate
 	exports  context.Context // canceled when the flush at shutdown runs out of time
 	abort    context.CancelFunc
 	exported prometheus.Counter
@@ -60,6 +64,15 @@ func newPipeline(c *client, log *slog.Logger, metrics prometheus.Registerer) (*p
 	p.exports, p.abort = context.WithCancel(context.Background())
 	p.SpanProcessor = sdk.NewBatchSpanProcessor(exporter{p}, sdk.WithMaxQueueSize(maxPendingSpans))
 	return p, nil
+}
+
+// end ends a span, unless its user has taken up their share of the queue. Clients decide which spans are sampled.
+func (p *pipeline) end(span trace.Span, user string) {
+	if p.shares.Allow(user, int(p.pending.Load()), maxPendingSpans) {
+		span.End()
+	} else {
+		p.dropped.WithLabelValues(reasonQueueFull).Inc()
+	}
 }
 
 // OnEnd queues a span without blocking.

@@ -22,6 +22,7 @@ type Plugin struct {
 	config   Config
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
+	spans    *pipeline
 }
 
 // New returns the plugin, which is disabled by default.
@@ -60,11 +61,11 @@ func (p *Plugin) Init(host plugins.Host) error {
 	if err != nil {
 		return err
 	}
-	spans, err := newPipeline(collector, host.Logger, host.Metrics)
+	p.spans, err = newPipeline(collector, host.Logger, host.Metrics)
 	if err != nil {
 		return err
 	}
-	options := []sdk.TracerProviderOption{sdk.WithResource(service), sdk.WithSpanProcessor(spans), sdk.WithIDGenerator(idGenerator{})}
+	options := []sdk.TracerProviderOption{sdk.WithResource(service), sdk.WithSpanProcessor(p.spans), sdk.WithIDGenerator(idGenerator{})}
 	if ratio := p.config.SampleRatio; ratio != nil {
 		options = append(options, sdk.WithSampler(sdk.ParentBased(sdk.TraceIDRatioBased(*ratio))))
 	}

@@ -33,12 +33,13 @@ func (p *Plugin) TracePublish(by core.Principal, to core.Target, m *core.Message
 		return nil
 	}
 	describe(span, "send", cmp.Or(to.Queue, to.Topic), &by, m.ID, len(m.Body))
+	user := by.Name
 	return func(err error) {
 		if err != nil {
 			span.SetAttributes(semconv.ErrorTypeKey.String(errorType(err)))
 			span.SetStatus(codes.Error, text(err.Error()))
 		}
-		span.End()
+		p.spans.end(span, user)
 	}
 }
 
@@ -51,7 +52,7 @@ func (p *Plugin) TraceDelivery(to core.Principal, queue string, d *core.Delivery
 	}
 	describe(span, "receive", cmp.Or(queue, string(d.Topic)), &to, d.ID, len(d.Body))
 	span.SetAttributes(attribute.Int64("messaging.leasemq.delivery.count", int64(d.PriorReceives)+int64(d.State.Receives)))
-	span.End()
+	p.spans.end(span, to.Name)
 }
 
 // start starts a span in the producer's trace, or in the message's own trace if the traceparent is missing or invalid.
