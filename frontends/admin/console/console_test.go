@@ -1,10 +1,12 @@
 package console_test
 
 import (
+	"errors"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path"
 	"regexp"
 	"strings"
@@ -154,5 +156,43 @@ func TestCommandsMatchCLIReference(t *testing.T) {
 	}
 	if commands < 15 || flags < 8 {
 		t.Errorf("found only %d commands and %d flags; update the patterns in this test", commands, flags)
+	}
+}
+
+func TestExamplesEscapeQueueNames(t *testing.T) {
+	if _, err := exec.LookPath("node"); err != nil {
+		t.Skip("node is not installed")
+	}
+	dir := t.TempDir()
+	if err := errors.Join(os.CopyFS(dir, os.DirFS("static")), os.WriteFile(dir+"/package.json", []byte(`{"type": "module"}`), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	const script = `
+		globalThis.location = { origin: 'http://127.0.0.1:9325' };
+		globalThis.document = { baseURI: location.origin };
+		const { examples } = await import('./snippets.js');
+		const node = { listeners: { sqs: 'h:1', stomp: 'h:2', mqtt: 'h:3', openwire: 'h:4' }, sqs: {} };
+		for (const name of process.argv.slice(1)) console.log(examples(node, name, true).map((e) => e.text).join('\n') + '\0');`
+	cases := []struct{ name, want, omitted string }{
+		{"a b\nsendfile /queue/x F", "send /queue/a%20b%0Asendfile%20%2Fqueue%2Fx%20F hello", "sqs "},
+		{"a,/queue/b?x", "send /queue/a%2C%2Fqueue%2Fb%3Fx hello", "createQueue"},
+		{`a\'; "b`, `broker pub 'a'\\''\''; "b' hello`, "sqs "},
+		{`a\'; "b`, `createQueue("a\\'; \"b")`, "sqs "},
+		{"topic://t/#", "broker pub 'topic://t/#'", "mosquitto"},
+		{"--debug", "--queue-name=--debug", "broker pub --debug"},
+	}
+	cmd := exec.CommandContext(t.Context(), "node", "--input-type=module", "--eval", script, "--")
+	for _, c := range cases {
+		cmd.Args = append(cmd.Args, c.name)
+	}
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for i, c := range cases {
+		if text := strings.Split(string(out), "\x00")[i]; !strings.Contains(text, c.want) || strings.Contains(text, c.omitted) {
+			t.Errorf("the examples for %q should contain %q but not %q:\n%s", c.name, c.want, c.omitted, text)
+		}
 	}
 }

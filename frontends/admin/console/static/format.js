@@ -52,8 +52,9 @@ export const flatten = (value, key = '') => (value && typeof value === 'object' 
   ? Object.entries(value).flatMap(([k, v]) => flatten(v, key ? `${key}.${k}` : k))
   : [[key, [value].flat().join(', ')]]);
 
-// shell quotes a word for a POSIX shell if necessary.
-export const shell = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);
+// shell quotes a word for a POSIX shell if necessary. It also allows for zsh, which expands a leading "=", and for fish,
+// in which a backslash can escape the closing quote.
+export const shell = (word) => (/^(?!=)[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replace(/['\\]/g, "'\\$&'")}'`);
 
 // pretty indents JSON without parsing it, because parsing would round large numbers.
 export function pretty(json) {
@@ -75,7 +76,7 @@ export function pretty(json) {
 //   - A flag whose value is null is printed with an empty value.
 export function cli(command, names = [], flags = {}) {
   const words = ['broker', command];
-  if (location.origin !== 'http://127.0.0.1:9325') words.push('--admin', location.origin);
+  if (location.origin !== 'http://127.0.0.1:9325') words.push('--admin', shell(location.origin));
   for (const [flag, value] of Object.entries(flags)) {
     if (value === undefined || value === '' || value === false) continue;
     for (const one of [value].flat()) words.push(one === true ? `--${flag}` : `--${flag}=${one === null ? '' : shell(one)}`);

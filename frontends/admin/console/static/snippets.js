@@ -6,14 +6,20 @@ import { cli, shell } from './format.js';
 
 // snippets renders example commands for the CLI and each enabled protocol. With create=true, the examples start by
 // creating the queue.
-export function snippets(node, queue, create = false) {
+export const snippets = (node, queue, create = false) => el('div', { class: 'snippets' },
+  examples(node, queue, create).map((s) => el('section', {}, el('h3', {}, s.name), code(lines(s.text), s.name).node)));
+
+// examples returns the name and text of each example. Any client can choose a queue's name, so each example escapes it
+// for the program that reads it. If that program cannot address the queue, the example is left out.
+export function examples(node, queue, create) {
   const at = node.listeners ?? {};
   const all = [{ name: 'Command line', text: broker(queue, create) }];
   if (at.sqs && /^[\w-]{1,80}(\.fifo)?$/.test(queue)) all.push({ name: 'SQS', text: sqs(node, queue, create) });
   if (at.stomp) all.push({ name: 'STOMP', text: stomp(node, queue) });
-  if (at.mqtt) all.push({ name: 'MQTT', text: mqtt(node, queue) });
-  if (at.openwire) all.push({ name: 'JMS (OpenWire)', text: jms(node, queue) });
-  return el('div', { class: 'snippets' }, all.map((s) => el('section', {}, el('h3', {}, s.name), code(lines(s.text), s.name).node)));
+  if (at.mqtt && !/[+#]/.test(queue)) all.push({ name: 'MQTT', text: mqtt(node, queue) });
+  // ActiveMQ's client trims a name, and reads lists, options, wildcards and other kinds of destination from it.
+  if (at.openwire && !/[,?*>]|:\/\/|^ID:|^\s|\s$/.test(queue)) all.push({ name: 'JMS (OpenWire)', text: jms(node, queue) });
+  return all;
 }
 
 // lines wraps each line in a span, which gives long commands a hanging indent.
@@ -34,7 +40,7 @@ function sqs(node, queue, create) {
   return [
     `alias sqs='aws --endpoint-url ${endpoint} sqs'`,
     `export AWS_ACCESS_KEY_ID=${key} AWS_SECRET_ACCESS_KEY=${signed ? 'SECRET' : 'x'} AWS_DEFAULT_REGION=${region}`,
-    create && `sqs create-queue --queue-name ${queue}${fifo ? ' --attributes FifoQueue=true' : ''}`,
+    create && `sqs create-queue --queue-name${queue.startsWith('-') ? '=' : ' '}${queue}${fifo ? ' --attributes FifoQueue=true' : ''}`,
     `sqs send-message --queue-url ${url} --message-body hello${fifo ? ' --message-group-id a --message-deduplication-id 1' : ''}`,
     `sqs receive-message --queue-url ${url}`,
   ].filter(Boolean).join('\n');
@@ -43,7 +49,8 @@ function sqs(node, queue, create) {
 function stomp(node, queue) {
   const [host, port] = parts(node.listeners.stomp);
   const user = node.users ? ' -U USER -W PASSWORD' : '';
-  return `echo ${shell(`send /queue/${queue} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
+  // stomp.py splits its input at spaces and line breaks. The broker decodes percent escapes in a destination.
+  return `echo ${shell(`send /queue/${encodeURIComponent(queue)} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
 }
 
 // MQTT clients can publish only to topics, so the example first binds the queue to a topic.
