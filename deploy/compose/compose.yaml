@@ -15,6 +15,7 @@ services:
         [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
       BROKER_ADMIN_ROLES_ADMIN: admin
       BROKER_OPENWIRE_LISTEN: ":61616"
+      BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
       BROKER_QUEUES: "{orders: {}}"
       # The login for commands that run inside the container, such as "broker queue ls".
       BROKER_ADMIN_USER: admin

@@ -32,6 +32,15 @@ type manifest struct {
 			Name       string
 			TargetPort string `yaml:"targetPort"`
 		}
+		Ingress []struct {
+			From []struct {
+				PodSelector labelSelector `yaml:"podSelector"`
+			}
+			Ports []struct {
+				Protocol string
+				Port     int
+			}
+		}
 		PublishNotReadyAddresses bool `yaml:"publishNotReadyAddresses"`
 
 		Replicas            int
@@ -211,6 +220,30 @@ func TestHelmChart(t *testing.T) {
 	}
 }
 
+func TestHelmChartKeepsInternalPortsPrivate(t *testing.T) {
+	objects := renderChart(t, "cluster.enabled=true,shards=2,metrics.enabled=true,service.type=LoadBalancer")
+	for _, port := range objects["Service/mq-leasemq"].Spec.Ports {
+		if port.Name == "admin" {
+			t.Error("the client Service has the admin port")
+		}
+	}
+	public, internal := "", ""
+	for _, rule := range objects["NetworkPolicy/mq-leasemq"].Spec.Ingress {
+		if len(rule.From) == 0 {
+			public += fmt.Sprint(rule.Ports)
+		} else if labels := rule.From[0].PodSelector.MatchLabels; len(rule.From) == 1 && len(labels) == 2 &&
+			labels["app.kubernetes.io/name"] == "leasemq" && labels["app.kubernetes.io/instance"] == "mq" {
+			internal += fmt.Sprint(rule.Ports)
+		}
+	}
+	if want := "[{TCP 1883} {TCP 8083} {TCP 61616} {TCP 9324} {TCP 61613} {TCP 15674}]"; public != want {
+		t.Errorf("everyone can reach %s, want %s", public, want)
+	}
+	if want := "[{TCP 6222} {TCP 7946} {UDP 7946} {TCP 7947}]"; internal != want {
+		t.Errorf("the brokers of all shards can reach %s, want %s", internal, want)
+	}
+}
+
 func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.repository=":                   "image.repository",
@@ -232,7 +265,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 func TestHelmBackupAndRestore(t *testing.T) {
 	im, network := buildImage(t), harness.NewLAN(t, containerPrefix, 4)
 	objects := renderChart(t, "cluster.enabled=true,backup.schedule=@daily,backup.existingClaim=backups")
-	hosts := network.Address(1) + " mq-leasemq.shop.svc\n"
+	hosts := network.Address(1) + " mq-leasemq-admin.shop.svc\n"
 	for i := range 3 {
 		hosts += fmt.Sprintf("%s mq-leasemq-%d.mq-leasemq-headless.shop.svc.cluster.local\n", network.Address(i), i)
 	}

@@ -29,7 +29,7 @@ tls:
   # A Secret of type kubernetes.io/tls. If it is set, clients can connect only with TLS, on each listener's tlsPort.
   secretName: ""
 
-# The ports of the containers and of the client Service. A name selects the broker's settings: for example, "mqtt-ws"
+# The ports of the containers and of the Services. A name selects the broker's settings: for example, "mqtt-ws"
 # sets mqtt.ws_listen and mqtt.ws_tls_listen.
 listeners:
   admin: { port: 9325, tlsPort: 9335 }
@@ -41,13 +41,26 @@ listeners:
   openwire: { port: 61616, tlsPort: 61617 }
 
 # Broker settings, as in broker.yaml. The chart adds its own users, access key and admin role to those listed here.
-config: {}
+config:
+  # Raise this limit if more clients share one address, for example behind a load balancer.
+  max_connections_per_address: 5000
 # Additional files for /etc/leasemq, such as an ACL. Maps each file name to its text.
 files: {}
 
 service:
   type: ClusterIP
   annotations: {}
+
+# Each list holds NetworkPolicy peers, such as {namespaceSelector: {matchLabels: {team: shop}}}. Only the brokers of this
+# release can reach the cluster ports.
+networkPolicy:
+  enabled: true
+  # Who may reach the protocol listeners. Empty allows everyone, including load balancers.
+  clientsFrom: []
+  # Who may reach the admin API, apart from the backup job and kubectl. The default is the pods of this namespace.
+  adminFrom: [{ podSelector: {} }]
+  # Who may reach the metrics port. The default is the pods of all namespaces.
+  metricsFrom: [{ namespaceSelector: {} }]
 
 persistence:
   size: 20Gi

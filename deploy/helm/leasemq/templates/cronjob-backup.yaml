@@ -36,7 +36,7 @@ spec:
           {{- end }}
           {{- range $shard := untilStep (sub (int .Values.shards) 1 | int) -1 -1 }}
           {{- with set (pick $ "Values" "Release" "Chart") "shard" $shard }}
-          {{- $host := $name }}
+          {{- $host := printf "%s-admin" $name }}
           {{- if gt (int .Values.shards) 1 }}
           {{- $host = printf "%s-0.%s-headless" (include "leasemq.shardName" .) $name }}
           {{- end }}

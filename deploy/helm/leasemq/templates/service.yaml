@@ -15,6 +15,6 @@ spec:
   selector:
     {{- include "leasemq.selector" . | nindent 4 }}
   ports:
-    {{- range $name, $port := include "leasemq.clientPorts" . | fromYaml }}
+    {{- range $name, $port := omit (include "leasemq.clientPorts" . | fromYaml) "admin" }}
     - { name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }} }
     {{- end }}
