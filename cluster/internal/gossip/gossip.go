@@ -88,7 +88,10 @@ func Start(o Options) (*Gossip, error) {
 	c := o.config(log.New(logWriter{loglimit.New(o.Logger)}, "", 0), ring)
 	d := &delegate{g}
 	c.Delegate, c.Events, c.Conflict = d, d, d
-	if g.list, err = memberlist.Create(c); err != nil {
+	if c.Transport, err = newTransport(c); err == nil {
+		g.list, err = memberlist.Create(c)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("start gossip on %v: %w", o.Bind, err)
 	}
 	g.loops.Go(g.join)
