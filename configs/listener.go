@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
+	"path"
 	"slices"
+	"strings"
 )
 
 // Listener holds the settings that the node applies to one listener, whatever its protocol.
@@ -36,10 +38,15 @@ func (c Config) AddressLimit(listener string) int {
 	return *cmp.Or(c.Listeners[listener].MaxConnectionsPerAddress, &c.MaxConnectionsPerAddress)
 }
 
-// CheckListeners validates the "listeners" section and returns every error. The usesTLS map says, for each listener
+// CheckListeners validates allowed_hosts and the "listeners" section, and returns every error. The usesTLS map says, for each listener
 // name, whether that listener uses TLS. It must include disabled listeners.
 func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 	k, known := checker{origins: l.origins}, slices.Sorted(maps.Keys(usesTLS))
+	for _, host := range l.Config.AllowedHosts {
+		if _, err := path.Match(host, ""); err != nil || host == "" || strings.ContainsAny(host, "/: ") {
+			k.fail("allowed_hosts", "invalid host %q: use a name without a scheme or port, such as mq.example.org or *.example.org", host)
+		}
+	}
 	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {
 		key, s := "listeners."+name, l.Config.Listeners[name]
 		wantsCert := s.ClientCert != "" && s.ClientCert != "none"

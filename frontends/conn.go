@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/internal/connlimit"
 )
 
@@ -24,6 +25,28 @@ type Conn struct {
 	endWait  atomic.Pointer[context.CancelCauseFunc] // see SetWaiting
 	once     sync.Once
 	err      error // result of the first Close
+
+	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
+	header    headerCounter
+	account   *budget.Account
+	// loginBytes is the part of the account's usage that LogIn releases.
+	loginBytes atomic.Int64
+	onEvict    atomic.Pointer[func()] // see LogIn
+}
+
+// Read reads from the connection.
+func (c *Conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.handshake != nil && n > 0 {
+		c.handshake.Reset()
+	}
+	if c.account.Pending() {
+		c.chargeUntilLogin(inputExpansion * n)
+	}
+	if c.header.active && !c.header.count(p[:n]) {
+		return 0, c.refuseHeader()
+	}
+	return n, err
 }
 
 // SetBusy records whether the client is waiting for a response. During shutdown, a connection that is not busy may be
@@ -39,7 +62,7 @@ func (c *Conn) SetBusy(busy bool) {
 
 // SetWaiting lets a waiting request, such as a long poll, be canceled if its client disconnects. The request cannot
 // notice the disconnect itself, because it is not reading from the connection. Instead, [Listener.CloseAbandoned]
-// checks the connection and calls cancel. Pass nil when the wait is over.
+// checks the connection and calls cancel. An eviction calls it too. Pass nil when the wait is over.
 func (c *Conn) SetWaiting(cancel *context.CancelCauseFunc) { c.endWait.Store(cancel) }
 
 // EndWait cancels the connection's waiting request, if one was registered with SetWaiting.
@@ -52,8 +75,8 @@ func (c *Conn) EndWait(cause error) {
 // Listener returns the listener that accepted c.
 func (c *Conn) Listener() *Listener { return c.listener }
 
-// SetEvictable sets whether the Listener may close c to make room for a new connection; see Limits.Evict. Pass false
-// once the client has logged in. The connection c must be a [Conn] or a wrapper around one, such as a TLS connection.
+// SetEvictable sets whether the Listener may close c to make room for a new connection; see Limits.Evict. [Conn.LogIn]
+// sets it to false. The connection c must be a [Conn] or a wrapper around one, such as a TLS connection.
 func SetEvictable(c net.Conn, evictable bool) {
 	switch c := c.(type) {
 	case *Conn:
@@ -100,6 +123,7 @@ func (c *Conn) Close() error {
 			c.drain(d)
 		}
 		c.err = c.Conn.Close()
+		c.account.Close()
 		c.listener.untrack(c)
 	})
 	return c.err
@@ -111,7 +135,7 @@ func (c *Conn) drain(d time.Duration) {
 	if !ok || w.CloseWrite() != nil || c.SetReadDeadline(time.Now().Add(d)) != nil {
 		return
 	}
-	_, _ = io.Copy(io.Discard, c.Conn) // the deadline bounds this read
+	_, _ = io.Copy(io.Discard, c) // the deadline bounds this read
 }
 
 // Unwrap returns the innermost connection, removing TLS and any other wrapper with a NetConn method.
@@ -147,12 +171,4 @@ func findTLS(c net.Conn) *tls.Conn {
 		return findTLS(c.NetConn())
 	}
 	return nil
-}
-
-// TLSBytes estimates the memory of a connection's TLS buffers. It is 0 for a plaintext connection.
-func TLSBytes(c net.Conn) int {
-	if IsTLS(c) {
-		return 32 << 10
-	}
-	return 0
 }

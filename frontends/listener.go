@@ -3,6 +3,7 @@ package frontends
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -33,9 +35,16 @@ type Limits struct {
 	Connections int // maximum open connections
 	PerAddress  int // maximum open connections per IPv4 address or IPv6 /64
 	// Evict lets a Listener that is at its limit admit a new connection by closing a connection whose client has not
-	// logged in. If Evict is set, the frontend must call [SetEvictable] with false after each login, so that the
+	// logged in. If Evict is set, the frontend must call [Conn.LogIn] after each login, so that the
 	// logged-in connection is not closed.
 	Evict bool
+	// Memory, if set, is charged for each connection from the moment it is accepted; see [Conn.Account]. The frontend
+	// must then call [Conn.LogIn] after each login.
+	Memory *budget.Pool
+	// ConnBytes estimates the memory of an idle connection, apart from TLS.
+	ConnBytes int
+	// TLS, if set, makes the Listener terminate TLS.
+	TLS *tls.Config
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
@@ -77,14 +86,15 @@ type Listener struct {
 // NewListener wraps ln. If log is nil, it uses slog.Default.
 //
 // ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
-// Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress
-// and Limits.OnDrop from ln, unless the limits argument sets them.
+// Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress,
+// Limits.TLS and Limits.OnDrop from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
 	}
 	if base, ok := ln.(*Listener); ok {
 		ln, limits.PerAddress = base.inner, cmp.Or(limits.PerAddress, base.limits.PerAddress)
+		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
 		}
@@ -145,9 +155,16 @@ func isTemporary(err error) bool {
 // the connection and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l}
+	if l.limits.TLS != nil {
+		c.handshake = &connlimit.HandshakeConn{Conn: inner}
+		c.Conn = tls.Server(c.handshake, l.limits.TLS)
+	}
 	err := l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
 	if err != nil && l.CloseAbandoned() {
 		err = l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
+	}
+	if err == nil {
+		c.openAccount()
 	}
 	l.mu.Lock()
 	admitted := err == nil && !l.closed
@@ -157,13 +174,14 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 	l.mu.Unlock()
 	if !admitted {
 		l.slots.Release(&c.slot)
+		c.account.Close()
 		l.refused.Add(1)
 		if errors.Is(err, connlimit.ErrPerAddress) {
 			l.limits.OnDrop(inner.RemoteAddr(), DropPerAddress)
 		} else if err != nil {
 			l.limits.OnDrop(inner.RemoteAddr(), DropFull)
 		}
-		l.refuse(inner)
+		l.refuse(c.Conn)
 		return nil
 	}
 	SetEvictable(c, l.limits.Evict)
@@ -299,6 +317,6 @@ type evicter struct{ conn *Conn }
 // can block if the connection uses TLS or SetLinger.
 func (e evicter) Evict() {
 	e.conn.listener.limits.OnDrop(e.conn.RemoteAddr(), DropEvicted)
-	_ = Unwrap(e.conn).Close()
+	e.conn.abort()
 	_ = e.conn.Close()
 }

@@ -2,29 +2,35 @@ package frontends
 
 import (
 	"net"
+	"path"
 	"strings"
 )
 
-// IsOwnName checks a request's Host header to protect loopback listeners from DNS rebinding. In that attack, a website
-// points its own domain at a loopback address, so that the browser lets the site's scripts call local servers.
+// IsOwnName checks a request's Host header to protect a listener without authentication from DNS rebinding. In that
+// attack, a website points its own domain at the broker's address, so that the browser lets the site's scripts call it.
 //
-// The local argument is the listener's address. If it is not a loopback address, every host is accepted. On a loopback
-// address, IsOwnName accepts only hosts that no website can own: an IP address, a name without a dot, a name in a
-// domain for local use, or an endpoint of Amazon SQS.
-func IsOwnName(host string, local net.Addr) bool {
-	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
-		return true
-	}
+// IsOwnName accepts the hosts that match one of the allowed patterns, such as *.example.org. Otherwise it accepts only
+// hosts that no website can own: an IP address, a name without a dot, a name in a domain for local use, a name on a
+// Compose network, or an endpoint of Amazon SQS.
+func IsOwnName(host string, allowed []string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	}
 	host = strings.ToLower(strings.Trim(host, "[]"))
-	for _, domain := range []string{".localhost", ".localdomain", ".internal", ".svc.cluster.local", ".localhost.localstack.cloud"} {
+	for _, pattern := range allowed {
+		if ok, _ := path.Match(strings.ToLower(pattern), host); ok {
+			return true
+		}
+	}
+	for _, domain := range []string{".localhost", ".localdomain", ".internal", ".default", ".svc", ".cluster.local", ".localhost.localstack.cloud"} {
 		if strings.HasSuffix("."+host, domain) {
 			return true
 		}
 	}
-	return !strings.Contains(host, ".") || net.ParseIP(host) != nil || isAmazonEndpoint(host)
+	// Top-level domains consist of letters or start with "xn--". A network such as shop_default is therefore not one.
+	last := host[strings.LastIndexByte(host, '.')+1:]
+	local := strings.ContainsAny(last, "_-") && !strings.HasPrefix(last, "xn--")
+	return local || last == host || net.ParseIP(host) != nil || isAmazonEndpoint(host)
 }
 
 // isAmazonEndpoint reports whether host is an endpoint of Amazon SQS. Users may redirect such a name to the broker with

@@ -38,7 +38,7 @@ type Plugin interface {
 	Init(Host) error
 }
 
-// Host holds the services that a node provides to one plugin. No field is nil.
+// Host holds the services that a node provides to one plugin. No field is nil, except AllowedHosts.
 type Host struct {
 	Logger  *slog.Logger
 	Version string // broker version
@@ -55,6 +55,9 @@ type Host struct {
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
+	// AllowedHosts is the allowed_hosts setting. An HTTP frontend without authentication passes it to
+	// frontends.IsOwnName.
+	AllowedHosts []string
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
 	Audit *audit.Log
 	// Track registers a connection after login, so that operators can list and close it. The node also closes it when
@@ -64,8 +67,8 @@ type Host struct {
 	Track func(Conn) (untrack func(), err error)
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
-	// Memory limits the total memory that connections hold. A frontend should open one [budget.Account] in this pool
-	// for each connection.
+	// Memory limits the total memory that connections hold. A frontend should pass it to frontends.NewListener,
+	// which opens one [budget.Account] for each connection.
 	Memory *budget.Pool
 	// NewQueue applies the auto_create_queue settings to a queue configuration. Call it before automatically creating a
 	// queue that a client uses for the first time.

@@ -43,6 +43,9 @@ func closeWrite(c net.Conn) error {
 		}
 		c = t.NetConn()
 	}
+	if limited, ok := c.(*connlimit.HandshakeConn); ok {
+		c = limited.Conn
+	}
 	w, ok := c.(interface{ CloseWrite() error })
 	if !ok {
 		return errors.ErrUnsupported

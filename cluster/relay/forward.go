@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/internal/loglimit"
 )
@@ -28,8 +29,13 @@ const (
 
 const (
 	bufferBytes = 16 << 10 // copy buffer size per direction, equal to the maximum TLS record size
-	maxLinger   = 10 * time.Second
-	minRetry    = 20 * time.Millisecond
+	// idleBufferBytes is the size of a copy buffer until a read fills it. Many clients never send or receive more at once.
+	idleBufferBytes = 2 << 10
+	// pairBytes estimates the memory of a connection with small buffers. It is no more than the primary charges for the
+	// same connection, so that the primary, which knows who has logged in, is the first to close connections.
+	pairBytes = 40 << 10
+	maxLinger = 10 * time.Second
+	minRetry  = 20 * time.Millisecond
 )
 
 // errNoPrimary means that no primary became known within PrimaryWait.
@@ -52,17 +58,17 @@ type ForwarderOptions struct {
 	// StallTimeout is how long a write to a client may block before the Forwarder disconnects the client. It defaults
 	// to DefaultStallTimeout, which is longer than the frontends' own write timeout.
 	StallTimeout time.Duration
+	Memory       *budget.Pool // charged for each client connection; may be nil
 	Logger       *slog.Logger // defaults to slog.Default()
 }
 
 // Forwarder runs on a standby and proxies client connections to the primary.
 type Forwarder struct {
-	o       ForwarderOptions
-	tls     *tls.Config
-	log     *slog.Logger
-	buffers sync.Pool
-	warn    loglimit.Limiter
-	slots   connlimit.Table
+	o     ForwarderOptions
+	tls   *tls.Config
+	log   *slog.Logger
+	warn  loglimit.Limiter
+	slots connlimit.Table
 
 	open                       atomic.Int64
 	relayed, refused, unserved atomic.Uint64
@@ -105,7 +111,6 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if f.log == nil {
 		f.log = slog.Default()
 	}
-	f.buffers.New = func() any { return new([bufferBytes]byte) }
 	return f, nil
 }
 
@@ -176,6 +181,8 @@ func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener)
 		f.open.Add(1)
 		defer f.open.Add(-1)
 		defer f.slots.Release(&p.slot)
+		p.evict, p.account = cancel, f.o.Memory.Admit(pairBytes, client.RemoteAddr(), cancel)
+		defer p.account.Close()
 		f.handle(ctx, listener, p)
 	})
 }
@@ -203,6 +210,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	f.relayed.Add(1)
 	p.link = link
 	f.slots.SetEvictable(&p.slot, false)
+	p.account.SetUser("(relayed) " + connlimit.AddressOf(client.RemoteAddr()).String()) // only the primary knows the user
 	defer p.close()
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
@@ -316,7 +324,9 @@ type pair struct {
 	// only two states:
 	//   - It is waiting for a connection to the primary.
 	//   - The primary has closed its side of the connection.
-	slot connlimit.Slot
+	slot    connlimit.Slot
+	account *budget.Account
+	evict   func()
 }
 
 // close closes both connections immediately. It skips the TLS close_notify alert, which could block.
@@ -333,7 +343,7 @@ func (f *Forwarder) relay(p *pair) error {
 		defer close(up)
 		// Writes to the primary have no timeout, because the primary may stop reading indefinitely to slow the client
 		// down.
-		err := f.copy(p.link, p.client, 0)
+		err := f.copy(p.link, p.client, 0, p.account)
 		if err == nil {
 			err = closeWrite(p.link)
 		}
@@ -341,8 +351,11 @@ func (f *Forwarder) relay(p *pair) error {
 			p.close()
 		}
 	}()
-	err := f.copy(p.client, p.link, f.o.StallTimeout)
+	err := f.copy(p.client, p.link, f.o.StallTimeout, p.account)
 	f.slots.SetEvictable(&p.slot, true)
+	// The primary has closed the connection, so it is now among the first to be evicted, like one without a login.
+	p.account.Close()
+	defer f.o.Memory.Admit(pairBytes+2*bufferBytes, p.client.RemoteAddr(), p.evict).Close()
 	if err == nil {
 		err = closeWrite(p.client)
 	}
@@ -359,11 +372,10 @@ func (f *Forwarder) relay(p *pair) error {
 
 // copy transfers data from one connection to the other, and returns nil at EOF. The stall argument is the timeout for
 // each write, or 0 for no timeout.
-func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
-	buffer := f.buffers.Get().(*[bufferBytes]byte)
-	defer f.buffers.Put(buffer)
+func (f *Forwarder) copy(to, from net.Conn, stall time.Duration, account *budget.Account) error {
+	buffer := make([]byte, idleBufferBytes)
 	for {
-		n, err := from.Read(buffer[:])
+		n, err := from.Read(buffer)
 		if n > 0 {
 			if stall > 0 {
 				if err := to.SetWriteDeadline(time.Now().Add(stall)); err != nil {
@@ -373,6 +385,10 @@ func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 			if _, err := to.Write(buffer[:n]); err != nil {
 				return err
 			}
+		}
+		if n == idleBufferBytes && len(buffer) == n {
+			account.Add(2 * bufferBytes) // the TLS buffer grows too
+			buffer = make([]byte, bufferBytes)
 		}
 		if err == io.EOF {
 			return nil

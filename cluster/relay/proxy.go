@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/internal/loglimit"
 )
@@ -17,6 +18,9 @@ import (
 // maxPendingHeaders limits how many connections one proxyListener holds before Accept has returned them. It counts both
 // the connections whose PROXY header has not arrived yet and those that are ready to be accepted.
 const maxPendingHeaders = 4096
+
+// pendingHeaderBytes estimates the memory of such a connection.
+const pendingHeaderBytes = 12 << 10
 
 // proxyListener reads the PROXY header that a load balancer sends on each connection. Headers are read concurrently, so
 // a slow sender delays no other connection.
@@ -26,6 +30,7 @@ type proxyListener struct {
 	log     *slog.Logger
 	warn    loglimit.Limiter
 	pending connlimit.Table
+	memory  *budget.Pool
 	ready   chan net.Conn
 	stop    context.CancelFunc
 	done    chan struct{}
@@ -35,14 +40,15 @@ type proxyListener struct {
 // TrustProxies wraps a TCP listener so that the broker sees the real address of a client behind a proxy.
 //
 // A connection from a trusted network must start with a PROXY protocol header, which supplies the connection's
-// RemoteAddr. Other connections are passed on unchanged.
-func TrustProxies(ln net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
+// RemoteAddr. Other connections are passed on unchanged. Until Accept returns a connection, it is charged to memory,
+// which may be nil.
+func TrustProxies(ln net.Listener, trusted []netip.Prefix, memory *budget.Pool, log *slog.Logger) net.Listener {
 	if len(trusted) == 0 {
 		return ln
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	l := &proxyListener{
-		Listener: ln, trusted: trusted, log: log, pending: connlimit.Table{Max: maxPendingHeaders},
+		Listener: ln, trusted: trusted, memory: memory, log: log, pending: connlimit.Table{Max: maxPendingHeaders},
 		ready: make(chan net.Conn), stop: stop, done: make(chan struct{}), warn: loglimit.Limiter{Interval: warnInterval},
 	}
 	go func() {
@@ -61,6 +67,7 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	// Admit cannot fail here. If the table is full, it makes room by evicting another connection.
 	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel))
 	defer l.pending.Release(&slot)
+	defer l.memory.Admit(pendingHeaderBytes, socket.RemoteAddr(), cancel).Close()
 	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
 	c, err := l.identify(socket)
 	if stop() && err == nil {

@@ -14,7 +14,7 @@ const proxyV1 = "PROXY TCP4 192.0.2.7 198.51.100.1 51000 61613\r\n"
 // behindProxy starts a standby listener that trusts the given network, and returns its address.
 func (p *fixture) behindProxy(t *testing.T, network string) string {
 	return run(t, func(ctx context.Context, ln net.Listener) error {
-		return p.forwarder.Serve(ctx, "stomp", TrustProxies(ln, []netip.Prefix{netip.MustParsePrefix(network)}, discardLogger()))
+		return p.forwarder.Serve(ctx, "stomp", TrustProxies(ln, []netip.Prefix{netip.MustParsePrefix(network)}, nil, discardLogger()))
 	})
 }
 

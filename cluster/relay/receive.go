@@ -142,10 +142,12 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) (*tls.Conn, header,
 		return nil, header{}, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
-	link := tls.Server(s, r.tls)
+	limited := &connlimit.HandshakeConn{Conn: s}
+	link := tls.Server(limited, r.tls)
 	if err := link.HandshakeContext(ctx); err != nil {
 		return nil, header{}, err
 	}
+	limited.Trust()
 	if err := checkALPN(link); err != nil {
 		return nil, header{}, err
 	}

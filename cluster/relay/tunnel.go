@@ -87,12 +87,14 @@ func (t *Tunnels) Serve(ctx context.Context, ln net.Listener) error {
 	err = serve(ctx, ln, t.Logger, func(ctx context.Context, raw net.Conn) {
 		ctx, cancel := context.WithTimeout(ctx, DefaultHandshakeTimeout)
 		defer cancel()
-		c := &tunnelConn{tls.Server(raw, config), t.Silence}
+		limited := &connlimit.HandshakeConn{Conn: raw}
+		c := &tunnelConn{tls.Server(limited, config), t.Silence}
 		var slot connlimit.Slot
 		err := handshakes.Admit(&slot, raw.RemoteAddr(), c)
 		if err == nil {
 			err = c.HandshakeContext(ctx)
 			handshakes.Release(&slot)
+			limited.Trust()
 		}
 		if err != nil || !t.keep(c) {
 			t.Logger.Debug("tunnel rejected", "peer", raw.RemoteAddr(), "error", err)

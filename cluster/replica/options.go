@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -58,6 +59,7 @@ type Options struct {
 	Host    Host
 	Storage Storage
 	Logger  *slog.Logger
+	Memory  *budget.Pool // charged for the client connections that this node relays; may be nil
 }
 
 // NATSUser holds credentials for an external NATS cluster. The zero value means no credentials.

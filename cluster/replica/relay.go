@@ -55,7 +55,7 @@ type clientRelay struct {
 }
 
 func newClientRelay(ctx context.Context, o *Options, id *identity.Identity) (*clientRelay, error) {
-	forwarder, err := relay.NewForwarder(relay.ForwarderOptions{TLS: id.Client(), Logger: o.Logger})
+	forwarder, err := relay.NewForwarder(relay.ForwarderOptions{TLS: id.Client(), Memory: o.Memory, Logger: o.Logger})
 	if err != nil {
 		return nil, err
 	}

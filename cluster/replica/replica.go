@@ -98,7 +98,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	if r.id, err = identity.New(secret, o.Cluster, o.Node, o.ExtraSecret); err != nil {
 		return nil, err
 	}
-	if r.shards, err = newShardDialer(r.id, o.Logger); err != nil {
+	if r.shards, err = newShardDialer(r.id, o.Memory, o.Logger); err != nil {
 		return nil, err
 	}
 	if r.relay, err = newClientRelay(ctx, &o, r.id); err != nil {

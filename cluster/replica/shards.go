@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 )
 
 // ShardListener is the listener name under which a primary accepts the connections of [Replica.DialShard].
@@ -122,6 +123,7 @@ func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
 // shardDialer keeps one relay.Forwarder for each shard, directed at the primary that the shard announces by gossip.
 type shardDialer struct {
 	id     *identity.Identity
+	memory *budget.Pool
 	logger *slog.Logger
 	home   *relay.Forwarder // the forwarder of shard 0
 
@@ -130,8 +132,8 @@ type shardDialer struct {
 	announced  map[int]gossip.Node // the last primary of each shard
 }
 
-func newShardDialer(id *identity.Identity, logger *slog.Logger) (d *shardDialer, err error) {
-	d = &shardDialer{id: id, logger: logger, forwarders: map[int]*relay.Forwarder{}, announced: map[int]gossip.Node{}}
+func newShardDialer(id *identity.Identity, memory *budget.Pool, logger *slog.Logger) (d *shardDialer, err error) {
+	d = &shardDialer{id: id, memory: memory, logger: logger, forwarders: map[int]*relay.Forwarder{}, announced: map[int]gossip.Node{}}
 	d.home, err = d.forwarder(0)
 	return d, err
 }
@@ -142,7 +144,7 @@ func (d *shardDialer) forwarder(shard int) (*relay.Forwarder, error) {
 	if f := d.forwarders[shard]; f != nil {
 		return f, nil
 	}
-	f, err := relay.NewForwarder(relay.ForwarderOptions{TLS: d.id.Client(), Logger: d.logger.With("to_shard", shard)})
+	f, err := relay.NewForwarder(relay.ForwarderOptions{TLS: d.id.Client(), Memory: d.memory, Logger: d.logger.With("to_shard", shard)})
 	if err == nil {
 		d.forwarders[shard] = f
 	}

@@ -39,7 +39,7 @@ const _ = uint(maxPublishBytes - maxSettingsBytes - (core.MaxBodyBytes+2)/3*4)
 
 var errNoRoute = errors.New("no such resource or method")
 
-var errBusy = errors.New("too many large requests in progress; try again")
+var errBusy = errors.New("too many requests in progress; try again")
 
 // errBadRequest marks a malformed request.
 var errBadRequest = errors.New("bad request")
@@ -57,7 +57,7 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			s.relay(w, r)
 			return
 		}
-		charged := newChargedWriter(w, s.options.Memory)
+		charged := newChargedWriter(w, r)
 		defer charged.close()
 		if err := charged.reserve(r, maxBody); err != nil {
 			s.respond(w, r, 0, nil, err)

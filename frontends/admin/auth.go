@@ -42,9 +42,10 @@ var (
 
 // source describes the connection that a request arrived on.
 type source struct {
-	conn  net.Conn
-	open  bool // whether this listener admits anonymous clients when no authentication is configured
-	relay bool // the other end is a node of this cluster
+	conn    *frontends.Conn
+	open    bool // whether this listener admits anonymous clients when no authentication is configured
+	relay   bool // the other end is a node of this cluster
+	metrics bool // the listener never authenticates
 }
 
 // caller describes who sent one request.
@@ -88,7 +89,16 @@ func (s *Server) guard(rt route) http.Handler {
 			s.respond(w, r, 0, nil, err)
 			return
 		}
-		frontends.SetEvictable(from.conn, false)
+		from.conn.LogIn(memoryUserPrefix+c.principal.Name, nil)
+		if !c.peer && s.access.callerRole(c) == roleMonitor {
+			// Once the handler has returned, a client that does not read the response must not keep the connection.
+			defer frontends.SetEvictable(from.conn, true)
+			if !s.monitors.add(c.principal.Name, 1) {
+				s.respond(w, r, 0, nil, errBusy)
+				return
+			}
+			defer s.monitors.add(c.principal.Name, -1)
+		}
 		// Cancel the request if its user loses access while it runs. Routes that require the admin role are never
 		// canceled this way, because they include backups and cluster operations, which must not be interrupted
 		// halfway.
@@ -163,6 +173,10 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), loginWait)
 	defer cancel()
+	// If the request has an unread body, net/http does not notice that the connection has been evicted.
+	conn := callerOf(r).source.conn
+	conn.SetWaiting(new(context.CancelCauseFunc(func(error) { cancel() })))
+	defer conn.SetWaiting(nil)
 	p, err := s.options.Auth.Authenticate(ctx, given)
 	switch {
 	case err == nil:
@@ -339,14 +353,17 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ co
 	}
 }
 
-// checkHost prevents DNS rebinding attacks. On a loopback listener, it rejects requests whose Host header is a domain
-// name that an attacker could own, such as example.com.
-func checkHost(next http.Handler) http.Handler {
+// checkHost prevents DNS rebinding attacks. It rejects requests whose Host header is a domain name that an attacker
+// could own, such as example.com. A listener that is not on loopback needs no check if it has authentication or TLS.
+func (s *Server) checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr); !frontends.IsOwnName(r.Host, local) {
+		from := r.Context().Value(sourceKey{}).(source)
+		local, _ := from.conn.LocalAddr().(*net.TCPAddr)
+		exposed := local != nil && local.IP.IsLoopback() || !frontends.IsTLS(from.conn) && (from.metrics || !s.access.required())
+		if exposed && !frontends.IsOwnName(r.Host, s.options.AllowedHosts) {
 			writeError(w, http.StatusForbidden, Error{
 				Code:    "foreign_host",
-				Message: "Host " + r.Host + " is not allowed: use an IP address, localhost or a name without a dot",
+				Message: "Host " + r.Host + " is not allowed: use an IP address or localhost, or add the name to allowed_hosts",
 			})
 			return
 		}

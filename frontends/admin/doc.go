@@ -15,6 +15,6 @@
 //   - A slow client cannot keep the primary from stepping down. A request acquires the engine only after its body has
 //     been read, and releases it before the response is sent.
 //   - Cross-origin writes are rejected.
-//   - A loopback listener checks the Host header to prevent DNS rebinding.
+//   - A listener on loopback or without authentication checks the Host header to prevent DNS rebinding.
 //   - Every route declares the role that it needs; see routes.go. A relayed request is authorized on both nodes.
 package admin

@@ -3,33 +3,31 @@ package admin
 import (
 	"net/http"
 	"sync"
-	"time"
 
 	"github.com/leasemq/broker/core/budget"
 )
 
 const (
-	// memoryUser is the user name under which admin requests are charged to the client memory budget. Because all admin
-	// requests share this name, their total memory is limited like that of a single user.
-	memoryUser = "(admin API)"
+	// memoryUserPrefix keeps a user's admin requests apart from the user's other connections in the memory budget.
+	memoryUserPrefix = "(admin API) "
+	// connBytes estimates the memory of a connection: its buffers, its goroutines and a small request.
+	connBytes = 32 << 10
 	// bodyCopies is how many copies of a request or response body exist while it is decoded or encoded.
 	bodyCopies = 3
+	// maxMonitorRequests limits the concurrent requests of a user who has only the monitor role. All such users together
+	// may occupy half of a listener's connections.
+	maxMonitorRequests = 16
 )
 
-// chargedWriter charges one request and its response to the node's memory budget.
+// chargedWriter charges one request and its response to the memory account of their connection.
 type chargedWriter struct {
 	http.ResponseWriter
 	account *budget.Account
-
-	mu     sync.Mutex
-	closed bool // the handler has returned, so the ResponseWriter must not be used
+	bytes   int
 }
 
-func newChargedWriter(w http.ResponseWriter, pool *budget.Pool) *chargedWriter {
-	c := &chargedWriter{ResponseWriter: w}
-	c.account = pool.Open(0, c.evict)
-	c.account.SetUser(memoryUser)
-	return c
+func newChargedWriter(w http.ResponseWriter, r *http.Request) *chargedWriter {
+	return &chargedWriter{ResponseWriter: w, account: callerOf(r).source.conn.Account()}
 }
 
 // reserve charges the memory budget for the request's body, which has at most maxBody bytes. It waits if the memory is
@@ -46,11 +44,13 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {
 		return errBusy
 	}
+	c.bytes += bodyCopies * int(maxBody)
 	return nil
 }
 
 // Write sends part of the response. The bytes count against the memory budget until the request ends.
 func (c *chargedWriter) Write(p []byte) (int, error) {
+	c.bytes += bodyCopies * len(p)
 	c.account.Add(bodyCopies * len(p))
 	return c.ResponseWriter.Write(p)
 }
@@ -58,21 +58,25 @@ func (c *chargedWriter) Write(p []byte) (int, error) {
 // Unwrap lets an [http.ResponseController] reach the underlying writer.
 func (c *chargedWriter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-// evict is called when the memory budget needs this request's memory back. It interrupts the stalled upload or
-// download.
-func (c *chargedWriter) evict() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.closed {
-		control := http.NewResponseController(c)
-		_ = control.SetReadDeadline(time.Now())
-		_ = control.SetWriteDeadline(time.Now())
-	}
+func (c *chargedWriter) close() { c.account.Add(-c.bytes) }
+
+// monitorRequests counts the running requests of users who have only the monitor role.
+type monitorRequests struct {
+	mu     sync.Mutex
+	total  int
+	byUser map[string]int
 }
 
-func (c *chargedWriter) close() {
-	c.account.Close()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
+// add changes the user's count by n. It refuses to exceed a limit.
+func (m *monitorRequests) add(user string, n int) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.byUser[user]+n > maxMonitorRequests || m.total+n > maxConnections/2 {
+		return false
+	}
+	m.total += n
+	if m.byUser[user] += n; m.byUser[user] == 0 {
+		delete(m.byUser, user)
+	}
+	return true
 }

@@ -16,10 +16,11 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 )
 
-// maxScrapes limits the number of concurrent requests for /metrics.
-const maxScrapes = 4
+// maxScrapes limits how many responses for /metrics are built at once.
+const maxScrapes = 2
 
 // scrapeWait limits the time that one scrape spends reading queues.
 const scrapeWait = 5 * time.Second
@@ -39,11 +40,30 @@ func (s *Server) metrics() (http.Handler, error) {
 		}
 	}
 	gatherer := withShardLabel(append(prometheus.Gatherers{registry}, s.options.Gatherers...), s.options.Shard)
-	return promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
-		ErrorLog:            slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
-		ErrorHandling:       promhttp.ContinueOnError,
-		MaxRequestsInFlight: maxScrapes,
-	}), nil
+	return shareScrapes(promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
+		ErrorLog:      slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
+		ErrorHandling: promhttp.ContinueOnError,
+	})), nil
+}
+
+// shareScrapes lets client addresses take turns at h. A turn ends when the response is in a buffer, so a client that
+// does not read the response delays nobody.
+func shareScrapes(h http.Handler) http.Handler {
+	turns := plugins.NewFairQueue(maxScrapes)
+	buffered := http.TimeoutHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		release, err := turns.Acquire(r.Context(), plugins.Credentials{Remote: callerOf(r).remote})
+		if err != nil {
+			http.Error(w, errBusy.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		defer release()
+		h.ServeHTTP(w, r)
+	}), readWait, errBusy.Error())
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		charged := newChargedWriter(w, r)
+		defer charged.close()
+		buffered.ServeHTTP(charged, r)
+	})
 }
 
 // withShardLabel adds the label "shard" to the metrics of g. Shard 0 gets no label, so that its series continue when

@@ -38,7 +38,7 @@ type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
 	// Audit records failed logins, denied requests and changes. It may be nil.
 	Audit *audit.Log
-	// Memory is the budget that request and response bodies count against. It may be nil.
+	// Memory is the budget that connections, requests and responses count against. It may be nil.
 	Memory *budget.Pool
 	// Checks lists extra health checks for /readyz and /healthz. Those endpoints always check the engine as well.
 	Checks []Check
@@ -101,6 +101,8 @@ type Options struct {
 	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
 	// applies only while no authentication is configured.
 	AllowPublic bool
+	// AllowedHosts lists further host names that pass the check against DNS rebinding; see [frontends.IsOwnName].
+	AllowedHosts []string
 }
 
 // Server is the admin frontend of one node.
@@ -116,6 +118,7 @@ type Server struct {
 	access      accessControl
 	logins      loginStore
 	conns       connections
+	monitors    monitorRequests
 	large       chan struct{} // semaphore for large request bodies
 }
 
@@ -129,7 +132,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
-	s.conns.all = o.Connections
+	s.conns.all, s.monitors.byUser = o.Connections, map[string]int{}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.SetAccess(o.Access)
 	s.shardClient = newShardClient(o.Shards)
@@ -162,7 +165,7 @@ func (s *Server) ServeRelay(ctx context.Context, ln net.Listener) error {
 
 // ServeMetrics serves only health checks and metrics on ln, without authentication.
 func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
-	return s.serve(ctx, ln, s.monitoring, source{})
+	return s.serve(ctx, ln, s.monitoring, source{metrics: true})
 }
 
 func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, from source) error {
@@ -171,7 +174,7 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
-		Handler:           checkHost(h),
+		Handler:           s.checkHost(h),
 		ReadHeaderTimeout: headerWait,
 		ReadTimeout:       readWait,
 		WriteTimeout:      writeWait,
@@ -180,18 +183,18 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, sourceKey{}, source{conn: c, open: from.open, relay: from.relay})
+			source := from
+			source.conn = c.(*frontends.Conn)
+			return context.WithValue(ctx, sourceKey{}, source)
 		},
 		ConnState: func(c net.Conn, state http.ConnState) {
-			if c, ok := c.(*frontends.Conn); ok {
-				c.SetBusy(state == http.StateActive)
-				// The listener may close this connection to make room for a new one. Server.guard protects the
-				// connection from that once it has authorized a request.
-				frontends.SetEvictable(c, true)
-			}
+			frontends.HTTPConnState(c, state)
+			// The listener may close this connection to make room for a new one. Server.guard protects the
+			// connection from that once it has authorized a request.
+			frontends.SetEvictable(c, true)
 		},
 	}
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true}, s.log)
+	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true, Memory: s.options.Memory, ConnBytes: connBytes}, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 

@@ -47,9 +47,10 @@ type Conn struct {
 	// socket, without the connection's lock.
 	OnFlush func()
 
-	server *Server
-	ctx    context.Context
-	cancel context.CancelFunc
+	server   *Server
+	accepted *frontends.Conn // Socket, or the connection below a WebSocket
+	ctx      context.Context
+	cancel   context.CancelFunc
 	// settled holds the method value c.checkSettled. Creating that value once avoids an allocation in each call to Settle.
 	settled func([]error, error)
 
@@ -70,11 +71,10 @@ type Conn struct {
 	consumers []*Consumer
 }
 
-func (s *Server) newConn(socket net.Conn) *Conn {
-	c := &Conn{Socket: socket, server: s, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
+func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
+	c := &Conn{Socket: socket, Account: accepted.Account(), server: s, accepted: accepted, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L, c.settled = &c.Mutex, c.checkSettled
-	c.Account = s.options.Host.Memory.Open(idleBytes(socket), c.evict)
 	c.readBuffer.Account = c.Account
 	c.Handler = s.options.NewHandler(c)
 	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
@@ -120,7 +120,9 @@ func (c *Conn) close() {
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
 	c.Unlock()
-	c.Account.Close()
+	if !c.Account.Pending() {
+		c.Account.Close() // otherwise it lasts while the socket lingers, so that the connection can still be evicted
+	}
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
 		if c.Draining() {
@@ -152,6 +154,12 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	defer cancel()
 	if o.Host.AuthRequired {
 		defer c.watchLogin(cancel)()
+		// watchLogin misses an eviction if the client has filled the read-ahead buffer.
+		c.accepted.SetWaiting(new(context.CancelCauseFunc(func(error) { cancel() })))
+		defer c.accepted.SetWaiting(nil)
+		if c.Account.Evicted() {
+			cancel()
+		}
 	}
 	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
@@ -166,12 +174,11 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 // for which [ShardLost] is true.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
 	client.OnInterrupt(c.Handler.Close)
-	frontends.SetEvictable(c.Socket, false)
-	c.Lock() // needed because Conn.evict may read c.Client concurrently
+	c.Lock()
 	c.Client, c.Owner = client, client.NewOwner()
 	c.Unlock()
 	c.Owner.Account = c.Account
-	c.Account.SetUser(client.Principal().Name)
+	c.accepted.LogIn(client.Principal().Name, c.evict)
 	c.untrack, err = c.server.options.Host.Track(c.Handler)
 	return err
 }

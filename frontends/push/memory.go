@@ -1,12 +1,10 @@
 package push
 
 import (
-	"net"
 	"unsafe"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
-	"github.com/leasemq/broker/frontends"
 )
 
 // Estimates of memory use, including goroutine stacks.
@@ -16,28 +14,14 @@ const (
 	consumerBytes  = 1 << 10
 )
 
-// idleBytes estimates the memory of a connection that has no subscriptions or buffered data.
-func idleBytes(socket net.Conn) int {
-	if _, ok := socket.(*webSocket); ok {
-		return webSocketBytes + frontends.TLSBytes(socket)
-	}
-	return connBytes + frontends.TLSBytes(socket)
-}
-
-// evict closes a connection that holds too much memory.
+// evict closes the connection of a user who holds too much memory.
 func (c *Conn) evict() {
 	c.Lock()
-	loggedIn := c.Client != nil
-	if !loggedIn || c.BufferedLocked() >= budget.SmallBytes {
+	if c.BufferedLocked() >= budget.SmallBytes {
 		c.AbortLocked()
 	}
-	if !loggedIn {
-		c.StopLocked()
-	}
 	c.Unlock()
-	if loggedIn {
-		c.Handler.Close(budget.ErrExhausted)
-	}
+	c.Handler.Close(budget.ErrExhausted)
 }
 
 // batchMemory reserves memory for a consumer's next batch. The reservation starts before the messages are leased, and

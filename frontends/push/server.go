@@ -107,14 +107,15 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 		group.Go(func() error { s.watchAccess(ctx, o.Broker.Client(core.Principal{Broker: true})); return nil })
 	}
 	for name, ln := range listeners {
-		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal}, o.Host.Logger)
+		limits := frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal, Memory: o.Host.Memory, ConnBytes: connBytes}
+		accept := s.acceptTCP
+		if strings.HasPrefix(name, o.Name+"_ws") {
+			accept, limits.ConnBytes = s.acceptWebSocket, webSocketBytes
+		}
+		l := frontends.NewListener(ln, limits, o.Host.Logger)
 		s.mu.Lock()
 		s.listeners = append(s.listeners, l)
 		s.mu.Unlock()
-		accept := s.acceptTCP
-		if strings.HasPrefix(name, o.Name+"_ws") {
-			accept = s.acceptWebSocket
-		}
 		group.Go(func() error {
 			if err := accept(l); ctx.Err() == nil {
 				return fmt.Errorf("%s: serve %s: %w", o.Name, l.Addr(), err)
@@ -137,7 +138,7 @@ func (s *Server) acceptTCP(l *frontends.Listener) error {
 		if err != nil {
 			return err
 		}
-		s.handlers.Go(func() { s.newConn(socket).serve() })
+		s.handlers.Go(func() { s.newConn(socket, socket.(*frontends.Conn)).serve() })
 	}
 }
 

@@ -35,6 +35,7 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 		IdleTimeout:    timeout,
 		MaxHeaderBytes: maxUpgradeHeaderBytes,
 		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+		ConnState:      frontends.HTTPConnState,
 		ErrorLog:       slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
 	}
 	// Closing the HTTP server does not close the connections that were upgraded to WebSocket. They stay open until
@@ -82,7 +83,7 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
 		// Some panics must crash the process (see recoverPanic), but net/http recovers every panic in a handler. Serve
 		// the connection on a new goroutine to avoid that recovery.
-		s.handlers.Go(func() { s.newConn(socket).serve() })
+		s.handlers.Go(func() { s.newConn(socket, socket.conn.(*frontends.Conn)).serve() })
 		s.handlers.Go(socket.receive)
 	}
 }
@@ -105,7 +106,7 @@ func (o *Options) supportsAny(offered []string) bool {
 //   - The origin has the same host as the Host header, on any port.
 //
 // An attacker's page can make its origin match the Host header by pointing its own domain at the broker (DNS
-// rebinding). If authentication is disabled, a match therefore counts only if [frontends.IsOwnName] also accepts the
+// rebinding). Without authentication or TLS, a match therefore counts only if [frontends.IsOwnName] also accepts the
 // Host header.
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
@@ -117,8 +118,9 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 		return false
 	}
 	requested := &url.URL{Host: r.Host}
-	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && (o.Host.AuthRequired || frontends.IsOwnName(r.Host, local)) {
+	conn, _ := r.Context().Value(connKey{}).(net.Conn)
+	trusted := o.Host.AuthRequired || frontends.IsTLS(conn) || frontends.IsOwnName(r.Host, o.Host.AllowedHosts)
+	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && trusted {
 		return true
 	}
 	for _, pattern := range o.Config.WSOrigins {

@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"bytes"
 	"errors"
 	"net/url"
 	"strings"
@@ -44,15 +45,17 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
-		if err := req.readBody(); err != nil {
-			return "", err
-		}
 		if err := req.checkSameSite(); err != nil {
+			req.skipBody()
 			req.identify()
 			req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
 			return "", err
 		}
-		return "", req.track("")
+		if err := req.track(""); err != nil {
+			req.skipBody()
+			return "", err
+		}
+		return "", req.readBody()
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
 	signed := sigv4.Request{
@@ -86,29 +89,50 @@ func (req *request) checkSameSite() error {
 		return nil
 	}
 	h := &req.http.Request.Header
-	site := string(h.Peek("Sec-Fetch-Site"))
-	if site == "cross-site" || site == "same-site" {
-		return fail(faultAccessDenied, "Cross-site browser requests must be signed.")
+	// Browsers send Sec-Fetch-Site only over TLS and to loopback addresses. Elsewhere, only Origin reveals the site.
+	site, origin := string(h.Peek("Sec-Fetch-Site")), h.Peek("Origin")
+	_, originHost, isURL := bytes.Cut(origin, []byte("://"))
+	foreign := isURL && !bytes.EqualFold(originHost, h.Host()) || string(origin) == "null"
+	if site == "cross-site" || site == "same-site" || site == "" && foreign {
+		return fail(faultAccessDenied, textCrossSite)
 	}
-	if !req.isOwnHost(h.Host()) {
-		return fail(faultAccessDenied, "The host %s is not allowed. Use localhost or an IP address, or set sqs.url_base or sqs.access_keys.", h.Host())
+	if !req.isOwnHost(h.Host()) && !req.isFromSDK() {
+		return fail(faultAccessDenied, "The host %s is not allowed. Use localhost or an IP address, or set allowed_hosts or sqs.access_keys.", h.Host())
 	}
 	return nil
+}
+
+const textCrossSite = "Cross-site browser requests must be signed."
+
+// isFromSDK reports whether the request has a form that AWS SDKs use and that no web page can produce. Such a request
+// may name any host. Kubernetes needs this, because a name such as sqs.prod can also be a public domain.
+//
+// A script can set the headers of an SDK, including User-Agent, but cannot keep the browser from adding Origin to a
+// POST. Some old browsers submit forms without Origin, but a form cannot set headers. A GET proves nothing.
+func (req *request) isFromSDK() bool {
+	h := &req.http.Request.Header
+	return h.IsPost() && h.Peek("Origin") == nil && (h.Peek("Authorization") != nil || h.Peek("Amz-Sdk-Invocation-Id") != nil)
+}
+
+// mayBeEmbedded reports whether an unsigned GET may come from an image or link on another website. Over plain HTTP,
+// such a request has neither Origin nor Sec-Fetch-Site, but the website cannot change its User-Agent.
+func (req *request) mayBeEmbedded() bool {
+	h := &req.http.Request.Header
+	return h.IsGet() && req.server.keys.Load() == nil && bytes.HasPrefix(h.UserAgent(), []byte("Mozilla/")) &&
+		h.Peek("Sec-Fetch-Site") == nil && req.allowedOrigin() == nil
 }
 
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
 //
-// Only browsers are open to this attack, but the check applies to all clients. The server cannot reliably recognize a
-// browser, because the attacker's script can change the headers that identify a browser. Requests over TLS need no
-// check, because the broker's certificate is not valid for the attacker's domain.
+// Requests over TLS need no check, because the broker's certificate is not valid for the attacker's domain.
 func (req *request) isOwnHost(header []byte) bool {
 	c, ok := req.http.Conn().(*conn)
 	if !ok || c.checkedHost == string(header) {
 		return true
 	}
 	host := string(header)
-	if !frontends.IsOwnName(host, c.LocalAddr()) && !frontends.IsTLS(c) {
+	if !frontends.IsOwnName(host, req.server.host.AllowedHosts) && !frontends.IsTLS(c) {
 		base, err := url.Parse(req.server.config.URLBase)
 		if err != nil || !strings.EqualFold(base.Hostname(), (&url.URL{Host: host}).Hostname()) {
 			return false

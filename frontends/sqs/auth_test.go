@@ -496,6 +496,40 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 	}
 }
 
+// Over plain HTTP, browsers send no Sec-Fetch headers to a non-loopback address, and scripts can set most other headers.
+func TestBrowsersAreToldFromSDKs(t *testing.T) {
+	defer ranCases.note(t)
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
+	const signed, browser = "Authorization: AWS4-HMAC-SHA256 x\r\n", "User-Agent: Mozilla/5.0\r\n"
+	for _, c := range []struct {
+		method, host, action, headers string
+		want                          int
+	}{
+		{"POST", "sqs.prod:9324", "ListQueues", signed, 200},
+		{"POST", "sqs.prod:9324", "ListQueues", signed + "Origin: http://sqs.prod:9324\r\n", 403},
+		{"POST", "sqs.prod:9324", "ListQueues", signed + "Origin: null\r\n", 403},
+		{"POST", "sqs.prod:9324", "ListQueues", "", 403},
+		{"GET", "sqs.prod:9324", "ListQueues", signed + "User-Agent: aws-sdk-go\r\n", 403},
+		{"POST", "10.0.0.1:9324", "ListQueues", "Origin: http://evil.example\r\n", 403},
+		{"POST", "10.0.0.1:9324", "ListQueues", "Origin: http://10.0.0.1:9324\r\n", 200},
+		{"GET", "10.0.0.1:9324", "CreateQueue&QueueName=q", browser, 403},
+		{"GET", "10.0.0.1:9324", "ListQueues", browser, 200},
+		{"GET", "10.0.0.1:9324", "CreateQueue&QueueName=q", "", 200},
+		{"GET", "sqs", "ListQueues", strings.Repeat("A: b\r\n", 98), 200},
+		{"GET", "sqs", "ListQueues", strings.Repeat("A: b\r\n", 99), 431},
+	} {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintf(conn, "%s /?Action=%s HTTP/1.1\r\nHost: %s\r\nContent-Length: 0\r\n%s\r\n", c.method, c.action, c.host, c.headers)
+		if a, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || a.StatusCode != c.want {
+			t.Errorf("%+.60v: got %v, %v", c, a, err)
+		}
+		conn.Close()
+	}
+}
+
 // A client may leave the body out of its signature (UNSIGNED-PAYLOAD) if it uses TLS, because TLS already protects the
 // body from tampering.
 func TestUnsignedBodyIsAcceptedOverTLS(t *testing.T) {

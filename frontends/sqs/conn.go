@@ -9,7 +9,6 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -26,24 +25,13 @@ type conn struct {
 	// Used only by the connection's goroutine.
 	checkedHost string // the last Host header that isOwnHost allowed
 	tracked     *trackedConn
-
-	account *budget.Account
 }
 
 // connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
 const connBytes = 40 << 10
 
-// evict closes the connection. The node's memory budget calls it if the connection is using too much memory.
-func (c *conn) evict() {
-	_ = frontends.Unwrap(c).Close()
-	c.EndWait(budget.ErrExhausted)
-}
-
 // trackingListener returns each accepted connection as a *conn.
-type trackingListener struct {
-	*frontends.Listener
-	memory *budget.Pool
-}
+type trackingListener struct{ *frontends.Listener }
 
 // Accept waits for the next connection.
 func (l trackingListener) Accept() (net.Conn, error) {
@@ -51,9 +39,7 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: inner.(*frontends.Conn)}
-	c.account = l.memory.Open(connBytes+frontends.TLSBytes(inner), c.evict)
-	return c, nil
+	return &conn{Conn: inner.(*frontends.Conn)}, nil
 }
 
 // connState is called by fasthttp when a connection changes state. It marks the connection as busy during a request.
@@ -62,7 +48,6 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*conn)
 	c.SetBusy(state == fasthttp.StateActive)
 	if state == fasthttp.StateClosed {
-		c.account.Close()
 		c.untrack()
 	}
 }
@@ -100,8 +85,7 @@ func (req *request) track(secret string) (err error) {
 		return revokedFailure(err)
 	}
 	c.tracked = t
-	c.account.SetUser(req.client.user)
-	frontends.SetEvictable(c.Conn, false)
+	c.LogIn(req.client.user, nil)
 	return nil
 }
 

@@ -3,6 +3,7 @@ package sqs
 import (
 	"bytes"
 	"errors"
+	"strings"
 	"unsafe"
 )
 
@@ -103,9 +104,13 @@ func (req *request) dispatchQuery() (string, error) {
 	if !known {
 		return "", notValidHere(string(name))
 	}
+	reads := strings.HasPrefix(a.name, "Get") || strings.HasPrefix(a.name, "List")
 	if isPeekPath(path) {
-		a = peekAction(a)
+		a, reads = peekAction(a), reads || a.name == peekedAction
 		path = path[len(peekPath):]
+	}
+	if req.mayBeEmbedded() && !reads {
+		return a.name, fail(faultAccessDenied, textCrossSite)
 	}
 	if a.service && isQueuePath(path) {
 		return a.name, notValidHere(a.name)

@@ -13,6 +13,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 	"github.com/leasemq/broker/plugins"
@@ -100,7 +101,7 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
 	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
 	if c, ok := rc.Conn().(*conn); ok {
-		req.reservation.Account = c.account
+		req.reservation.Account = c.Account()
 	}
 	req.beginResponse()
 	start := time.Now()
@@ -126,6 +127,11 @@ func (req *request) serve() (name, code string) {
 			code = req.fail(fail(faultInternal, textInternal))
 		}
 	}()
+	if req.http.Request.Header.Peek(tooManyHeadersMark) != nil {
+		closeAfter(req.http)
+		req.response.xml = true
+		return "", req.fail(fail(faultHeadersTooLarge, "The request has more than %d headers.", frontends.MaxHeaders))
+	}
 	if req.cors() || req.health() {
 		return "", ""
 	}

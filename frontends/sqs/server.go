@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -86,10 +87,12 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 		Connections: s.config.maxConnections,
 		Evict:       true,
 		Refusal:     refusal(),
+		Memory:      s.host.Memory,
+		ConnBytes:   connBytes,
 	}, s.host.Logger)
 	http := s.newHTTP(ctx)
 	served := make(chan error, 1)
-	go func() { served <- http.Serve(trackingListener{l, s.host.Memory}) }()
+	go func() { served <- http.Serve(trackingListener{l}) }()
 	select {
 	case err := <-served:
 		_ = l.Close() // ignore this error and report the accept error instead
@@ -161,20 +164,29 @@ func (l httpLog) Printf(format string, args ...any) {
 	}
 }
 
-// tooLargeMark is an internal header that flags oversized requests. Clients cannot forge it, because header
-// names cannot contain a colon.
-const tooLargeMark = "too:large"
+// These internal headers flag oversized requests. Clients cannot forge them, because header names cannot contain a
+// colon.
+const (
+	tooLargeMark       = "too:large"
+	tooManyHeadersMark = "too:many"
+)
 
-// refuseLarge runs when a request's headers have arrived. If the body is too large, it marks the request for rejection
-// by the handler.
+// refuseLarge runs when a request's headers have arrived. If the body is too large or there are too many headers, it
+// marks the request for rejection by the handler.
 //
 // For such a request, refuseLarge also sets the content length to 0, so that the handler is called at once. Otherwise
 // fasthttp would first wait for 8 KiB of the body.
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
-	if h.ContentLength() > s.config.maxBodyBytes {
+	var mark string
+	if bytes.Count(h.RawHeaders(), []byte{'\n'}) > frontends.MaxHeaders+1 {
+		mark = tooManyHeadersMark
+	} else if h.ContentLength() > s.config.maxBodyBytes {
+		mark = tooLargeMark
+	}
+	if mark != "" {
 		h.Del("Expect") // do not send "100 Continue", which would invite the client to upload the body
 		h.SetContentLength(0)
-		h.SetCanonical([]byte(tooLargeMark), []byte{'1'})
+		h.SetCanonical([]byte(mark), []byte{'1'})
 	}
 	return fasthttp.RequestConfig{}
 }

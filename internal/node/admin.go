@@ -40,6 +40,7 @@ func (n *Node) openAdmin() (err error) {
 		Console:       c.Admin.Console,
 		SetAttributes: n.plugins.policy().SetAttributes,
 		Access:        c.Admin,
+		AllowedHosts:  c.AllowedHosts,
 		AllowPublic:   c.Dev,
 		InGroup:       func(user, group string) bool { return n.files.acl.Load().InGroup(user, group) },
 		Checks: []admin.Check{

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/leasemq/broker/cluster/relay"
@@ -33,6 +34,28 @@ func adminListeners(c configs.Admin) []plugins.Listener {
 // withAddress returns the enabled listeners. A listener is disabled if its address is empty.
 func withAddress(list []plugins.Listener) []plugins.Listener {
 	return slices.DeleteFunc(slices.Clone(list), func(l plugins.Listener) bool { return l.Address == "" })
+}
+
+// plainTextWarnings reports the listeners without TLS that other machines can reach. It omits the metrics listener,
+// which carries no credentials or messages and has no TLS variant.
+func plainTextWarnings(c configs.Config, s *pluginSet) []string {
+	listeners := adminListeners(c.Admin)
+	for _, p := range s.enabled {
+		if !c.Cluster.Witness {
+			listeners = append(listeners, p.listeners...)
+		}
+	}
+	var names []string
+	for _, l := range listeners {
+		addr, err := c.Resolve(l.Address)
+		if err == nil && !l.TLS && l.Name != metricsListener && (configs.Config{}).CheckExposure(addr) != nil {
+			names = append(names, l.Name+" on "+addr)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return []string{"listeners without TLS can be reached from other machines, so passwords and messages travel in plain text: " + strings.Join(names, ", ")}
 }
 
 // dropHomeListeners keeps the frontend from serving the listeners that only shard 0 serves. It returns their names.
@@ -81,7 +104,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
 		}
-		ln = relay.TrustProxies(ln, n.config.Listeners[l.Name].TrustedProxies, n.log)
+		ln = relay.TrustProxies(ln, n.config.Listeners[l.Name].TrustedProxies, n.memory.clients, n.log)
 		n.addrs[l.Name], into[l.Name] = ln.Addr().String(), relay.NewSocket(ln)
 	}
 	return nil
@@ -89,11 +112,13 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 
 // secure applies the listener's TLS settings and per-address limit to ln.
 func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
+	var config *tls.Config
 	if l.TLS {
-		ln = tls.NewListener(ln, n.files.certs.server(l.Name))
+		config = n.files.certs.server(l.Name)
 	}
 	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
 	return frontends.NewListener(ln, frontends.Limits{
+		TLS:        config,
 		PerAddress: n.config.AddressLimit(l.Name),
 		OnDrop: func(remote net.Addr, reason string) {
 			n.dropped.WithLabelValues(l.Name, reason).Inc()

@@ -84,7 +84,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
 		return nil, err
 	}
-	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config)) {
+	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), plainTextWarnings(n.config, n.plugins)) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
@@ -222,7 +222,7 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.init(plugins.Host{
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit,
+		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
 		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {

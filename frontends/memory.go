@@ -1,0 +1,61 @@
+package frontends
+
+import "github.com/leasemq/broker/core/budget"
+
+// Estimates of memory use.
+const (
+	tlsBytes       = 32 << 10 // the buffers of one TLS connection
+	handshakeBytes = 48 << 10 // a TLS handshake in progress
+	// Until a client has logged in, each byte that it sends counts as inputExpansion bytes, for the copies that parsers
+	// make. Input beyond maxLoginBytes can only be a body, for which the frontend reserves memory itself.
+	inputExpansion = 3
+	maxLoginBytes  = 512 << 10
+)
+
+func (c *Conn) openAccount() {
+	limits := &c.listener.limits
+	bytes := limits.ConnBytes
+	if _, relayed := Unwrap(c).(interface{ SetEvictable(bool) }); relayed {
+		bytes += tlsBytes // for the TLS connection between the nodes
+	}
+	if IsTLS(c) {
+		bytes += tlsBytes + handshakeBytes
+		c.loginBytes.Store(handshakeBytes)
+	}
+	c.account = limits.Memory.Admit(bytes, c.RemoteAddr(), func() {
+		if f := c.onEvict.Load(); f != nil {
+			(*f)()
+		} else {
+			c.abort()
+		}
+	})
+}
+
+func (c *Conn) chargeUntilLogin(n int) {
+	if c.loginBytes.Load() < maxLoginBytes {
+		c.loginBytes.Add(int64(n))
+		c.account.Add(n)
+	}
+}
+
+// abort closes the socket and cancels the waiting request, without blocking.
+func (c *Conn) abort() {
+	_ = Unwrap(c).Close()
+	c.EndWait(budget.ErrExhausted)
+}
+
+// Account returns the connection's account in Limits.Memory, which Close closes. Until LogIn is called, the account is
+// pending (see [budget.Pool.Admit]), and everything that the client sends is charged to it.
+func (c *Conn) Account() *budget.Account { return c.account }
+
+// LogIn assigns the connection to a user, and keeps it from being closed to make room for a new one. If the user later
+// holds too much memory, the pool calls onEvict, which must end the connection without blocking. If onEvict is nil, the
+// socket is closed.
+func (c *Conn) LogIn(user string, onEvict func()) {
+	SetEvictable(c, false)
+	c.account.Add(-int(c.loginBytes.Swap(0)))
+	c.account.SetUser(user)
+	if onEvict != nil && !c.account.Evicted() {
+		c.onEvict.Store(&onEvict)
+	}
+}
