@@ -63,7 +63,7 @@ func listen(t testing.TB, s *server) (address string) {
 func newTestPlugin(t testing.TB, c Config, edits ...func(*plugins.Host)) *Plugin {
 	t.Helper()
 	p, host := New(), plugintest.NewHost()
-	host.AllowedHosts = []string{"sqs.test"}
+	host.AllowedHosts = []string{"sqs.test", "queues.example"}
 	c.Listen, c.Region, c.Account = p.config.Listen, cmp.Or(c.Region, p.config.Region), cmp.Or(c.Account, p.config.Account)
 	c.maxBodyBytes, c.maxConnections = cmp.Or(c.maxBodyBytes, p.config.maxBodyBytes), cmp.Or(c.maxConnections, p.config.maxConnections)
 	p.config = c
