@@ -62,7 +62,7 @@ type Conn struct {
 	subscriptions map[*Subscription]struct{}
 	memoryQueues  uint64 // number of queue names that have been generated for non-durable subscriptions
 
-	temporaryMu sync.Mutex // held while watchers run, so never take it under a connection's lock
+	temporaryMu sync.Mutex // held while calling the core, so never take it under a connection's lock
 	temporaries map[Name]Target
 }
 

@@ -434,3 +434,15 @@ func TestExclusiveConsumerBlocksOtherFrontends(t *testing.T) {
 	c.hangUp()
 	nextSTOMP(t, waiting, "exclusive")
 }
+
+func TestNewSubscriptionReceivesRetainedMessagesInSeveralBatches(t *testing.T) {
+	n := newNode(t)
+	ann, bodies := n.connect("ann", ""), []string{}
+	for _, level := range []string{"a", "b", "c"} {
+		bodies = append(bodies, strings.Repeat(level, 40<<10))
+		p := core.TopicPublish{Topic: "news/" + level, Retain: true, Messages: []core.Message{{Body: []byte(bodies[len(bodies)-1])}}}
+		_, err := ann.conn.Client.PublishTopic(t.Context(), p, nil)
+		must(t, err)
+	}
+	ann.expect(ann.subscribe(topic("news.*"), destination.SubscribeOptions{}), bodies...)
+}

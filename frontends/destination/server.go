@@ -43,14 +43,14 @@ type Options struct {
 
 // registry lists the node's running servers.
 type registry struct {
-	temporaries quota.Ledger // counts each user's temporary destinations as quota.Queues
+	temporaries quota.Ledger // counts each user's temporary destinations as quota.Queues, and their creation as publishes
 
 	mu      sync.Mutex
 	servers map[string]*Server
 }
 
 func newRegistry(memory *budget.Pool) *registry {
-	r, shares := &registry{servers: map[string]*Server{}}, new(quota.Policy)
+	r, shares := &registry{servers: map[string]*Server{}}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
 	if memory != nil {
 		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
 	}
@@ -107,6 +107,7 @@ func (s *Server) sweep(ctx context.Context) {
 	for tick := time.Tick(sweepInterval); ; {
 		select {
 		case <-tick:
+			s.shared.temporaries.Sweep()
 			now := s.options.Broker.Now()
 			for _, c := range s.Conns() {
 				s.options.Sweep(c.Handler, now)

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // MaxTemporaries is the maximum number of temporary destinations per connection.
@@ -26,6 +28,10 @@ const temporaryOverhead = 1024
 // budgetPerTemporary sets each user's share: one temporary destination per this many bytes of the node's client budget.
 // A connection costs more than this, so the share is enough for one destination on every connection.
 const budgetPerTemporary = 8 << 10
+
+// temporaryRate limits how many temporary destinations one user can have announced per second. Further calls to
+// [Conn.CreateTemporary] wait, so that the announcements cannot flood other users' connections.
+const temporaryRate = 2000
 
 // CountTemporary counts one temporary queue or topic toward the user's share and the user's quota of queues. A frontend
 // calls it for the temporary destinations that it creates without [Conn.CreateTemporary].
@@ -92,6 +98,9 @@ func (c *Conn) CreateTemporary(n Name) error {
 	}
 	if err := c.CountTemporary(); err != nil {
 		return err
+	}
+	for c.server.shared.temporaries.Publish(c.user, 1) != nil && wait.For(c.conn.Context().Done(), 10*time.Millisecond) {
+		// The user has exceeded temporaryRate.
 	}
 	target, err := c.declareTemporary(n)
 	if err != nil {

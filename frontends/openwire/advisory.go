@@ -24,6 +24,8 @@ const (
 const (
 	maxAdvisoryConsumers = 16       // per connection
 	maxAdvisoryBytes     = 16 << 10 // per connection and socket write
+	// loginAdvisories is how many existing destinations a new consumer learns of before its command gets a response.
+	loginAdvisories = 1000
 	// recentChanges is how far a consumer may fall behind without missing a deletion. A client that misses one learns
 	// of it when it sends to the destination.
 	recentChanges = 4096
@@ -109,12 +111,16 @@ func (s *server) announce(ctx context.Context) {
 			return
 		}
 		began := time.Now()
-		for _, c := range s.Conns() {
-			c.Lock()
-			c.Handler.(*conn).writeAdvisoriesLocked()
-			c.Unlock()
-		}
+		s.writeAdvisories()
 		wait.For(ctx.Done(), min(4*time.Since(began), time.Second))
+	}
+}
+
+func (s *server) writeAdvisories() {
+	for _, c := range s.Conns() {
+		c.Lock()
+		c.Handler.(*conn).writeAdvisoriesLocked()
+		c.Unlock()
 	}
 }
 
@@ -122,8 +128,9 @@ func (s *server) announce(ctx context.Context) {
 type advisoryConsumer struct {
 	id     wire.ConsumerID
 	topics map[destination.Kind]string
-	start  int64           // number of the latest change when the consumer began to read the log
-	cursor int64           // number of the latest change that the consumer has read
+	start  int64 // number of the latest change when the consumer began to read the log
+	cursor int64 // number of the latest change that the consumer has read
+	sent   int
 	access <-chan struct{} // closed when the client's permissions may have changed
 }
 
@@ -161,10 +168,10 @@ func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destinati
 		c.advisories = make(map[localID]*advisoryConsumer)
 	}
 	id := info.ConsumerID
-	c.advisories[localID{id.SessionID, id.Value}] = &advisoryConsumer{
-		id: id, topics: topics, start: c.server.temporaries.last.Load(), access: c.Client.AccessChanged(),
-	}
+	a := &advisoryConsumer{id: id, topics: topics, start: c.server.temporaries.last.Load(), access: c.Client.AccessChanged()}
+	c.advisories[localID{id.SessionID, id.Value}] = a
 	c.writeAdvisoriesLocked()
+	c.WaitLocked(func() bool { return a.cursor >= a.start || a.sent >= loginAdvisories || c.StoppedLocked() })
 	return nil
 }
 
@@ -237,6 +244,7 @@ func (c *conn) appendAdvisoryLocked(b []byte, a *advisoryConsumer, change *tempo
 		MessageID: wire.MessageID{ProducerID: producer, ProducerSequenceID: s.advisories.Add(1), BrokerSequenceID: sequence},
 	}
 	out, _ := wire.Append(b, &wire.MessageDispatch{ConsumerID: a.id, Destination: topic, Message: m}, c.version) // the strings are short
+	a.sent++
 	c.advisoryBytes += len(out) - len(b)
 	return out
 }

@@ -18,7 +18,10 @@ func (c *conn) changeDestination(cmd *wire.DestinationInfo) error {
 	case !add && cmd.Operation != wire.DestinationRemove:
 		return throw(classJMS, "destination operation %d is unknown", cmd.Operation)
 	case cmd.Destination.IsTemporary() && add:
-		return c.destinations.CreateTemporary(name)
+		if err = c.destinations.CreateTemporary(name); err == nil {
+			c.server.writeAdvisories() // a responder may reply on another connection than the one that gets the request
+		}
+		return err
 	case cmd.Destination.IsTemporary():
 		return c.destinations.DeleteTemporary(name)
 	}

@@ -184,3 +184,31 @@ func TestFIFOQueueDeduplicatesPerUser(t *testing.T) {
 	}
 	f.wantMessages("q.fifo", 2, 0)
 }
+
+func TestAdvisoriesPrecedeResponses(t *testing.T) {
+	f, _ := startWithUsers(t, 1<<30)
+	const count = 200 // more than one socket write holds
+	ann, responder := f.login("ann"), f.login("ann")
+	create := func(n int) {
+		if _, err := ann.createTopic(n); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// With a wait of zero, Receive returns only the dispatches that arrived before the latest response.
+	wantReceived := func(n int) {
+		t.Helper()
+		for i := range n {
+			if d, _ := responder.Receive(0); d == nil {
+				t.Fatalf("%d of %d advisories preceded the response", i, n)
+			}
+		}
+	}
+	for i := range count {
+		create(i)
+	}
+	responder.consume(openwiretest.Topic("ActiveMQ.Advisory.TempTopic"), 1)
+	wantReceived(count)
+	create(count)
+	responder.do(&wire.FlushCommand{})
+	wantReceived(1)
+}
