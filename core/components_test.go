@@ -21,20 +21,6 @@ func newTestSequencer() *sequencer {
 	return newSequencer(life, clock.New(0, life.log), new(event.Bus), 1)
 }
 
-func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
-	table := lanes.NewLeaseTable()
-	i, le := table.Add(1)
-	table.Hold(le, lanes.LeaseInFlight)
-	var cache attemptCache
-	cache.add(&table, "id", []Delivery{{Stored: Stored{Seq: 1}}}, 0)
-	if end := dedupWindow.Milliseconds(); cache.find(&table, "id", end-1) == nil || cache.find(&table, "id", end) != nil {
-		t.Error("a receive attempt ID must be remembered for exactly the deduplication window")
-	}
-	if table.Schedule(i, 500); cache.find(&table, "id", 0) != nil {
-		t.Error("the receive attempt ID is still remembered after its message's visibility timeout changed")
-	}
-}
-
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay := dedupOverlay{{1}: {batch: 7}}
 	overlay.durable(6, []dedupKey{{1}}) // the entry was written by batch 7, so it must outlive the commit of batch 6

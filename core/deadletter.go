@@ -173,7 +173,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 	q.journal.putDrop(batch, le)
 	q.leases.ReleaseCursor(le)
 	if reason == DeadLetterExpired {
-		q.meter.expired.Add(1)
+		q.meter.Expired.Add(1)
 	}
 	var s Stored
 	corrupt := dlq != nil && message.Decode(rec, &s) != nil
@@ -182,7 +182,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 		q.engine.recordEvent(batch, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}
-	q.meter.deadLettered.Add(1)
+	q.meter.DeadLettered.Add(1)
 	q.engine.recordEvent(batch, event.DeadLettered, q.name, rec)
 	now := q.engine.clock.Now()
 	if s.DeadLetter.FirstAt == 0 {

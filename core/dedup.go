@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/bloom"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -140,54 +141,16 @@ func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendin
 type dedupFilter struct {
 	mu      sync.Mutex
 	from    uint32 // first minute covered by the filters
-	minutes map[uint32]*[2]bloom
-}
-
-// bloom is a Bloom filter that grows by adding blocks. Each block holds a fixed number of keys (bloomKeys).
-type bloom struct {
-	blocks []*[bloomWords]uint64
-	n      int // number of keys added to the newest block
-}
-
-const (
-	bloomKeys   = 1 << 16
-	bloomBits   = 12 * bloomKeys
-	bloomWords  = bloomBits / 64
-	bloomHashes = 6
-)
-
-// bits calls visit with the position of each Bloom filter bit that represents key k in queue q. It stops if visit
-// returns false.
-func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
-	h1, h2 := uint32(q), uint32(q>>32)
-	for i := 0; i < 16; i += 8 {
-		h1 = (h1 ^ (uint32(k[i]) | uint32(k[i+1])<<8 | uint32(k[i+2])<<16 | uint32(k[i+3])<<24)) * 0x9e3779b1
-		h2 = (h2 ^ (uint32(k[i+4]) | uint32(k[i+5])<<8 | uint32(k[i+6])<<16 | uint32(k[i+7])<<24)) * 0x85ebca6b
-	}
-	h2 |= 1
-	for range bloomHashes {
-		p := h1 % bloomBits
-		if !visit(p/64, p%64) {
-			return false
-		}
-		h1 += h2
-	}
-	return true
+	minutes map[uint32]*[2]bloom.Filter
 }
 
 func (f *dedupFilter) add(minute uint32, q QID, scope settings.DedupScope, k dedupKey) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.minutes[minute] == nil {
-		f.minutes[minute] = new([2]bloom)
+		f.minutes[minute] = new([2]bloom.Filter)
 	}
-	b := &f.minutes[minute][scope]
-	if len(b.blocks) == 0 || b.n == bloomKeys {
-		b.blocks, b.n = append(b.blocks, new([bloomWords]uint64)), 0
-	}
-	block := b.blocks[len(b.blocks)-1]
-	b.n++
-	k.bits(q, func(word, bit uint32) bool { block[word] |= 1 << bit; return true })
+	f.minutes[minute][scope].Add(uint64(q), k)
 }
 
 // candidates reports which one-minute buckets may have a deduplication entry for key k. It starts at the minute given
@@ -206,15 +169,7 @@ func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope settings.DedupScop
 		return true
 	}
 	b := f.minutes[minute]
-	if b == nil {
-		return false
-	}
-	for _, block := range b[scope].blocks {
-		if k.bits(q, func(word, bit uint32) bool { return block[word]&(1<<bit) != 0 }) {
-			return true
-		}
-	}
-	return false
+	return b != nil && b[scope].MayContain(uint64(q), k)
 }
 
 // dedupIndex looks up and expires the stored deduplication entries of all queues.
@@ -234,7 +189,7 @@ func (x *dedupIndex) start() error {
 	// The Bloom filters start empty, but storage may hold IDs from earlier in this minute. The filters are therefore
 	// reliable only from the next minute on.
 	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
-	x.filter.minutes = make(map[uint32]*[2]bloom)
+	x.filter.minutes = make(map[uint32]*[2]bloom.Filter)
 	x.timer = time.AfterFunc(time.Hour, x.expire)
 	x.timer.Stop()
 	_, ok, err := x.store.DedupFrom()
@@ -290,7 +245,7 @@ func (x *dedupIndex) expire() {
 	}
 	below := uint32(x.clock.Now()/minuteMS - dedupMinutes + 1)
 	x.filter.mu.Lock()
-	maps.DeleteFunc(x.filter.minutes, func(m uint32, _ *[2]bloom) bool { return m < below })
+	maps.DeleteFunc(x.filter.minutes, func(m uint32, _ *[2]bloom.Filter) bool { return m < below })
 	live := len(x.filter.minutes) > 0
 	x.filter.mu.Unlock()
 	from, ok, err := x.store.DedupFrom()

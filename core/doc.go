@@ -50,7 +50,7 @@
 //  2. queue.mu; lock several queues in ID order
 //  3. one of loadedQueues.mu, Owner.mu and sequencer.mu
 //  4. moveTable.mu, bindingTable.mu and StickyConsumer.mu
-//  5. meterTable.mu
+//  5. the lock of meter.Table
 //
 // The locks of claim reservations and of package dedup are held while a transaction is submitted, so they come before
 // all of these. The engine calls the catalog methods of [Router], such as Place, with its locks held, and all other

@@ -26,6 +26,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/loglimit"
@@ -148,7 +149,8 @@ type Engine struct {
 
 	life      *lifecycle
 	queues    loadedQueues
-	meters    meterTable
+	meters    *meter.Table
+	meterScan chan struct{} // semaphore that is held during scanMeters
 	resolver  resolver
 	sources   *sourceIndex
 	budget    lanes.Budget
@@ -193,7 +195,7 @@ func Open(o Options) (*Engine, error) {
 	e.resolver.defaults, e.resolver.engine = o.QueueDefaults, e
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
-	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
+	e.meters, e.meterScan = meter.NewTable(), make(chan struct{}, 1)
 	e.aclVersion.Store(newACLVersion())
 	e.discards = discard.NewCounter(log)
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)

@@ -171,7 +171,7 @@ func (q *queue) evict() int64 {
 	q.evicted, q.lanes.Closed = true, true
 	q.dispatch.Selectors.Reset()
 	q.lanes.Release()
-	e.meters.unload(q.name, q.meter)
+	e.meters.Unload(q.name, q.meter)
 	e.queues.remove(q)
 	return q.headAt
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -20,7 +21,7 @@ type journal struct {
 	lanes    *lanes.Set
 	ages     *lanes.AgeTracker
 	bodies   *bodyStore
-	meter    *meter
+	meter    *meter.Meter
 
 	qid QID // key space that currently stores the queue's messages
 	// state holds the queue's counters, which include operations that are not committed yet. The cursors in it are
@@ -162,7 +163,7 @@ func (j *journal) snapshot(batch *commitBatch) {
 		j.state.OldestAt = 0
 	}
 	delta.state = j.state
-	j.meter.setBacklog(&j.state)
+	j.meter.SetBacklog(backlogOf(&j.state))
 	if delta.stateEdit == 0 && j.stored() {
 		// Reserve an edit for the queue state, which commitBatch.seal fills in later.
 		//

@@ -839,7 +839,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.touchLane(batch, le.Lane)
 		q.lanes.BlockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
-			q.meter.expired.Add(1)
+			q.meter.Expired.Add(1)
 			e.discards.Add(discard.Expired, q.name, 1)
 			e.recordEvent(batch, event.Expired, q.name, p.rec)
 			continue

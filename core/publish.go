@@ -384,6 +384,6 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.ages.Track(d.seq, d.at, delay, q.engine.clock.Now)
 		}
 	}
-	q.meter.published.Add(q.journal.state.Ordinal - arrived)
+	q.meter.Published.Add(q.journal.state.Ordinal - arrived)
 	q.journal.snapshot(batch)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -21,7 +22,7 @@ type queue struct {
 	shared atomic.Pointer[record.Queue] // same value as the rec field, for readers that do not hold mu
 	memory *lanes.MemoryBuffer          // nil for a stored queue; the pointer never changes
 	owner  *Owner                       // session that owns a memory queue
-	meter  *meter
+	meter  *meter.Meter
 
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
 	deadLetterRetryAt atomic.Int64
@@ -47,7 +48,7 @@ type queue struct {
 	journal  journal
 	ages     lanes.AgeTracker
 	dedup    dedupOverlay
-	attempts attemptCache
+	attempts lanes.AttemptCache
 	use      useTracker
 	backlog  backlogWatch
 
@@ -64,7 +65,8 @@ type queue struct {
 // newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases. The
 // isNew argument is true for a queue that is being created, and false for a queue that was read from storage.
 func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNew bool) *queue {
-	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
+	q := &queue{engine: e, name: rec.Name, id: rec.ID}
+	q.meter = e.meters.Load(rec.Name, rec.ID, rec.Config.Kind == settings.KindMemory, backlogOf(&st), isNew)
 	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Usage: lanes.NewQueueShare(rec), Timer: q, DurableTail: e.seq.lastSeq()}
 	q.dispatch.Init(&q.lanes, e.clock)
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}

@@ -6,6 +6,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -13,7 +14,7 @@ import (
 func newTestJournal() *journal {
 	set := &lanes.Set{Config: new(settings.QueueConfig), Leases: new(lanes.LeaseTable), Budget: new(lanes.Budget)}
 	set.Reset(new(record.QueueState))
-	return &journal{lanes: set, ages: new(lanes.AgeTracker), meter: new(meter)}
+	return &journal{lanes: set, ages: new(lanes.AgeTracker), meter: new(meter.Meter)}
 }
 
 func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {

@@ -468,7 +468,7 @@ func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (
 		e.definitionChanged(q.rec)
 		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
 		e.idle.forget(name)
-		e.meters.remove(name, q.meter)
+		e.meters.Remove(name, q.meter)
 		q.deleted, q.lanes.Closed = true, true
 		q.resetLocked()
 		q.wakeAllLocked()
@@ -620,7 +620,7 @@ func (q *queue) deleteMemory() {
 	q.clearMemoryLocked(discard.SubscriptionEnded)
 	q.deleted, q.lanes.Closed = true, true
 	q.wakeAllLocked()
-	q.engine.meters.remove(q.name, q.meter)
+	q.engine.meters.Remove(q.name, q.meter)
 	q.engine.queues.remove(q)
 	q.owner.Account.Add(-memoryQueueBytes)
 }

@@ -110,7 +110,13 @@ func (e *Engine) receive(ctx context.Context, name string, o *ReceiveOptions, ou
 		err = errEvicted // the queue gained a partition on another shard just before the Watch was registered
 	}
 	if err == nil {
-		q.meter.countDeliveries(out[n:])
+		again := 0
+		for i := n; i < len(out); i++ {
+			if out[i].Redelivered {
+				again++
+			}
+		}
+		q.meter.CountDeliveries(len(out)-n, again)
 		o.client.emitDelivered(name, out[n:])
 		if len(e.tracers) > 0 {
 			o.client.traceDeliveries(name, out[n:])
@@ -131,7 +137,11 @@ func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []De
 	out, err = q.receiveOrWait(ctx, o, out)
 	if err == nil && len(out) > n {
 		q.mu.Lock()
-		q.attempts.add(&q.leases, o.attemptKey(), out[n:], q.engine.clock.Now())
+		leased := make([]Receipt, 0, len(out)-n)
+		for i := n; i < len(out); i++ {
+			leased = append(leased, out[i].Receipt)
+		}
+		q.attempts.Add(&q.leases, o.attemptKey(), leased, q.engine.clock.Now()+dedupWindow.Milliseconds())
 		q.mu.Unlock()
 	}
 	return out, err
@@ -685,7 +695,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		switch {
 		case p.drop:
 			if p.dropReason == discard.Expired {
-				q.meter.expired.Add(1)
+				q.meter.Expired.Add(1)
 			}
 			q.engine.discards.Add(p.dropReason, q.name, 1)
 			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().Expired(p.rec, q.engine.Now())), q.name, p.rec)
@@ -726,30 +736,8 @@ func (q *queue) blockGroupsLocked(picks []pick) {
 	q.dispatch.SkipBlocked()
 }
 
-// maxAttempts is how many receive results a FIFO queue keeps for retries (see ReceiveOptions.AttemptID). The oldest
-// result is dropped first.
-const maxAttempts = 1000
-
-// attempt is the result of a FIFO receive that set ReceiveOptions.AttemptID. If the response is lost, the client can
-// retry with the same ID and get the same messages. Attempts are kept only in memory.
-type attempt struct {
-	id     string
-	at     int64
-	leases []attemptLease
-}
-
-type attemptLease struct {
-	seq      Seq
-	receives uint32
-	nonce    uint32
-	deadline int64
-}
-
 // attemptKey scopes the attempt ID to its user, so that nobody can obtain another user's receipts.
 func (o *ReceiveOptions) attemptKey() string { return o.client.principal.Name + "\x00" + o.AttemptID }
-
-// attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
-type attemptCache []*attempt
 
 // replayAttempt handles a retried FIFO receive. If the result for o.AttemptID is cached, it returns the same deliveries
 // again and restarts their visibility timeouts.
@@ -760,17 +748,17 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 		return out, false, err
 	}
 	now := q.engine.clock.Now()
-	a := q.attempts.find(&q.leases, o.attemptKey(), now)
+	a := q.attempts.Find(&q.leases, o.attemptKey(), now)
 	if a == nil {
 		q.mu.Unlock()
 		return out, false, nil
 	}
 	visibility := orDefault(o.Visibility, q.rec.Config.VisibilityTimeout)
 	var picks []pick
-	for i := range a.leases {
-		index, le := q.leases.Find(a.leases[i].seq)
+	for i := range a {
+		index, le := q.leases.Find(a[i].Seq)
 		q.leases.Schedule(index, now+visibility.Milliseconds()+q.rec.Config.Redelivery.DelayAfterTimeout(le.Failures))
-		a.leases[i].deadline = le.Deadline
+		a[i].Deadline = le.Deadline
 		picks = append(picks, pick{
 			ref: le.Ref(q.journal.qid), index: index, state: le.State(), setState: true,
 			redelivered: le.Receives > 1,
@@ -785,54 +773,6 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 		return out, false, err
 	}
 	return q.deliver(picks, out), true, nil
-}
-
-// find returns the cached result of the receive with the given attempt ID. It returns nil in these cases:
-//   - No result is cached.
-//   - The result has expired.
-//   - The lease of one of its messages has changed since that receive.
-func (c attemptCache) find(leases *lanes.LeaseTable, id string, now int64) *attempt {
-	for _, a := range c {
-		if a.id != id {
-			continue
-		}
-		if now-a.at >= dedupWindow.Milliseconds() {
-			return nil
-		}
-		for _, cached := range a.leases {
-			_, le := leases.Find(cached.seq)
-			if le == nil || le.Status != lanes.LeaseInFlight || le.Receives != cached.receives || le.Nonce != cached.nonce || le.Deadline != cached.deadline {
-				return nil
-			}
-		}
-		return a
-	}
-	return nil
-}
-
-// add caches the result of a receive under its attempt ID.
-//
-// It caches nothing if one of the leases has already ended. A purge or a timeout can end a lease while the receive
-// waits for its commit.
-func (c *attemptCache) add(leases *lanes.LeaseTable, id string, deliveries []Delivery, now int64) {
-	a := &attempt{id: id, at: now}
-	for i := range deliveries {
-		_, le := leases.Find(deliveries[i].Seq)
-		if le == nil || le.Status != lanes.LeaseInFlight || le.Nonce != deliveries[i].State.Nonce {
-			return
-		}
-		a.leases = append(a.leases, attemptLease{seq: le.Seq, receives: le.Receives, nonce: le.Nonce, deadline: le.Deadline})
-	}
-	kept := (*c)[:0]
-	for _, old := range *c {
-		if old.id != id && now-old.at < dedupWindow.Milliseconds() {
-			kept = append(kept, old)
-		}
-	}
-	if len(kept) >= maxAttempts {
-		kept = kept[1:]
-	}
-	*c = append(kept, a)
 }
 
 // Watch waits for messages with a callback instead of a blocked goroutine. See ReceiveOptions.Watch.

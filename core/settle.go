@@ -382,7 +382,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 		switch {
 		case d.action == SettleDelete:
 			q.markDeletingLocked(d.index)
-			q.meter.acknowledged.Add(1)
+			q.meter.Acknowledged.Add(1)
 			q.engine.recordEvent(batch, event.Deleted, q.name, d.rec)
 			q.journal.putDrop(batch, le)
 			q.leases.ReleaseCursor(le)

@@ -290,7 +290,7 @@ type QueueReport struct {
 // Add adds another shard's report on the same queue.
 func (r *QueueReport) Add(other QueueReport) {
 	r.Stats.Add(other.Stats)
-	r.Counters.add(other.Counters)
+	r.Counters.Add(other.Counters)
 	r.Consumers += other.Consumers
 }
 

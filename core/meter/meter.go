@@ -1,0 +1,273 @@
+// Package meter counts the traffic and backlog of queues, so that monitoring needs neither queue locks nor storage reads.
+package meter
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Counters counts operations on messages since the engine was opened. Operations are counted before they are committed.
+type Counters struct {
+	Published    uint64 // messages that entered a queue, including topic copies, dead letters and moved messages
+	Delivered    uint64 // deliveries to consumers, including redeliveries
+	Redelivered  uint64 // deliveries that were flagged as redelivered
+	Acknowledged uint64 // messages that consumers deleted
+	DeadLettered uint64 // messages that were moved to a dead-letter queue
+	Expired      uint64 // messages that were discarded or dead-lettered because their TTL or retention period ended
+}
+
+// Add adds the counts of d.
+func (c *Counters) Add(d Counters) {
+	c.Published += d.Published
+	c.Delivered += d.Delivered
+	c.Redelivered += d.Redelivered
+	c.Acknowledged += d.Acknowledged
+	c.DeadLettered += d.DeadLettered
+	c.Expired += d.Expired
+}
+
+// Activity describes the backlog and traffic of one queue.
+type Activity struct {
+	Name     string
+	ID       change.QID // see core.Queue.ID
+	Messages int64
+	Enqueued uint64 // see Backlog.Enqueued
+	// Recent approximates the number of publishes and deliveries in the five minutes before the latest survey.
+	// Older operations fade out gradually, so the value of an idle queue reaches 0 after 15 minutes or more.
+	Recent float64
+	Counters
+}
+
+// Totals summarizes all queues. Memory queues contribute only to Counters, which also includes deleted queues.
+type Totals struct {
+	Queues   int
+	Messages int64
+	Enqueued uint64
+	Counters
+}
+
+// addQueue adds a stored queue to the totals if sign is 1, and subtracts the queue if sign is -1. It ignores Counters.
+func (t *Totals) addQueue(sign int, messages int64, arrived uint64) {
+	t.Queues += sign
+	t.Messages += int64(sign) * messages
+	t.Enqueued += uint64(sign) * arrived
+}
+
+// Meter holds the counts of one queue. It stays in memory when the queue is unloaded. The counts are atomic, so that
+// monitoring needs no queue lock.
+type Meter struct {
+	Published, Acknowledged, DeadLettered, Expired atomic.Uint64 // see Counters
+	delivered, redelivered                         atomic.Uint64
+
+	messages atomic.Int64  // see Backlog.Messages
+	arrived  atomic.Uint64 // see Backlog.Enqueued
+
+	// The remaining fields are guarded by Table.mu.
+	id       change.QID
+	surveyed uint64  // sum of the publishes and deliveries at the previous survey
+	recent   float32 // see Activity.Recent
+	memory   bool    // the meter belongs to a memory queue
+}
+
+// Backlog describes the messages of a queue.
+type Backlog struct {
+	Messages int64  // messages in any state
+	Enqueued uint64 // messages that have ever entered the queue
+}
+
+// SetBacklog records the queue's current backlog.
+func (m *Meter) SetBacklog(b Backlog) {
+	m.messages.Store(b.Messages)
+	m.arrived.Store(b.Enqueued)
+}
+
+// CountDeliveries counts n deliveries, of which again are redeliveries.
+func (m *Meter) CountDeliveries(n, again int) {
+	m.delivered.Add(uint64(n))
+	if again > 0 {
+		m.redelivered.Add(uint64(again))
+	}
+}
+
+func (m *Meter) counters() Counters {
+	return Counters{
+		Published: m.Published.Load(), Delivered: m.delivered.Load(), Redelivered: m.redelivered.Load(),
+		Acknowledged: m.Acknowledged.Load(), DeadLettered: m.DeadLettered.Load(), Expired: m.Expired.Load(),
+	}
+}
+
+func (m *Meter) activity(name string) Activity {
+	return Activity{
+		Name: name, ID: m.id, Messages: m.messages.Load(), Enqueued: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
+	}
+}
+
+// These limits bound the number of meters that are kept for unloaded queues. When a queue is unloaded, its meter is
+// discarded if that number has reached the limit for the queue. Busier queues have higher limits, so that idle queues
+// cannot use up all the room.
+const (
+	maxBlankMeters = 10_000  // applies to an empty queue whose counters are all zero
+	maxMeters      = 100_000 // applies to most other queues
+	maxLargeMeters = 110_000 // applies to a queue that holds or has handled at least largeQueue messages
+	largeQueue     = 1000
+)
+
+// limit returns the limit on the meters of unloaded queues that applies to m.
+func (m *Meter) limit() int {
+	c := m.counters()
+	switch n := uint64(m.messages.Load()) + c.Published + c.Delivered + c.Acknowledged + c.DeadLettered + c.Expired; {
+	case n == 0:
+		return maxBlankMeters
+	case n < largeQueue:
+		return maxMeters
+	}
+	return maxLargeMeters
+}
+
+const (
+	recentWindow = 5 * time.Minute // time in which Activity.Recent decays by a factor of e
+	minRecent    = 0.05            // lower values of Activity.Recent are rounded to 0
+)
+
+// Table holds the meters of all loaded queues and of a bounded number of unloaded queues. It lets monitoring
+// summarize all queues without reading storage.
+//
+// The table learns about the queues that have never been loaded from a scan of storage, which the first survey runs.
+// Once the scan has passed a stored queue's name, the queue is counted exactly once: in byName or in rest.
+type Table struct {
+	mu       sync.Mutex // no other lock is taken while mu is held
+	byName   map[string]*Meter
+	unloaded int    // number of meters in byName whose queues are not loaded
+	rest     Totals // stored queues that have no meter, and the counters of all removed meters
+
+	scanning, scanned bool
+	scannedTo         string // last name that the scan has handled
+	surveyedAt        int64  // time of the previous survey in Unix milliseconds
+}
+
+// NewTable returns an empty table.
+func NewTable() *Table { return &Table{byName: make(map[string]*Meter)} }
+
+// coversLocked reports whether the scan has passed the given name.
+func (t *Table) coversLocked(name string) bool { return t.scanned || name <= t.scannedTo }
+
+// Load returns the meter for a queue that is being loaded. The queue is either new, or was read from storage
+// with the backlog b. Calls of Load and Scanned must not overlap.
+func (t *Table) Load(name string, id change.QID, memory bool, b Backlog, isNew bool) *Meter {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.byName[name]
+	if m != nil {
+		t.unloaded--
+	} else {
+		m = new(Meter)
+		t.byName[name] = m
+		if !isNew && t.coversLocked(name) {
+			t.rest.addQueue(-1, b.Messages, b.Enqueued)
+		}
+	}
+	m.id, m.memory = id, memory
+	m.SetBacklog(b)
+	return m
+}
+
+// Unload keeps the meter of an evicted queue if the table has room.
+func (t *Table) Unload(name string, m *Meter) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	// Keep every meter during the scan. The scan could miss a queue that was created after its page of names was read.
+	if t.scanning || t.unloaded < m.limit() {
+		t.unloaded++
+		return
+	}
+	delete(t.byName, name)
+	t.rest.Add(m.counters())
+	if t.coversLocked(name) {
+		t.rest.addQueue(1, m.messages.Load(), m.arrived.Load())
+	}
+}
+
+// Remove discards the meter of a deleted queue. The queue's counters remain part of the totals.
+func (t *Table) Remove(name string, m *Meter) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byName, name)
+	t.rest.Add(m.counters())
+}
+
+// Scan calls next until the table knows every stored queue. The function must pass some of the queues whose names sort
+// after the given one to Scanned, in order, and report whether any remain. After an error, another call resumes the
+// scan. Calls must not overlap.
+func (t *Table) Scan(next func(after string) (more bool, err error)) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	defer func() { t.scanning = false }()
+	for !t.scanned {
+		after := t.scannedTo
+		t.scanning = true
+		t.mu.Unlock()
+		more, err := next(after)
+		t.mu.Lock()
+		if err != nil {
+			return err
+		}
+		t.scanned = !more
+	}
+	return nil
+}
+
+// Scanned records that the scan has reached the named queue. The backlog is nil if the queue already has a meter, or
+// has been deleted.
+func (t *Table) Scanned(name string, b *Backlog) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.scannedTo = name; b == nil {
+		return
+	}
+	m := new(Meter)
+	if m.SetBacklog(*b); t.unloaded < m.limit() {
+		t.byName[name] = m
+		t.unloaded++
+	} else {
+		t.rest.addQueue(1, b.Messages, b.Enqueued)
+	}
+}
+
+// Counters returns the counters of the named queue, and reports whether the queue has a meter.
+func (t *Table) Counters(name string) (Counters, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.byName[name]; m != nil {
+		return m.counters(), true
+	}
+	return Counters{}, false
+}
+
+// Survey returns the totals of all queues, and calls visit for each stored queue that has a meter. The time is in Unix
+// milliseconds.
+func (t *Table) Survey(now int64, visit func(Activity)) Totals {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	decay := float32(math.Exp(-float64(max(0, now-t.surveyedAt)) / float64(recentWindow.Milliseconds())))
+	t.surveyedAt = max(t.surveyedAt, now)
+	totals := t.rest
+	for name, m := range t.byName {
+		a := m.activity(name)
+		totals.Add(a.Counters)
+		if m.memory {
+			continue
+		}
+		operations := a.Published + a.Delivered
+		if m.recent = m.recent*decay + float32(operations-m.surveyed); m.recent < minRecent {
+			m.recent = 0
+		}
+		m.surveyed, a.Recent = operations, float64(m.recent)
+		totals.addQueue(1, a.Messages, a.Enqueued)
+		visit(a)
+	}
+	return totals
+}
