@@ -7,6 +7,7 @@ type Quotas struct {
 	Subscriptions int64       `yaml:"subscriptions" reload:"true" min:"0" doc:"Maximum number of subscriptions per user, including durable subscriptions and offline sessions. 0: unlimited."`
 	RetainedSize  int64       `yaml:"retained_size" reload:"true" unit:"bytes" min:"0" doc:"Maximum total size of one user's retained messages. 0: unlimited."`
 	PublishRate   int64       `yaml:"publish_rate" reload:"true" min:"0" max:"1000000000" doc:"Maximum number of messages that one user can publish per second. 0: unlimited."`
+	Fanout        *int64      `yaml:"fanout" reload:"true" min:"0" doc:"Maximum work that one user's subscriptions can add to a publish. A subscription counts 1, a stored one 4, and a costly selector more. Default: 10000 with acl_file, otherwise 0. 0: unlimited."`
 	Users         []UserQuota `yaml:"users" reload:"true" doc:"Limits for individual users. If an entry omits a limit, the general limit applies."`
 }
 
@@ -18,6 +19,7 @@ type UserQuota struct {
 	Subscriptions *int64 `yaml:"subscriptions" min:"0" doc:"Overrides quotas.subscriptions."`
 	RetainedSize  *int64 `yaml:"retained_size" unit:"bytes" min:"0" doc:"Overrides quotas.retained_size."`
 	PublishRate   *int64 `yaml:"publish_rate" min:"0" max:"1000000000" doc:"Overrides quotas.publish_rate."`
+	Fanout        *int64 `yaml:"fanout" min:"0" doc:"Overrides quotas.fanout."`
 }
 
 func (k *checker) quotas(q Quotas) {

@@ -162,6 +162,9 @@ func TestReservedQueuesAreRefusedUnlessOwned(t *testing.T) {
 		operations := reservedOperations(t.Context(), n.engine.Client(c.principal))
 		for _, name := range slices.Sorted(maps.Keys(operations)) {
 			allowed := c.add || c.use && !strings.HasPrefix(name, "add")
+			if name == "add by forwarding" || name == "add as dead letter" {
+				allowed = false // a frontend cannot check these names, which may have placeholders
+			}
 			if err := operations[name](); allowed && err != nil || !allowed && !errors.Is(err, core.ErrForbidden) {
 				t.Errorf("%s: %s returned %v, want allowed=%v", role, name, err, allowed)
 			}

@@ -32,6 +32,10 @@ type Principal struct {
 	// Valid reports whether the credential used to log in is still in effect. It returns false once the credential has
 	// been removed or changed. It must be cheap and safe for concurrent use. A nil function means always valid.
 	Valid func() bool
+	// Listed means that Options.HasUser knew the user at login; [Engine.Client] sets it. To act for a client that has
+	// disconnected, keep its Name, ClientID, Groups and Listed. Such a principal has no permissions while a listed user
+	// does not exist.
+	Listed bool
 }
 
 // Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent
@@ -41,6 +45,9 @@ type Principal struct {
 type Client struct {
 	// Chain is optional. A frontend sets it before using the client if a refused publish ends the client's connection.
 	Chain *PublishChain
+	// Done is optional. A frontend sets it before using the client to a channel that is closed when the connection ends.
+	// Costly publishes then stop with context.Canceled.
+	Done <-chan struct{}
 
 	engine    *Engine
 	principal Principal

@@ -52,6 +52,9 @@ func (c *Client) rights() *access.Rights {
 	if c.principal.Broker {
 		return nil
 	}
+	if u := &c.principal; u.Listed && u.Valid == nil && c.engine.hasUser != nil && !c.engine.hasUser(u.Name) {
+		return new(access.Rights)
+	}
 	p := c.engine.acl()
 	if p == nil {
 		return nil
@@ -147,28 +150,66 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 // the Read permission on the named queue and the Write permission on each new destination. If permission is denied, the
 // caller must record that in the audit log.
 func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig) error {
-	targets := func(cfg *settings.QueueConfig) []string {
-		return append(slices.Clone(cfg.Forwarding.CopyTo), cfg.Forwarding.MoveTo, settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
-	}
-	had := targets(from)
-	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })
-	topic := to.Forwarding.PublishTopic
-	if topic == from.Forwarding.PublishTopic {
-		topic = ""
-	}
-	if len(fresh) == 0 && topic == "" {
-		return nil
-	}
-	err := c.check(access.Read, name)
-	for _, target := range fresh {
-		if err == nil {
-			err = c.check(access.Write, target)
+	had := from.Destinations(name)
+	for _, target := range to.Destinations(name) {
+		if slices.Contains(had, target) {
+			continue
+		}
+		if err := cmp.Or(c.check(access.Read, name), c.checkDestination(target)); err != nil {
+			return err
 		}
 	}
-	if err == nil && topic != "" {
-		err = c.CheckTopic(access.Write, to.Forwarding.TopicFilter())
+	return nil
+}
+
+// checkDestination checks that c may have a queue pass messages to a destination. A client can never choose an internal
+// queue, even one of its own frontend, because the frontend does not see the name after its placeholder is expanded.
+func (c *Client) checkDestination(to settings.Destination) error {
+	switch {
+	case to.Filter != "":
+		return c.CheckTopic(access.Write, to.Filter)
+	case !c.principal.Broker && c.ReservedQueue(to.Queue):
+		return &denial{kind: "queue", verb: access.Write, resource: to.Queue, reserved: true}
 	}
-	return err
+	return c.check(access.Write, to.Queue)
+}
+
+// grant records in rec that c has chosen the destinations that the old record, which may be nil, lacks. If c could
+// choose a destination whose user has lost that permission, c takes the user's place.
+func (c *Client) grant(rec, old *record.Queue) {
+	rec.Grants = nil
+	for _, to := range rec.Config.Destinations(rec.Name) {
+		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) &&
+			(c.engine.granted(old, to) || c.checkForward(rec.Name, to) != nil) {
+			if g := old.GrantFor(to); g != nil {
+				rec.Grants = append(rec.Grants, g)
+			}
+		} else if u := c.user(); u != nil {
+			rec.Grants = append(rec.Grants, &record.Grant{To: to, By: *u})
+		}
+	}
+}
+
+// checkForward checks that c may pass the messages of the named queue to a destination.
+func (c *Client) checkForward(name string, to settings.Destination) error {
+	if c.ReservedQueue(name) {
+		return c.checkDestination(to) // the queue's frontend decides who may read it
+	}
+	return cmp.Or(c.CheckQueue(access.Read, name), c.checkDestination(to))
+}
+
+// granted reports whether a queue may pass messages to a destination now. That is false if a client chose the
+// destination, and its user has since lost the permissions for that. A denial is recorded in the audit log.
+func (e *Engine) granted(rec *record.Queue, to settings.Destination) bool {
+	g, version := rec.GrantFor(to), e.aclVersion.Load()
+	if g == nil || g.Allowed.Load() == version {
+		return true
+	}
+	if c := e.actAs(g.By); c.auditDenial(c.checkForward(rec.Name, to)) != nil {
+		return false
+	}
+	g.Allowed.Store(version)
+	return true
 }
 
 // authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
@@ -216,7 +257,7 @@ func (c *Client) AuthorizeSubscribe(filter string) error {
 }
 
 func (c *Client) checkSubscribe(filter string) error {
-	if r := c.rights(); r == nil || r.Topic(access.Read, filter) || r.Subscription(filter) != nil {
+	if r := c.rights(); r == nil || r.Topic(access.Read, filter) || r.Within(access.Read, filter) != nil {
 		return nil
 	}
 	return c.CheckTopic(access.Read, filter)
@@ -255,7 +296,7 @@ func (c *Client) ReadableSelector(filter string) *selector.Selector {
 	if r == nil || r.Topic(access.Read, filter) {
 		return nil
 	}
-	if r = r.Subscription(filter); r == nil {
+	if r = r.Within(access.Read, filter); r == nil {
 		r = new(access.Rights)
 	}
 	return selector.ByTopic(r.Key(), func(topic string) bool { return r.Topic(access.Read, topic) })
@@ -267,13 +308,13 @@ const replyTopicPrefix = "$temp/"
 // authorizePublish checks that c may publish p.
 //
 // A client needs no permission to publish to a temporary reply topic that is still in use. Knowing the topic's name is
-// enough. Such a publish has two restrictions if the ACL would have denied it: it cannot set Retain, and it reaches
-// only the client that owns the topic.
+// enough. Such a publish has two restrictions if the ACL would have denied it: it cannot be stored, as a retained or
+// delayed message is, and it reaches only the client that owns the topic.
 func (c *Client) authorizePublish(p *TopicPublish) error {
 	if c.principal.Broker && countExternal(p.Messages) == 0 {
 		return nil // the broker's own messages may use reserved topics
 	}
-	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain {
+	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain && !slices.ContainsFunc(p.Messages, func(m Message) bool { return m.Delay > 0 }) {
 		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
 			p.ownerOnly = true
 			return nil
@@ -301,7 +342,7 @@ type aclVersion struct {
 
 func newACLVersion() *aclVersion {
 	v := &aclVersion{ended: make(chan struct{})}
-	v.unlimited.version = v
+	v.unlimited = bindingAccess{version: v, all: true}
 	return v
 }
 
@@ -363,18 +404,19 @@ func (c *Client) limitRate(n int) error {
 	return c.engine.quotas.Publish(c.principal.Name, n)
 }
 
-// bindingUsers returns the users to record in a new binding that c creates. It returns nil if the binding needs no ACL
-// checks: c is the broker itself, or c is anonymous and there is no ACL.
-func (c *Client) bindingUsers() []record.BindingUser {
-	p, e := &c.principal, c.engine
-	if p.Broker || p.Name == "" && e.acl() == nil {
+// user returns the identity under which the broker later acts for c. It returns nil if that needs no ACL checks: c is
+// the broker itself, or c is anonymous and there is no ACL.
+func (c *Client) user() *access.User {
+	p := &c.principal
+	if p.Broker || p.Name == "" && c.engine.acl() == nil {
 		return nil
 	}
-	// If a user marked as "listed" is removed, the user's bindings are disabled. A user is marked in two cases:
-	//   - Options.HasUser knows the user. The removal of any other user cannot be detected.
-	//   - The user's credential is no longer valid, so the user may have been removed just before this call.
-	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
-	return []record.BindingUser{{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: listed}}
+	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
+}
+
+// actAs returns a client with the current permissions of a result of Client.user.
+func (e *Engine) actAs(u access.User) *Client {
+	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
 }
 
 // A denial is an ErrForbidden that names the missing permission.

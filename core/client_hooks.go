@@ -333,7 +333,7 @@ func (c *Client) tracePublish(to Target, batch []Message) ([]Message, publishTra
 // receives of delayed topic messages.
 func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
 	e := c.engine
-	if queue == scheduleQueue {
+	if isScheduleQueue(queue) {
 		return
 	}
 	if e.reservedQueue(queue) {

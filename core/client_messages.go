@@ -112,7 +112,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	if err := c.authorize(access.Read, name); err != nil {
 		return out, err
 	}
-	o.client = c
+	o.client, o.done = c, ctx.Done()
 	if o.Owner != nil && c.engine.life.isDraining() {
 		return out, c.engine.life.checkServing()
 	}
@@ -141,7 +141,7 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 		results, err := c.settleVia(ctx, r, name, settlements)
 		return append(errs, results...), err
 	}
-	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
+	errs, done, err := c.engine.settleIn(c, name, settlements, errs, nil)
 	if err == nil && done != nil {
 		err = c.engine.awaitAck(ctx, done)
 	}
@@ -160,7 +160,7 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 	if r := c.routerFor(name); r != nil {
 		return r.Settle(context.Background(), c, name, slices.Clone(settlements), done)
 	}
-	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
+	errs, pending, err := c.engine.settleIn(c, name, settlements, nil, done)
 	if err == nil && pending == nil {
 		done(errs, nil)
 	}

@@ -51,7 +51,7 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 	if r := c.homeRouter(); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}
-	return c.engine.declareMemory(name, cfg, o, closed)
+	return c.engine.declareMemory(c, name, cfg, o, closed)
 }
 
 // Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,

@@ -13,7 +13,8 @@ import (
 // per message to the out slice.
 //
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
-// settings.OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
+// settings.OverflowReject is full, it stores nothing and returns ErrQueueFull. It skips such a queue instead if SkipFull
+// is set, or if the users who bound the queue may not publish to the topic themselves.
 //
 // A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
 // queues are not known yet, TopicResult.Matched is 1 for a delayed message.
@@ -95,6 +96,8 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
 // are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
+//
+// Bind returns ErrQuota if the binding would exceed the user's memory or quota.Fanout.
 //
 // Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
 // already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.

@@ -80,7 +80,8 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *event.Bus, first Se
 // enter the next batch at once and overfill it.
 //
 // Call admit before locking any queue. It may wait for a commit, and commit callbacks need the queue locks. Call
-// releaseAdmission once the operation has been added to the batch or has failed.
+// releaseAdmission once the operation has been added to the batch or has failed. A reservation can block all other
+// operations, so finish any work that clients control, such as evaluating selectors, before calling admit.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
 	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
@@ -395,7 +396,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 	if err == nil {
 		s.events.Emit(batch.events...) // before waking consumers, so that "published" precedes "delivered"
 		for i := range batch.queues {
-			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i])
+			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i], len(batch.queues))
 		}
 	}
 	batch.done.err = err
@@ -525,7 +526,7 @@ func wait(ctx context.Context, c *commit) error {
 
 // commitListener is notified when a batch that affects its queue becomes durable.
 type commitListener interface {
-	onDurable(n uint64, delta *queueDelta)
+	onDurable(n uint64, delta *queueDelta, queues int)
 }
 
 // queueDelta summarizes the effect of a batch on one queue.

@@ -2,8 +2,11 @@ package core
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
@@ -23,19 +26,18 @@ type queueOps struct {
 	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
-// commitOps validates operations on several queues and then adds them all to one Change. Each element of parts holds
-// the operations for one queue. The retain argument lists the topic publishes that also set a retained message. If the
-// extra function is not nil, commitOps calls it to add further edits to the same Change.
-//
-// Each element of parts must be for a different queue. commitOps sorts the slice in place by queue ID, which is the
+// commitOps validates operations on several queues and then adds them all to one Change. If the extra function is not
+// nil, commitOps calls it to add further edits to the same Change. It sorts l.parts in place by queue ID, which is the
 // lock order.
-func (e *Engine) commitOps(c *Client, parts []queueOps, retain []*fanout, extra func(batch *commitBatch)) (*commit, error) {
-	usage := &e.retained.usage
+func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*commit, error) {
+	c, parts, retain, usage := l.publisher, l.parts, l.retain, &e.retained.usage
 	for _, f := range retain {
 		if err := usage.loadFor(f.publisher(c)); err != nil {
 			return nil, err
 		}
 	}
+	e.seq.admit(l.size)
+	defer e.seq.releaseAdmission(l.size)
 	if len(retain) > 0 {
 		usage.changing.RLock()
 		defer usage.changing.RUnlock()
@@ -137,6 +139,9 @@ func (p *queueOps) checkSkipped() error {
 				// full of expired messages and keep refusing publishes.
 				q.startExpiryLocked()
 			}
+			if isScheduleQueue(q.name) {
+				return fmt.Errorf("%w: the user's delayed topic messages have filled the queue %q", ErrQuota, q.name)
+			}
 			return fmt.Errorf("queue %q: %w", q.name, ErrCopyRefused)
 		}
 	}
@@ -147,8 +152,16 @@ func (p *queueOps) checkSkipped() error {
 //   - A direct publish fails with ErrNoQueue.
 //   - A settlement from Tx.SettleHeld fails with ErrNotHeld.
 //   - Other settlements, and copies from topics or forwarding rules, are silently skipped.
+//
+// If the queue's payer has no memory to load it, the queue counts as full for copies.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
+	if errors.Is(err, ErrQuota) && len(p.settle) == 0 && p.onlyCopies() {
+		for i := range p.pending {
+			p.pending[i].skip = skipFull
+		}
+		return nil
+	}
 	if err != ErrNoQueue || !p.onlyCopies() {
 		return err
 	}
@@ -164,13 +177,13 @@ func (p *queueOps) usable() error {
 
 // check validates the publishes and settlements.
 func (p *queueOps) check() error {
-	if p.q.deleted {
+	if !p.q.loaded {
 		return nil
 	}
 	if err := p.checkSends(); err != nil {
 		return err
 	}
-	if p.dlq != nil && p.dlq.deleted {
+	if p.dlq != nil && !p.dlq.loaded {
 		p.dlq = nil
 	}
 	decided := make(map[Seq]int, len(p.settle))
@@ -310,18 +323,81 @@ func (p *queueOps) rollback() {
 	q.journal.snapshot(batch)
 }
 
-// queueOpsList groups operations by queue.
+// queueOpsList groups the operations of one publish or transaction by queue. Use it as follows:
+//
+//	l := queueOpsList{publisher: c, size: n}
+//	defer l.end()
+//	for err = errEvicted; l.retry(&err); {
+//		// Add the operations to l, and pass it to commitOps.
+//	}
 type queueOpsList struct {
 	publisher *Client
-	parts     []queueOps
-	index     map[*queue]int
-	retain    []*fanout // topic publishes with Retain set
-	bytes     int       // total size of all messages
-	rounds    int       // number of times that excludeSubscriptions has run
+	size      int    // total size of the publisher's messages; see sequencer.admit
+	endTurn   func() // set while the list has the publisher's turn; see spend
+
+	opsAttempt
 }
 
-func newQueueOpsList(publisher *Client) queueOpsList {
-	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
+// opsAttempt is the part of a queueOpsList that each attempt builds anew.
+type opsAttempt struct {
+	parts  []queueOps // one per queue
+	index  map[*queue]int
+	retain []*fanout     // topic publishes with Retain set
+	fence  *sync.RWMutex // set while a publish with Retain is in progress; see publishFence
+	bytes  int           // total size of all messages and copies in the Change
+	copies int           // copies in addition to the first for each queue; limited to bound their memory
+	rounds int           // number of times that excludeSubscriptions has run
+
+	work    int64 // total weight (see quota.FanoutWeight) of the bindings that messages were offered to
+	ownWork int64 // the part of work that is due to the publisher's own bindings
+}
+
+// errCostly means that an operation must start again in its user's turn. It is never returned to clients.
+var errCostly = errors.New("operation needs its user's turn")
+
+// retry reports whether to make another attempt after one that ended with *err, and empties the list for it. After
+// errCostly, it first waits for the publisher's turn.
+func (l *queueOpsList) retry(err *error) bool {
+	if *err != errEvicted && *err != errCostly {
+		return false
+	}
+	l.leaveFence()
+	if c := l.publisher; *err == errCostly {
+		if l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done); l.endTurn == nil {
+			*err = context.Canceled
+			return false
+		}
+	}
+	l.opsAttempt = opsAttempt{}
+	return true
+}
+
+// spend records work that is about to be done. Beyond maxFreeWork, it returns errCostly unless the list has the
+// publisher's turn, so that a user's connections cannot occupy all processors or multiply the memory for copies.
+func (l *queueOpsList) spend(work int64) error {
+	before := l.work
+	switch l.work += work; {
+	case l.work <= maxFreeWork:
+	case l.endTurn == nil:
+		return errCostly
+	case before > maxFreeWork && isClosed(l.publisher.Done):
+		return context.Canceled
+	}
+	return nil
+}
+
+func (l *queueOpsList) leaveFence() {
+	if l.fence != nil {
+		l.fence.RUnlock()
+		l.fence = nil
+	}
+}
+
+// end releases what the list holds.
+func (l *queueOpsList) end() {
+	if l.leaveFence(); l.endTurn != nil {
+		l.endTurn()
+	}
 }
 
 // of returns the operations for q, adding an empty entry to the list if q has none. The next call may reallocate the
@@ -329,6 +405,9 @@ func newQueueOpsList(publisher *Client) queueOpsList {
 func (l *queueOpsList) of(q *queue) *queueOps {
 	i, ok := l.index[q]
 	if !ok {
+		if l.index == nil {
+			l.index = make(map[*queue]int)
+		}
 		i = len(l.parts)
 		l.index[q] = i
 		l.parts = append(l.parts, queueOps{q: q})
@@ -344,6 +423,13 @@ const (
 	// maxExclusionRounds is the maximum number of times that excludeSubscriptions runs for one publish or transaction.
 	// Each run skips more subscriptions, to bring the total size within maxFanoutBytes.
 	maxExclusionRounds = 64
+	// copyBytes estimates the memory of one copy until it is committed. The copies of one operation may use as much
+	// memory as Options.BindingBytes.
+	copyBytes           = 512
+	maxFreeWork         = 1024    // see queueOpsList.spend
+	encodedBytesPerWork = 4 << 10 // encoding this many bytes of a transaction counts as one unit of work
+	// ownWorkPerCopy limits queueOpsList.ownWork, as a multiple of the limit on copies.
+	ownWorkPerCopy = 16
 )
 
 // storedBytes returns how many bytes the message copy d adds to a Change. If d can share its body with other copies,
@@ -379,15 +465,20 @@ func storedBytes(parts []queueOps) (total int) {
 	return total
 }
 
-// count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes.
+// count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes and
+// Engine.maxCopies.
 //
 // Each subscription adds a copy of the message, so one user with many subscriptions could make other users' publishes
 // too large. Instead of failing such a publish, count skips some subscriptions (see excludeSubscriptions). It returns
 // ErrTooLarge only if the remaining copies still exceed the limit.
 func (l *queueOpsList) count(n int) error {
-	for l.bytes += n; l.bytes > maxFanoutBytes; l.bytes = storedBytes(l.parts) {
+	for l.bytes += n; l.bytes > maxFanoutBytes || l.copies > l.publisher.engine.maxCopies; {
 		if l.rounds++; l.rounds > maxExclusionRounds || !l.excludeSubscriptions() {
-			return ErrTooLarge
+			return fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
+		}
+		l.bytes, l.copies = storedBytes(l.parts), 0
+		for i := range l.parts {
+			l.copies += max(len(l.parts[i].pending)-1, 0)
 		}
 	}
 	return nil
@@ -435,12 +526,15 @@ func (l *queueOpsList) excludeSubscriptions() bool {
 }
 
 // excludable reports whether an oversized publish may skip p's queue, and returns the user who created that queue. The
-// queue must be a stored subscription that uses settings.OverflowDropOldest and does not belong to the publisher.
+// queue must not belong to the publisher. It must also be a subscription that does not use settings.OverflowReject, or
+// get only copies that a full queue may miss.
 func (p *queueOps) excludable(publisher *Client) (user string, ok bool) {
 	rec := p.q.shared.Load()
-	if rec.Creator == nil || *rec.Creator == publisher.principal.Name || rec.Config.Overflow != settings.OverflowDropOldest {
+	user, known := p.q.creatorName()
+	if !known || user == publisher.principal.Name || len(p.pending) == 0 || !p.onlyCopies() {
 		return "", false
 	}
 	subscription := rec.Config.Charge == settings.ChargeSubscription || publisher.ReservedQueue(rec.Name)
-	return *rec.Creator, subscription && p.q.memory == nil && len(p.pending) > 0 && p.onlyCopies()
+	return user, subscription && rec.Config.Overflow != settings.OverflowReject ||
+		!slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.optional })
 }

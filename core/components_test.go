@@ -10,7 +10,6 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
-	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )

@@ -284,7 +284,7 @@ func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *co
 // selectsPriority reports whether the selector matches a message with the given priority. The selectors in this test
 // look at no other field.
 func selectsPriority(s *selector.Selector, priority uint8) bool {
-	return s.Match(func(string) (selector.Value, bool) { return selector.Int(int64(priority)), true })
+	return s.Match(func(string) (selector.Value, bool) { return selector.Int(int64(priority)), true }, new(selector.MaxCost))
 }
 
 // received describes the Receive call that returned a delivery.

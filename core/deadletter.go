@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -250,9 +251,9 @@ func (t deadLetterTarget) expected() bool {
 // takesExpired reports whether expired messages are dead-lettered instead of dropped.
 func (t deadLetterTarget) takesExpired() bool { return t.source.config().ExpiredToDLQ && t.expected() }
 
-// resolveFor returns the dead-letter queue if settlement s may dead-letter its message. It returns nil for any other
-// settlement.
-func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
+// resolveFor returns the dead-letter queue if settlement s of client c may dead-letter its message. It returns nil for
+// any other settlement.
+func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 	q := t.source
 	switch cfg := q.config(); {
 	case !s.Action.mayDeadLetter(), !s.valid(), s.Action == SettleExpired && !cfg.ExpiredToDLQ:
@@ -262,7 +263,7 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 		if cfg.Kind == settings.KindFIFO {
 			name += ".fifo"
 		}
-		if name == q.name {
+		if name == q.name || c.AuthorizeQueue(access.Write, name) != nil {
 			return nil
 		}
 		return t.ensure(name, false)
@@ -287,11 +288,15 @@ func (t deadLetterTarget) resolve() *queue {
 		return nil
 	}
 	name := settings.DeadLetterName(policy.DeadLetterQueue, q.name)
+	// Any client can fill a memory queue, so the operator's policy is not enough to store its messages.
+	if !e.granted(q.shared.Load(), settings.Destination{Queue: name}) || q.memory != nil && q.creator.AuthorizeQueue(access.Write, name) != nil {
+		return nil
+	}
 	if policy.OnDemand() {
 		return t.ensure(name, name != policy.DeadLetterQueue)
 	}
 	dlq, err := e.queue(name)
-	if err != nil || dlq.isDeleted() || dlq.memory != nil {
+	if err != nil || dlq.isDeleted() || dlq.memory != nil || t.checkShares(dlq) != nil {
 		return nil
 	}
 	return dlq
@@ -306,7 +311,7 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 		dlq, err = t.create(name, dedicated)
 	}
 	if err == nil {
-		err = t.check(name, dlq.config().Kind)
+		err = cmp.Or(t.check(name, dlq.config().Kind), t.checkShares(dlq))
 	}
 	if err == nil {
 		q.deadLetterRetryAt.Store(0)
@@ -330,6 +335,17 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 		return errors.New("wrong kind: a queue and its dead-letter queue must both be FIFO queues, or neither")
 	}
 	return nil
+}
+
+// checkShares returns ErrQuota if there is an ACL, and dead letters would move from one payer to another that has no
+// room for them. The source's payer could otherwise store any number of messages and message groups.
+func (t deadLetterTarget) checkShares(dlq *queue) error {
+	if dlq.engine.acl() == nil || dlq.lanes.Usage.Payer == t.source.lanes.Usage.Payer {
+		return nil
+	}
+	dlq.mu.Lock()
+	defer dlq.mu.Unlock()
+	return cmp.Or(dlq.checkSpaceLocked(0), dlq.lanes.AdmitGroups(1))
 }
 
 // create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe
@@ -366,7 +382,7 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	if dlq, err := e.loadQueue(name); err != ErrNoQueue && (err != nil || !dlq.isDeleted()) {
 		return dlq, err
 	}
-	if _, _, err := e.create(&by, name, cfg, nil); err != nil {
+	if _, _, err := e.create(c, name, cfg, nil); err != nil {
 		return nil, err
 	}
 	c.auditChange("queue.create", name)

@@ -46,7 +46,7 @@
 //
 // Take locks in this order:
 //
-//  1. Engine.loadMu
+//  1. the user's turn (budget.Turns), then Engine.loadMu
 //  2. queue.mu; lock several queues in ID order
 //  3. one of loadedQueues.mu, Owner.mu and sequencer.mu
 //  4. moveTable.mu, bindingTable.mu and StickyConsumer.mu

@@ -43,13 +43,17 @@ type Options struct {
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
 	// BindingBytes limits the memory used by the bindings that are kept in storage, as opposed to the bindings of
-	// memory queues. The limit is checked only when a binding is added. 0 means no limit.
+	// memory queues. If there is an ACL, it also covers the stored queues and retained topics of clients. The limit is
+	// checked only when one of these is added. 0 means no limit.
 	BindingBytes int64
-	// GroupBytes limits the memory used to track message groups. The limit is checked only when a publish would start a
-	// new group. 0 means no limit.
+	// GroupBytes limits the memory used to track message groups and the matches of selectors. The limit is checked only
+	// when they grow. 0 means no limit.
 	GroupBytes int64
-	// LeaseBytes limits the memory used to track in-flight messages that have a visibility timeout. 0 means no limit.
+	// LeaseBytes limits the memory used to track received messages that no session holds. 0 means no limit.
 	LeaseBytes int64
+	// Space, if set, returns the bytes that the store uses and how many more it can take. It must be cheap. If there is
+	// an ACL, each user's queues get a share of that space; see [budget.Space].
+	Space func() (used, free int64)
 	// Memory, if set, is the node's pool of client memory. The engine increments the pool's counter of refusals
 	// whenever it refuses a request for lack of memory.
 	Memory *budget.Pool
@@ -60,8 +64,8 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
-	// HasUser, if set, reports whether a user exists. If a user is removed, the bindings that the user created stop
-	// copying messages until the user exists again. See also [Engine.Reauthorize].
+	// HasUser, if set, reports whether a user exists. If a user is removed, the broker stops acting for that user, as it
+	// does for bindings and delayed messages, until the user exists again. See also [Engine.Reauthorize].
 	HasUser func(name string) bool
 	// Audit records denied operations and the changes that clients make to queues. It may be nil.
 	Audit *audit.Log
@@ -167,6 +171,9 @@ type Engine struct {
 
 	quotas       quota.Ledger
 	queueUsage   queueUsage
+	stored       budget.Counter // see Options.BindingBytes
+	space        budget.Space
+	maxCopies    int // see queueOpsList.copies
 	discards     *discard.Counter
 	exclusionLog loglimit.Limiter // for queues that are left out of a publish that exceeds maxFanoutBytes
 }
@@ -199,7 +206,11 @@ func Open(o Options) (*Engine, error) {
 	e.aclVersion.Store(newACLVersion())
 	e.discards = discard.NewCounter(log)
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
-	e.bindings.maxBytes = o.BindingBytes
+	e.stored = budget.Counter{Capacity: int(o.BindingBytes), Purpose: "stored queues, subscriptions and retained topics", Pool: o.Memory}
+	e.bindings.stored, e.maxCopies = &e.stored, cmp.Or(int(o.BindingBytes/copyBytes), math.MaxInt32)
+	if e.acl() != nil {
+		e.space.Measure = o.Space
+	}
 	e.reservedPrefixes, e.interceptors = append([]string{settings.ScheduledPrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.open(o.Observers, log)
@@ -208,8 +219,8 @@ func Open(o Options) (*Engine, error) {
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
 	e.retained = retainedStore{store: e.store, discards: e.discards, seq: e.seq, clock: e.clock, life: e.life}
-	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
-	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
+	e.quotas.Source, e.queueUsage.engine = o.Quotas, e
+	e.retained.usage = retainedUsage{ledger: &e.quotas, stored: &e.stored, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
 	e.claims = claim.NewTable(claimHost{e.broker}, claimHost{e.broker}.awaitWatchers)
 	e.idle = newIdleExpirer(e, o.PermanentQueues)
@@ -244,6 +255,13 @@ func (e *Engine) start() error {
 	e.bindings.start(e.store, e.life)
 	if err := e.schedule.resume(e); err != nil {
 		return fmt.Errorf("load delayed topic messages: %w", err)
+	}
+	if e.space.Measure != nil {
+		e.life.background(func() {
+			if err := e.queueUsage.load(); err != nil && !errors.Is(err, ErrNotPrimary) {
+				e.life.logError("failed to count the stored queues", err)
+			}
+		})
 	}
 	e.life.background(e.sweep)
 	e.life.background(e.idle.run)
@@ -293,7 +311,13 @@ func (e *Engine) loadUnclean() (err error) {
 }
 
 // Client returns a client that acts as p.
-func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, principal: p} }
+func (e *Engine) Client(p Principal) *Client {
+	if e.hasUser != nil && p.Valid != nil {
+		// A credential that is no longer valid may belong to a user who was removed just before this call.
+		p.Listed = e.hasUser(p.Name) || !p.Valid()
+	}
+	return &Client{engine: e, principal: p}
+}
 
 // Now returns the engine's time in Unix milliseconds. It never goes backward.
 func (e *Engine) Now() int64 { return e.clock.Now() }

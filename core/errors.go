@@ -32,7 +32,7 @@ var (
 	ErrNotPrimary      = change.ErrNotPrimary
 	ErrCorrupt         = change.ErrCorrupt
 	ErrTooLarge        = change.ErrTooLarge
-	ErrInvalidName     = errors.New("queue name is not valid") // empty, over 256 bytes, or not UTF-8
+	ErrInvalidName     = errors.New("queue name is not valid") // see settings.ValidQueueName
 	ErrInvalidConfig   = settings.ErrInvalidConfig
 	ErrInvalidArgument = change.ErrInvalidArgument
 	ErrMoveActive      = errors.New("queue already has an active move task")

@@ -440,7 +440,7 @@ func (q *queue) trimBatch() bool {
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
 		c, f := q.dispatch.Next(now, nil, lanes.FairShare{})
-		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&c) == nil {
+		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&c, nil) == nil {
 			continue
 		}
 		if f != lanes.FoundOne {

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -43,7 +44,7 @@ func (fw *forwarder) follow(q *queue, main bool) error {
 		q.mu.Unlock()
 	}
 	for _, name := range cfg.Forwarding.CopyTo {
-		to, err := fw.next(name, true)
+		to, err := fw.next(q, name, true)
 		if err == nil && to != nil {
 			err = fw.follow(to, false)
 		}
@@ -51,14 +52,15 @@ func (fw *forwarder) follow(q *queue, main bool) error {
 			return err
 		}
 	}
-	if cfg.Forwarding.PublishTopic != "" {
+	if rec := q.shared.Load(); cfg.Forwarding.PublishTopic != "" &&
+		(rec.Grants == nil || fw.engine.granted(rec, settings.Destination{Filter: cfg.Forwarding.TopicFilter()})) {
 		if shard := fw.engine.shard; shard != HomeShard {
 			return wrongShard(q, shard, HomeShard) // this shard has no bindings, so the message would be lost
 		}
 		return fw.publish(&cfg.Forwarding)
 	}
 	if cfg.Forwarding.MoveTo != "" {
-		if to, err := fw.next(cfg.Forwarding.MoveTo, false); err != nil || to != nil {
+		if to, err := fw.next(q, cfg.Forwarding.MoveTo, false); err != nil || to != nil {
 			if err == nil {
 				err = fw.follow(to, main)
 			}
@@ -68,9 +70,15 @@ func (fw *forwarder) follow(q *queue, main bool) error {
 	return fw.put(q, cfg, main)
 }
 
-// next returns the named queue, which is the destination of a rule. It returns nil if the rule must be skipped; see
-// settings.Forwarding for the reasons.
-func (fw *forwarder) next(name string, isCopy bool) (*queue, error) {
+// next returns the named queue, which is the destination of a rule of the given queue. It returns nil if the rule must
+// be skipped; see settings.Forwarding for the reasons.
+func (fw *forwarder) next(from *queue, name string, isCopy bool) (*queue, error) {
+	if !fw.engine.granted(from.shared.Load(), settings.Destination{Queue: name}) {
+		if fw.engine.refused[refusedDenied].Add(1); isCopy {
+			fw.engine.discards.Add(discard.Denied, name, 1)
+		}
+		return nil, nil
+	}
 	q, err := fw.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
@@ -99,11 +107,7 @@ func (fw *forwarder) publish(rules *settings.Forwarding) error {
 	if fw.engine.reservedTopic(p.Topic) {
 		return fmt.Errorf("%w: the topic %.100q is reserved", ErrForward, p.Topic)
 	}
-	f, err := fw.engine.addCopies(fw.parts, &p, noOp)
-	if err == nil && f.retainsNow() {
-		fw.parts.retain = append(fw.parts.retain, f)
-	}
-	return err
+	return fw.engine.addCopies(fw.parts, &p, noOp)
 }
 
 // noOp is a value of pendingMessage.op, which is normally an index into the results returned to the publisher. It marks
@@ -125,27 +129,33 @@ func (fw *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 		d.op, d.sourceOp = noOp, fw.op+1
 	}
 	p := fw.parts.of(q)
+	if !main && len(p.pending) > 0 {
+		fw.parts.copies++
+	}
 	p.pending = append(p.pending, d)
 	p.forwarded = true
-	return fw.parts.count(len(d.rec))
+	return cmp.Or(fw.parts.spend(1), fw.parts.count(len(d.rec)))
 }
 
 // publishForwarded follows the rules of q and adds msgs to the open commit batch, once for each destination. It returns
 // the commit to wait for. The optional async callback runs when that commit completes.
-func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async func([]Published, error)) (_ []pendingMessage, done *commit, err error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
-	defer e.retained.fence.enter().RUnlock()
-	l := newQueueOpsList(c)
+	l := queueOpsList{publisher: c, size: bytesOf(msgs)}
+	defer l.end()
 	out := make([]pendingMessage, len(msgs))
-	for i := range msgs {
-		var err error
-		if out[i].id, err = e.forward(&l, q, &msgs[i], int32(i)); err != nil {
-			return nil, nil, err
+	for err = errEvicted; l.retry(&err); {
+		err = nil
+		for i := 0; i < len(msgs) && err == nil; i++ {
+			out[i].id, err = e.forward(&l, q, &msgs[i], int32(i))
 		}
 	}
-	done, err := e.commitOps(c, l.parts, l.retain, func(batch *commitBatch) {
+	if err != nil {
+		return nil, nil, err
+	}
+	done, err = e.commitOps(&l, func(batch *commitBatch) {
 		for i := range l.parts {
 			for j := range l.parts[i].pending {
 				if d := &l.parts[i].pending[j]; !d.copy {

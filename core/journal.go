@@ -2,6 +2,7 @@ package core
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -22,6 +23,11 @@ type journal struct {
 	ages     *lanes.AgeTracker
 	bodies   *bodyStore
 	meter    *meter.Meter
+
+	// space is the total in Engine.space for the queue's creator, or nil if that is not counted. It includes spaceBytes
+	// for this queue.
+	space      *atomic.Int64
+	spaceBytes int64
 
 	qid QID // key space that currently stores the queue's messages
 	// state holds the queue's counters, which include operations that are not committed yet. The cursors in it are
@@ -163,6 +169,7 @@ func (j *journal) snapshot(batch *commitBatch) {
 		j.state.OldestAt = 0
 	}
 	delta.state = j.state
+	j.countSpace(j.state.StoredBytes())
 	j.meter.SetBacklog(backlogOf(&j.state))
 	if delta.stateEdit == 0 && j.stored() {
 		// Reserve an edit for the queue state, which commitBatch.seal fills in later.
@@ -173,6 +180,14 @@ func (j *journal) snapshot(batch *commitBatch) {
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
+}
+
+// countSpace records that the queue's messages now take n bytes of the creator's space.
+func (j *journal) countSpace(n int64) {
+	if j.space != nil {
+		j.space.Add(n - j.spaceBytes)
+		j.spaceBytes = n
+	}
 }
 
 // advanceOldState reduces the work of loading the queue. A load reads delivery records starting at the sequence number
@@ -289,6 +304,7 @@ func (j *journal) belowDurableWatermark(picks []pick) bool {
 // because the reaper uses them to find the messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
+	j.countSpace(0)
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})
 	batch.put(change.Edit{Kind: change.EditPutReap, Ref: Ref{QID: j.qid}})
 	j.deltaBatch, j.lastBatch, j.configBatch = 0, batch.n, batch.n

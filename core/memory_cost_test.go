@@ -3,6 +3,7 @@ package core_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,14 +37,33 @@ func (n *quotaNode) sendGroups(queue string, from, to int) error {
 
 func TestOneUsersGroupsLeaveMemoryForOthers(t *testing.T) {
 	testShares(t, settings.DefaultQueueConfig(settings.KindStandard), func(t *testing.T, n *quotaNode) {
-		n.expect(n.sendGroups("ann1", 0, 800), nil)
+		// The user's share is 768 groups, and one queue may take 576 of them.
+		n.expect(n.sendGroups("ann1", 0, 576), nil)
 		n.crash()
-		n.expect(n.sendGroups("ann1", 800, 1000), core.ErrQuota)
+		n.expect(n.sendGroups("ann1", 576, 580), core.ErrQuota)
 		n.expect(n.sendGroups("ann1", 0, 200), nil)
 		n.expect(n.sendGroups("ann2", 0, 200), core.ErrQuota)
-		n.expect(n.sendGroups("bob1", 0, 200), nil)
+		n.expect(n.sendGroups("ann2", 0, 140), nil)
+		n.expect(n.sendGroups("bob1", 0, 170), nil)
 		n.expect(n.as("ann").Purge(t.Context(), "ann1"), nil)
-		n.expect(n.sendGroups("ann2", 0, 600), nil)
+		n.expect(n.sendGroups("ann2", 0, 470), nil)
+	})
+}
+
+func TestManySmallQueuesShareOneUsersGroups(t *testing.T) {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	testShares(t, cfg, func(t *testing.T, n *quotaNode) {
+		var err error
+		for i := 0; i < 8 && err == nil; i++ {
+			name := fmt.Sprint("small", i)
+			if _, _, err = n.as("ann").Declare(t.Context(), name, cfg); err == nil {
+				err = n.sendGroups(name, 0, 100)
+			}
+		}
+		if n.expect(err, core.ErrQuota); !strings.Contains(err.Error(), `user "ann"`) || !strings.Contains(err.Error(), "message groups") {
+			t.Errorf("the error %q does not name the user and the resource", err)
+		}
+		n.expect(n.sendGroups("bob1", 0, 128), nil)
 	})
 }
 
@@ -73,12 +93,12 @@ func TestOneUsersLeasesLeaveMemoryForOthers(t *testing.T) {
 				t.Fatalf("received %d messages from %s, want %d", len(got), queue, want)
 			}
 		}
-		expectLeases("ann1", 895)
-		expectLeases("ann2", 127)
-		expectLeases("bob1", 255)
+		expectLeases("ann1", 582)
+		expectLeases("ann2", 198)
+		expectLeases("bob1", 409)
 		time.Sleep(2 * time.Second)
-		expectLeases("ann1", 895)
+		expectLeases("ann1", 582)
 		n.expect(c.Delete(t.Context(), "ann1"), nil)
-		expectLeases("ann2", 767)
+		expectLeases("ann2", 409)
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
@@ -73,6 +74,9 @@ type MoveTask struct {
 	Moved          int64
 	Expired        int64 // expired messages that were dropped or dead-lettered instead of moved
 	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
+	// By is the user who started the task, or nil if the ACL does not restrict the task. The task is canceled when that
+	// user loses the permissions to start it.
+	By *access.User
 }
 
 // left returns how many more messages the task may take from the source queue before it reaches ToMove.
@@ -82,7 +86,7 @@ func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 const (
 	MaxMoveRate    = 500            // messages per second
 	MoveTasksKept  = 10             // tasks remembered per source queue
-	MaxMoveTasks   = 100            // active tasks per node
+	MaxMoveTasks   = 100            // active tasks per node; a user may start three quarters of those that others leave
 	MaxMoveTime    = 36 * time.Hour // maximum duration of a task, across restarts
 	moveTaskPrefix = "move/"
 )
@@ -114,8 +118,8 @@ func (t *moveTask) stopLocked() {
 
 const moveTaskVersion = 1
 
-// append encodes the version, state, failure and SkipUnroutable as bytes, the numbers as uvarints, and then the queue
-// names.
+// append encodes the version, state, failure and SkipUnroutable as bytes, the numbers as uvarints, the queue
+// names, and the user if there is one.
 func (t *moveTask) append(b []byte) []byte {
 	b = change.AppendBool(append(b, moveTaskVersion, byte(t.State), byte(t.Failure)), t.SkipUnroutable)
 	for _, v := range [...]uint64{
@@ -124,8 +128,10 @@ func (t *moveTask) append(b []byte) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	b = change.AppendString(b, t.Source)
-	return change.AppendString(b, t.Destination)
+	if b = change.AppendString(change.AppendString(b, t.Source), t.Destination); t.By != nil {
+		b = t.By.Append(b)
+	}
+	return b
 }
 
 func decodeMoveTask(b []byte) (*moveTask, error) {
@@ -139,6 +145,9 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	t.Rate, t.StartedAt = int(r.Uvarint32()), int64(r.Uvarint())
 	t.ToMove, t.Moved, t.Expired = int64(r.Uvarint()), int64(r.Uvarint()), int64(r.Uvarint())
 	t.Source, t.Destination = string(r.Bytes()), string(r.Bytes())
+	if len(r.Rest) > 0 {
+		t.By = new(access.ReadUser(&r))
+	}
 	if r.Failed || len(r.Rest) != 0 || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MaxMoveRate {
 		return nil, fmt.Errorf("decode move task: %w", ErrCorrupt)
 	}
@@ -149,29 +158,35 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 type moveTable struct {
 	mu       sync.Mutex
 	bySource map[QID][]*moveTask // by Queue.ID, oldest first
-	active   int
+	active   map[*moveTask]struct{}
 }
 
 // addLocked appends t to the tasks of its source.
 func (m *moveTable) addLocked(t *moveTask) {
 	if m.bySource == nil {
-		m.bySource = make(map[QID][]*moveTask)
+		m.bySource, m.active = make(map[QID][]*moveTask), make(map[*moveTask]struct{})
 	}
 	m.bySource[t.source] = append(m.bySource[t.source], t)
 	if t.State.Active() {
-		m.active++
+		m.active[t] = struct{}{}
 	}
 }
 
 // beginLocked checks that a new task may start. It fails if the source queue already has an active task, or if the node
-// has too many active tasks.
-func (m *moveTable) beginLocked(source QID) error {
+// or the user, which may be nil, has too many active tasks.
+func (m *moveTable) beginLocked(source QID, by *access.User) error {
 	for _, t := range m.bySource[source] {
 		if t.State.Active() {
 			return ErrMoveActive
 		}
 	}
-	if m.active >= MaxMoveTasks {
+	own := 0
+	for t := range m.active {
+		if by != nil && t.By != nil && t.By.Name == by.Name {
+			own++
+		}
+	}
+	if free := MaxMoveTasks - len(m.active); free <= 0 || own >= 3*free {
 		return ErrTooManyMoves
 	}
 	return nil
@@ -208,7 +223,7 @@ func (m *moveTable) forget(batch *commitBatch, source QID) {
 		batch.put(change.Edit{Kind: change.EditDropRecord, Key: t.key()})
 		t.forgotten = true
 		if t.State.Active() {
-			m.active--
+			delete(m.active, t)
 			t.stopLocked()
 		}
 	}
@@ -240,7 +255,7 @@ func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTas
 		return false
 	}
 	if was && !t.State.Active() {
-		m.active--
+		delete(m.active, t)
 	}
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
 	return true
@@ -277,7 +292,7 @@ func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveT
 	var started MoveTask
 	var done *commit
 	err := e.withQueue(o.Source, func(q *queue) (err error) {
-		started, done, err = q.startMoveLocked(e.newMove(o))
+		started, done, err = q.startMoveLocked(e.newMove(c, o))
 		return err
 	})
 	if err != nil {
@@ -287,11 +302,11 @@ func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveT
 	return started, wait(ctx, done)
 }
 
-// newMove describes a task that starts now. It has no ID yet.
-func (e *Engine) newMove(o MoveOptions) MoveTask {
+// newMove describes a task that c starts now. It has no ID yet.
+func (e *Engine) newMove(c *Client, o MoveOptions) MoveTask {
 	return MoveTask{
 		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
-		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
+		SkipUnroutable: o.SkipUnroutable && o.Destination == "", By: c.user(),
 	}
 }
 
@@ -354,7 +369,7 @@ func (q *queue) storeMoveLocked(task *MoveTask) (*moveTask, *commit, error) {
 	defer e.seq.end()
 	e.moves.mu.Lock()
 	defer e.moves.mu.Unlock()
-	if err := e.moves.beginLocked(q.id); err != nil {
+	if err := e.moves.beginLocked(q.id, task.By); err != nil {
 		return nil, nil, err
 	}
 	if task.ID == 0 {
@@ -507,7 +522,7 @@ func (r *mover) shouldContinue() bool {
 	if r.engine.life.stopped() {
 		return false
 	}
-	if isClosed(r.stop) {
+	if isClosed(r.stop) || r.By != nil && r.engine.actAs(*r.By).authorizeMove(&MoveOptions{Source: r.Source, Destination: r.Destination}) != nil {
 		r.finish(MoveCancelled, MoveFailureNone)
 		return false
 	}
@@ -582,7 +597,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 			case lanes.FoundNone:
 				return nil
 			case lanes.NeedPage:
-				if err := q.pagerLocked().ReadMore(&c); err != nil {
+				if err := q.pagerLocked().ReadMore(&c, nil); err != nil {
 					return err
 				}
 				continue
@@ -670,6 +685,10 @@ type moveTarget struct {
 
 // hasCapacity reports whether the queue accepts another message of the given size.
 func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
+	if t.q.lanes.Usage.Payer != source.lanes.Usage.Payer && t.q.engine.acl() != nil &&
+		cmp.Or(t.q.checkSpaceLocked(t.bytes+size), t.q.lanes.AdmitGroups(1)) != nil {
+		return false
+	}
 	return t.q == source || t.q.rec.Config.Overflow != settings.OverflowReject || !t.q.wouldExceedLocked(t.n+1, t.bytes+size)
 }
 

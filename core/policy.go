@@ -28,7 +28,7 @@ func (r *resolver) target(rec *record.Queue) settings.PolicyTarget {
 
 // chooseKind lets the policies choose the kind of a new queue.
 func (r *resolver) chooseKind(rec *record.Queue, bound []*binding) {
-	if p := r.current(); p != nil && rec.Name != scheduleQueue {
+	if p := r.current(); p != nil && !isScheduleQueue(rec.Name) {
 		target := r.target(rec)
 		target.Filters = policyFilters(bound)
 		p.ChooseKind(target, rec.Config)
@@ -46,7 +46,7 @@ func (r *resolver) resolve(rec *record.Queue) *record.Queue {
 		rec.Config = &q.Config
 	}
 	p := r.current()
-	if p == nil || rec.Name == scheduleQueue {
+	if p == nil || isScheduleQueue(rec.Name) {
 		return rec
 	}
 	if table := &r.engine.bindings; target.Internal && table.awaitLoaded() == nil {

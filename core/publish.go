@@ -27,7 +27,7 @@ type pendingMessage struct {
 	hasID    bool // the message has a deduplication ID
 	copy     bool // created by a topic binding or a forwarding rule
 	skip     skipReason
-	optional bool  // see TopicPublish.SkipFull
+	optional bool  // the publish succeeds even if the queue has no room for this copy
 	op       int32 // index of this message's entry in the caller's results; negative if it has none
 	// sourceOp links a copy made by a forwarding rule to the original message. It is the original's op plus 1, so that
 	// 0 can mean that the message is not such a copy.
@@ -77,13 +77,10 @@ func (d *pendingMessage) published() Published {
 // commit completes.
 //
 // The returned commit is nil if all the messages are duplicates and their originals are already durable.
-func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Published, error)) (pending []pendingMessage, done *commit, _ error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
-	size := bytesOf(msgs)
-	e.seq.admit(size)
-	defer e.seq.releaseAdmission(size)
 	for first := true; ; first = false {
 		q, err := e.queue(name)
 		// Count the messages toward the publish rate only if the queue exists. A frontend may create a missing queue
@@ -94,30 +91,33 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 		if err != nil {
 			return nil, nil, err
 		}
-		if !q.config().Forwarding.Empty() {
-			pending, done, err := e.publishForwarded(c, q, msgs, async)
-			if err != errEvicted {
-				return pending, done, err
-			}
-			continue
+		if q.config().Forwarding.Empty() {
+			pending, done, err = e.publishDirect(c, q, msgs, async)
+		} else {
+			pending, done, err = e.publishForwarded(c, q, msgs, async)
 		}
-		pending, err := e.prepare(q, msgs)
-		if err != nil {
-			return nil, nil, err
-		}
-		q.mu.Lock()
-		if err = q.usableLocked(); err == nil {
-			var done *commit
-			if done, err = q.publishLocked(c.principal.Name, pending, async); err == nil {
-				q.mu.Unlock()
-				return pending, done, nil
-			}
-		}
-		q.mu.Unlock()
 		if err != errEvicted {
-			return nil, nil, err
+			return pending, done, err
 		}
 	}
+}
+
+// publishDirect implements publish for a queue without forwarding rules.
+func (e *Engine) publishDirect(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+	size := bytesOf(msgs)
+	e.seq.admit(size)
+	defer e.seq.releaseAdmission(size)
+	pending, err := e.prepare(q, msgs)
+	if err != nil {
+		return nil, nil, err
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if err := q.usableLocked(); err != nil {
+		return nil, nil, err
+	}
+	done, err := q.publishLocked(c.principal.Name, pending, async)
+	return pending, done, err
 }
 
 // largeBodyBytes is the body size from which a message is encoded into a buffer of its own. Such a buffer is allocated
@@ -289,7 +289,8 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 }
 
 // checkCapacityLocked returns ErrQueueFull if the queue has no room for n more messages of the given total size. A
-// queue with settings.OverflowDropOldest always accepts them and drops its oldest messages later.
+// queue with settings.OverflowDropOldest always accepts them and drops its oldest messages later. For any stored queue,
+// the error is ErrQuota if the messages would exceed a share of the store.
 func (q *queue) checkCapacityLocked(n int, size int64) error {
 	if n == 0 {
 		return nil
@@ -299,6 +300,9 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 			return ErrQueueFull
 		}
 		return nil
+	}
+	if err := q.checkSpaceLocked(size); err != nil {
+		return err
 	}
 	c := q.rec.Config
 	if c.Overflow != settings.OverflowReject {
@@ -313,6 +317,15 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return ErrQueueFull
 	}
 	return nil
+}
+
+// checkSpaceLocked returns ErrQuota if the queue's payer has no space in the store for size more bytes.
+func (q *queue) checkSpaceLocked(size int64) error {
+	used := q.journal.state.StoredBytes()
+	if q.journal.space != nil {
+		used = q.journal.space.Load()
+	}
+	return q.engine.space.Check(q.lanes.Usage.Payer, used+size)
 }
 
 // putLocked assigns sequence numbers and adds the messages to the batch and to their lanes.

@@ -16,16 +16,20 @@ import (
 // queue is a queue that is loaded in memory. Its components, such as the dispatcher and journal, have no locks of their
 // own. Hold mu to use any field declared after mu, or to call a method whose name ends in Locked.
 type queue struct {
-	engine *Engine
-	name   string
-	id     QID                          // permanent ID of the queue, unchanged by purges
-	shared atomic.Pointer[record.Queue] // same value as the rec field, for readers that do not hold mu
-	memory *lanes.MemoryBuffer          // nil for a stored queue; the pointer never changes
-	owner  *Owner                       // session that owns a memory queue
-	meter  *meter.Meter
+	engine  *Engine
+	name    string
+	id      QID                          // permanent ID of the queue, unchanged by purges
+	shared  atomic.Pointer[record.Queue] // same value as the rec field, for readers that do not hold mu
+	memory  *lanes.MemoryBuffer          // nil for a stored queue; the pointer never changes
+	owner   *Owner                       // session that owns a memory queue
+	creator *Client                      // client that declared a memory queue
+	meter   *meter.Meter
 
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
 	deadLetterRetryAt atomic.Int64
+
+	// skipped tells the next receive from an internal queue why a topic message was not copied to it; see skipCopies.
+	skipped atomic.Pointer[error]
 
 	longPolls atomic.Int32 // number of receives that are in longPoll
 
@@ -67,9 +71,12 @@ type queue struct {
 func (e *Engine) newQueue(rec *record.Queue, qid QID, st record.QueueState, isNew bool) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID}
 	q.meter = e.meters.Load(rec.Name, rec.ID, rec.Config.Kind == settings.KindMemory, backlogOf(&st), isNew)
-	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Usage: lanes.NewQueueShare(rec), Timer: q, DurableTail: e.seq.lastSeq()}
+	q.lanes = lanes.Set{Leases: &q.leases, Budget: &e.budget, Usage: lanes.QueueShare{Payer: e.payerOf(rec)}, Timer: q, DurableTail: e.seq.lastSeq()}
 	q.dispatch.Init(&q.lanes, e.clock)
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}
+	if e.space.Measure != nil && rec.Creator != nil {
+		q.journal.space, q.journal.spaceBytes = e.space.Of(*rec.Creator), st.StoredBytes()
+	}
 	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
 	return q
@@ -97,11 +104,20 @@ func (q *queue) loadLocked() error {
 		q.loaded = true
 		return nil
 	}
+	// A user could otherwise fill one queue after another, wait for each to be unloaded, and then load them all.
+	var refused error
+	if q.engine.acl() != nil {
+		refused = q.lanes.AdmitLoad()
+	}
+	if refused != nil && st.Received > 0 {
+		return refused
+	}
 	var bad error
 	var stored []*lanes.Lane
 	err := q.engine.store.Lanes(q.journal.qid, Place{}, func(p Place, value []byte) bool {
 		var ls record.Lane
-		if ls, bad = record.DecodeLane(value); bad == nil {
+		ls, bad = record.DecodeLane(value)
+		if bad = cmp.Or(bad, refused); bad == nil {
 			stored = append(stored, q.dispatch.EnsureLane(p, ls, false))
 		}
 		return bad == nil
@@ -122,6 +138,7 @@ func (q *queue) loadLocked() error {
 	}
 	q.dispatch.Schedule(q.lanes.Tail)
 	q.loaded = true
+	q.lanes.CountLeases()
 	q.ScheduleExpiryNowLocked()
 	q.ArmLocked()
 	return nil
@@ -138,8 +155,8 @@ func (q *queue) resetLocked() {
 }
 
 // onDurable runs when batch n becomes durable. It makes newly published messages receivable and frees the
-// leases of deleted messages.
-func (q *queue) onDurable(n uint64, delta *queueDelta) {
+// leases of deleted messages. The batch affects the given number of queues.
+func (q *queue) onDurable(n uint64, delta *queueDelta, queues int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
@@ -164,7 +181,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		q.lanes.ReleaseLeases()
 	}
 	if delta.published > 0 && len(q.dispatch.Selectors.Cursors) > 0 {
-		reserved = q.dispatch.Selectors.OnDurable(delta.lanes, old)
+		reserved = q.dispatch.Selectors.OnDurable(delta.lanes, old, lanes.CommitSteps/queues)
 	}
 	if delta.hasDelayed {
 		q.lanes.Due.Durable(n)
@@ -206,6 +223,17 @@ func (q *queue) usableLocked() error {
 
 // config returns the current configuration, which must not be modified. It needs no lock.
 func (q *queue) config() *settings.QueueConfig { return q.shared.Load().Config }
+
+// creatorName returns the user who created the queue, or false if the broker or its operator did. It needs no lock.
+func (q *queue) creatorName() (string, bool) {
+	if c := q.creator; c != nil {
+		return c.principal.Name, !c.principal.Broker
+	}
+	if name := q.shared.Load().Creator; name != nil {
+		return *name, true
+	}
+	return "", false
+}
 
 // isDeleted reports whether the queue has been deleted, even if the deletion is not durable yet.
 func (q *queue) isDeleted() bool {
@@ -306,7 +334,7 @@ func (q *queue) tick() {
 // lease is dropped from memory (spilled) and later restored from its delivery record.
 func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.Slab[i]
-	le.Session = nil
+	q.leases.LeaveSession(le)
 	l := le.Lane
 	// If the lane has too many returned messages, drop this lease from memory and read it back from storage later. That
 	// is safe only if all of these hold:

@@ -158,7 +158,7 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 
 // declare creates a queue on behalf of c, unless it exists. The caller has validated and authorized the request.
 func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
-	bound, err := newBindings(name, bindings, c.bindingUsers())
+	bound, err := newBindings(c, name, bindings)
 	if err == nil && len(bound) > 0 {
 		err = e.bindings.awaitLoaded()
 	}
@@ -171,6 +171,7 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
 		return Queue{}, false, err
 	}
+	refused := e.admitFanout(bound...) // matters only if the queue is new, but is too slow to run under the locks
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
@@ -187,13 +188,13 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 		err = ErrNoQueue
 	}
 	if err == ErrNoQueue {
-		err = e.checkDeadLetter(name, cfg.Redelivery.DeadLetterQueue)
+		err = cmp.Or(refused, e.checkDeadLetter(name, cfg.Redelivery.DeadLetterQueue))
 	}
 	if err != nil {
 		e.loadMu.Unlock()
 		return Queue{}, false, err
 	}
-	info, done, err := e.create(&c.principal, name, cfg, bound)
+	info, done, err := e.create(c, name, cfg, bound)
 	e.loadMu.Unlock()
 	if err != nil {
 		return Queue{}, false, err
@@ -203,18 +204,19 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	return info, true, wait(ctx, done)
 }
 
-// create stores and registers a new queue. The caller holds e.loadMu.
-func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bound []*binding) (Queue, *commit, error) {
-	if err := e.admitStored(bound...); err != nil {
+// create stores and registers a new queue for client c. The caller holds e.loadMu.
+func (e *Engine) create(c *Client, name string, cfg settings.QueueConfig, bound []*binding) (Queue, *commit, error) {
+	if err := e.bindings.admitStored(bound...); err != nil {
 		return Queue{}, nil, err
 	}
 	now := e.clock.Now()
 	rec := &record.Queue{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.Clone())}
 	rec.Config.Inherited = nil
 	e.resolver.chooseKind(rec, bound)
-	if !by.Broker {
-		rec.Creator = new(by.Name)
+	if !c.principal.Broker {
+		rec.Creator = new(c.principal.Name)
 	}
+	c.grant(rec, nil)
 	err := e.place(rec, nil)
 	if err == nil && len(bound) > 0 {
 		err = checkBindable(rec)
@@ -225,7 +227,7 @@ func (e *Engine) create(by *Principal, name string, cfg settings.QueueConfig, bo
 	if err != nil {
 		return Queue{}, nil, err
 	}
-	return e.storeNew(by.Name, rec, bound)
+	return e.storeNew(c.principal.Name, rec, bound)
 }
 
 // storeNew assigns an ID to the record of a new queue, stores it and loads the queue. The caller holds e.loadMu.
@@ -273,6 +275,7 @@ func (e *Engine) configure(ctx context.Context, c *Client, name string, edit fun
 		// name in the ask variable, and validates it after unlocking. The second pass runs edit again and stores the
 		// result.
 		ask := ""
+		e.queueUsage.changing.RLock()
 		err := e.withQueue(name, func(q *queue) error {
 			own := q.rec.WithoutPolicies().Config
 			cfg := own.Clone()
@@ -291,9 +294,10 @@ func (e *Engine) configure(ctx context.Context, c *Client, name string, edit fun
 			}
 			ask = ""
 			deadLetters = []string{own.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue}
-			info, done, err = q.configureLocked(cfg)
+			info, done, err = q.configureLocked(c, cfg)
 			return err
 		})
+		e.queueUsage.changing.RUnlock()
 		if err == nil && ask != "" {
 			e.loadMu.Lock()
 			err = e.checkDeadLetter(name, ask)
@@ -312,8 +316,8 @@ func (e *Engine) configure(ctx context.Context, c *Client, name string, edit fun
 	}
 }
 
-// configureLocked validates, stores and applies cfg.
-func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error) {
+// configureLocked validates, stores and applies the configuration that c has chosen.
+func (q *queue) configureLocked(c *Client, cfg settings.QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
@@ -334,6 +338,10 @@ func (q *queue) configureLocked(cfg settings.QueueConfig) (Queue, *commit, error
 	if q.memory != nil {
 		q.applyRecordLocked(&rec)
 		return q.infoLocked(), nil, nil
+	}
+	c.grant(&rec, q.rec.WithoutPolicies())
+	if err := q.engine.queueUsage.resize(q.rec, &rec); err != nil {
+		return Queue{}, nil, err
 	}
 	done, err := q.storeRecordLocked(&rec)
 	if err != nil {
@@ -559,7 +567,7 @@ func (c *configCache) share(cfg settings.QueueConfig) *settings.QueueConfig {
 }
 
 // declareMemory implements Client.DeclareMemory on this shard.
-func (e *Engine) declareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
+func (e *Engine) declareMemory(c *Client, name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if !settings.ValidQueueName(name) {
 		return Queue{}, ErrInvalidName
 	}
@@ -596,7 +604,7 @@ func (e *Engine) declareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 			e.life.background(closed)
 		}
 	}
-	q.owner, q.memory = o, lanes.NewMemoryBuffer(e.budget.Pool, o.Account, &o.queued, notify)
+	q.creator, q.owner, q.memory = c, o, lanes.NewMemoryBuffer(e.budget.Pool, o.Account, &o.queued, notify)
 	info := q.infoLocked()
 	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
@@ -37,68 +38,129 @@ func countExternal(msgs []Message) (n int) {
 	return n
 }
 
-// queueUsage counts stored queues toward the quotas of their creators. The initial count has to read every queue's
+// payerOf returns the party that is charged for a queue's message groups, leases and stored messages. That is the
+// queue's creator. A queue of the operator is its own payer, and so is one of an anonymous client if there is no ACL.
+func (e *Engine) payerOf(rec *record.Queue) budget.Payer {
+	if rec.Creator == nil || *rec.Creator == "" && e.acl() == nil {
+		return budget.Payer{Queue: rec.Name}
+	}
+	return budget.Payer{User: *rec.Creator}
+}
+
+// queueUsage counts stored queues toward the quotas of their creators. If there is an ACL, it also charges the creators
+// for the memory that the queues would use if they were all loaded. The initial count has to read every queue's
 // record, so it is postponed until the first time that a limit is checked.
 type queueUsage struct {
-	ledger *quota.Ledger
-	// changing keeps the set of queues stable while loadFor counts them. Creating, purging or deleting a queue takes
+	engine *Engine
+	// changing keeps the set of queues stable while load counts them. Creating, changing or deleting a queue takes
 	// the read lock, and counting takes the write lock. In either mode, take this mutex before any other engine lock.
 	changing sync.RWMutex
 	loaded   atomic.Bool
 }
 
-// loadFor scans the stored queues to count how many each user has. The scan runs only once, on the first call in which
-// client c has a limit on resource r.
+// loadFor calls load if client c has a limit on resource r, or on the memory of its queues.
 func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
-	if u.loaded.Load() || !c.Account().Limited(r) {
+	if u.loaded.Load() || !c.Account().Limited(r) && c.rights() == nil {
 		return nil
 	}
+	return u.load()
+}
+
+// load scans the stored queues to count what each user has. The scan runs only once.
+func (u *queueUsage) load() error {
 	u.changing.Lock()
 	defer u.changing.Unlock()
-	e := c.engine
+	e := u.engine
 	if err := e.life.checkServing(); err != nil || u.loaded.Load() {
 		return err
 	}
 	e.seq.flush()
-	type key struct {
-		user     string
-		resource quota.Resource
+	type usage struct {
+		queues        [quota.NumResources]int64
+		memory, space int64
 	}
-	counts := make(map[key]int64)
+	users := make(map[string]usage)
 	var readErr error
 	err := e.store.Names("", "", func(_ string, qid QID) bool {
 		var b []byte
 		b, readErr = e.store.QueueRecord(qid)
-		// Skip a damaged queue record, so that it does not prevent the creation of other queues. The error is reported
-		// when that queue is used.
-		if rec, err := record.DecodeQueue(b); err == nil && rec.Charged() {
-			counts[key{*rec.Creator, chargedResource(rec.Config)}]++
+		// Skip a damaged queue record or state, so that it does not prevent the creation of other queues. The error is
+		// reported when that queue is used.
+		if rec, err := record.DecodeQueue(b); err == nil && rec.Creator != nil {
+			st, _ := record.ReadQueueState(e.store, qid)
+			of := users[*rec.Creator]
+			if rec.Charged() {
+				of.queues[chargedResource(rec.Config)]++
+			}
+			of.memory, of.space = of.memory+int64(u.memoryBytes(rec)), of.space+st.StoredBytes()
+			users[*rec.Creator] = of
 		}
 		return readErr == nil && !e.life.stopped()
 	})
 	if err = cmp.Or(err, readErr); err != nil {
 		return err
 	}
-	for k, n := range counts {
-		u.ledger.Add(k.user, k.resource, n)
+	for name, of := range users {
+		for r, n := range of.queues {
+			e.quotas.Add(name, quota.Resource(r), n)
+		}
+		e.stored.Add(budget.Payer{User: name}, int(of.memory))
+		e.space.Of(name).Store(of.space) // misses the traffic during the scan, which is small next to the store
 	}
 	u.loaded.Store(true)
 	return nil
 }
 
-// take counts a new queue toward its creator's quota, or returns ErrQuota. The caller holds the u.changing lock.
-func (u *queueUsage) take(rec *record.Queue) error {
-	if !u.loaded.Load() || !rec.Charged() {
-		return nil
+// memoryBytes returns the memory to charge to the creator of a stored queue.
+func (u *queueUsage) memoryBytes(rec *record.Queue) int {
+	if rec.Creator == nil || u.engine.acl() == nil {
+		return 0
 	}
-	return u.ledger.Take(*rec.Creator, chargedResource(rec.Config))
+	return rec.WithoutPolicies().MemoryBytes()
 }
 
-// add adds n to the quota usage of a queue's creator, without checking the limit. The caller holds the u.changing lock.
-func (u *queueUsage) add(rec *record.Queue, n int64) {
-	if u.loaded.Load() && rec.Charged() {
-		u.ledger.Add(*rec.Creator, chargedResource(rec.Config), n)
+// take counts a new queue toward its creator's limits, or returns ErrQuota. The caller holds the u.changing lock.
+func (u *queueUsage) take(rec *record.Queue) (err error) {
+	if !u.loaded.Load() || rec.Creator == nil {
+		return nil
 	}
+	if rec.Charged() {
+		err = u.engine.quotas.Check(*rec.Creator, chargedResource(rec.Config), 1)
+	}
+	if err == nil {
+		err = u.engine.stored.Admit(budget.Payer{User: *rec.Creator}, u.memoryBytes(rec))
+	}
+	if err == nil {
+		u.add(rec, 1)
+	}
+	return err
+}
+
+// add adds a queue to its creator's usage (n = 1) or removes it (n = -1), without checking the limits. The caller holds
+// the u.changing lock.
+func (u *queueUsage) add(rec *record.Queue, n int) {
+	if !u.loaded.Load() || rec.Creator == nil {
+		return
+	}
+	if rec.Charged() {
+		u.engine.quotas.Add(*rec.Creator, chargedResource(rec.Config), int64(n))
+	}
+	u.engine.stored.Add(budget.Payer{User: *rec.Creator}, n*u.memoryBytes(rec))
+}
+
+// resize charges the creator of a stored queue for a change of its settings, or returns ErrQuota. The caller holds the
+// u.changing lock.
+func (u *queueUsage) resize(old, rec *record.Queue) error {
+	more := u.memoryBytes(rec) - u.memoryBytes(old)
+	if more == 0 || !u.loaded.Load() {
+		return nil
+	}
+	payer := budget.Payer{User: *rec.Creator}
+	err := u.engine.stored.Admit(payer, more)
+	if err == nil {
+		u.engine.stored.Add(payer, more)
+	}
+	return err
 }
 
 // The name of the user who published a retained message is stored in a record of its own, next to the message. This
@@ -111,13 +173,16 @@ const (
 	retainedByHeader  = 1 + len(MessageID{})
 )
 
-// retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
-const retainedOverhead = 128
+const (
+	// retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
+	retainedOverhead   = 128
+	retainedTopicBytes = 64 // memory of an entry in retainedUsage.topics
+)
 
 // retainedUsage counts retained messages toward the quotas of their publishers. It tracks only the messages of users
-// who have a quota, so the quotas also bound its memory use. When the quotas change, it counts the stored messages
-// again.
+// who have a quota, and charges them for the memory. When the quotas change, it counts the stored messages again.
 type retainedUsage struct {
+	stored *budget.Counter
 	ledger *quota.Ledger
 	seed   maphash.Seed
 	// This lock keeps the retained messages from changing while they are counted. Counting takes the write lock,
@@ -185,10 +250,12 @@ func (u *retainedUsage) key(topic string) uint64 { return maphash.String(u.seed,
 func (u *retainedUsage) set(key uint64, next retainedCharge) {
 	if old, ok := u.topics[key]; ok {
 		u.ledger.Add(old.user, quota.RetainedBytes, -old.bytes)
+		u.stored.Add(budget.Payer{User: old.user}, -retainedTopicBytes)
 		delete(u.topics, key)
 	}
 	if next.bytes > 0 {
 		u.ledger.Add(next.user, quota.RetainedBytes, next.bytes)
+		u.stored.Add(budget.Payer{User: next.user}, retainedTopicBytes)
 		u.topics[key] = next
 	}
 }
@@ -217,7 +284,11 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 		if old.user == next.user {
 			growth -= old.bytes
 		}
-		switch err := u.ledger.Check(next.user, quota.RetainedBytes, growth); {
+		err := u.ledger.Check(next.user, quota.RetainedBytes, growth)
+		if payer := (budget.Payer{User: next.user}); err == nil && growth > 0 {
+			err = cmp.Or(c.engine.space.Check(payer, u.ledger.Used(next.user, quota.RetainedBytes)+growth), u.stored.Admit(payer, retainedTopicBytes))
+		}
+		switch {
 		case err == nil:
 			u.set(key, next)
 		case f.publisher(c) != c:

@@ -53,8 +53,9 @@ type ReceiveOptions struct {
 	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first message
 	// does not match.
 	//
-	// A queue supports 1,024 different selectors at a time. A receive that would exceed this limit fails with
-	// ErrOverLimit.
+	// A user can have 1,024 different selectors at a time on a queue. A receive that would exceed this limit fails with
+	// ErrOverLimit. A receive fails with ErrQuota if the selector has exceeded the user's memory, or has skipped a
+	// message because testing it needed too much work.
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *StickyConsumer
@@ -62,7 +63,8 @@ type ReceiveOptions struct {
 	// or priority subscriber has precedence. Use it together with Watch.
 	Attachment *Attachment
 
-	client *Client // set by Receive, so that a long poll can check the ACL again
+	client *Client         // set by Receive, so that a long poll can check the ACL again
+	done   <-chan struct{} // set by Receive; ends the search for a message that matches Selector
 }
 
 // demand returns what the dispatcher needs to know about a waiting receive.
@@ -316,7 +318,8 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == settings.KindStandard && q.lanes.Available() && !q.lanes.AdmitLease() {
+		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == settings.KindStandard && q.lanes.Available() &&
+			(q.leases.InFlight >= MaxInFlight || !q.lanes.AdmitLease()) {
 			_ = e.budget.Pool.Refuse() // increments the memory pool's Stats.Refused counter
 			return out, false, ErrOverLimit
 		}
@@ -356,11 +359,14 @@ func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, deadLetters bool,
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
 		}
+		if q.skipped.Load() != nil {
+			return picks, nil, *q.skipped.Swap(nil)
+		}
 		q.use.touch(q, nil)
 		var v *lanes.SelectorCursor
 		if o.Selector != nil {
 			var err error
-			if v, err = q.dispatch.Selectors.CursorFor(o.Selector); err != nil {
+			if v, err = q.dispatch.Selectors.CursorFor(o.Selector, o.client.principal.Name); err != nil {
 				return picks, nil, err
 			}
 		}
@@ -390,13 +396,16 @@ func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, deadLetters bool,
 			}
 			return picks, dead, nil
 		}
-		err := q.pagerLocked().ReadMore(&page)
+		err := q.pagerLocked().ReadMore(&page, o.done)
 		if err == nil && v == nil && page.Lane != nil {
 			err = q.pagerLocked().ReadAhead(o.Max, to)
 		}
 		if err != nil {
 			q.degradeLocked(err)
 			return picks, nil, err
+		}
+		if v != nil && isClosed(o.done) {
+			return picks, nil, context.Canceled
 		}
 	}
 }
@@ -497,7 +506,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCurs
 	}
 	var last *lanes.Lane
 	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
-		if o.Owner == nil && !q.lanes.AdmitLease() || v != nil && q.leases.Len() >= lanes.MaxLeases {
+		if o.Owner == nil && q.leases.InFlight >= MaxInFlight || v != nil && q.leases.Len() >= lanes.MaxLeases {
 			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
 			break
 		}
@@ -510,6 +519,10 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCurs
 		}
 		if f != lanes.FoundOne {
 			return picks, dead, f, c
+		}
+		if c.Index < 0 && !q.lanes.AdmitLease() {
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
+			break
 		}
 		shared := to == nil || c.Lane == nil || c.Lane == q.lanes.Tail
 		if q.lanes.FIFO() {

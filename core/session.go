@@ -96,6 +96,7 @@ func (q *queue) release(session *lanes.SessionLeases, failed func(MessageKey) bo
 	if len(seqs) == 0 || q.deleted || q.evicted {
 		return nil
 	}
+	defer q.lanes.CountLeases()
 	return q.requeueLocked(seqs, func(le *lanes.Lease) bool {
 		if le.Session != session {
 			return false
@@ -141,7 +142,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lanes.Lease) bool) erro
 // delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.Slab[i]
-	o.leasesIn(q).Add(le)
+	q.leases.JoinSession(le, o.leasesIn(q))
 	p.state = le.StateAt(0)
 	if q.memory != nil {
 		return

@@ -1,10 +1,12 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
@@ -21,11 +23,12 @@ const (
 	SettleReject                         // count a failure and apply the queue's redelivery policy
 	SettleDeadLetter                     // move to the dead-letter queue, or drop if none is configured
 	// SettlePoison moves a message that the consumer cannot process to the queue's dead-letter queue. If none is
-	// configured, the message moves to Settlement.Fallback. Only settings.Redelivery.PersistentOnly can discard the
-	// message.
+	// configured, the message moves to Settlement.Fallback. The message is discarded only because of
+	// settings.Redelivery.PersistentOnly, or if it is in a memory queue whose user may not write to the destination.
 	//
 	// In these cases, the message stays in its queue and is ready again after 10 seconds:
 	//   - The destination is unusable, or is the message's own queue.
+	//   - The destination is the fallback, and the client may not write to it.
 	//   - The message is already a dead letter, and its queue has no dead-letter queue. Moving the message to the
 	//     fallback would erase the name of its source queue, which a redrive needs.
 	SettlePoison
@@ -58,8 +61,8 @@ type Settlement struct {
 	// the message's queue is a FIFO queue, ".fifo" is appended to the name. All settlements in one call or transaction
 	// must use the same name.
 	//
-	// The broker creates the fallback on demand, without checking the client's permissions or quota. The name must
-	// therefore come from the frontend, never from the client.
+	// The broker creates the fallback on demand, for which the client needs neither the Manage permission nor quota. The
+	// name must therefore come from the frontend, never from the client.
 	Fallback string
 	// Cause optionally explains why the message is dead-lettered. The dead letter carries the first 1 KiB of the text
 	// in the user attribute [message.HeaderFailureCause].
@@ -89,7 +92,7 @@ type decision struct {
 
 // settleIn applies settlements to the named queue and returns the commit to wait for, or nil. The async
 // callback runs when that commit completes.
-func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+func (e *Engine) settleIn(c *Client, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	e.seq.admit(0)
 	for {
 		q, err := e.queue(name)
@@ -98,7 +101,7 @@ func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []er
 		}
 		n := len(errs)
 		var done *commit
-		errs, done, err = e.settle(user, q, settlements, errs, async)
+		errs, done, err = e.settle(c, q, settlements, errs, async)
 		if err == errEvicted {
 			errs = errs[:n]
 			continue
@@ -108,10 +111,10 @@ func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []er
 }
 
 // settle applies settlements with q locked. It also locks the dead-letter queue if a message may move there.
-func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
-		if dlq = (deadLetterTarget{q}).resolveFor(&settlements[i]); dlq != nil {
+		if dlq = (deadLetterTarget{q}).resolveFor(c, &settlements[i]); dlq != nil {
 			break
 		}
 	}
@@ -137,7 +140,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
 			// The message is settled twice in this call, so write the earlier settlement first.
-			if done, err = q.writeDecisionsLocked(user, decisions); err != nil {
+			if done, err = q.writeDecisionsLocked(c.principal.Name, decisions); err != nil {
 				return errs, nil, err
 			}
 			decisions = decisions[:0]
@@ -156,7 +159,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	}
 	if len(decisions) > 0 {
 		var err error
-		if done, err = q.writeDecisionsLocked(user, decisions); err != nil {
+		if done, err = q.writeDecisionsLocked(c.principal.Name, decisions); err != nil {
 			return errs, nil, err
 		}
 	}
@@ -299,7 +302,11 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	case SettleExpired:
 		d.dead = DeadLetterExpired
 	}
-	if d.dead != DeadLetterNone {
+	if d.dead == DeadLetterNone {
+		return d, nil
+	}
+	// A memory queue discards a message that its user may not store.
+	if q.memory == nil || q.creator.CheckQueue(access.Write, cmp.Or(settings.DeadLetterName(policy.DeadLetterQueue, q.name), s.Fallback)) == nil {
 		d.cause = s.Cause
 		d.chooseDestination(q.rec.Config, dlq, now)
 	}
@@ -366,7 +373,7 @@ func (q *queue) detachLocked(i int32) {
 	if !q.leases.Unhold(le) && le.Status == lanes.LeaseReturned {
 		q.lanes.Unreturn(le.Lane)
 	}
-	le.LeaveSession()
+	q.leases.LeaveSession(le)
 }
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.

@@ -448,7 +448,7 @@ func (p Partition) PrepareMove(o MoveOptions) (MoveTask, error) {
 	if err := p.client.checkMove(&o); err != nil {
 		return MoveTask{}, err
 	}
-	task := e.newMove(o)
+	task := e.newMove(p.client, o)
 	err := e.withQueue(p.name, func(q *queue) error {
 		if _, err := e.seq.begin(); err != nil {
 			return err
@@ -457,7 +457,7 @@ func (p Partition) PrepareMove(o MoveOptions) (MoveTask, error) {
 		e.moves.mu.Lock()
 		defer e.moves.mu.Unlock()
 		task.ID = e.seq.takeSeq()
-		return e.moves.beginLocked(q.id)
+		return e.moves.beginLocked(q.id, task.By)
 	})
 	return task, err
 }

@@ -156,7 +156,7 @@ func (c *Client) Local() *Client {
 		return c
 	}
 	if c.local.Load() == nil {
-		c.local.CompareAndSwap(nil, &Client{engine: c.engine, principal: c.principal, isLocal: true})
+		c.local.CompareAndSwap(nil, &Client{Done: c.Done, engine: c.engine, principal: c.principal, isLocal: true})
 	}
 	return c.local.Load()
 }

@@ -106,7 +106,8 @@ func (e *Engine) countRefused(parts []queueOps) {
 			e.refused[refusedTooLarge].Add(int64(p.excluded))
 			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
 			if e.exclusionLog.Allow() {
-				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", *p.q.rec.Creator)
+				user, _ := p.q.creatorName()
+				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", user)
 			}
 		}
 		for j := range parts[i].pending {

@@ -47,7 +47,7 @@ type TopicResult struct {
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
-func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
+func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) (results []TopicResult, done *commit, _ error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
@@ -58,39 +58,27 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	if err != nil {
 		return nil, nil, err
 	}
-	var retain []*fanout
-	if f.retainsNow() {
-		retain = []*fanout{f}
-	}
-	size := bytesOf(p.Messages)
-	e.seq.admit(size)
-	defer e.seq.releaseAdmission(size)
-	if p.Retain {
-		defer e.retained.fence.enter().RUnlock()
-	}
-	for {
-		parts, err := f.parts()
-		if err == nil && len(parts) > 1 {
-			l := queueOpsList{publisher: c, parts: parts}
-			err = l.count(storedBytes(parts))
+	l := queueOpsList{publisher: c, size: bytesOf(p.Messages)}
+	defer l.end()
+	for err = errEvicted; l.retry(&err); {
+		if l.parts, err = f.parts(&l); err == nil && len(l.parts) > 1 {
+			err = l.count(storedBytes(l.parts))
 		}
 		if err != nil {
-			return nil, nil, err
+			continue
 		}
-		if len(parts) == 0 && async == nil && !p.Retain {
-			return make([]TopicResult, len(f.msgs)), nil, nil
+		counts := make([]TopicResult, len(f.msgs))
+		if results = counts; len(l.parts) == 0 && async == nil && !p.Retain {
+			break
 		}
-		results := make([]TopicResult, len(f.msgs))
-		done, err := e.commitOps(c, parts, retain, func(batch *commitBatch) {
-			countCopies(parts, results)
+		done, err = e.commitOps(&l, func(batch *commitBatch) {
+			countCopies(l.parts, counts)
 			if async != nil {
-				batch.callbacks = append(batch.callbacks, func(err error) { async(results, err) })
+				batch.callbacks = append(batch.callbacks, func(err error) { async(counts, err) })
 			}
 		})
-		if err != errEvicted {
-			return results, done, err
-		}
 	}
+	return results, done, err
 }
 
 // target is a matching binding and its queue.
@@ -99,21 +87,37 @@ type target struct {
 	*binding
 }
 
-// targets returns one entry per binding that matches p. The entries are sorted in queue lock order.
-func (e *Engine) targets(p *TopicPublish) ([]target, error) {
+// targets returns one entry per binding that matches p, and charges the work to l. The entries are sorted in queue lock
+// order.
+func (e *Engine) targets(l *queueOpsList, p *TopicPublish) ([]target, error) {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
 	}
 	var buf [16]*binding
-	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
-	if e.reservedTopic(p.Topic) {
-		// A filter that starts with a wildcard never matches a topic reserved by a plugin. MQTT has the same rule for
-		// topics that start with '$'.
-		bindings = slices.DeleteFunc(bindings, func(b *binding) bool { return b.Filter[0] == '#' || b.Filter[0] == '+' })
+	// A filter that starts with a wildcard never matches a topic reserved by a plugin. MQTT has the same rule for topics
+	// that start with '$'.
+	reserved := e.reservedTopic(p.Topic)
+	bindings := slices.DeleteFunc(e.bindings.tree.Append(buf[:0], p.Topic), func(b *binding) bool {
+		return reserved && (b.Filter[0] == '#' || b.Filter[0] == '+') || !b.Options.accepts(p)
+	})
+	var weight, own int64
+	for _, b := range bindings {
+		if weight += b.weight(); b.sel != nil && b.payer == l.publisher.principal.Name {
+			own += b.weight()
+		}
+	}
+	if err := l.spend(weight * int64(len(p.Messages))); err != nil {
+		return nil, err
+	}
+	if l.ownWork += own * int64(len(p.Messages)); l.ownWork > ownWorkPerCopy*int64(e.maxCopies) {
+		return nil, fmt.Errorf("%w: the user's own selectors need too much work for one transaction", ErrTooLarge)
+	}
+	if weight > maxFreeWork {
+		bindings = e.limitFanout(bindings, len(p.Messages))
 	}
 	targets := make([]target, 0, len(bindings))
 	for _, b := range bindings {
-		if !b.Options.accepts(p) || !b.authorized(e, p) {
+		if !b.authorized(e, p) {
 			continue
 		}
 		q, err := e.queue(b.Queue)
@@ -154,6 +158,13 @@ type fanout struct {
 	base    []pendingMessage
 	shares  []sharedBody           // one entry per message, set if its body is large enough to share
 	envs    []*message.SelectorEnv // each message's fields as selectors see them; created on demand
+	// extraSteps holds the work that each user's selectors have done for a message beyond their cost.
+	extraSteps map[userMessage]int
+}
+
+type userMessage struct {
+	user    string
+	message int
 }
 
 func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
@@ -170,9 +181,6 @@ func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
 	}
 	f := e.newFanout(msgs, p.Topic)
 	f.publish = p
-	for i := range f.base {
-		f.base[i].optional = p.SkipFull
-	}
 	return f, nil
 }
 
@@ -211,9 +219,15 @@ func (f *fanout) prepareSharing() {
 	}
 }
 
-// parts finds the queues that are bound to the topic, and returns the message copies to add to each.
-func (f *fanout) parts() ([]queueOps, error) {
-	targets, err := f.engine.targets(f.publish)
+// parts finds the queues that are bound to the topic, and returns the message copies to add to each. The caller must
+// add them to l.
+func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
+	if f.retainsNow() {
+		if l.retain = append(l.retain, f); l.fence == nil {
+			l.fence = f.engine.retained.fence.enter()
+		}
+	}
+	targets, err := f.engine.targets(l, f.publish)
 	if err != nil {
 		return nil, err
 	}
@@ -226,14 +240,19 @@ func (f *fanout) parts() ([]queueOps, error) {
 		q := targets[0].q
 		for n = 1; n < len(targets) && targets[n].q == q; n++ {
 		}
-		from := len(pending)
+		from, cfg := len(pending), q.config()
+		// Reading a topic must not affect its publishers, so only a user who may publish can make them wait for a queue.
+		optional := (q.memory == nil || cfg.Overflow == settings.OverflowReject) &&
+			!slices.ContainsFunc(targets[:n], func(t target) bool { return t.mayBlock(f.engine, f.publish.Topic) })
 		for j := range f.base {
 			if f.msgs[j].Delay <= 0 && f.selects(targets[:n], j) {
-				pending = append(pending, f.copyFor(j, q.config()))
+				pending = append(pending, f.copyFor(j, cfg))
+				pending[len(pending)-1].optional = optional || f.publish.SkipFull
 			}
 		}
 		if len(pending) > from {
 			parts = append(parts, queueOps{q: q, pending: pending[from:len(pending):len(pending)]})
+			l.copies += len(pending) - from - 1
 		}
 	}
 	return f.engine.schedule.hold(parts, f)
@@ -242,11 +261,31 @@ func (f *fanout) parts() ([]queueOps, error) {
 // selects reports whether any of the bindings accepts message i.
 func (f *fanout) selects(bindings []target, i int) bool {
 	for _, b := range bindings {
-		if b.sel == nil || f.env(i).Match(b.sel) {
+		if b.sel == nil || f.matches(b.binding, i) {
 			return true
 		}
 	}
 	return false
+}
+
+// matches reports whether the selector of b accepts message i. Most messages need no more than the selector's cost,
+// which the subscriber was charged for. The others share one allowance among all of that user's selectors.
+func (f *fanout) matches(b *binding, i int) bool {
+	env := f.env(i)
+	env.Steps = b.sel.Cost()
+	if ok := env.Match(b.sel); env.Steps >= 0 {
+		return ok
+	}
+	if f.extraSteps == nil {
+		f.extraSteps = make(map[userMessage]int)
+	}
+	key, limit := userMessage{b.payer, i}, env.ExtraSteps()
+	env.Steps = b.sel.Cost() + limit - f.extraSteps[key]
+	ok := env.Match(b.sel)
+	if f.extraSteps[key] = limit - max(env.Steps, 0); env.Steps < 0 {
+		f.engine.skipCopies(b, 1, message.ErrSelectorWork)
+	}
+	return ok
 }
 
 // env returns the values of message i that selectors can test, decoding them on first use.

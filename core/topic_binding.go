@@ -12,8 +12,10 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -94,10 +96,25 @@ type binding struct {
 	batch uint64 // number of the commit batch that writes the binding to storage
 	sel   *selector.Selector
 	// users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
-	users   []record.BindingUser
-	access  atomic.Pointer[bindingAccess]
-	session *Owner // owner of the bound memory queue; nil for a stored binding
+	users []access.User
+	// payer is the user who is charged for the binding: the first of users, or the creator of a memory queue. It is empty
+	// if there is none.
+	payer    string
+	operator bool // the binding counts as the operator's, so quotas do not apply
+	access   atomic.Pointer[bindingAccess]
+	session  *Owner // owner of the bound memory queue; nil for a stored binding
 }
+
+// setUsers sets the users of a stored binding, or of one that is not bound yet.
+func (b *binding) setUsers(users []access.User) *binding {
+	if b.users, b.payer = users, ""; users != nil {
+		b.payer = users[0].Name
+	}
+	return b
+}
+
+// weight returns the work that the binding adds to a publish.
+func (b *binding) weight() int64 { return quota.FanoutWeight(b.session == nil, b.sel.Cost()) }
 
 // recordName returns the name under which b is stored.
 func (b *Binding) recordName() string { return record.BindingName(b.Queue, b.Filter) }
@@ -123,7 +140,8 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 	if err != nil || o.Accept > AcceptUnreliable || match.CheckFilter(s.Filter) != nil {
 		return nil, fmt.Errorf("binding record %q has invalid options: %w", name, ErrCorrupt)
 	}
-	return &binding{Binding: Binding{s.Filter, s.Queue, s.Origin, o}, id: s.QueueID, sel: sel, users: s.Users}, nil
+	b := &binding{Binding: Binding{s.Filter, s.Queue, s.Origin, o}, id: s.QueueID, sel: sel, operator: s.Users == nil}
+	return b.setUsers(s.Users), nil
 }
 
 // bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
@@ -133,8 +151,7 @@ type bindingTable struct {
 	// err is the error from loading the bindings. It is set before the ready channel is closed.
 	err error
 
-	storedBytes atomic.Int64 // estimated memory of the stored bindings
-	maxBytes    int64        // see Options.BindingBytes
+	stored *budget.Counter // counts the memory of the stored bindings
 
 	mu      sync.Mutex
 	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
@@ -271,8 +288,8 @@ func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	}
 }
 
-// newBindings validates bindings for a queue and parses their selectors.
-func newBindings(queue string, bindings []Binding, users []record.BindingUser) ([]*binding, error) {
+// newBindings validates the bindings that c creates for a queue, and parses their selectors.
+func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
@@ -289,7 +306,10 @@ func newBindings(queue string, bindings []Binding, users []record.BindingUser) (
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel, users: users}
+		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker}
+		if user := c.user(); user != nil {
+			fresh[i].setUsers([]access.User{*user})
+		}
 	}
 	return fresh, nil
 }
@@ -307,7 +327,7 @@ func (batch *commitBatch) dropBinding(b *binding) {
 
 // bind creates or replaces a binding that c is authorized to create.
 func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
-	fresh, err := newBindings(b.Queue, []Binding{b}, c.bindingUsers())
+	fresh, err := newBindings(c, b.Queue, []Binding{b})
 	if err != nil {
 		return err
 	}
@@ -350,17 +370,25 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	switch {
 	case b.Options.FallbackFor != 0 && q.memory == nil:
 		return nil, ErrInvalidArgument
-	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, record.BindingUser.Equal):
+	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, access.User.Equal):
 		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
+	if q.memory != nil {
+		by := &q.creator.principal
+		b.id, b.session, b.payer, b.operator = q.id, q.owner, by.Name, by.Broker
+	}
 	if err := checkBindable(q.rec); err != nil {
 		return nil, err
 	}
+	if old == nil || b.weight() > old.weight() || b.Options.Accept != old.Options.Accept {
+		if err := e.admitFanout(b); err != nil {
+			return nil, err
+		}
+	}
 	defer e.resolver.bindingsChangedLocked(q)
 	if q.memory != nil {
-		b.id, b.session = q.id, q.owner
 		err := e.admitTransient(b.session.Account, b)
 		if err == nil {
 			e.bindings.put(b)
@@ -368,7 +396,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 		return nil, err
 	}
 	if old == nil || b.memoryBytes() > old.memoryBytes() {
-		if err := e.admitStored(b); err != nil {
+		if err := e.bindings.admitStored(b); err != nil {
 			return nil, err
 		}
 	}
@@ -508,14 +536,14 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 		// The client changed which messages the binding selects, so drop the earlier users. Otherwise the client could
 		// use those users' permissions to get messages that its own permissions forbid.
 	case old.users == nil:
-		b.users = nil
+		b.setUsers(nil)
 	default:
-		b.users = old.withUser(c, b.users[0])
+		b.setUsers(old.withUser(c, b.users[0]))
 	}
 }
 
 // withUser returns b's users, with u added or updated.
-func (b *binding) withUser(c *Client, u record.BindingUser) []record.BindingUser {
+func (b *binding) withUser(c *Client, u access.User) []access.User {
 	policy := c.engine.acl()
 	users := slices.Clone(b.users)
 	for i, have := range users {
@@ -538,7 +566,9 @@ func (b *binding) withUser(c *Client, u record.BindingUser) []record.BindingUser
 // bindingAccess caches an ACL decision: the topics whose messages a binding may copy to its queue.
 type bindingAccess struct {
 	version *aclVersion
-	rights  []*access.Rights // one entry for each user who may read some topics of the filter
+	all     bool             // a user may read all topics of the filter
+	rights  []*access.Rights // one entry for each user who may read only some of those topics
+	writers []*access.Rights // one entry for each user who may write some of those topics
 }
 
 // authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
@@ -551,12 +581,8 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if b.users == nil {
 		return true
 	}
-	version, a := e.aclVersion.Load(), b.access.Load()
-	if a == nil || a.version != version {
-		a = b.evaluate(e, version)
-		b.access.Store(a)
-	}
-	if a == &version.unlimited {
+	a := b.currentAccess(e)
+	if a.all {
 		return true
 	}
 	for _, r := range a.rights {
@@ -568,37 +594,54 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	return false
 }
 
-// evaluate works out which topics b may copy under the current ACL. It combines the permissions of b's users, ignoring
-// any user who has been removed.
-func (b *binding) evaluate(e *Engine, version *aclVersion) *bindingAccess {
-	var rights []*access.Rights
+// mayBlock reports whether a publish to the topic fails if b's queue is full and rejects messages. That requires one of
+// b's users to have the permission to publish to the topic.
+func (b *binding) mayBlock(e *Engine, topic string) bool {
+	if b.users == nil {
+		return true
+	}
+	a := b.currentAccess(e)
+	return a == &a.version.unlimited || slices.ContainsFunc(a.writers, func(r *access.Rights) bool { return r.Topic(access.Write, topic) })
+}
+
+// currentAccess works out what b may do under the current ACL, and caches the result. It combines the permissions of
+// b's users.
+func (b *binding) currentAccess(e *Engine) *bindingAccess {
+	version, a := e.aclVersion.Load(), b.access.Load()
+	if a != nil && a.version == version {
+		return a
+	}
+	a = &bindingAccess{version: version}
 	for _, u := range b.users {
-		if u.Listed && e.hasUser != nil && !e.hasUser(u.Name) {
+		r := e.actAs(u).rights()
+		if r != nil && !e.reservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
 			continue
 		}
-		c := Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups}}
-		r := c.rights()
-		if r != nil && !c.ReservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
-			continue
+		if r == nil || r.Topic(access.Read|access.Write, b.Filter) {
+			a = &version.unlimited
+			break
 		}
-		if r == nil || r.Topic(access.Read, b.Filter) {
-			return &version.unlimited
+		if r.Topic(access.Read, b.Filter) {
+			a.all = true
+		} else if some := r.Within(access.Read, b.Filter); some != nil {
+			a.rights = append(a.rights, some)
 		}
-		if r = r.Subscription(b.Filter); r != nil {
-			rights = append(rights, r)
+		if some := r.Within(access.Write, b.Filter); some != nil {
+			a.writers = append(a.writers, some)
 		}
 	}
-	return &bindingAccess{version: version, rights: rights}
+	b.access.Store(a)
+	return a
 }
 
 // resumeBindings implements Client.ResumeBindings on the home shard.
 func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) error {
-	self := c.bindingUsers()
+	self := c.user()
 	if self == nil || !c.ReservedQueue(name) {
 		return nil
 	}
 	// At startup, loading all bindings can be slow. Do not wait for the load if this user is already recorded.
-	if !isClosed(e.bindings.ready) && hasStoredUser(e.store, name, self[0]) {
+	if !isClosed(e.bindings.ready) && hasStoredUser(e.store, name, *self) {
 		return nil
 	}
 	if err := e.awaitBindings(name); err != nil {
@@ -607,11 +650,11 @@ func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) err
 	var done *commit
 	err := e.withQueue(name, func(q *queue) (err error) {
 		for _, old := range e.bindings.list(q.id) {
-			if slices.ContainsFunc(old.users, self[0].Equal) {
+			if slices.ContainsFunc(old.users, self.Equal) {
 				continue
 			}
-			b := &binding{Binding: old.Binding, sel: old.sel, users: old.withUser(c, self[0])}
-			if done, err = q.bindLocked(b); err != nil {
+			b := &binding{Binding: old.Binding, sel: old.sel}
+			if done, err = q.bindLocked(b.setUsers(old.withUser(c, *self))); err != nil {
 				return err
 			}
 		}
@@ -625,7 +668,7 @@ func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) err
 
 // hasStoredUser reports whether u is already recorded in storage as a user of the queue's bindings. The result is true
 // if at least one binding lists users and u is in all such lists.
-func hasStoredUser(store change.Index, queue string, u record.BindingUser) (found bool) {
+func hasStoredUser(store change.Index, queue string, u access.User) (found bool) {
 	err := store.Records(record.BindingName(queue, ""), "", func(name string, value []byte) bool {
 		stored, err := record.DecodeBinding(name, value)
 		if err == nil && stored.Users == nil {
@@ -648,7 +691,7 @@ const (
 	bindingBytes     = 256
 	filterLevelBytes = 128
 
-	// largeBindingBytes is the size above which a binding may be refused when memory is short. Typical bindings are
+	// largeBindingBytes is the size above which a binding of a memory queue may be refused when memory is short. Typical bindings are
 	// smaller.
 	largeBindingBytes = 2 << 10
 )
@@ -665,31 +708,88 @@ func (t *bindingTable) charge(b *binding, sign int) {
 	if b.session != nil {
 		b.session.Account.Add(sign * b.memoryBytes())
 	} else {
-		t.storedBytes.Add(int64(sign * b.memoryBytes()))
+		t.stored.Add(budget.Payer{User: b.payer}, sign*b.memoryBytes())
 	}
 }
 
-// admitStored returns an error if the given bindings do not fit in the memory budget for stored bindings. A stricter
-// limit applies to a binding larger than largeBindingBytes: half of the budget must still be free after adding it. This
-// keeps large bindings from crowding out ordinary ones.
-func (e *Engine) admitStored(bindings ...*binding) error {
-	used := e.bindings.storedBytes.Load()
+// admitStored returns ErrQuota if the given bindings, which have the same payer, do not fit in that payer's memory.
+func (t *bindingTable) admitStored(bindings ...*binding) error {
+	var payer budget.Payer
+	size := 0
 	for _, b := range bindings {
-		size, limit := int64(b.memoryBytes()), e.bindings.maxBytes
-		if size > largeBindingBytes {
-			limit /= 2
-		}
-		if used += size; limit > 0 && used > limit {
-			return e.budget.Refuse()
-		}
+		payer.User, size = b.payer, size+b.memoryBytes()
 	}
-	return nil
+	return t.stored.Admit(payer, size)
 }
 
 // admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
 func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
 	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
-		return e.budget.Refuse()
+		return fmt.Errorf("%w: %w", ErrQuota, e.budget.Pool.Refuse())
 	}
 	return nil
+}
+
+// fanoutLimit returns the quota.Fanout limit of b's payer, or 0 if there is none.
+func (b *binding) fanoutLimit(policy *quota.Policy) int64 {
+	if b.operator {
+		return 0
+	}
+	return policy.Limit(b.payer, quota.Fanout)
+}
+
+// admitFanout returns ErrQuota if a new binding and its payer's other bindings would add too much work to a publish.
+// It counts the bindings whose filters cover the new one. Filters that merely overlap are left to limitFanout.
+func (e *Engine) admitFanout(bindings ...*binding) error {
+	for _, b := range bindings {
+		limit := b.fanoutLimit(e.quotas.Policy())
+		if limit == 0 {
+			continue
+		}
+		others := e.bindings.tree.Append(nil, b.Filter)
+		for _, p := range []*TopicPublish{{}, {Unreliable: true}} {
+			total := b.weight()
+			for _, o := range others {
+				if o.payer == b.payer && o.Options.accepts(p) && (o.Queue != b.Queue || o.Filter != b.Filter) {
+					total += o.weight()
+				}
+			}
+			if b.Options.accepts(p) && total > limit {
+				return e.quotas.Refuse(b.payer, quota.Fanout, limit)
+			}
+		}
+	}
+	return nil
+}
+
+// limitFanout removes the bindings with which their payers exceed twice the quota.Fanout limit, for a publish of n
+// messages.
+func (e *Engine) limitFanout(bindings []*binding, n int) []*binding {
+	policy, used, refusals := e.quotas.Policy(), make(map[string]int64), make(map[string]error)
+	return slices.DeleteFunc(bindings, func(b *binding) bool {
+		limit := b.fanoutLimit(policy)
+		if limit == 0 {
+			return false
+		}
+		if used[b.payer] += b.weight(); used[b.payer]/2 <= limit {
+			return false
+		}
+		if refusals[b.payer] == nil {
+			refusals[b.payer] = e.quotas.Refuse(b.payer, quota.Fanout, limit)
+		}
+		e.skipCopies(b, n, refusals[b.payer])
+		return true
+	})
+}
+
+// skipCopies counts n messages that b missed because its payer's bindings needed too much work. If the queue is the
+// internal queue of a subscription, its next receive fails with the given error.
+func (e *Engine) skipCopies(b *binding, n int, reason error) {
+	e.discards.Add(discard.TooCostly, b.Queue, int64(n))
+	if q := e.queues.get(b.Queue); q != nil && q.skipped.Load() == nil && e.reservedQueue(q.name) {
+		q.skipped.Store(new(reason))
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.wakeAllLocked()
+	}
 }

@@ -1,66 +1,99 @@
 package core
 
 import (
+	"cmp"
+	"crypto/sha256"
 	"errors"
+	"fmt"
+	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
 const (
-	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue.
+	// scheduleQueue holds the delayed topic messages of the broker and of anonymous clients until they are due. Each
+	// named user has a queue whose name continues with a slash and the user name. These are ordinary stored queues.
 	scheduleQueue = settings.ScheduledPrefix + "topics"
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
+
+	// Default limits of a user's queue. They apply to anonymous clients only if there is an ACL.
+	maxScheduledMessages = 1_000_000
+	maxScheduledBytes    = 1 << 30
 
 	scheduleBatch      = 256
 	scheduleBatchBytes = 4 << 20
 	maxScheduleBackoff = 30 * time.Second
 )
 
+func isScheduleQueue(name string) bool { return strings.HasPrefix(name, scheduleQueue) }
+
 // scheduler publishes delayed topic messages when they are due. A message goes to the subscriptions that exist when its
-// delay ends.
+// delay ends. The users' queues take turns, so one user's messages cannot hold up those of another.
 type scheduler struct {
 	client  *Client // acts as the broker
 	started sync.Once
-	created chan struct{} // signaled each time the scheduler's queue is created or recreated
+	wakeup  chan struct{} // signaled when a queue is added to ready
+
+	mu    sync.Mutex      // no other lock is taken while mu is held
+	ready map[string]bool // queues that may have a due message
 }
 
 // resume starts the scheduler at startup if a delayed message was published in an earlier run of the engine.
 func (s *scheduler) resume(e *Engine) error {
-	s.client, s.created = e.broker, make(chan struct{}, 1)
-	qid, err := e.store.QueueID(scheduleQueue)
-	if qid != 0 {
-		s.wake()
+	s.client, s.wakeup, s.ready = e.broker, make(chan struct{}, 1), make(map[string]bool)
+	err := e.store.Names(scheduleQueue, "", func(name string, _ QID) bool {
+		s.wake(name)
+		return true
+	})
+	if len(s.ready) > 0 {
+		s.start()
 	}
 	return err
 }
 
-func (s *scheduler) wake() {
-	s.started.Do(func() { s.client.engine.life.background(s.run) })
-	signal(s.created)
+func (s *scheduler) start() { s.started.Do(func() { s.client.engine.life.background(s.run) }) }
+
+// wake makes the scheduler look for due messages in the named queue.
+func (s *scheduler) wake(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ready[name] = true
+	signal(s.wakeup)
 }
 
-// queue returns the scheduler's queue, creating it if necessary.
-func (s *scheduler) queue() (*queue, error) {
-	e := s.client.engine
-	q, err := e.queue(scheduleQueue)
+// queue returns the queue for the delayed messages of c, creating it if necessary.
+func (s *scheduler) queue(c *Client) (*queue, error) {
+	e, name := s.client.engine, scheduleQueue
+	var cfg settings.QueueConfig
+	if u := c.user(); u != nil {
+		cfg.MaxMessages, cfg.MaxBytes = maxScheduledMessages, maxScheduledBytes
+		if name = strings.TrimSuffix(name+"/"+url.PathEscape(u.Name), "/"); !settings.ValidQueueName(name) {
+			name = fmt.Sprintf("%s/%%%x", scheduleQueue, sha256.Sum256([]byte(u.Name)))
+		}
+	}
+	q, err := e.queue(name)
 	if err != ErrNoQueue && (err != nil || !q.isDeleted()) {
 		return q, err
 	}
-	if _, _, err := s.client.Declare(e.life.hooks, scheduleQueue, settings.QueueConfig{}); err != nil {
+	if _, _, err := s.client.Declare(e.life.hooks, name, cfg); err != nil {
 		return nil, err
 	}
-	s.wake()
-	return e.queue(scheduleQueue)
+	s.wake(name)
+	s.start()
+	return e.queue(name)
 }
 
 // hold sets aside the delayed messages in f until they are due. It returns the parts slice, extended with the
-// operations that store those messages in the scheduler's queue.
+// operations that store those messages in the publisher's queue.
 func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) {
 	var delayed queueOps
 	for i := range f.msgs {
@@ -73,43 +106,32 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 		if len(m.Attributes) > MaxAttributes {
 			return nil, ErrTooLarge
 		}
-		d.share = nil
+		d.share, d.optional = nil, p.SkipFull
 		d.init(&m, &settings.QueueConfig{}, d.at, nil)
 		delayed.pending = append(delayed.pending, d)
 	}
 	if delayed.pending == nil {
 		return parts, nil
 	}
-	if delayed.q, err = s.queue(); err != nil {
+	if delayed.q, err = s.queue(f.publish.by); err != nil {
 		return nil, err
 	}
-	// Remove any existing entry for the scheduler's queue, because a queue may appear only once in the parts slice.
-	// Such an entry exists if an operator has bound the scheduler's queue to this topic.
-	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == delayed.q }), delayed), nil
+	return append(parts, delayed), nil // no client or operator can bind that queue, so it is not among the parts yet
 }
 
-// scheduledFlags returns pointers to the boolean options of a scheduled publish. Option i is stored as bit i, so the
-// order must not change.
-func scheduledFlags(p *TopicPublish, by *Principal) []*bool {
-	return []*bool{&p.Retain, &p.Unreliable, &p.ownerOnly, &by.Broker}
-}
-
-// encodeScheduled encodes a byte of flags, followed by the length-prefixed publisher ID and user name.
+// encodeScheduled encodes Retain and Unreliable as bytes, the length-prefixed publisher ID, and the publisher's user
+// unless that is the broker.
 func encodeScheduled(p *TopicPublish) Attribute {
-	var flags byte
-	for i, set := range scheduledFlags(p, &p.by.principal) {
-		if *set {
-			flags |= 1 << i
-		}
+	value := change.AppendString(change.AppendBool(change.AppendBool(nil, p.Retain), p.Unreliable), p.From)
+	if !p.by.principal.Broker {
+		value = cmp.Or(p.by.user(), new(access.User)).Append(value)
 	}
-	value := change.AppendString(change.AppendString([]byte{flags}, p.From), p.by.principal.Name)
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
 }
 
 // decode rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
 // else put the message in the scheduler's queue.
 func (s *scheduler) decode(d *Delivery) *TopicPublish {
-	e := s.client.engine
 	m := Message{
 		ID: d.ID, Body: d.Body, Group: string(d.Group), DedupID: string(d.DedupID), ContentType: string(d.ContentType),
 		Priority: message.PriorityOf(d.Priority), Origin: d.Origin, ExpiresAt: d.ExpiresAt,
@@ -122,76 +144,100 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	}
 	m.Attributes = all[:last]
 	r := change.Reader{Rest: all[last].Value}
-	flags := r.Byte()
-	p := &TopicPublish{Topic: string(d.Topic), Messages: []Message{m}, From: string(r.Bytes())}
-	p.by = e.Client(Principal{Name: string(r.Bytes())})
-	for i, set := range scheduledFlags(p, &p.by.principal) {
-		*set = flags&(1<<i) != 0
+	p := &TopicPublish{
+		Topic: string(d.Topic), Messages: []Message{m}, Retain: r.Byte() == 1, Unreliable: r.Byte() == 1, From: string(r.Bytes()), by: s.client,
+	}
+	if len(r.Rest) > 0 {
+		p.by = s.client.engine.actAs(access.ReadUser(&r))
 	}
 	return p
 }
 
 func (s *scheduler) run() {
 	life := s.client.engine.life
-	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Wait: settings.MaxReceiveWait, Owner: s.client.NewOwner()}
+	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
+	watches := make(map[string]*Watch)
 	var warned time.Time
 	for !life.stopped() && !life.isDraining() {
-		due, err := s.client.Receive(life.hooks, scheduleQueue, o, nil)
-		if errors.Is(err, ErrNoQueue) {
-			select {
-			case <-s.created:
-			case <-life.closing:
+		life.sleep(time.Hour, s.wakeup)
+		s.mu.Lock()
+		names := s.ready
+		s.ready = make(map[string]bool)
+		s.mu.Unlock()
+		for name := range names {
+			if watches[name] == nil {
+				watches[name] = NewWatch(func() { s.wake(name) })
 			}
-			continue
-		}
-		if err != nil {
-			life.sleep(time.Second, nil)
-		}
-		for i := range due {
-			if failed := s.publish(&due[i]); failed != nil {
-				err = failed
-				s.retry(&due[i])
+			o.Watch = watches[name]
+			err := s.publishDue(name, o)
+			if errors.Is(err, ErrNoQueue) {
+				delete(watches, name)
+			} else if err != nil && !life.stopped() && time.Since(warned) > time.Minute {
+				warned = time.Now()
+				life.log.Warn("cannot publish delayed topic messages; retrying", "queue", name, "error", err)
 			}
-		}
-		if err != nil && !life.stopped() && time.Since(warned) > time.Minute {
-			warned = time.Now()
-			life.log.Warn("cannot publish delayed topic messages; retrying", "error", err)
 		}
 	}
 }
 
-// publish atomically publishes a due message and deletes it from the scheduler's queue. It skips the ACL, the
-// interceptors and the publish rate limit, which were all applied when the client sent the message.
-func (s *scheduler) publish(d *Delivery) error {
-	tx := s.client.Begin()
-	tx.alreadyStored = true
-	action := SettleDeadLetter
-	if p := s.decode(d); p != nil {
-		action, tx.copies = SettleDelete, 1
-		if err := tx.add(txOp{topic: p}, 1); err != nil {
-			return err
+// publishDue publishes one batch of a queue's due messages, and makes sure that the queue gets another turn when it may
+// have more. It returns the last error.
+func (s *scheduler) publishDue(name string, o ReceiveOptions) error {
+	life := s.client.engine.life
+	due, err := s.client.Receive(life.hooks, name, o, nil)
+	switch {
+	case errors.Is(err, ErrNoQueue), err == nil && len(due) == 0:
+		return err
+	case err != nil:
+		life.sleep(time.Second, nil)
+	}
+	for i := range due {
+		if failed := s.publish(name, &due[i]); failed != nil {
+			err = failed
+			s.retry(name, &due[i])
 		}
 	}
-	return s.settle(tx, Settlement{Receipt: d.Receipt, Action: action})
+	s.wake(name)
+	return err
+}
+
+// publish atomically publishes a due message and deletes it from the named queue. It discards the message if its sender
+// may no longer publish to the topic. It skips the interceptors and the publish rate limit, which were applied when the
+// client sent the message.
+func (s *scheduler) publish(name string, d *Delivery) error {
+	tx := s.client.Begin()
+	tx.alreadyStored = true
+	p := s.decode(d)
+	if p == nil {
+		return s.settle(tx, name, Settlement{Receipt: d.Receipt, Action: SettleDeadLetter})
+	}
+	if !p.by.principal.Broker && p.by.AuthorizeTopic(access.Write, p.Topic) != nil {
+		s.client.CountDiscarded(discard.Denied, p.Topic, 1)
+	} else if err := tx.add(txOp{topic: p}, 1); err != nil {
+		return err
+	} else {
+		tx.copies = 1
+	}
+	return s.settle(tx, name, Settlement{Receipt: d.Receipt, Action: SettleDelete})
 }
 
 // retry postpones a delayed message that could not be published, for example because a bound queue is full. The
 // scheduler can then go on with the messages of other topics.
-func (s *scheduler) retry(d *Delivery) {
+func (s *scheduler) retry(name string, d *Delivery) {
 	life := s.client.engine.life
 	delay := min(time.Duration(d.State.Receives)*time.Second, maxScheduleBackoff)
 	release := Settlement{Receipt: d.Receipt, Action: SettleRelease, Delay: delay}
 	// Keep trying to release the message while the error is ErrNotPrimary, because the node may still renew its primary
 	// lease. Any other error means that the message is gone or that the engine has stopped.
-	for errors.Is(s.settle(s.client.Begin(), release), ErrNotPrimary) && !life.stopped() {
+	for errors.Is(s.settle(s.client.Begin(), name, release), ErrNotPrimary) && !life.stopped() {
 		life.sleep(time.Second, nil)
 	}
 }
 
 // settle adds a settlement to tx and commits tx without waiting for the commit to become durable. There is no need to
 // wait, because a commit that fails later stops the engine.
-func (s *scheduler) settle(tx *Tx, settlement Settlement) error {
-	if err := tx.Settle(scheduleQueue, settlement); err != nil {
+func (s *scheduler) settle(tx *Tx, name string, settlement Settlement) error {
+	if err := tx.Settle(name, settlement); err != nil {
 		return err
 	}
 	_, _, err := tx.commit(nil)

@@ -220,10 +220,9 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 }
 
 // apply implements commit for a transaction that is not empty.
-func (t *Tx) apply(async func([]Published, error)) ([]Published, *commit, error) {
+func (t *Tx) apply(async func([]Published, error)) (results []Published, done *commit, err error) {
 	e := t.client.engine
-	publishes := t.sends+t.copies > 0 && !t.duplicate
-	if publishes {
+	if t.sends+t.copies > 0 && !t.duplicate {
 		if err := e.producersBlocked(); err != nil && (err != ErrStoreFull || !t.alreadyStored) {
 			return nil, nil, err
 		}
@@ -231,20 +230,16 @@ func (t *Tx) apply(async func([]Published, error)) ([]Published, *commit, error)
 			return nil, nil, err
 		}
 	}
-	size := t.bytes()
-	e.seq.admit(size)
-	defer e.seq.releaseAdmission(size)
-	if publishes {
-		defer e.retained.fence.enter().RUnlock()
-	}
-	for {
+	l := queueOpsList{publisher: t.client, size: t.bytes()}
+	defer l.end()
+	for err = errEvicted; l.retry(&err); {
 		out := make([]Published, t.sends)
-		parts, retain, err := t.parts(out)
-		if err != nil {
-			return nil, nil, err
+		if err = t.addOps(&l, out); err != nil {
+			continue
 		}
+		parts := l.parts
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitOps(t.client, parts, retain, func(batch *commitBatch) {
+		done, err = e.commitOps(&l, func(batch *commitBatch) {
 			countCopies(parts, t.topics)
 			for i := range t.records {
 				t.records[i].write(batch)
@@ -266,10 +261,9 @@ func (t *Tx) apply(async func([]Published, error)) ([]Published, *commit, error)
 				batch.onPublished(async, func() []Published { return out })
 			}
 		})
-		if err != errEvicted {
-			return out, done, err
-		}
+		results = out
 	}
+	return results, done, err
 }
 
 // bytes returns the total size of the transaction's messages. The sequencer uses this size to decide whether the
@@ -286,24 +280,24 @@ func (t *Tx) bytes() (n int) {
 	return n
 }
 
-// parts groups the transaction's operations by queue. Its second result lists the topic publishes that have Retain set.
+// addOps adds the transaction's operations to l.
 //
-// If a message is sent to a queue that has forwarding rules, parts also writes the message's ID to the out slice.
-func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
+// If a message is sent to a queue that has forwarding rules, addOps also writes the message's ID to the out slice.
+func (t *Tx) addOps(l *queueOpsList, out []Published) error {
 	e := t.client.engine
-	l := newQueueOpsList(t.client)
+	if err := l.spend(int64(l.size / encodedBytesPerWork)); err != nil {
+		return err
+	}
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()
 	for i := range t.ops {
 		op := &t.ops[i]
 		if op.topic != nil {
-			f, err := e.addCopies(&l, op.topic, copies)
-			if err != nil {
-				return nil, nil, fmt.Errorf("topic %q: %w", op.topic.Topic, err)
-			}
-			if f.retainsNow() {
-				l.retain = append(l.retain, f)
+			if err := e.addCopies(l, op.topic, copies); err == errCostly {
+				return err
+			} else if err != nil {
+				return fmt.Errorf("topic %q: %w", op.topic.Topic, err)
 			}
 			copies += int32(len(op.topic.Messages))
 			continue
@@ -313,20 +307,20 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			var err error
 			if q, err = e.queue(op.queue); err == ErrNoQueue && op.msg == nil {
 				if op.settle.mustHold {
-					return nil, nil, fmt.Errorf("queue %q: %w", op.queue, ErrNotHeld)
+					return fmt.Errorf("queue %q: %w", op.queue, ErrNotHeld)
 				}
 				continue // skip this settlement: the queue was deleted, and the message with it
 			}
 			if err != nil {
-				return nil, nil, err
+				return err
 			}
 			byName[op.queue] = q
 		}
 		cfg := q.config()
 		if op.msg != nil && !cfg.Forwarding.Empty() {
 			var err error
-			if out[sends].ID, err = e.forward(&l, q, op.msg, sends); err != nil {
-				return nil, nil, err
+			if out[sends].ID, err = e.forward(l, q, op.msg, sends); err != nil {
+				return err
 			}
 			sends++
 			continue
@@ -335,7 +329,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		if op.msg == nil {
 			p.settle = append(p.settle, op.settle)
 			if p.dlq == nil {
-				if p.dlq = (deadLetterTarget{q}).resolveFor(&op.settle); p.dlq != nil {
+				if p.dlq = (deadLetterTarget{q}).resolveFor(t.client, &op.settle); p.dlq != nil {
 					// Add the dead-letter queue to the list, so that the commit locks it too. The call may reallocate
 					// the list, so p must not be used afterward.
 					l.of(p.dlq)
@@ -344,42 +338,44 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			continue
 		}
 		if err := checkMessage(op.msg, cfg); err != nil {
-			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
+			return fmt.Errorf("queue %q: %w", q.name, err)
 		}
 		d := pendingMessage{counted: int64(op.msg.CountedBytes()), op: sends}
 		d.init(op.msg, cfg, now, nil)
 		p.pending = append(p.pending, d)
 		if err := l.count(len(d.rec)); err != nil {
-			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
+			return fmt.Errorf("queue %q: %w", q.name, err)
 		}
 		sends++
 	}
-	return l.parts, l.retain, nil
+	return nil
 }
 
 // addCopies copies the messages of p for each queue bound to the topic, and adds the copies to l. The outcome of
 // message i is reported at index first+i of the caller's results.
-func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
+func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) error {
 	f, err := e.topicFanout(l.publisher, p)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	parts, err := f.parts()
+	parts, err := f.parts(l)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for i := range parts {
 		to := l.of(parts[i].q)
 		if to.excluded > 0 {
 			to.excluded += len(parts[i].pending)
 			parts[i].pending = nil
+		} else if len(to.pending) > 0 {
+			l.copies++
 		}
 		for _, d := range parts[i].pending {
 			d.op += first
 			to.pending = append(to.pending, d)
 		}
 	}
-	return f, l.count(storedBytes(parts))
+	return l.count(storedBytes(parts))
 }
 
 // staged records the result of adding a traced publish to the transaction.

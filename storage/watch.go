@@ -18,6 +18,7 @@ type watcher struct {
 	checkedAt  atomic.Int64 // time of the last check; all times here are relative to DB.openedAt
 
 	free, total atomic.Uint64
+	used, room  atomic.Int64 // see DB.Space
 	full        atomic.Bool
 	limit       sizeLimit
 	noSpaceAt   atomic.Int64 // when a write last ran out of space; 0 if never
@@ -88,10 +89,38 @@ func (w *watcher) check() {
 	w.written.Store(0)
 	w.checkedAt.Store(int64(time.Since(w.db.openedAt)))
 	left := w.checkDisk()
-	w.limit.check(w.db)
+	w.checkSize(left)
 	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.maxLogBytes())/4))
 	w.checkLog()
 	w.db.reclaim.maybeStart()
+}
+
+// checkSize measures the store, given the bytes that the disk can still take.
+func (w *watcher) checkSize(left int64) {
+	d := w.db
+	if d.Err() != nil {
+		return
+	}
+	m := d.pebble.Metrics()
+	size := uint64(m.Total().TablesSize) + m.BlobFiles.LiveSize
+	used := int64(size + m.WAL.Size)
+	if d.opts.MaxBytes > 0 {
+		w.limit.check(d, size)
+		left = min(left, int64(d.opts.MaxBytes)-used)
+	}
+	w.used.Store(used)
+	w.room.Store(max(left, 0))
+}
+
+// Space returns the bytes that the store uses, and how many more it can take before the disk counts as full or the
+// store reaches Options.MaxBytes. The values are those of the latest periodic check, so Space is cheap.
+func (d *DB) Space() (used, free int64) {
+	w := d.watch
+	// Compactions free space without a write that would trigger a check. That matters only once space is short.
+	if used, free = w.used.Load(), w.room.Load(); used > free {
+		w.wrote(0)
+	}
+	return used, free
 }
 
 // needsSpace reports whether the disk is full or the store has reached its size limit.
@@ -265,13 +294,8 @@ type sizeLimit struct {
 }
 
 // check compares the size of the store's current tables with the limit.
-func (l *sizeLimit) check(d *DB) {
+func (l *sizeLimit) check(d *DB, size uint64) {
 	limit := d.opts.MaxBytes
-	if limit == 0 || d.Err() != nil {
-		return
-	}
-	m := d.pebble.Metrics()
-	size := uint64(m.Total().TablesSize) + m.BlobFiles.LiveSize
 	switch reached := l.reached.Load(); {
 	case !reached && size >= limit:
 		d.log.Warn("store size limit reached; rejecting publishes", "size_bytes", size, "limit_bytes", limit)

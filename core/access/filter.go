@@ -8,11 +8,11 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Subscription returns only those rules of r that can affect a subscription to the given filter. The caller can then
-// check each message against these few rules instead of the whole ACL. The result is nil if the client may not read any
-// topic that the filter matches.
-func (r *Rights) Subscription(filter string) *Rights {
-	allow, deny := r.topicRules(Read, filter)
+// Within returns only those rules of r that can affect permission v on the topics that the filter matches. The caller
+// can then check each message against these few rules instead of the whole ACL. The result is nil if the client has
+// the permission on none of those topics.
+func (r *Rights) Within(v Verb, filter string) *Rights {
+	allow, deny := r.topicRules(v, filter)
 	if len(allow) == 0 {
 		return nil
 	}

@@ -1,51 +1,84 @@
 package budget
 
-import "sync"
+import (
+	"fmt"
+	"sync"
 
-// counterStep is the granularity of the counts in a [Counter]. The Counter rounds each Entry's count down to a multiple of
-// counterStep, so it needs its lock only when the rounded count changes. As a result, an Entry may always hold fewer
-// than counterStep objects, because such a count rounds to zero.
-const counterStep = 128
+	"github.com/leasemq/broker/core/quota"
+)
 
-// Counter limits the number of objects of one kind, such as message groups. It counts objects that belong to queues,
+const (
+	// counterStep is the granularity of an [Entry], in bytes. Its size is rounded down to a multiple of counterStep, so
+	// that most changes need no lock.
+	counterStep = 1 << 10
+	// minShare is how much a payer may use even if others have left less, until the Counter is over capacity by a quarter.
+	minShare = 64 << 10
+)
+
+// Counter limits the memory for one purpose, such as message groups. It counts memory that outlasts connections,
 // whereas an Account belongs to a connection. A Counter is safe for concurrent use.
 //
 // Each [Payer], usually a user, may use up to three quarters of the capacity that the other payers leave free. For
-// example, if the capacity is 10,000 and others use 2,000, the payer may use 6,000.
+// example, if the capacity is 10 MB and others use 2 MB, the payer may use 6 MB. Likewise, one [Entry] may use three
+// quarters of what is left of its user's share. Users who can write to one queue of a user thus cannot block the others.
 type Counter struct {
-	// Capacity is the maximum number of objects. Zero means no limit.
-	Capacity int
+	Capacity int    // in bytes; 0 means no limit
+	Purpose  string // names the memory in errors
+	Pool     *Pool  // counts the refusals; may be nil
 
-	mu     sync.Mutex
+	mu sync.Mutex
+	// total counts each payer with at most the largest share. A payer can exceed that by loading stored data, which must
+	// not take the shares of others.
 	total  int
 	payers map[Payer]int
 }
 
-// Payer is the party to which a [Counter] charges a queue's objects. Normally, User names the queue's creator. If the
-// creator is unknown, Queue is set instead, and the queue counts as a payer of its own.
+// Payer is the party to which a [Counter] charges memory: a user, or a queue that has no creator to charge.
 type Payer struct{ User, Queue string }
 
-// Entry holds the number of objects that a [Counter] counts for one queue. It is not safe for concurrent use.
-type Entry struct{ objects int }
+// String names the payer in errors.
+func (p Payer) String() string {
+	if p.Queue != "" {
+		return fmt.Sprintf("queue %q", p.Queue)
+	}
+	return fmt.Sprintf("user %.100q", p.User)
+}
 
-// Allows reports whether e may grow to n objects.
-func (c *Counter) Allows(e *Entry, p Payer, n int) bool {
-	more := n - n%counterStep - e.objects
-	if more <= 0 || c.Capacity == 0 {
-		return true
+// Room returns how many more bytes p may use. The result is negative if p is over its share.
+func (c *Counter) Room(p Payer) int {
+	if c.Capacity == 0 {
+		return 1 << 30
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.payers[p]+more <= 3*(c.Capacity-c.total-more)
+	used := c.payers[p]
+	return max((3*(c.Capacity-c.total)-used)/4, min(minShare-used, c.Capacity+c.Capacity/4-c.total))
 }
 
-// Grow records that e holds at least n objects, even if that exceeds the limit.
-func (c *Counter) Grow(e *Entry, p Payer, n int) { c.Set(e, p, max(n, e.objects)) }
+// Overdrawn reports whether p alone uses more than the whole capacity.
+func (c *Counter) Overdrawn(p Payer) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.Capacity > 0 && c.payers[p] > c.Capacity
+}
 
-// Set records that e holds n objects, even if that exceeds the limit. The payer of an entry must not change.
-func (c *Counter) Set(e *Entry, p Payer, n int) {
-	more := n - n%counterStep - e.objects
-	if more == 0 {
+// Admit returns the result of Refuse if p has no room for n more bytes. It does not add them.
+func (c *Counter) Admit(p Payer, n int) error {
+	if n > 0 && n > c.Room(p) {
+		return c.Refuse(p)
+	}
+	return nil
+}
+
+// Refuse counts a refused request, and returns an error that wraps quota.ErrQuota and names p and the purpose.
+func (c *Counter) Refuse(p Payer) error {
+	_ = c.Pool.Refuse()
+	return fmt.Errorf("%w: %v has used its share of node.memory_limit for %s", quota.ErrQuota, p, c.Purpose)
+}
+
+// Add charges n bytes to p, even if that exceeds the limit. A negative n releases memory.
+func (c *Counter) Add(p Payer, n int) {
+	if n == 0 || c.Capacity == 0 {
 		return
 	}
 	c.mu.Lock()
@@ -53,9 +86,32 @@ func (c *Counter) Set(e *Entry, p Payer, n int) {
 	if c.payers == nil {
 		c.payers = make(map[Payer]int)
 	}
-	e.objects += more
-	c.total += more
-	if c.payers[p] += more; c.payers[p] == 0 {
+	used, largest := c.payers[p], c.Capacity-c.Capacity/4
+	c.total += min(used+n, largest) - min(used, largest)
+	if c.payers[p] = used + n; used+n == 0 {
 		delete(c.payers, p)
 	}
+}
+
+// Entry holds the memory that a [Counter] counts for one object, such as a queue. It is not safe for concurrent use.
+type Entry struct{ bytes int }
+
+// Allows reports whether e may grow to n bytes.
+func (c *Counter) Allows(e *Entry, p Payer, n int) bool {
+	more := n - n%counterStep - e.bytes
+	if more <= 0 {
+		return true
+	}
+	left := c.Room(p) - more
+	return left >= 0 && (p.Queue != "" || n <= max(minShare, 3*left))
+}
+
+// Grow records that e holds at least n bytes, even if that exceeds the limit.
+func (c *Counter) Grow(e *Entry, p Payer, n int) { c.Set(e, p, max(n, e.bytes)) }
+
+// Set records that e holds n bytes, even if that exceeds the limit. The payer can change only while e is empty.
+func (c *Counter) Set(e *Entry, p Payer, n int) {
+	n -= n % counterStep
+	c.Add(p, n-e.bytes)
+	e.bytes = n
 }

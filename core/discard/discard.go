@@ -19,12 +19,13 @@ const (
 	MaxReceives                     // the message ran out of delivery attempts, and it was not dead-lettered
 	TooLarge                        // a copy exceeded a size limit of its queue or subscriber
 	NoQueue                         // the destination of a forwarding rule or reply did not exist
-	Denied                          // the subscriber may not read the topic
+	Denied                          // the user who subscribed, forwarded or delayed the message lacks the permission
 	Refused                         // a publish failed, and the publisher could not be notified
 	Purged                          // the queue was purged
 	QueueDeleted                    // the stored queue, session or durable subscription was deleted or expired
 	SubscriptionEnded               // the memory queue of a subscription or connection was deleted
 	Corrupt                         // the stored message could not be decoded
+	TooCostly                       // the subscriber's subscriptions or selectors needed too much work for the message
 	NumReasons
 )
 
@@ -32,7 +33,7 @@ const (
 func (r Reason) String() string {
 	return [NumReasons]string{
 		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
-		"queue_deleted", "subscription_ended", "corrupt",
+		"queue_deleted", "subscription_ended", "corrupt", "too_costly",
 	}[r]
 }
 

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -55,9 +56,18 @@ func CheckFilter(filter string) error {
 	return nil
 }
 
+// wellFormed reports whether name is UTF-8 within the limits, and has none of the control characters U+0000 to U+001F
+// and U+007F to U+009F (MQTT 5.0, section 1.5.4).
 func wellFormed(name string) bool {
-	return name != "" && len(name) <= MaxBytes && strings.Count(name, "/") < MaxLevels &&
-		utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
+	if name == "" || len(name) > MaxBytes || strings.Count(name, "/") >= MaxLevels {
+		return false
+	}
+	for i := range len(name) {
+		if c := name[i]; c < ' ' || c > '~' { // most names are printable ASCII, and need no decoding
+			return utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+		}
+	}
+	return true
 }
 
 // Matches reports whether filter matches topic. Both must be valid.

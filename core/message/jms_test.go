@@ -43,7 +43,11 @@ func TestStrictSelectors(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := Message{Origin: c.origin, Attributes: attributes}
-		got, err := NewSelectorEnv().MatchRecord(stored, AppendRecord(nil, &m, id, m.CountedBytes(), 1000, 0))
+		var s Stored
+		if err := Decode(AppendRecord(nil, &m, id, m.CountedBytes(), 1000, 0), &s); err != nil {
+			t.Fatal(err)
+		}
+		got, err := s.Selected(stored)
 		if got != c.want || err != nil {
 			t.Errorf("origin %d: %s = %v, %v; want %v", c.origin, c.text, got, err, c.want)
 		}

@@ -2,11 +2,13 @@ package message
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"unsafe"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -23,6 +25,10 @@ import (
 // The value of an identifier never changes while the message is in its queue. A SelectorEnv is not safe for concurrent
 // use.
 type SelectorEnv struct {
+	// Steps is the work that Match may still do, in the unit of [selector.Selector.Cost]. It is negative after Match has
+	// run out of steps.
+	Steps int
+
 	s   Stored
 	id  []byte
 	get func(name string) (selector.Value, bool)
@@ -35,15 +41,15 @@ func NewSelectorEnv() *SelectorEnv {
 	return x
 }
 
-// MatchRecord reports whether sel matches the message in rec. It does not retain rec.
-func (x *SelectorEnv) MatchRecord(sel *selector.Selector, rec []byte) (bool, error) {
-	if err := x.Load(rec); err != nil {
-		return false, err
-	}
-	ok := x.Match(sel)
-	x.Reset()
-	return ok, nil
-}
+// ErrSelectorWork reports that a subscriber's selectors needed too much work for one message.
+var ErrSelectorWork = fmt.Errorf("%w: selectors need too much work for the headers of a message, which was skipped; use fewer LIKE conditions", quota.ErrQuota)
+
+// attributesPerStep is how many attributes a lookup can pass in one step.
+const attributesPerStep = 4
+
+// ExtraSteps returns the work that one user's selectors together may do for the current message, in addition to their
+// cost. It grows with the attributes, so that no message can exceed the limit of a few ordinary selectors.
+func (x *SelectorEnv) ExtraSteps() int { return 100_000 + 2*len(x.s.attributes) + 2*len(x.s.Topic) }
 
 // Load makes rec the current message and retains it until Reset.
 func (x *SelectorEnv) Load(rec []byte) error { return Decode(rec, &x.s) }
@@ -51,12 +57,14 @@ func (x *SelectorEnv) Load(rec []byte) error { return Decode(rec, &x.s) }
 // Reset drops the reference to the loaded record.
 func (x *SelectorEnv) Reset() { x.s = Stored{} }
 
-// Match reports whether sel matches the current message.
-func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get) }
+// Match reports whether sel matches the current message, and subtracts the work from x.Steps. If x.Steps becomes
+// negative, Match returns false without knowing the result.
+func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get, &x.Steps) }
 
 // Value looks up a name used in a selector, such as JMSPriority, in the current message. It returns false if the
 // message has no value for that name.
 func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
+	x.Steps -= int(x.s.attributeCount) / attributesPerStep
 	switch name {
 	case selector.TopicName:
 		return selector.Bytes(x.s.Topic), true
@@ -77,7 +85,9 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	}
 	if pattern, ok := strings.CutPrefix(name, selector.TopicOutside); ok {
 		topic := unsafe.String(unsafe.SliceData(x.s.Topic), len(x.s.Topic)) // avoids a copy for each message
-		return selector.Bool(true), !match.MatchesRoutingPattern(pattern, topic)
+		// Matching can read the topic once for each level of the pattern.
+		x.Steps -= (len(pattern) + len(topic)*(1+strings.Count(pattern, "/"))) / 32
+		return selector.Bool(true), x.Steps >= 0 && !match.MatchesRoutingPattern(pattern, topic)
 	}
 	if v, ok := x.attribute(name); ok {
 		return v, true
@@ -165,7 +175,10 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 		}
 	}
 	for a := range x.s.attributeViews {
-		if (role != JMSProperty || a.Name == name) && x.s.JMSRole(&a) == role {
+		if role == JMSProperty && a.Name != name {
+			continue
+		}
+		if x.Steps -= len(a.Name) / 64; x.s.JMSRole(&a) == role {
 			return typedValue(&a, role)
 		}
 	}
@@ -188,9 +201,16 @@ func typedValue(a *Attribute, role JMSRole) (selector.Value, bool) {
 	return selector.Bytes(a.Value), true
 }
 
-// Selected reports whether sel matches the message.
-func (m *Stored) Selected(sel *selector.Selector) bool {
+// Selected reports whether sel matches the message. It returns ErrSelectorWork if that takes too much work to find out.
+func (m *Stored) Selected(sel *selector.Selector) (bool, error) {
+	if sel == nil {
+		return true, nil
+	}
 	x := NewSelectorEnv()
 	x.s = *m
-	return x.Match(sel)
+	x.Steps = sel.Cost() + x.ExtraSteps()
+	if ok := x.Match(sel); x.Steps >= 0 {
+		return ok, nil
+	}
+	return false, ErrSelectorWork
 }

@@ -30,12 +30,22 @@ const (
 	Subscriptions
 	RetainedBytes
 	PublishRate // messages per second
+	Fanout      // work that a user's subscriptions add to one publish; see FanoutWeight
 	NumResources
 )
 
 // String returns the resource's name in the configuration and in metrics.
 func (r Resource) String() string {
-	return [...]string{"connections", "queues", "subscriptions", "retained_size", "publish_rate"}[r]
+	return [...]string{"connections", "queues", "subscriptions", "retained_size", "publish_rate", "fanout"}[r]
+}
+
+// FanoutWeight returns how much a subscription counts toward the Fanout limit. A stored subscription counts 4, and
+// any other 1. Every 128 steps in the cost of its selector add 1.
+func FanoutWeight(stored bool, selectorCost int) int64 {
+	if stored {
+		return 4 + int64(selectorCost/128)
+	}
+	return 1 + int64(selectorCost/128)
 }
 
 // Limits holds one user's limit for each resource. Zero means unlimited.
@@ -89,9 +99,16 @@ func (l *Ledger) Check(user string, r Resource, n int64) error {
 
 func (l *Ledger) checkLocked(user string, r Resource, n int64) error {
 	if limit := l.Policy().Limit(user, r); n > 0 && limit > 0 && l.used[r][user]+n > limit {
-		return l.refuse(user, r, limit)
+		return l.Refuse(user, r, limit)
 	}
 	return nil
+}
+
+// Used returns a user's usage of a resource.
+func (l *Ledger) Used(user string, r Resource) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.used[r][user]
 }
 
 // Take adds one to a user's usage, unless that would exceed the limit.
@@ -122,7 +139,8 @@ func (l *Ledger) addLocked(user string, r Resource, n int64) {
 	}
 }
 
-func (l *Ledger) refuse(user string, r Resource, limit int64) error {
+// Refuse counts a request that exceeds a limit which the caller has checked, and returns the error for it.
+func (l *Ledger) Refuse(user string, r Resource, limit int64) error {
 	l.refused[r].Add(1)
 	return fmt.Errorf("%w: the %s limit of user %.100q is %d", ErrQuota, r, user, limit)
 }
@@ -145,7 +163,7 @@ func (l *Ledger) Publish(user string, n int) error {
 		entry, _ = l.limiters.LoadOrStore(user, new(limiter))
 	}
 	if !entry.(*limiter).allow(limit, n) {
-		return fmt.Errorf("%w (%w)", l.refuse(user, PublishRate, int64(limit)), ErrRate)
+		return fmt.Errorf("%w (%w)", l.Refuse(user, PublishRate, int64(limit)), ErrRate)
 	}
 	return nil
 }

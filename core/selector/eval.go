@@ -1,34 +1,49 @@
 package selector
 
-// eval returns the value of n for a message.
-func (n *node) eval(get func(name string) (Value, bool)) Value {
+// evaluation holds the arguments of Selector.Match.
+type evaluation struct {
+	get   func(name string) (Value, bool)
+	steps *int
+}
+
+// spend subtracts n from the remaining steps, and reports whether the evaluation may continue.
+func (e *evaluation) spend(n int) bool {
+	*e.steps -= n
+	return *e.steps >= 0
+}
+
+// eval returns the value of n for a message. The value is meaningless once the steps have run out.
+func (n *node) eval(e *evaluation) Value {
+	if !e.spend(1 + len(n.list)) {
+		return Value{}
+	}
 	switch n.op {
 	case opLiteral:
 		return n.value
 	case opName:
-		if v, ok := get(n.name); ok {
+		if v, ok := e.get(n.name); ok && e.spend(len(v.text)/comparedBytesPerStep) {
 			v.strict = n.strict
 			return v
 		}
 		return Value{}
 	case opNot:
-		return not(condition(n.a.eval(get)))
+		return not(condition(n.a.eval(e)))
 	case opAnd, opOr:
-		return n.evalLogical(get)
+		return n.evalLogical(e)
 	case opBetween:
-		return n.evalBetween(get)
+		return n.evalBetween(e)
 	case opIn:
-		return n.applyNot(n.evalIn(n.a.eval(get)))
+		return n.applyNot(n.evalIn(n.a.eval(e)))
 	case opLike:
-		return n.applyNot(n.evalLike(n.a.eval(get)))
+		return n.applyNot(n.evalLike(e, n.a.eval(e)))
 	case opIsNull:
-		return n.applyNot(Bool(n.a.eval(get).unknown()))
+		return n.applyNot(Bool(n.a.eval(e).unknown()))
 	case opNegate, opPlus:
-		return n.evalSign(n.a.eval(get))
+		return n.evalSign(n.a.eval(e))
 	case opAdd, opSubtract, opMultiply, opDivide:
-		return calculate(n.op, n.a.eval(get), n.b.eval(get))
+		return calculate(n.op, n.a.eval(e), n.b.eval(e))
 	}
-	return compare(n.op, n.a.eval(get), n.b.eval(get))
+	return compare(n.op, n.a.eval(e), n.b.eval(e))
 }
 
 // condition converts v to a boolean. An unknown value (SQL NULL) stays unknown. Any other value that cannot be
@@ -56,25 +71,25 @@ func (n *node) applyNot(v Value) Value {
 	return v
 }
 
-func (n *node) evalLogical(get func(name string) (Value, bool)) Value {
+func (n *node) evalLogical(e *evaluation) Value {
 	// One true operand makes OR true, and one false operand makes AND false. The variable "decides" holds that value
 	// for n's operator.
 	decides := n.op == opOr
-	a := condition(n.a.eval(get))
+	a := condition(n.a.eval(e))
 	if !a.unknown() && a.isTrue() == decides {
 		return a
 	}
-	b := condition(n.b.eval(get))
+	b := condition(n.b.eval(e))
 	if !b.unknown() && b.isTrue() == decides || a.unknown() == b.unknown() {
 		return b
 	}
 	return Value{}
 }
 
-func (n *node) evalBetween(get func(name string) (Value, bool)) Value {
-	v := n.a.eval(get)
-	low := compare(opGreaterEqual, v, n.b.eval(get))
-	high := compare(opLessEqual, v, n.c.eval(get))
+func (n *node) evalBetween(e *evaluation) Value {
+	v := n.a.eval(e)
+	low := compare(opGreaterEqual, v, n.b.eval(e))
+	high := compare(opLessEqual, v, n.c.eval(e))
 	switch {
 	case low.isFalse() || high.isFalse():
 		return n.applyNot(Bool(false))
@@ -96,9 +111,9 @@ func (n *node) evalIn(v Value) Value {
 	return Bool(false)
 }
 
-func (n *node) evalLike(v Value) Value {
-	if v.unknown() {
-		return v
+func (n *node) evalLike(e *evaluation, v Value) Value {
+	if v.unknown() || !e.spend(n.like.steps(len(v.text))) {
+		return Value{}
 	}
 	return Bool(v.kind == kindString && n.like.match(v.text))
 }

@@ -36,8 +36,8 @@ func FuzzParse(f *testing.F) {
 			}
 			return Value{}, false
 		}
-		matched := s.Match(get)
-		if not := (&Selector{root: &node{op: opNot, a: rootOf(s)}}); s != nil && matched && not.Match(get) {
+		matched := s.Match(get, new(MaxCost))
+		if not := (&Selector{root: &node{op: opNot, a: rootOf(s)}}); s != nil && matched && not.Match(get, new(MaxCost)) {
 			t.Errorf("selector %q and its negation both match the same message", text)
 		}
 		if name, value, ok := s.Equality(); ok && matched {

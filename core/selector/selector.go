@@ -8,9 +8,10 @@ import (
 
 // Limits on a selector.
 const (
-	MaxTextBytes    = 8 << 10 // length of the whole selector
-	maxDepth        = 64      // nesting of parentheses, NOT and unary signs
-	maxPatternBytes = 512     // length of a LIKE pattern
+	MaxTextBytes    = 8 << 10  // length of the whole selector
+	maxDepth        = 64       // nesting of parentheses, NOT and unary signs
+	maxPatternBytes = 512      // length of a LIKE pattern
+	MaxCost         = 64 << 10 // see Selector.Cost
 )
 
 // ErrSyntax is wrapped by every error that Parse returns.
@@ -18,8 +19,9 @@ var ErrSyntax = errors.New("invalid selector")
 
 // Selector is a parsed selector. A nil Selector selects all messages.
 type Selector struct {
-	text string
-	root *node
+	text        string
+	root        *node
+	cost, bytes int // see Cost and MemoryBytes
 	// topic is set only in a selector created by ByTopic. Match then calls it instead of evaluating the root
 	// expression.
 	topic func(string) bool
@@ -80,7 +82,11 @@ func Parse(text string) (*Selector, error) {
 	if p.jms {
 		root.applyJMSRules(!p.convert)
 	}
-	return &Selector{text: text, root: root}, nil
+	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
+	if s.measure(root); s.cost > MaxCost {
+		return nil, fmt.Errorf("%w: too costly: %d steps per message, limit %d; use IN, or fewer LIKE conditions", ErrSyntax, s.cost, MaxCost)
+	}
+	return s, nil
 }
 
 func (p *parser) skipPrefixes() {
@@ -144,20 +150,13 @@ func (n *node) equality() (name, text string, ok bool) {
 
 // Match reports whether a message is selected. The get function looks up a header or property of the message and
 // returns false if it is missing. Repeated lookups must return the same result.
-func (s *Selector) Match(get func(name string) (Value, bool)) bool {
+//
+// Match subtracts its work from *steps, and get may do the same. If *steps becomes negative, Match stops early and
+// returns false. See [Selector.Cost] for the unit.
+func (s *Selector) Match(get func(name string) (Value, bool), steps *int) bool {
 	if s != nil && s.topic != nil {
 		v, _ := get(TopicName)
 		return s.topic(v.text)
 	}
-	return s == nil || condition(s.root.eval(get)).isTrue()
-}
-
-// MemoryBytes estimates the memory that the compiled selector uses. It is 0 for a nil selector.
-func (s *Selector) MemoryBytes() int {
-	// In the worst case, almost every character of the text becomes a node of the syntax tree.
-	const bytesPerCharacter = 64
-	if s == nil {
-		return 0
-	}
-	return bytesPerCharacter * len(s.text)
+	return s == nil || condition(s.root.eval(&evaluation{get, steps})).isTrue() && *steps >= 0
 }

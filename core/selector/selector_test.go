@@ -39,7 +39,7 @@ func value(t *testing.T, text string) string {
 		if err != nil {
 			t.Fatalf("Parse(%s) failed: %v", text, err)
 		}
-		return s.Match(get(headers()))
+		return s.Match(get(headers()), new(selector.MaxCost))
 	}
 	yes, no := match(text), match("NOT ("+text+")")
 	switch {
@@ -89,7 +89,7 @@ func TestValues(t *testing.T) {
 			// function cannot handle that, because it also evaluates "NOT (selector)". Evaluate the selector directly
 			// instead.
 			s, err := selector.Parse(text)
-			if err != nil || s.Match(get(headers())) != (want == "true") {
+			if err != nil || s.Match(get(headers()), new(selector.MaxCost)) != (want == "true") {
 				t.Errorf("selector %s failed to parse or gave the wrong result (error %v), want %s", text, err, want)
 			}
 			continue
@@ -103,7 +103,7 @@ func TestValues(t *testing.T) {
 func TestBlankSelectsAll(t *testing.T) {
 	for _, text := range []string{"", "  \t\n", "convert_string_expressions:", " hyphenated_props: "} {
 		s, err := selector.Parse(text)
-		if err != nil || s != nil || !s.Match(get(nil)) || s.Text() != "" {
+		if err != nil || s != nil || !s.Match(get(nil), new(selector.MaxCost)) || s.Text() != "" {
 			t.Errorf("Parse(%q) = %v, %v; want a nil selector that matches everything", text, s, err)
 		}
 	}
@@ -206,7 +206,7 @@ func TestMatchAllocatesNothing(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := testing.AllocsPerRun(100, func() { s.Match(g) }); n != 0 {
+		if n := testing.AllocsPerRun(100, func() { s.Match(g, new(selector.MaxCost)) }); n != 0 {
 			t.Errorf("%s: %v allocations, want 0", text, n)
 		}
 	}
@@ -258,7 +258,7 @@ func BenchmarkMatch(b *testing.B) {
 		b.Run(fmt.Sprint(i), func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if !s.Match(g) {
+				if !s.Match(g, new(selector.MaxCost)) {
 					b.Fatal("no match")
 				}
 			}

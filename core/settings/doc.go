@@ -9,7 +9,7 @@ import (
 
 // Limits on names and settings.
 const (
-	MaxQueueNameBytes = 256      // names must be valid UTF-8
+	MaxQueueNameBytes = 256      // see ValidQueueName
 	MaxConfigBytes    = 64 << 10 // total size of a queue's attributes and tags
 	MaxVisibility     = 12 * time.Hour
 	MaxDelay          = 365 * 24 * time.Hour

@@ -22,7 +22,8 @@ const (
 // not forwarded.
 //
 // A rule is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
-// through that queue. If the skipped rule is MoveTo, the message stays in this queue.
+// through that queue. It is also skipped while the client that set it lacks the permissions to do so. If the skipped
+// rule is MoveTo or PublishTopic, the message stays in this queue.
 //
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
@@ -42,6 +43,26 @@ type Forwarding struct {
 // Empty reports whether there are no rules.
 func (f *Forwarding) Empty() bool {
 	return len(f.CopyTo) == 0 && f.MoveTo == "" && f.PublishTopic == ""
+}
+
+// A Destination is a queue or a topic filter to which a queue passes messages. Exactly one field is set.
+type Destination struct {
+	Queue  string `json:"queue,omitzero"`
+	Filter string `json:"filter,omitzero"`
+}
+
+// Destinations lists the targets of the named queue's forwarding rules, and its dead-letter queue. Placeholders are
+// expanded, or replaced with wildcards in a topic.
+func (c *QueueConfig) Destinations(name string) (all []Destination) {
+	for _, to := range append(slices.Clip(c.Forwarding.CopyTo), c.Forwarding.MoveTo, DeadLetterName(c.Redelivery.DeadLetterQueue, name)) {
+		if to != "" {
+			all = append(all, Destination{Queue: to})
+		}
+	}
+	if c.Forwarding.PublishTopic != "" {
+		all = append(all, Destination{Filter: c.Forwarding.TopicFilter()})
+	}
+	return all
 }
 
 // Message attributes that control Forwarding.PublishTopic.

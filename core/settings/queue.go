@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/message"
@@ -206,8 +208,8 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("dead_letter.max_receives", r.MaxReceives, maxReceivesLimit)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
 		return fmt.Errorf("%w: dead_letter.queue requires dead_letter.max_receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
-	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
-		return bad("dead_letter.queue must be UTF-8 of at most 256 bytes, got length", len(r.DeadLetterQueue))
+	case r.DeadLetterQueue != "" && !ValidQueueName(r.DeadLetterQueue):
+		return bad("dead_letter.queue must be UTF-8 of at most 256 bytes without control characters, got", fmt.Sprintf("%.100q", r.DeadLetterQueue))
 	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // also rejects NaN
 		return within("redelivery.multiplier", r.Multiplier, maxMultiplier)
 	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
@@ -225,7 +227,7 @@ func (c *QueueConfig) Validate(name string) error {
 		c.DeliveryRecords = DeliveryRecordsSync
 	}
 	// Attributes and tags stay in memory while the queue is loaded, so their size is limited.
-	if n := c.metadataBytes(); n > MaxConfigBytes {
+	if n := c.MetadataBytes(); n > MaxConfigBytes {
 		return within("total size of attributes and tags", n, MaxConfigBytes)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
@@ -236,8 +238,8 @@ func (c *QueueConfig) Validate(name string) error {
 	return nil
 }
 
-// metadataBytes returns the total size of the attributes and tags.
-func (c *QueueConfig) metadataBytes() int {
+// MetadataBytes returns the total size of the attributes and tags.
+func (c *QueueConfig) MetadataBytes() int {
 	n := 0
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
 		for k, v := range m {
@@ -284,7 +286,7 @@ func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
 }
 
-// ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8.
+// ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8, without control characters.
 func ValidQueueName(name string) bool {
-	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name)
+	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
 }

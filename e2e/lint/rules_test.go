@@ -64,7 +64,7 @@ func importRules() []importRule {
 	return []importRule{
 		{"core/selector", nil, nil},
 		{"core/settings", []string{"core/message", "core/match"}, nil},
-		{"core/internal/record", []string{"core/settings", "core/message", "core/change"}, nil},
+		{"core/internal/record", []string{"core/access", "core/settings", "core/message", "core/change"}, nil},
 		{
 			"core/internal/lanes",
 			[]string{"core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock"},

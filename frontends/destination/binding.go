@@ -207,8 +207,9 @@ func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
 		batch, reserved = nil, 0
 	}
 	readErr := client.Retained(ctx, t.filter, func(topic string, m *core.Stored) bool {
-		if !m.Selected(t.selector) {
-			return true
+		var selected bool
+		if selected, err = m.Selected(t.selector); !selected {
+			return err == nil
 		}
 		size := push.CopyBytes(m)
 		if err = c.conn.Account.Reserve(ctx, size); err != nil {

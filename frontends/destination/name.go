@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
@@ -157,7 +156,7 @@ func IsToken(s string) bool {
 
 // ValidName reports whether name is a valid queue name.
 func ValidName(name string) bool {
-	return name != "" && len(name) <= settings.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
+	return settings.ValidQueueName(name)
 }
 
 // HasQueueWildcards reports whether a queue name uses * or > as a wildcard. A frontend must reject such a name.

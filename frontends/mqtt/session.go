@@ -58,7 +58,7 @@ func (s *session) open(in *wire.Connect) (resumed bool, err error) {
 	}
 	s.record = state.Session{ClientID: s.id, Principal: s.client.Principal().Name, Connected: true, Will: (*state.Will)(in.Will)}
 	if in.Will != nil {
-		s.record.Groups = s.client.Principal().Groups
+		s.record.Groups, s.record.Listed = s.client.Principal().Groups, s.client.Principal().Listed
 	}
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {

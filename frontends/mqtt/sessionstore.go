@@ -163,7 +163,7 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 // addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
 // will's topic, or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
-	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups})
+	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups, Listed: rec.Listed})
 	will := willPublish(rec)
 	will.SkipFull = true
 	err := tx.PublishTopicAs(user, will)

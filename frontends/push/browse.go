@@ -31,7 +31,11 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	for i := range page {
 		p := &page[i]
 		size += len(p.Body)
-		if !p.Expired && (k.options.Selector == nil || p.Selected(k.options.Selector)) {
+		var selected bool
+		if selected, err = p.Selected(k.options.Selector); err != nil || k.conn.ctx.Err() != nil {
+			break
+		}
+		if selected && !p.Expired {
 			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
 		}
 	}

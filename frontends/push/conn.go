@@ -175,7 +175,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 func (c *Conn) BeginSession(client *core.Client) (err error) {
 	client.OnInterrupt(c.Handler.Close)
 	c.Lock()
-	c.Client, c.Owner = client, client.NewOwner()
+	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
 	c.Unlock()
 	c.Owner.Account = c.Account
 	c.accepted.LogIn(client.Principal().Name, c.evict)

@@ -448,7 +448,7 @@ func (k *Consumer) finish(err error) {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil
 	case err == ErrPanic, errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrForbidden), errors.Is(err, core.ErrOverLimit):
-	case ShardLost(err), errors.Is(err, core.ErrCrossShard):
+	case ShardLost(err), errors.Is(err, core.ErrCrossShard), errors.Is(err, core.ErrQuota):
 	default:
 		c.server.LogError("receive failed", err)
 	}

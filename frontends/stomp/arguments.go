@@ -176,12 +176,13 @@ func (a *queueArguments) forQueue(client *core.Client) dest.ConfigureFunc {
 
 // apply copies the settings that the client requested in headers to a new queue's configuration.
 func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.QueueConfig) error {
-	switch {
-	case a == nil:
+	if a == nil {
 		return nil
+	}
+	switch target := settings.DeadLetterName(a.deadLetterKey, queue); {
 	case a.bad != nil:
 		return a.bad
-	case a.deadLettered && (a.exchange != "" || !dest.ValidName(a.deadLetterKey) || client.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
+	case a.deadLettered && (a.exchange != "" || !dest.ValidName(target) || client.ReservedQueue(target) || target == queue):
 		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == settings.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"maps"
+	"math"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -12,15 +13,25 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
+// defaultFanout is quotas.fanout if there is an ACL. It limits the work for one user to about ten milliseconds.
+const defaultFanout = 10_000
+
 // setQuotas puts the configured limits into effect.
 func (n *Node) setQuotas(c configs.Quotas) {
+	var fanout, retained int64
+	if n.config.ACLFile != "" {
+		// The core counts a user's retained messages only if they have a limit, and needs the count for the user's share
+		// of the store.
+		fanout, retained = defaultFanout, math.MaxInt64
+	}
 	limits := func(u configs.UserQuota) quota.Limits {
 		return quota.Limits{
 			quota.Connections:   *cmp.Or(u.Connections, &c.Connections),
 			quota.Queues:        *cmp.Or(u.Queues, &c.Queues),
 			quota.Subscriptions: *cmp.Or(u.Subscriptions, &c.Subscriptions),
-			quota.RetainedBytes: *cmp.Or(u.RetainedSize, &c.RetainedSize),
+			quota.RetainedBytes: cmp.Or(*cmp.Or(u.RetainedSize, &c.RetainedSize), retained),
 			quota.PublishRate:   *cmp.Or(u.PublishRate, &c.PublishRate),
+			quota.Fanout:        *cmp.Or(u.Fanout, c.Fanout, &fanout),
 		}
 	}
 	next := &quota.Policy{Default: limits(configs.UserQuota{}), Users: make(map[string]quota.Limits, len(c.Users))}

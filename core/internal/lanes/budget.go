@@ -1,20 +1,18 @@
 package lanes
 
 import (
-	"fmt"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/internal/record"
-	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Estimates of the memory that the core and a frontend together use for each object, in bytes.
 const (
-	leaseBytes = 256
-	// timedLeaseBytes is the memory counted for a lease with a visibility timeout. It is less than leaseBytes because
-	// frontends keep no state for timed leases.
+	leaseBytes = 256 // charged to the session that holds the lease
+	// timedLeaseBytes is the memory counted for any other lease. It is less than leaseBytes because frontends keep no
+	// state for those leases.
 	timedLeaseBytes = 160
 	groupBytes      = 512
 	queuedBytes     = 64 // overhead per message in a memory queue, in addition to the encoded message
@@ -29,7 +27,9 @@ type Budget struct {
 	// they exist only in storage.
 	ReturnedMax atomic.Int64
 
-	groups, leases budget.Counter // count message groups and timed leases
+	groups budget.Counter // counts message groups and selector cursors
+	leases budget.Counter // counts the leases that no session holds
+	Turns  budget.Turns
 
 	// NoDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
 	NoDelays delayedLane
@@ -38,16 +38,14 @@ type Budget struct {
 // HasCapacity reports whether more messages may be cached.
 func (m *Budget) HasCapacity() bool { return m.WindowBytes.Load() < m.windowMax }
 
-// Init sets the limits, in bytes, on cached messages, message groups and leases with a visibility timeout. A limit of 0
-// on groups or leases means none. The pool may be nil.
+// Init sets the limits, in bytes, on cached messages, on message groups and selector cursors, and on leases. A limit
+// of 0 on groups or leases means none. The pool may be nil.
 func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 	m.Pool, m.windowMax = pool, windows
-	m.groups.Capacity, m.leases.Capacity = int(groups/groupBytes), int(leases/timedLeaseBytes)
+	m.groups = budget.Counter{Capacity: int(groups), Purpose: "message groups and selectors", Pool: pool}
+	m.leases = budget.Counter{Capacity: int(leases), Purpose: "messages in flight", Pool: pool}
 	m.ReturnedMax.Store(maxReturned)
 }
-
-// Refuse counts a request that is refused for lack of memory, and returns the error for it.
-func (m *Budget) Refuse() error { return fmt.Errorf("%w: %w", quota.ErrQuota, m.Pool.Refuse()) }
 
 // pageBytes returns the size of a page, that is, how many bytes of messages to read from storage at once. Every lane
 // that is being read keeps one page in memory. To limit that memory, pageBytes returns a smaller size while the message
@@ -59,19 +57,11 @@ func (m *Budget) pageBytes() int {
 	return pageBytes / 32
 }
 
-// queueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
-// leases with a visibility timeout.
-type queueShare struct {
-	payer          budget.Payer
+// QueueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
+// leases.
+type QueueShare struct {
+	Payer          budget.Payer // must not change
 	groups, leases budget.Entry
-}
-
-// NewQueueShare returns the usage of a queue that holds nothing yet. It is charged to the queue's creator, if known.
-func NewQueueShare(rec *record.Queue) queueShare {
-	if rec.Creator != nil && *rec.Creator != "" {
-		return queueShare{payer: budget.Payer{User: *rec.Creator}}
-	}
-	return queueShare{payer: budget.Payer{Queue: rec.Name}}
 }
 
 // countGroups tells the node's memory budget that the queue now has n message groups or priorities in memory.
@@ -79,7 +69,7 @@ func (ls *Set) countGroups(n int) {
 	if ls.Closed {
 		n = 0
 	}
-	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.payer, n)
+	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes)
 }
 
 // AdmitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for
@@ -89,21 +79,51 @@ func (ls *Set) AdmitGroup(p change.Place, started *int) error {
 	if p.Kind != change.PlaceGroup || ls.ByPlace[p] != nil {
 		return nil
 	}
-	if *started++; ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.payer, len(ls.ByPlace)+*started) {
+	*started++
+	return ls.AdmitGroups(*started)
+}
+
+// AdmitGroups returns an error if there is no memory for n more message groups.
+func (ls *Set) AdmitGroups(n int) error {
+	if ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.Payer, (len(ls.ByPlace)+n)*groupBytes) {
 		return nil
 	}
-	return fmt.Errorf("too many message groups: %w", ls.Budget.Refuse())
+	return ls.Budget.groups.Refuse(ls.Usage.Payer)
 }
 
-// AdmitLease reports whether a receive with a visibility timeout may take another message.
-//
-// AdmitLease also charges the queue's leases to the node's memory budget. It charges the highest number of leases that
-// the queue has held, not the current number, because the lease table frees its memory only when it becomes empty.
+// AdmitLoad returns an error if the queue must not load stored message groups or leases now, because its payer's other
+// queues have already loaded more than the whole budget.
+func (ls *Set) AdmitLoad() error {
+	for _, c := range [...]*budget.Counter{&ls.Budget.groups, &ls.Budget.leases} {
+		if c.Overdrawn(ls.Usage.Payer) {
+			return c.Refuse(ls.Usage.Payer)
+		}
+	}
+	return nil
+}
+
+// CountLeases charges the queue's leases to the node's memory budget, except for those that sessions hold, and returns
+// their size. It charges the highest number that the queue has had, not the current number, because the lease table
+// frees its memory only when it becomes empty.
+func (ls *Set) CountLeases() int {
+	bytes := (ls.Leases.Len() - ls.Leases.InSessions) * timedLeaseBytes
+	ls.Budget.leases.Grow(&ls.Usage.leases, ls.Usage.Payer, bytes)
+	return bytes
+}
+
+// AdmitLease reports whether there is memory to lease a message that has no lease yet. A queue in which no message is
+// in flight or hidden may always lease one, because nothing else would let it continue.
 func (ls *Set) AdmitLease() bool {
-	held := int(ls.Leases.Held())
-	ls.Budget.leases.Grow(&ls.Usage.leases, ls.Usage.payer, held)
-	return ls.Leases.InFlight < MaxInFlight && ls.Budget.leases.Allows(&ls.Usage.leases, ls.Usage.payer, held+1)
+	if ls.Config.Kind == settings.KindMemory {
+		return true // its messages are charged to its session
+	}
+	c, bytes, held := &ls.Budget.leases, ls.CountLeases(), ls.Leases.Held()
+	// A session's leases are charged here only once the session has ended. Check now and then that they would not add to
+	// an excess.
+	const checkInterval = 32
+	return held == 0 || c.Allows(&ls.Usage.leases, ls.Usage.Payer, bytes+timedLeaseBytes) &&
+		(held%checkInterval != 0 || c.Room(ls.Usage.Payer) >= 0)
 }
 
-// ReleaseLeases undoes AdmitLease: it removes this queue's leases from the node's memory budget.
-func (ls *Set) ReleaseLeases() { ls.Budget.leases.Set(&ls.Usage.leases, ls.Usage.payer, 0) }
+// ReleaseLeases undoes CountLeases: it removes this queue's leases from the node's memory budget.
+func (ls *Set) ReleaseLeases() { ls.Budget.leases.Set(&ls.Usage.leases, ls.Usage.Payer, 0) }

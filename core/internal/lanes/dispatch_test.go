@@ -44,7 +44,7 @@ func addDurable(dp *Dispatcher, groups ...string) {
 		old := dp.lanes.DurableTail
 		l := addMessage(dp, old+1, group)
 		dp.lanes.DurableTail++
-		dp.Selectors.OnDurable([]*Lane{l}, old)
+		dp.Selectors.OnDurable([]*Lane{l}, old, CommitSteps)
 		dp.Schedule(l)
 	}
 }
@@ -159,7 +159,7 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cursor, err := dp.Selectors.CursorFor(sel)
+	cursor, err := dp.Selectors.CursorFor(sel, "")
 	if err != nil {
 		t.Fatal(err)
 	}

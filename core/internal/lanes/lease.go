@@ -68,8 +68,9 @@ func NewSessionLeases(account *budget.Account) *SessionLeases {
 	return &SessionLeases{account: account, seqs: make(map[change.Seq]struct{})}
 }
 
-// Add gives le to the session.
-func (s *SessionLeases) Add(le *Lease) {
+// JoinSession gives le to session s.
+func (t *LeaseTable) JoinSession(le *Lease, s *SessionLeases) {
+	t.InSessions++
 	le.Session, s.seqs[le.Seq] = s, struct{}{}
 	s.account.Add(leaseBytes)
 }
@@ -121,9 +122,10 @@ func (l *Lease) UndoReceive() {
 	}
 }
 
-// LeaveSession takes the lease away from its session, if it has one.
-func (l *Lease) LeaveSession() {
+// LeaveSession takes l away from its session, if it has one.
+func (t *LeaseTable) LeaveSession(l *Lease) {
 	if s := l.Session; s != nil {
+		t.InSessions--
 		delete(s.seqs, l.Seq)
 		s.account.Add(-leaseBytes)
 		l.Session = nil
@@ -155,6 +157,7 @@ type LeaseTable struct {
 	last    *bucket        // caches the most recently used deadline bucket
 
 	InFlight, Hidden int // number of leases with each status
+	InSessions       int // number of leases that sessions hold
 }
 
 // LeaseTickMS is the resolution of lease deadlines. Leases whose deadlines fall in the same tick share a bucket, and

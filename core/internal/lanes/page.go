@@ -70,10 +70,12 @@ func (pg *Pager) readPage(qid change.QID, place change.Place, from, end change.S
 
 // ReadMore loads messages from storage so that the search for the next message to deliver can continue. Call it when
 // the search ends with NeedPage. The search result c says which lane to read.
-func (pg *Pager) ReadMore(c *Candidate) error {
+//
+// For a receive with a selector, ReadMore may return without progress once cancel, which may be nil, is closed.
+func (pg *Pager) ReadMore(c *Candidate, cancel <-chan struct{}) error {
 	switch {
 	case c.cl != nil:
-		return pg.readSelected(c)
+		return pg.readSelected(c, cancel)
 	case c.Lane == nil:
 		return pg.FetchDue()
 	}

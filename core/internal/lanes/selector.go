@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
@@ -16,7 +17,7 @@ const (
 	cursorPageEntries = 256 // maximum number of matches that a cursor caches from one storage read
 	cursorPageBytes   = 64 << 10
 
-	maxSelectors = 1024 // selectors in use per queue
+	maxSelectors = 1024 // selectors that one user may have in use on a queue
 	// maxCursorMatches limits a cursor's undelivered matches per lane. Above this number, the cursor stops testing the
 	// lane's messages as they arrive, and later reads them from storage instead.
 	maxCursorMatches = 4096
@@ -24,6 +25,26 @@ const (
 	cursorActiveMS = 10 * 1000
 	MaxLeases      = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
 	cursorIdleMS   = 60 * 1000       // an unused cursor is dropped after this time
+)
+
+// Selectors run under the queue's lock, and commits wait for that lock. These limits, in the unit of
+// selector.Selector.Cost, keep it short. A selector that exceeds one is evaluated by its receiver, without the lock.
+const (
+	lockedMessageSteps = 2 << 10  // one selector and one message
+	lockedReceiveSteps = 64 << 10 // one receive
+	// CommitSteps is the limit for all messages of a commit. Its queues get equal shares.
+	CommitSteps = 512 << 10
+)
+
+// Estimates of a cursor's memory, in bytes.
+const (
+	cursorBytes     = 1 << 10 // not counting the selector
+	cursorLaneBytes = 256
+	matchBytes      = 48 // an entry in selectorSet.Matches
+	positionBytes   = 24 // an entry in a heap of matches
+	headBytes       = 8
+	// eagerHeadroom is the memory that a cursor must have to spare in order to test messages before it is asked for them.
+	eagerHeadroom = 256 << 10
 )
 
 // selectorSet holds the selector cursors of one queue and the matches they have found.
@@ -39,6 +60,25 @@ type selectorSet struct {
 	// Deleted holds the messages deleted during those scans. A scan may still find them in storage.
 	Deleted map[change.Seq]struct{}
 	Limited bool // a receive with a selector hit the MaxInFlight or MaxLeases limit
+	steps   int  // work that selectors may still do under the lock, until the next commit or receive
+}
+
+// tryMatch tests the message in env, if that takes little work. Otherwise it returns known=false.
+func (ss *selectorSet) tryMatch(env *message.SelectorEnv, sel *selector.Selector) (matches, known bool) {
+	limit := min(ss.steps, lockedMessageSteps)
+	env.Steps = limit
+	matches = env.Match(sel)
+	ss.steps -= limit - max(env.Steps, 0)
+	return matches, env.Steps >= 0
+}
+
+// tryMatchRecord is like tryMatch, for an encoded message. A message that cannot be decoded has no known result.
+func (ss *selectorSet) tryMatchRecord(v *SelectorCursor, rec []byte) (matches, known bool) {
+	if ss.steps <= 0 || v.env.Load(rec) != nil {
+		return false, false
+	}
+	defer v.env.Reset()
+	return ss.tryMatch(v.env, v.Selector)
 }
 
 // SelectorCursor tracks the messages that match one selector, so that each message is tested only once. The first
@@ -57,6 +97,14 @@ type SelectorCursor struct {
 	assigned   int  // number of messages that the current evaluateNew call assigned to this cursor's waiters
 	Started    bool
 	skipPoison bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
+
+	set     *selectorSet
+	payer   budget.Payer // the user whose receive started the cursor
+	usage   budget.Entry
+	bytes   int
+	full    bool // the cursor has exceeded the payer's memory, and tests no more messages
+	matched bool // selectorSet.Matches may refer to the cursor
+	overrun bool // a message was skipped because of its work limit, and no receive has reported that yet
 
 	// Lanes holds the cursor's state for each lane. A lane needs an entry only while it has matching messages, or
 	// messages that have not been tested yet.
@@ -91,6 +139,41 @@ type cursorLane struct {
 	headMatches bool
 }
 
+// charge adds n bytes to the cursor's memory. If the payer has no room for them, the next receive fails.
+func (v *SelectorCursor) charge(n int) {
+	if v.bytes += n; n > 0 && !v.full && !v.hasRoom(0) {
+		v.full = true
+		v.set.waiters.signal(1, &v.Waiters, nil)
+	}
+	v.set.lanes.Budget.groups.Set(&v.usage, v.payer, v.bytes)
+}
+
+// hasRoom reports whether the cursor may grow by n bytes.
+func (v *SelectorCursor) hasRoom(n int) bool {
+	return v.set.lanes.Budget.groups.Allows(&v.usage, v.payer, v.bytes+n)
+}
+
+// pop removes the first entry of one of the cursor's heaps.
+func (v *SelectorCursor) pop(h *minHeap[Position]) {
+	h.pop(Position.before)
+	v.charge(-positionBytes)
+}
+
+// dropLane frees the cursor's state for a lane.
+func (v *SelectorCursor) dropLane(cl *cursorLane) {
+	cl.Window.reset()
+	delete(v.Lanes, cl.Lane)
+	v.charge(-cursorLaneBytes - positionBytes*(len(cl.Ready)+len(cl.Poison)))
+}
+
+// fallBehind makes the cursor's receiver read and test the messages of lane l, starting at the given one.
+func (v *SelectorCursor) fallBehind(l *Lane, from change.Seq) {
+	cl := v.laneOf(l)
+	cl.Behind, cl.pos.Seq, v.evaluating = true, from, false
+	v.enqueue(cl)
+	v.set.waiters.signal(1, &v.Waiters, nil)
+}
+
 func (v *SelectorCursor) laneOf(l *Lane) *cursorLane {
 	if l == nil {
 		return v.Due
@@ -99,11 +182,13 @@ func (v *SelectorCursor) laneOf(l *Lane) *cursorLane {
 	if cl == nil {
 		cl = &cursorLane{cursor: v, Lane: l, Window: window{budget: v.Due.Window.budget}}
 		v.Lanes[l] = cl
+		v.charge(cursorLaneBytes)
 	}
 	return cl
 }
 
-// release drops the cursor's cached messages and returns their bytes to the node's memory budget.
+// release drops all that the cursor has found, and returns its memory to the node's budgets. The cursor scans the queue
+// again when it is next used.
 func (v *SelectorCursor) release() {
 	if !v.Started {
 		return
@@ -112,6 +197,16 @@ func (v *SelectorCursor) release() {
 	for _, cl := range v.Lanes {
 		cl.Window.reset()
 	}
+	if v.matched {
+		all := v.set.Matches
+		for s, known := range all {
+			if all[s] = slices.DeleteFunc(known, func(o *SelectorCursor) bool { return o == v }); len(all[s]) == 0 {
+				delete(all, s)
+			}
+		}
+	}
+	v.charge(-v.bytes)
+	v.Started, v.full, v.matched, v.Lanes, v.Ring, v.heads, v.Due = false, false, false, nil, nil, nil, nil
 }
 
 // enqueue adds cl to the ring if it is not already there.
@@ -133,14 +228,13 @@ func (v *SelectorCursor) leaveRing(i int) {
 		v.Ring = slices.Delete(v.Ring, i, i+1)
 	}
 	if len(cl.Ready)+len(cl.Poison) == 0 && !cl.Behind && cl.headSeq == 0 && v.Lanes[cl.Lane] == cl {
-		cl.Window.reset()
-		delete(v.Lanes, cl.Lane)
+		v.dropLane(cl)
 	}
 }
 
 // available reports whether the cursor may have a match.
 func (v *SelectorCursor) available() bool {
-	return !v.Started || len(v.Ring)+len(v.heads) > 0 || v.Due.Behind || len(v.Due.Ready)+len(v.Due.Poison) > 0
+	return !v.Started || v.full || len(v.Ring)+len(v.heads) > 0 || v.Due.Behind || len(v.Due.Ready)+len(v.Due.Poison) > 0
 }
 
 // PositionOf returns the position of a leased message within its lane.
@@ -188,20 +282,27 @@ func newSelectorIndex(cursors map[string]*SelectorCursor) *selectorIndex {
 // evaluate tests the message in x.env against the selector of each given cursor, and records the matches.
 func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *Lane, s change.Seq) {
 	for _, v := range cursors {
-		if v.evaluating && x.env.Match(v.Selector) {
+		if !v.evaluating {
+			continue
+		}
+		if matches, known := ss.tryMatch(x.env, v.Selector); !known {
+			v.fallBehind(l, s)
+		} else if matches {
 			ss.addMatch(v.laneOf(l), Position{Seq: s}, nil)
 		}
 	}
 }
 
-// CursorFor returns the cursor for sel, creating and starting it if needed.
-func (ss *selectorSet) CursorFor(sel *selector.Selector) (*SelectorCursor, error) {
-	v := ss.Cursors[sel.Text()]
+// CursorFor returns the cursor for a receive by the given user, creating and starting the cursor if needed. It returns
+// ErrOverLimit if the user has too many selectors, and an error that wraps quota.ErrQuota if the cursor has needed too
+// much memory or work.
+func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*SelectorCursor, error) {
+	v, payer := ss.Cursors[sel.Text()], budget.Payer{User: user}
 	if v == nil {
-		if len(ss.Cursors) >= maxSelectors && !ss.dropOldest() {
+		if ss.countOf(payer) >= maxSelectors && !ss.dropOldest(payer, nil) {
 			return nil, ErrOverLimit
 		}
-		v = &SelectorCursor{Selector: sel, env: message.NewSelectorEnv()}
+		v = &SelectorCursor{Selector: sel, env: message.NewSelectorEnv(), set: ss}
 		if ss.Cursors == nil {
 			ss.Cursors = make(map[string]*SelectorCursor)
 		}
@@ -210,16 +311,53 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector) (*SelectorCursor, error
 		// yet if this is the queue's first selector cursor; see Dispatcher.NextDueAt.
 		ss.lanes.Timer.ArmLocked()
 	}
+	if v.overrun {
+		v.overrun = false
+		ss.waiters.signal(1, &v.Waiters, nil) // in case this receive was woken for a match
+		return nil, message.ErrSelectorWork
+	}
+	if v.full && v.payer != payer {
+		v.release() // two users have the same selector, so start again at this user's expense
+	}
 	if !v.Started {
+		v.payer = payer
 		ss.start(v)
 	}
-	v.usedAt = ss.clock.Now()
+	if v.full || !v.Started {
+		if v.release(); v.Waiters.Len == 0 {
+			ss.drop(v)
+		}
+		ss.waiters.signal(1, &v.Waiters, nil)
+		return nil, ss.lanes.Budget.groups.Refuse(payer)
+	}
+	v.usedAt, ss.steps = ss.clock.Now(), max(ss.steps, lockedReceiveSteps)
 	return v, nil
 }
 
-// start positions the cursor at the beginning of the queue, so that it will test every message.
+// countOf returns the number of a payer's cursors.
+func (ss *selectorSet) countOf(payer budget.Payer) (n int) {
+	for _, v := range ss.Cursors {
+		if v.payer == payer {
+			n++
+		}
+	}
+	return n
+}
+
+// start positions the cursor at the beginning of the queue, so that it will test every message. It does nothing if the
+// cursor's payer lacks the memory for that.
 func (ss *selectorSet) start(v *SelectorCursor) {
+	bytes, forLanes := cursorBytes+v.Selector.MemoryBytes(), cursorLaneBytes*(1+len(ss.lanes.ByPlace))
+	if ss.lanes.FIFO() {
+		forLanes = headBytes * len(ss.lanes.Ring)
+	}
+	for !v.hasRoom(bytes + forLanes) {
+		if !ss.dropOldest(v.payer, v) {
+			return
+		}
+	}
 	v.Started = true
+	v.charge(bytes)
 	v.Lanes = make(map[*Lane]*cursorLane)
 	v.Due = &cursorLane{
 		cursor: v, Behind: !ss.lanes.FIFO(), pos: ss.lanes.Due.Cursor,
@@ -227,6 +365,7 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	}
 	if ss.lanes.FIFO() {
 		v.heads = slices.Clone(ss.lanes.Ring)
+		v.charge(forLanes)
 		return
 	}
 	lanes := ss.lanes.All()
@@ -266,10 +405,19 @@ func (ss *selectorSet) addMatch(cl *cursorLane, p Position, le *Lease) {
 	if slices.Contains(known, cl.cursor) {
 		return
 	}
-	ss.Matches[p.Seq] = append(known, cl.cursor)
+	ss.Matches[p.Seq], cl.cursor.matched = append(known, cl.cursor), true
+	cl.cursor.charge(matchBytes)
 	if le == nil || le.Status == LeaseReturned {
 		ss.pushMatch(cl, p, le)
 	}
+}
+
+// unmatch forgets which selectors match message s.
+func (ss *selectorSet) unmatch(s change.Seq) {
+	for _, v := range ss.Matches[s] {
+		v.charge(-matchBytes)
+	}
+	delete(ss.Matches, s)
 }
 
 func (ss *selectorSet) pushMatch(cl *cursorLane, p Position, le *Lease) {
@@ -278,6 +426,7 @@ func (ss *selectorSet) pushMatch(cl *cursorLane, p Position, le *Lease) {
 	} else {
 		cl.Ready.push(p, Position.before)
 	}
+	cl.cursor.charge(positionBytes)
 	cl.cursor.enqueue(cl)
 }
 
@@ -306,12 +455,13 @@ func (ss *selectorSet) OnSpilled(le *Lease) {
 		v.enqueue(cl)
 		ss.waiters.signal(1, &v.Waiters, nil)
 	}
-	delete(ss.Matches, le.Seq)
+	ss.unmatch(le.Seq)
 }
 
-// OnDurable tests newly durable messages (sequence number > old) against the selectors. It returns the number of
-// messages that it assigned to waiting receives.
-func (ss *selectorSet) OnDurable(lanes []*Lane, old change.Seq) (reserved int) {
+// OnDurable tests newly durable messages (sequence number > old) against the selectors, with about the given number of
+// steps. It returns the number of messages that it assigned to waiting receives.
+func (ss *selectorSet) OnDurable(lanes []*Lane, old change.Seq, steps int) (reserved int) {
+	ss.steps = max(steps, lockedMessageSteps)
 	reserved = ss.onLaneDurable(ss.lanes.Tail, old)
 	for _, l := range lanes {
 		if ss.lanes.Get(l.Place) == l {
@@ -331,23 +481,22 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 	}
 	now, some := ss.clock.Now(), false
 	for _, v := range ss.Cursors {
-		if v.evaluating = false; !v.Started {
+		if v.evaluating = false; !v.Started || v.full {
 			ss.waiters.signal(1, &v.Waiters, nil)
 			continue
 		}
 		cl := v.Lanes[l]
 		switch {
 		case cl != nil && cl.Behind:
-		case !all, v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now, cl != nil && len(cl.Ready) > maxCursorMatches:
-			cl = v.laneOf(l)
-			cl.Behind, cl.pos.Seq = true, from
-			v.enqueue(cl)
-			ss.waiters.signal(1, &v.Waiters, nil)
+		case !all, ss.steps <= 0, v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now,
+			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > cursorPageEntries && !v.hasRoom(eagerHeadroom)):
+			v.fallBehind(l, from)
 		default:
 			v.evaluating, some = true, true
 		}
 	}
 	if some {
+		ss.steps -= len(ss.Cursors)
 		return ss.evaluateNew(l, fresh)
 	}
 	return 0
@@ -368,15 +517,26 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 		if e.Seq > ss.lanes.DurableTail {
 			break
 		}
+		if ss.steps <= 0 {
+			for _, v := range ss.Cursors {
+				if v.evaluating {
+					v.fallBehind(l, e.Seq)
+				}
+			}
+			break
+		}
 		if x.env.Load(e.Record) != nil {
 			continue
 		}
+		ss.steps -= len(x.others) / 8
 		x.evaluate(ss, x.others, l, e.Seq)
 		for j := range x.names {
-			if value, ok := x.env.Value(x.names[j].name); ok {
-				if text, ok := value.Text(); ok {
-					x.evaluate(ss, x.names[j].cursors[text], l, e.Seq)
-				}
+			x.env.Steps = lockedMessageSteps
+			value, found := x.env.Value(x.names[j].name)
+			ss.steps -= 1 + lockedMessageSteps - x.env.Steps
+			if text, ok := value.Text(); ok && found && len(text) <= selector.MaxTextBytes {
+				ss.steps -= len(text) / 256
+				x.evaluate(ss, x.names[j].cursors[text], l, e.Seq)
 			}
 		}
 		if v := ss.waiters.assign(ss.Matches[e.Seq], l); v != nil {
@@ -413,13 +573,12 @@ func (ss *selectorSet) onNewHead(l *Lane) {
 	var buf [8]*SelectorCursor
 	cursors := buf[:0]
 	for _, v := range ss.Cursors {
-		if !v.Started {
+		if !v.Started || v.full {
 			ss.waiters.signal(1, &v.Waiters, nil)
 			continue
 		}
 		if f == FoundOne && c.Index < 0 {
-			ok, err := v.env.MatchRecord(v.Selector, c.Entry.Record)
-			if err == nil && !ok && !ss.lanes.Expired(&c.Entry, ss.clock.Now()) {
+			if matches, known := ss.tryMatchRecord(v, c.Entry.Record); known && !matches && !ss.lanes.Expired(&c.Entry, ss.clock.Now()) {
 				continue
 			}
 		}
@@ -441,7 +600,7 @@ func (ss *selectorSet) onNewHead(l *Lane) {
 
 // forget is called once the deletion of message s is durable. It discards the list of selectors that matched s.
 func (ss *selectorSet) forget(s change.Seq) {
-	delete(ss.Matches, s)
+	ss.unmatch(s)
 	ss.LiftLimit()
 	if ss.Scans > 0 {
 		if ss.Deleted == nil {
@@ -455,8 +614,7 @@ func (ss *selectorSet) forget(s change.Seq) {
 func (ss *selectorSet) forgetLane(l *Lane) {
 	for _, v := range ss.Cursors {
 		if cl := v.Lanes[l]; cl != nil {
-			cl.Window.reset()
-			delete(v.Lanes, l)
+			v.dropLane(cl)
 		}
 	}
 }
@@ -465,8 +623,9 @@ func (ss *selectorSet) forgetLane(l *Lane) {
 func (ss *selectorSet) Reset() {
 	ss.Matches = nil
 	for _, v := range ss.Cursors {
-		v.release()
-		v.Started, v.Lanes, v.Ring, v.heads, v.Due = false, nil, nil, nil, nil
+		if v.release(); v.Waiters.Len == 0 {
+			ss.drop(v)
+		}
 	}
 }
 
@@ -479,11 +638,12 @@ func (ss *selectorSet) DropIdle(now int64) {
 	}
 }
 
-// dropOldest drops the least recently used of the cursors that have no waiters. It reports whether it dropped a cursor.
-func (ss *selectorSet) dropOldest() bool {
+// dropOldest drops the least recently used of the payer's cursors that have no waiters, other than the one to keep. It
+// reports whether it dropped a cursor.
+func (ss *selectorSet) dropOldest(payer budget.Payer, keep *SelectorCursor) bool {
 	var oldest *SelectorCursor
 	for _, v := range ss.Cursors {
-		if v.Waiters.Len == 0 && (oldest == nil || v.usedAt < oldest.usedAt) {
+		if v.payer == payer && v != keep && v.Waiters.Len == 0 && (oldest == nil || v.usedAt < oldest.usedAt) {
 			oldest = v
 		}
 	}
@@ -500,14 +660,6 @@ func (ss *selectorSet) drop(v *SelectorCursor) {
 	ss.index = nil
 	if len(ss.Cursors) == 0 {
 		ss.Cursors, ss.Matches = nil, nil
-		return
-	}
-	for s, known := range ss.Matches {
-		if known = slices.DeleteFunc(known, func(o *SelectorCursor) bool { return o == v }); len(known) == 0 {
-			delete(ss.Matches, s)
-		} else {
-			ss.Matches[s] = known
-		}
 	}
 }
 

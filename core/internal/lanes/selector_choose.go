@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
@@ -40,7 +41,7 @@ func (ss *selectorSet) Next(v *SelectorCursor, now int64) (Candidate, FindResult
 
 // mayMatch reports whether a ready message may match the cursor's selector.
 func (ss *selectorSet) mayMatch(v *SelectorCursor) bool {
-	if !v.Started || ss.lanes.FIFO() {
+	if !v.Started || v.full || ss.lanes.FIFO() {
 		return v.available()
 	}
 	_, f := ss.nextInOrder(v, false)
@@ -123,11 +124,11 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (Candidate, FindRe
 			}
 			// The message has already been taken, so remove it from the heap. If it is requeued, onReturned adds it
 			// again.
-			h.pop(Position.before)
+			cl.cursor.pop(h)
 			continue
 		}
 		if !slices.Contains(ss.Matches[p.Seq], cl.cursor) {
-			h.pop(Position.before)
+			cl.cursor.pop(h)
 			continue
 		}
 		c.Entry.Seq, c.Entry.Due = p.Seq, p.Due
@@ -178,7 +179,7 @@ func (ss *selectorSet) take(c *Candidate) {
 		h = &cl.Poison
 	}
 	cl.cursor.skipPoison = h == &cl.Poison
-	h.pop(Position.before)
+	cl.cursor.pop(h)
 	cl.headSeq, cl.head = 0, nil
 	cl.Window.remove(p)
 	for cl.Window.startsWithHole() {
@@ -220,6 +221,7 @@ func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindRe
 				v.enqueue(v.laneOf(l))
 			}
 			v.heads = popFirst(v.heads)
+			v.charge(-headBytes)
 			continue
 		}
 		cl := v.Ring[0]
@@ -240,8 +242,11 @@ func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindRe
 			if c.Index >= 0 {
 				return c, NeedPage
 			}
-			ok, err := v.env.MatchRecord(v.Selector, c.Entry.Record)
-			cl.headSeq, cl.headMatches = c.Entry.Seq, ok && err == nil
+			matches, known := ss.tryMatchRecord(v, c.Entry.Record)
+			if !known {
+				return c, NeedPage
+			}
+			cl.headSeq, cl.headMatches = c.Entry.Seq, matches
 		}
 		// Treat an expired message as matching every selector, so that the receive drops it.
 		if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
@@ -258,8 +263,8 @@ func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindRe
 }
 
 // readSelected is called when selectorSet.Next returns NeedPage. It reads from storage the messages that the search
-// needs in order to continue.
-func (pg *Pager) readSelected(c *Candidate) error {
+// needs in order to continue, and tests them without the queue lock. It may stop early if cancel is closed.
+func (pg *Pager) readSelected(c *Candidate, cancel <-chan struct{}) error {
 	cl := c.cl
 	switch {
 	case pg.Lanes.FIFO() && c.Lane == nil: // nothing to read; release the queue lock briefly for other goroutines
@@ -267,13 +272,9 @@ func (pg *Pager) readSelected(c *Candidate) error {
 		pg.Paged.L.Lock()
 		return nil
 	case pg.Lanes.FIFO():
-		return pg.evaluateHead(cl)
+		return pg.evaluateHead(c, cancel)
 	case cl.Behind && !(Position{Due: c.Entry.Due, Seq: c.Entry.Seq}).before(cl.pos):
-		if pg.Memory != nil && cl.Lane != nil {
-			pg.evaluateMemory(cl)
-			return nil
-		}
-		return pg.evaluatePage(cl)
+		return pg.evaluatePage(cl, cancel)
 	}
 	place := change.Place{Kind: change.PlaceDelayed, N: c.Entry.Due}
 	if cl.Lane != nil {
@@ -305,45 +306,52 @@ func (pg *Pager) readHead(cl *cursorLane, ref change.Ref) error {
 		rec = nil // the message was deleted, although storage may still return it briefly
 	}
 	if rec == nil {
-		delete(pg.Dispatch.Selectors.Matches, ref.Seq)
+		pg.Dispatch.Selectors.unmatch(ref.Seq)
 		return nil
 	}
 	cl.headSeq, cl.head = ref.Seq, rec
 	return nil
 }
 
-// evaluateHead reads the requeued message at the front of a FIFO group from storage and tests the selector on it.
-func (pg *Pager) evaluateHead(cl *cursorLane) error {
-	le := pg.Lanes.Leases.firstReturned(cl.Lane)
-	if le == nil {
-		return nil
+// evaluateHead tests the selector on c, the message at the front of a FIFO group. It reads a requeued message from
+// storage.
+func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) {
+	cl, s, rec := c.cl, c.Entry.Seq, c.Entry.Record
+	if c.Index >= 0 {
+		le := &pg.Lanes.Leases.Slab[c.Index]
+		if rec, err = pg.Read(le); err != nil {
+			return err
+		}
+		s = le.Seq
 	}
-	rec, err := pg.Read(le)
-	if err != nil {
-		return err
+	test := pg.newTest(cl.cursor, cancel)
+	pg.Paged.L.Unlock()
+	matches, known, err := test.match(rec)
+	test.end()
+	pg.Paged.L.Lock()
+	if known {
+		cl.headSeq, cl.headMatches = s, matches || pg.Lanes.Config.Expired(rec, pg.Dispatch.clock.Now())
+		cl.cursor.overrun = cl.cursor.overrun || test.overrun
 	}
-	ok, err := cl.cursor.env.MatchRecord(cl.cursor.Selector, rec)
-	cl.headSeq, cl.headMatches = le.Seq, ok || pg.Lanes.Config.Expired(rec, pg.Dispatch.clock.Now())
 	return err
 }
 
-// evaluateMemory tests the selector on the messages of a memory queue that the cursor has not seen yet. These messages
-// are not in storage, so evaluatePage would miss them.
-func (pg *Pager) evaluateMemory(cl *cursorLane) {
-	v := cl.cursor
+// inMemory returns the first page of a memory queue's messages that the cursor has not seen yet.
+func (pg *Pager) inMemory(cl *cursorLane) []entry {
+	page, unleased := []entry{}, 0
 	pg.Memory.Peek(&cl.Lane.Window, cl.pos.Seq, pg.Lanes.DurableTail, func(s change.Seq, rec []byte) bool {
-		if ok, err := v.env.MatchRecord(v.Selector, rec); ok && err == nil {
-			_, le := pg.Lanes.Leases.Find(s)
-			pg.Dispatch.Selectors.addMatch(cl, Position{Seq: s}, le)
+		if page = append(page, entry{Seq: s, Record: rec}); !pg.Lanes.Leases.Has(s) {
+			unleased++
 		}
-		return true
+		return unleased < pageEntries
 	})
-	cl.Behind = false
+	slices.SortFunc(page, func(a, b entry) int { return cmp.Compare(a.Seq, b.Seq) })
+	return page
 }
 
-// evaluatePage reads the lane's next page from storage and tests each message against the selector. It tests leased
+// evaluatePage reads the lane's next page and tests each message against the selector. It tests leased
 // messages too, because they may be requeued later.
-func (pg *Pager) evaluatePage(cl *cursorLane) error {
+func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if cl.Paging {
 		pg.Paged.Wait()
 		return nil
@@ -354,13 +362,15 @@ func (pg *Pager) evaluatePage(cl *cursorLane) error {
 	if cl.Lane == nil && pg.Dispatch.Advance(pg.Dispatch.clock.Now()) {
 		pg.Dispatch.Wake(1)
 	}
-	page := selectorPage{sel: v.Selector, env: message.NewSelectorEnv(), from: from, end: pg.Lanes.DurableTail + 1}
+	page := selectorPage{test: pg.newTest(v, cancel), from: from, end: pg.Lanes.DurableTail + 1}
 	if cl.Lane == nil {
 		page.dueEnd = pg.Lanes.Due.End(pg.Dispatch.clock.Now())
 	} else {
 		page.place = cl.Lane.Place
 	}
-	if pg.Lanes.Budget.HasCapacity() {
+	if pg.Memory != nil && cl.Lane != nil {
+		page.cached = pg.inMemory(cl)
+	} else if pg.Lanes.Budget.HasCapacity() {
 		page.keep = cursorPageBytes
 	}
 	cl.Paging, cl.dueDuringRead = true, false
@@ -380,7 +390,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane) error {
 	if pg.Lanes.Closed || pg.QID != qid || !v.Started || cl != v.Lanes[cl.Lane] && cl != v.Due || cl.pos != from || !cl.Behind {
 		return nil
 	}
-	cl.pos = page.next
+	cl.pos, v.overrun = page.next, v.overrun || page.test.overrun
 	if cl.Lane == nil {
 		now := pg.Dispatch.clock.Now()
 		// Scan again if the page was full, or if more messages became due while it was being read.
@@ -417,10 +427,58 @@ func (pg *Pager) noteDue(page *selectorPage, now int64) {
 	}
 }
 
-// selectorPage evaluates a selector on one page of stored messages, without the queue lock.
+// selectorTest evaluates a cursor's selector without the queue lock. Costly evaluations wait for the turn of the
+// cursor's user.
+type selectorTest struct {
+	sel     *selector.Selector
+	env     *message.SelectorEnv
+	turns   *budget.Turns
+	user    string
+	cancel  <-chan struct{}
+	endTurn func() // nil unless the test has the user's turn
+	spent   int    // steps of the costly evaluations
+	overrun bool   // a message exceeded the work limit, and was treated as not matching
+}
+
+// turnSteps is the work after which a page ends, so that the user's other receives get their turn.
+const turnSteps = 256 << 10
+
+func (pg *Pager) newTest(v *SelectorCursor, cancel <-chan struct{}) selectorTest {
+	return selectorTest{sel: v.Selector, env: message.NewSelectorEnv(), turns: &pg.Lanes.Budget.Turns, user: v.payer.User, cancel: cancel}
+}
+
+// match tests an encoded message. It returns known=false after an error, or if the wait for a turn was canceled.
+func (t *selectorTest) match(rec []byte) (matches, known bool, err error) {
+	if err := t.env.Load(rec); err != nil {
+		return false, false, err
+	}
+	t.env.Steps = lockedMessageSteps
+	if matches = t.env.Match(t.sel); t.env.Steps >= 0 {
+		return matches, true, nil
+	}
+	if t.endTurn == nil {
+		if t.endTurn = t.turns.Take(t.user, t.cancel); t.endTurn == nil {
+			return false, false, nil
+		}
+	}
+	limit := t.sel.Cost() + t.env.ExtraSteps()
+	t.env.Steps = limit
+	matches = t.env.Match(t.sel)
+	t.spent, t.overrun = t.spent+limit-t.env.Steps, t.overrun || t.env.Steps < 0
+	return matches, true, nil
+}
+
+// end gives up the user's turn. Call it before locking the queue.
+func (t *selectorTest) end() {
+	if t.endTurn != nil {
+		t.endTurn()
+	}
+}
+
+// selectorPage evaluates a selector on one page of messages, without the queue lock.
 type selectorPage struct {
-	sel    *selector.Selector
-	env    *message.SelectorEnv
+	test   selectorTest
+	cached []entry // the messages of a memory queue; nil if they must be read from storage
 	place  change.Place
 	from   Position
 	end    change.Seq // a read of an ordinary lane stops before this sequence number
@@ -435,11 +493,12 @@ type selectorPage struct {
 }
 
 func (p *selectorPage) read(store change.Store, qid change.QID) error {
+	defer p.test.end()
 	n, size := 0, 0
 	visit := func(at Position, rec []byte) bool {
-		ok, err := p.env.MatchRecord(p.sel, rec)
-		if err != nil {
-			p.bad = err
+		ok, known, err := p.test.match(rec)
+		if !known {
+			p.bad, p.more = err, true
 			return false
 		}
 		if ok {
@@ -452,15 +511,19 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 		n++
 		size += len(rec)
 		p.next = Position{Due: at.Due, Seq: at.Seq + 1}
-		p.more = n >= pageEntries || size >= pageBytes
+		p.more = n >= pageEntries || size >= pageBytes || p.test.spent >= turnSteps
 		return !p.more
 	}
 	p.next = p.from
 	var err error
 	if p.dueEnd == 0 {
-		err = store.Messages(qid, p.place, p.from.Seq, p.end, func(s change.Seq, rec []byte) bool {
-			return visit(Position{Seq: s}, rec)
-		})
+		for i := 0; i < len(p.cached) && visit(Position{Seq: p.cached[i].Seq}, p.cached[i].Record); i++ {
+		}
+		if p.cached == nil {
+			err = store.Messages(qid, p.place, p.from.Seq, p.end, func(s change.Seq, rec []byte) bool {
+				return visit(Position{Seq: s}, rec)
+			})
+		}
 		if !p.more {
 			p.next.Seq = max(p.from.Seq, p.end)
 		}

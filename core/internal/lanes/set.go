@@ -17,7 +17,7 @@ type Set struct {
 	Config *settings.QueueConfig
 	Leases *LeaseTable
 	Budget *Budget
-	Usage  queueShare
+	Usage  QueueShare
 	Timer  Timer
 
 	Tail           *Lane                  // messages without a group, priority or delay

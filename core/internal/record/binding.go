@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 )
@@ -33,22 +34,7 @@ type Binding struct {
 	NoLocal, Selector string
 	Data              []byte
 	// Users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
-	Users []BindingUser
-}
-
-// BindingUser identifies a client that created a binding. It holds enough of the client's principal to check the ACL
-// while the client is offline.
-type BindingUser struct {
-	Name, ClientID string
-	Groups         []string
-	// Listed is set if core.Options.HasUser knew the user when the binding was created. If HasUser later returns false
-	// for such a user, the user has been removed.
-	Listed bool
-}
-
-// Equal reports whether u and o are the same user with the same groups.
-func (u BindingUser) Equal(o BindingUser) bool {
-	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
+	Users []access.User
 }
 
 // Append encodes the version, QueueID (uvarint), Origin, QoS and Accept, followed by length-prefixed NoLocal, Data and
@@ -60,11 +46,7 @@ func (b *Binding) Append(v []byte) []byte {
 	v = change.AppendBytes(v, b.Data)
 	v = change.AppendString(v, b.Selector)
 	for _, u := range b.Users {
-		v = change.AppendString(change.AppendString(change.AppendBool(v, u.Listed), u.Name), u.ClientID)
-		v = binary.AppendUvarint(v, uint64(len(u.Groups)))
-		for _, g := range u.Groups {
-			v = change.AppendString(v, g)
-		}
+		v = u.Append(v)
 	}
 	return v
 }
@@ -76,11 +58,7 @@ func DecodeBinding(name string, v []byte) (Binding, error) {
 	b := Binding{QueueID: change.QID(r.Uvarint()), Origin: message.Origin(r.Byte()), QoS: r.Byte(), Accept: r.Byte()}
 	b.NoLocal, b.Data, b.Selector = string(r.Bytes()), slices.Clone(r.Bytes()), string(r.Bytes())
 	for len(r.Rest) > 0 && !r.Failed {
-		u := BindingUser{Listed: r.Byte() == 1, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
-		for n := r.Uvarint(); n > 0 && !r.Failed; n-- {
-			u.Groups = append(u.Groups, string(r.Bytes()))
-		}
-		b.Users = append(b.Users, u)
+		b.Users = append(b.Users, access.ReadUser(&r))
 	}
 	length, rest, _ := strings.Cut(strings.TrimPrefix(name, BindingPrefix), "/")
 	n, err := strconv.ParseUint(length, 16, 16)

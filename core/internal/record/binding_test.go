@@ -3,12 +3,14 @@ package record
 import (
 	"reflect"
 	"testing"
+
+	"github.com/leasemq/broker/core/access"
 )
 
 func FuzzBinding(f *testing.F) {
 	full := Binding{
 		Queue: "a/b", Filter: "eu/#", QueueID: 7, Origin: 3, QoS: 1, Accept: 2, NoLocal: "me", Selector: "x = 1", Data: []byte{9},
-		Users: []BindingUser{{Name: "ann", ClientID: "c", Groups: []string{"staff"}, Listed: true}, {}},
+		Users: []access.User{{Name: "ann", ClientID: "c", Groups: []string{"staff"}, Listed: true}, {}},
 	}
 	name := BindingName(full.Queue, full.Filter)
 	if got, err := DecodeBinding(name, full.Append(nil)); err != nil || !reflect.DeepEqual(got, full) {

@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"sync/atomic"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -29,6 +31,8 @@ type Queue struct {
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
 	Config  *settings.QueueConfig `json:"config"`
 	Creator *string               `json:"creator,omitzero"` // see core.Queue
+	// Grants lists the destinations in Config that a client chose. It is never modified.
+	Grants []*Grant `json:"grants,omitzero"`
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
@@ -40,6 +44,32 @@ type Queue struct {
 	// Own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.
 	Own *Queue `json:"-"`
+}
+
+// Grant records who made a queue forward messages or dead letters to a destination. The queue does so only while that
+// user has the permissions for it.
+type Grant struct {
+	To settings.Destination `json:"to"`
+	By access.User          `json:"by"`
+	// Allowed caches the version of the ACL under which the user was last found to have the permissions.
+	Allowed atomic.Value `json:"-"`
+}
+
+// GrantFor returns the grant for a destination, or nil if no client chose it.
+func (r *Queue) GrantFor(to settings.Destination) *Grant {
+	for _, g := range r.Grants {
+		if g.To == to {
+			return g
+		}
+	}
+	return nil
+}
+
+// MemoryBytes estimates the memory that the queue uses while it is loaded and empty.
+func (r *Queue) MemoryBytes() int {
+	const queueBytes, entryBytes, grantBytes = 4 << 10, 64, 512
+	c := r.Config
+	return queueBytes + c.MetadataBytes() + entryBytes*(len(c.Attributes)+len(c.Tags)) + grantBytes*len(r.Grants)
 }
 
 // WithoutPolicies returns the record as it is stored.
@@ -113,6 +143,12 @@ type QueueState struct {
 	// queue is empty.
 	OldestAt int64
 	Shared   int64 // messages whose body is stored once for several queues
+}
+
+// StoredBytes estimates the space that the queue's messages take in the store, without compression or shared bodies.
+func (s *QueueState) StoredBytes() int64 {
+	const messageOverhead = 64
+	return s.Bytes + messageOverhead*s.Messages
 }
 
 // fields returns the numbers that make up the stored form of s. To keep those numbers small, OldState, Watermark and

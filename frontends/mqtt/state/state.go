@@ -117,6 +117,7 @@ type Session struct {
 	// Groups lists the user's ACL groups, which decide whether the will may be published. They are stored only if
 	// there is a will.
 	Groups []string
+	Listed bool // see core.Principal; a removed user's will is not published
 	// Subs holds the shared subscriptions and most QoS 0 subscriptions. The session's other subscriptions are stored as
 	// bindings of its queue.
 	Subs []Sub
@@ -169,6 +170,7 @@ const (
 	flagConnected = 1 << iota
 	flagWill
 	flagQueue
+	flagListed
 )
 
 const (
@@ -185,7 +187,7 @@ const (
 
 // Append appends the binary form of s.
 func (s *Session) Append(b []byte) []byte {
-	b = append(b, version, flags(s.Connected, s.Will != nil, s.HasQueue))
+	b = append(b, version, flags(s.Connected, s.Will != nil, s.HasQueue, s.Listed))
 	b = appendString(b, s.ClientID)
 	b = appendString(b, s.Principal)
 	b = binary.AppendUvarint(b, uint64(s.Expiry))
@@ -239,7 +241,7 @@ func Decode(b []byte) (*Session, error) {
 		return nil, ErrCorrupt
 	}
 	f := r.byte()
-	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0}
+	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0, Listed: f&flagListed != 0}
 	s.ClientID, s.Principal = r.string(), r.string()
 	s.Expiry, s.Deadline, s.WillAt = uint32(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
 	if f&flagWill != 0 {

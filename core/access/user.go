@@ -1,0 +1,41 @@
+package access
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// User identifies the client for which the broker acts later, as it does for a binding or a delayed message. It holds
+// enough to check that client's permissions again while the client is offline.
+type User struct {
+	Name     string   `json:"name,omitzero"`
+	ClientID string   `json:"client_id,omitzero"`
+	Groups   []string `json:"groups,omitzero"` // assigned by the authenticator
+	Listed   bool     `json:"listed,omitzero"` // see core.Principal
+}
+
+// Equal reports whether u and o are the same user with the same groups.
+func (u User) Equal(o User) bool {
+	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
+}
+
+// Append encodes Listed as a byte, the length-prefixed name and client ID, the number of groups and the groups.
+func (u User) Append(b []byte) []byte {
+	b = change.AppendString(change.AppendString(change.AppendBool(b, u.Listed), u.Name), u.ClientID)
+	b = binary.AppendUvarint(b, uint64(len(u.Groups)))
+	for _, g := range u.Groups {
+		b = change.AppendString(b, g)
+	}
+	return b
+}
+
+// ReadUser decodes the result of [User.Append]. The caller checks r.Failed.
+func ReadUser(r *change.Reader) User {
+	u := User{Listed: r.Byte() == 1, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
+	for n := r.Uvarint(); n > 0 && !r.Failed; n-- {
+		u.Groups = append(u.Groups, string(r.Bytes()))
+	}
+	return u
+}

@@ -1,0 +1,42 @@
+package budget
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/quota"
+)
+
+// Space keeps one payer from filling the store. It is safe for concurrent use.
+//
+// A payer's messages may take three quarters of the space that the others leave free. Their size is counted before
+// compression and once per copy, so it can far exceed the space that they really take. The limit therefore applies only
+// while the store is more than half full.
+type Space struct {
+	// Measure returns the bytes that the store uses, and how many more it can take. It must be cheap. If it is nil,
+	// there is no limit.
+	Measure func() (used, free int64)
+
+	users sync.Map // maps a user's name to an *atomic.Int64
+}
+
+// Of returns the total size of the messages in the user's queues. The caller keeps it up to date.
+func (s *Space) Of(user string) *atomic.Int64 {
+	total, ok := s.users.Load(user)
+	if !ok {
+		total, _ = s.users.LoadOrStore(user, new(atomic.Int64))
+	}
+	return total.(*atomic.Int64)
+}
+
+// Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.
+func (s *Space) Check(p Payer, bytes int64) error {
+	if s.Measure == nil {
+		return nil
+	}
+	if used, free := s.Measure(); used <= free || bytes/3 <= free || bytes <= minShare {
+		return nil
+	}
+	return fmt.Errorf("%w: the messages of %v have used their share of the disk or of storage.max_size", quota.ErrQuota, p)
+}

@@ -1,0 +1,46 @@
+package budget
+
+import "sync"
+
+// Turns lets each user run one costly operation at a time. However many connections a user has, those operations then
+// occupy one processor, and hold the memory of one operation. The zero value is ready to use.
+type Turns struct {
+	mu    sync.Mutex
+	users map[string]*turn // users who hold a turn or wait for one
+}
+
+type turn struct {
+	taken   chan struct{} // holds a value during a turn
+	callers int           // guarded by Turns.mu
+}
+
+// Take waits for the user's turn, and returns the function that ends it. If Take has to wait, and cancel is closed
+// first, the result is nil.
+func (t *Turns) Take(user string, cancel <-chan struct{}) (end func()) {
+	t.mu.Lock()
+	u := t.users[user]
+	if u == nil {
+		if t.users == nil {
+			t.users = make(map[string]*turn)
+		}
+		u = &turn{taken: make(chan struct{}, 1)}
+		t.users[user] = u
+		cancel = nil
+	}
+	u.callers++
+	t.mu.Unlock()
+	leave := func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if u.callers--; u.callers == 0 {
+			delete(t.users, user)
+		}
+	}
+	select {
+	case u.taken <- struct{}{}:
+		return func() { <-u.taken; leave() }
+	case <-cancel:
+		leave()
+		return nil
+	}
+}

@@ -1,0 +1,503 @@
+package core_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// sharedRules lets ann and bob use their own queues and topics. Only bob may publish to the topics that both read.
+const sharedRules = "user ann; queue all a-*; topic readwrite a/#; topic read news/#; " +
+	"user bob; queue all b-*; topic readwrite b/#; topic readwrite news/#"
+
+// withUsers runs a test on a node that starts with sharedRules as its ACL. The tune function may be nil.
+func withUsers(t *testing.T, tune func(*core.Options), test func(*testing.T, *aclNode)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newACLNode(t, sharedRules)
+		base := n.tune
+		n.tune = func(o *core.Options) {
+			if base(o); tune != nil {
+				tune(o)
+			}
+		}
+		n.restart()
+		test(t, n)
+	})
+}
+
+func (n *aclNode) restart() {
+	n.close()
+	n.open()
+}
+
+// fails checks that err wraps want, and that its text has the given parts.
+func (n *aclNode) fails(err, want error, parts ...string) {
+	n.t.Helper()
+	if !errors.Is(err, want) {
+		n.t.Fatalf("got error %v, want %v", err, want)
+	}
+	for _, part := range parts {
+		if !strings.Contains(err.Error(), part) {
+			n.t.Errorf("the error %q does not mention %s", err, part)
+		}
+	}
+}
+
+func (n *aclNode) declare(user, name string, cfg settings.QueueConfig, bindings ...core.Binding) error {
+	_, _, err := n.as(user).DeclareBound(context.Background(), name, cfg, bindings...)
+	return err
+}
+
+// memoryQueue creates a memory queue with the bindings.
+func (n *aclNode) memoryQueue(user, name string, bindings ...core.Binding) error {
+	c := n.as(user)
+	_, err := c.DeclareMemory(name, settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowDropOldest}, c.NewOwner(), nil)
+	for i := 0; i < len(bindings) && err == nil; i++ {
+		bindings[i].Queue = name
+		err = c.Bind(context.Background(), bindings[i])
+	}
+	return err
+}
+
+func (n *aclNode) send(user, queue string, msgs ...core.Message) error {
+	_, err := n.as(user).Publish(context.Background(), queue, msgs, nil)
+	return err
+}
+
+func (n *aclNode) publish(user, topic string, msgs ...core.Message) error {
+	_, err := n.as(user).PublishTopic(context.Background(), core.TopicPublish{Topic: topic, Messages: msgs}, nil)
+	return err
+}
+
+func (n *aclNode) receive(user, queue string, sel *selector.Selector) ([]core.Delivery, error) {
+	return n.as(user).Receive(context.Background(), queue, core.ReceiveOptions{Max: 1000, Visibility: time.Hour, Selector: sel}, nil)
+}
+
+func (n *aclNode) holds(queue string, want int64) {
+	n.t.Helper()
+	synctest.Wait()
+	if st, err := n.as("operator").Stats(context.Background(), queue); st.Messages != want || err != nil && want > 0 {
+		n.t.Errorf("queue %s holds %d messages (error %v), want %d", queue, st.Messages, err, want)
+	}
+}
+
+func (n *aclNode) discarded(reason discard.Reason, want int64) {
+	n.t.Helper()
+	if got := n.engine.Discarded(reason); got != want {
+		n.t.Errorf("%d messages were discarded as %v, want %d", got, reason, want)
+	}
+}
+
+// settleOne sends a message to a queue, receives it and settles it.
+func (n *aclNode) settleOne(user, queue string, s core.Settlement) {
+	n.t.Helper()
+	n.ok(n.send(user, queue, core.Message{}))
+	got, err := n.receive(user, queue, nil)
+	n.ok(err)
+	s.Receipt = got[0].Receipt
+	errs, err := n.as(user).Settle(context.Background(), queue, []core.Settlement{s}, nil)
+	n.ok(errors.Join(append(errs, err)...))
+}
+
+func withHeader(name, value string) core.Message {
+	return core.Message{Attributes: []core.Attribute{{Name: name, Value: []byte(value)}}}
+}
+
+// likes returns a selector that searches the header "a" n times.
+func likes(n int) string { return strings.Repeat("a LIKE '%b_c%' OR ", n-1) + "a LIKE '%b_c%'" }
+
+func TestCostlySelectorIsRefused(t *testing.T) {
+	if _, err := selector.Parse(likes(440)); !errors.Is(err, selector.ErrSyntax) || !strings.Contains(err.Error(), "too costly") {
+		t.Errorf("Parse returned %v for 440 LIKE conditions", err)
+	}
+}
+
+func TestCostlyTopicSelectorsFailOnlyTheirSubscriber(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		selecting := func(text string) core.Binding {
+			return core.Binding{Filter: "news/x", Options: core.BindingOptions{Selector: text}}
+		}
+		n.ok(n.memoryQueue("ann", "session/costly", selecting(likes(100))))
+		n.ok(n.declare("ann", "session/offline", settings.QueueConfig{}, selecting(likes(100))))
+		n.ok(n.memoryQueue("bob", "session/cheap", selecting(likes(1))))
+
+		n.ok(n.publish("bob", "news/x", withHeader("a", strings.Repeat("a", 500_000)+"bxc"), withHeader("a", strings.Repeat("a", 500_000))))
+		n.holds("session/cheap", 1)
+		n.discarded(discard.TooCostly, 2) // the first LIKE finds the first message
+		for _, queue := range []string{"session/costly", "session/offline"} {
+			_, err := n.receive("ann", queue, nil)
+			n.fails(err, message.ErrSelectorWork)
+			n.holds(queue, 1)
+			_, err = n.receive("ann", queue, nil)
+			n.ok(err)
+		}
+	})
+}
+
+// A selector that needs too much work for the queue's lock must still find every message, in order. A message that
+// exceeds the work limit is reported and left for other consumers.
+func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
+	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindFIFO, settings.KindMemory} {
+		withUsers(t, nil, func(t *testing.T, n *aclNode) {
+			if kind == settings.KindMemory {
+				n.ok(n.memoryQueue("ann", "a-q"))
+			} else {
+				n.ok(n.declare("ann", "a-q", settings.QueueConfig{Kind: kind}))
+			}
+			sel, sent := parse(t, likes(20)), 0
+			send := func(value string) {
+				m := withHeader("a", value)
+				if sent++; kind == settings.KindFIFO {
+					m.Group, m.DedupID = fmt.Sprint(sent), fmt.Sprint(sent)
+				}
+				m.Body = fmt.Append(nil, sent)
+				n.ok(n.send("ann", "a-q", m))
+			}
+			drain := func(want string) {
+				t.Helper()
+				var got []string
+				for {
+					batch, err := n.receive("ann", "a-q", sel)
+					if err != nil {
+						n.fails(err, message.ErrSelectorWork)
+						got = append(got, "error")
+					} else if len(batch) == 0 {
+						break
+					}
+					for _, d := range batch {
+						got = append(got, string(d.Body))
+					}
+				}
+				if strings.Join(got, " ") != want {
+					t.Errorf("kind %d: received %q, want %q", kind, got, want)
+				}
+			}
+			drain("")
+			long := strings.Repeat("a", 3000)
+			for _, value := range []string{"bxc", long, long + "bxc", "bxc"} {
+				send(value)
+			}
+			drain("1 3 4")
+			send(strings.Repeat("a", 500_000))
+			send("bxc")
+			drain("error 6")
+			n.holds("a-q", 6)
+		})
+	}
+}
+
+func TestSelectorsUseOnlyTheirUsersMemory(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.GroupBytes = 1 << 20 }, func(t *testing.T, n *aclNode) {
+		n.reload("user *; queue all *")
+		msgs := make([]core.Message, 300)
+		for i := range msgs {
+			msgs[i].Group = fmt.Sprint(i)
+		}
+		var err error
+		for i := 0; i < 20 && err == nil; i++ {
+			o := core.ReceiveOptions{Selector: parse(t, fmt.Sprintf("x IS NULL OR x = %d", i)), Watch: core.NewWatch(func() {})}
+			_, err = n.as("ann").Receive(t.Context(), "q", o, nil)
+		}
+		n.ok(err)
+		n.ok(n.send("bob", "q", msgs...))
+		for i := 0; i < 20 && err == nil; i++ {
+			_, err = n.as("ann").Receive(t.Context(), "q", core.ReceiveOptions{Selector: parse(t, fmt.Sprintf("x IS NULL OR x = %d", i))}, nil)
+		}
+		n.fails(err, core.ErrQuota, `user "ann"`, "selectors")
+		n.ok(n.declare("bob", "b-q", settings.QueueConfig{}))
+		n.ok(n.send("bob", "b-q", msgs[:100]...))
+	})
+}
+
+func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
+	policy := &quota.Policy{Default: quota.Limits{quota.Fanout: 600}}
+	withUsers(t, func(o *core.Options) { o.Quotas = func() *quota.Policy { return policy } }, func(t *testing.T, n *aclNode) {
+		costly := func(filter string) core.Binding { // counts 232 in a memory queue
+			return core.Binding{Filter: filter, Options: core.BindingOptions{Selector: "b IS NULL OR " + likes(100)}}
+		}
+		n.ok(n.memoryQueue("ann", "session/1", costly("news/a/b/c")))
+		n.ok(n.declare("ann", "session/2", settings.QueueConfig{}, costly("news/a/b/c")))
+		n.fails(n.memoryQueue("ann", "session/3", costly("news/a/b/c")), core.ErrQuota, `user "ann"`, "fanout")
+		n.fails(n.declare("ann", "session/4", settings.QueueConfig{}, costly("news/a/b/c")), core.ErrQuota)
+		n.ok(n.declare("ann", "session/2", settings.QueueConfig{}, costly("news/a/b/c")))
+		n.ok(n.memoryQueue("ann", "session/other", costly("news/other")))
+		n.ok(n.memoryQueue("bob", "session/bob", costly("news/a/b/c")))
+
+		// None of these filters covers another, so they are accepted. The publish serves only twice the limit.
+		for i, filter := range []string{"news/+/b/c", "news/a/+/c", "news/a/b/+"} {
+			n.ok(n.memoryQueue("ann", fmt.Sprint("session/a", i), costly(filter)))
+			n.ok(n.memoryQueue("ann", fmt.Sprint("session/b", i), costly(filter)))
+		}
+		n.ok(n.publish("bob", "news/a/b/c", core.Message{}))
+		n.holds("session/bob", 1)
+		n.discarded(discard.TooCostly, 3)
+	})
+}
+
+func TestBatchCannotMultiplyCopiesWithoutBound(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.BindingBytes = 1 << 20 }, func(t *testing.T, n *aclNode) { // 2,048 copies
+		for i := range 100 {
+			n.ok(n.memoryQueue("ann", fmt.Sprint("session/a", i), core.Binding{Filter: "a/x"}, core.Binding{Filter: "news/x"}))
+		}
+		n.ok(n.memoryQueue("bob", "session/bob", core.Binding{Filter: "news/x"}))
+		commit := func(user, topic string) error {
+			tx := n.as(user).Begin()
+			for range 50 {
+				n.ok(tx.PublishTopic(core.TopicPublish{Topic: topic, Messages: make([]core.Message, 1)}))
+			}
+			_, err := tx.Commit(t.Context())
+			return err
+		}
+		n.fails(commit("ann", "a/x"), core.ErrTooLarge)
+		n.ok(commit("bob", "news/x"))
+		n.holds("session/bob", 50)
+		n.holds("session/a0", 50)
+		n.holds("session/a99", 0)
+
+		closed := make(chan struct{})
+		close(closed)
+		gone := n.as("bob")
+		gone.Done = closed
+		tx := gone.Begin()
+		for range 20 {
+			n.ok(tx.PublishTopic(core.TopicPublish{Topic: "news/x", Messages: make([]core.Message, 1)}))
+		}
+		_, err := tx.Commit(t.Context())
+		n.fails(err, context.Canceled)
+	})
+}
+
+func TestStoredStateHasAShareOfMemoryPerUser(t *testing.T) {
+	policy := &quota.Policy{Default: quota.Limits{quota.RetainedBytes: 1 << 30}}
+	tune := func(o *core.Options) { o.BindingBytes, o.Quotas = 256<<10, func() *quota.Policy { return policy } }
+	long := strings.Repeat("/x", 100)
+	for name, add := range map[string]func(n *aclNode, user string, i int) error{
+		"bindings": func(n *aclNode, user string, i int) error {
+			return n.as(user).Bind(context.Background(), core.Binding{Filter: fmt.Sprint("news/", user, i, long), Queue: "session/s"})
+		},
+		"queues": func(n *aclNode, user string, i int) error {
+			return n.declare(user, fmt.Sprint(user[:1], "-", i), settings.QueueConfig{})
+		},
+		"tags": func(n *aclNode, user string, i int) error {
+			name := fmt.Sprint(user[:1], "-", i/20)
+			_ = n.declare(user, name, settings.QueueConfig{}) // if this is refused, so is the next call
+			_, err := n.as(user).Configure(context.Background(), name, func(cfg *settings.QueueConfig) error {
+				cfg.Tags = map[string]string{"t": strings.Repeat("x", 3000*(1+i%20))}
+				return nil
+			})
+			return err
+		},
+		"retained topics": func(n *aclNode, user string, i int) error {
+			tx := n.as(user).Begin()
+			for j := range 100 {
+				n.ok(tx.PublishTopic(core.TopicPublish{Topic: fmt.Sprint(user[:1], "/", i, "/", j), Retain: true, Messages: []core.Message{text("x")}}))
+			}
+			_, err := tx.Commit(context.Background())
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withUsers(t, tune, func(t *testing.T, n *aclNode) {
+				var err error
+				i := 0
+				for ; i < 100 && err == nil; i++ {
+					err = add(n, "ann", i)
+				}
+				n.fails(err, core.ErrQuota, `user "ann"`, "stored queues")
+				n.restart()
+				n.fails(add(n, "ann", i-1), core.ErrQuota)
+				n.ok(add(n, "bob", 0))
+				n.ok(n.as("operator").Bind(t.Context(), core.Binding{Filter: "x", Queue: "q"}))
+			})
+		})
+	}
+}
+
+func TestStoreHasASharePerUser(t *testing.T) {
+	var used atomic.Int64
+	tune := func(o *core.Options) { o.Space = func() (int64, int64) { return used.Load(), 100 << 10 } }
+	withUsers(t, tune, func(t *testing.T, n *aclNode) {
+		large := core.Message{Body: make([]byte, 200<<10)}
+		n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
+		n.ok(n.declare("ann", "session/ann", settings.QueueConfig{Overflow: settings.OverflowDropOldest}, core.Binding{Filter: "news/x"}))
+		n.ok(n.declare("bob", "b-q", settings.QueueConfig{}))
+		n.ok(n.send("ann", "a-1", large, large))
+
+		used.Store(1 << 20) // the store is more than half full
+		n.restart()
+		synctest.Wait()
+		n.fails(n.send("ann", "a-1", core.Message{}), core.ErrQuota, `user "ann"`, "storage.max_size")
+		n.ok(n.publish("bob", "news/x", large))
+		n.holds("session/ann", 0)
+		n.discarded(discard.Overflow, 1)
+		n.ok(n.send("bob", "b-q", large))
+
+		large.Delay = time.Hour
+		n.ok(n.publish("ann", "a/x", large))
+		n.fails(n.publish("ann", "a/x", large), core.ErrQuota, "delayed", "ann")
+		n.ok(n.publish("bob", "b/x", large))
+
+		n.ok(n.as("ann").Purge(t.Context(), "a-1"))
+		n.ok(n.send("ann", "a-1", large))
+	})
+}
+
+func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.GroupBytes = 128 << 10 }, func(t *testing.T, n *aclNode) { // 256 groups
+		msgs := make([]core.Message, 140)
+		for i := range msgs {
+			msgs[i].Group = fmt.Sprint(i)
+		}
+		for _, name := range []string{"a-1", "a-2", "a-3"} {
+			n.ok(n.declare("ann", name, settings.QueueConfig{}, core.Binding{Filter: "news/x"}))
+			n.ok(n.send("ann", name, msgs...))
+			n.restart()
+		}
+		n.ok(n.publish("bob", "news/x", core.Message{}))
+		n.discarded(discard.Overflow, 1)
+		_, err := n.receive("ann", "a-3", nil)
+		n.fails(err, core.ErrQuota, `user "ann"`)
+		n.ok(n.as("ann").Purge(t.Context(), "a-1"))
+		n.holds("a-3", 140)
+	})
+}
+
+func TestReaderCannotStopATopic(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		one := settings.QueueConfig{MaxMessages: 1, Overflow: settings.OverflowReject}
+		n.ok(n.declare("ann", "a-block", one, core.Binding{Filter: "news/#"}, core.Binding{Filter: "a/#"}))
+		n.ok(n.declare("bob", "b-all", settings.QueueConfig{}, core.Binding{Filter: "news/#"}))
+		for range 3 {
+			n.ok(n.publish("bob", "news/y", core.Message{}))
+		}
+		n.holds("b-all", 3)
+		n.discarded(discard.Overflow, 2)
+		n.fails(n.publish("ann", "a/y", core.Message{}), core.ErrQueueFull) // ann may write to this topic
+	})
+}
+
+func TestFallbackNeedsPermission(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		poison := core.Settlement{Action: core.SettlePoison, Fallback: "DLQ"}
+		n.ok(n.memoryQueue("none", "session/temp"))
+		n.settleOne("none", "session/temp", poison)
+		n.holds("session/temp", 0)
+		n.discarded(discard.Rejected, 1)
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{}))
+		n.settleOne("ann", "a-q", poison)
+		n.holds("a-q", 1)
+		n.holds("DLQ", 0)
+
+		n.reload(sharedRules + "; user *; queue write DLQ")
+		n.settleOne("none", "session/temp", poison)
+		n.settleOne("ann", "a-q", poison)
+		n.holds("DLQ", 2)
+	})
+}
+
+func TestDelayedReplyNeedsPermission(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		p := core.TopicPublish{Topic: "$temp/x", Reply: true, Messages: []core.Message{{Delay: time.Hour}}}
+		_, err := n.as("none").PublishTopic(t.Context(), p, nil)
+		n.fails(err, core.ErrForbidden)
+		n.fails(n.as("none").Begin().PublishTopic(p), core.ErrForbidden)
+	})
+}
+
+func TestExpandedDeadLetterNameCannotBeReserved(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.reload("user ann; queue all *")
+		for queue, target := range map[string]string{"session": "{queue}/s", "sess": "{queue}ion/s", "$": "{queue}scheduled/topics"} {
+			cfg := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: target, ClientTarget: target, MaxReceives: 1}}
+			n.fails(n.declare("ann", queue, cfg), core.ErrForbidden, "reserved")
+		}
+	})
+}
+
+func TestControlCharactersInNamesAreRefused(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		for _, bad := range []string{"\n", "\x1b", "\x7f", "\u0085"} {
+			n.fails(n.declare("ann", "a-"+bad, settings.QueueConfig{}), core.ErrInvalidName)
+			n.fails(n.declare("ann", "a-q", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "a-" + bad, MaxReceives: 1}}), core.ErrInvalidConfig)
+			n.fails(n.declare("ann", "a-q", settings.QueueConfig{}, core.Binding{Filter: "a/" + bad}), core.ErrInvalidTopic)
+			n.fails(n.publish("ann", "a/"+bad, core.Message{}), core.ErrInvalidTopic)
+		}
+		n.ok(n.declare("ann", "a-größe 1", settings.QueueConfig{}, core.Binding{Filter: "a/größe 1"}))
+	})
+}
+
+// Whatever ann has asked the broker to do later must stop once she has lost the permission for it.
+func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
+	for name, revoke := range map[string]func(*aclNode){
+		"user removed":  func(n *aclNode) { n.removed.Store(true); n.engine.Reauthorize() },
+		"rules removed": func(n *aclNode) { n.reload("user ann; queue read a-*") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withUsers(t, nil, func(t *testing.T, n *aclNode) {
+				n.ok(n.declare("operator", "seen", settings.QueueConfig{}, core.Binding{Filter: "a/#"}))
+				for _, name := range []string{"a-copy", "a-dead", "a-from", "a-to"} {
+					n.ok(n.declare("ann", name, settings.QueueConfig{}))
+				}
+				n.ok(n.declare("ann", "a-rules", settings.QueueConfig{
+					Forwarding: settings.Forwarding{CopyTo: []string{"a-copy"}, PublishTopic: "a/x"},
+					Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 1},
+				}))
+				n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))
+				n.ok(n.send("ann", "a-from", make([]core.Message, 100)...))
+				_, err := n.as("ann").StartMove(t.Context(), core.MoveOptions{Source: "a-from", Destination: "a-to", Rate: 1})
+				n.ok(err)
+				will := n.as("ann").Principal()
+				will.Valid = nil
+				synctest.Wait()
+
+				revoke(n)
+				n.restart()
+				time.Sleep(2 * time.Minute)
+				n.holds("a-to", 1)
+				n.settleOne("operator", "a-rules", core.Settlement{Action: core.SettleDeadLetter})
+				n.fails(n.as("operator").Begin().PublishTopicAs(n.engine.Client(will), core.TopicPublish{Topic: "a/x"}), core.ErrForbidden)
+				n.holds("a-rules", 1)
+				for _, queue := range []string{"seen", "a-copy", "a-dead", "$scheduled/topics/ann"} {
+					n.holds(queue, 0)
+				}
+				n.discarded(discard.Denied, 2) // the delayed message and the copy
+
+				// The operator takes over the rules by saving the queue's settings.
+				_, err = n.as("operator").Configure(t.Context(), "a-rules", func(*settings.QueueConfig) error { return nil })
+				n.ok(err)
+				n.ok(n.send("operator", "a-rules", core.Message{}))
+				n.holds("seen", 1)
+				n.holds("a-copy", 1)
+			})
+		})
+	}
+}
+
+func TestMoveTasksHaveASharePerUser(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		start := func(user string, i int) error {
+			source, destination := fmt.Sprint(user[:1], "-", i), user[:1]+"-to"
+			n.ok(errors.Join(n.declare(user, source, settings.QueueConfig{}), n.declare(user, destination, settings.QueueConfig{})))
+			n.ok(n.send(user, source, make([]core.Message, 3)...))
+			_, err := n.as(user).StartMove(t.Context(), core.MoveOptions{Source: source, Destination: destination, Rate: 1})
+			return err
+		}
+		for i := range 75 {
+			n.ok(start("ann", i))
+		}
+		n.fails(start("ann", 75), core.ErrTooManyMoves)
+		n.ok(start("bob", 0))
+	})
+}
