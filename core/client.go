@@ -69,7 +69,7 @@ func (c *Client) Principal() Principal { return c.principal }
 // It usually returns at once, but may wait for a round trip to the cluster's log. Do not call it from a callback of the
 // engine, or while holding a lock that such a callback needs.
 func (c *Client) ConfirmPrimary() error {
-	if confirm := c.engine.life.confirmLease; confirm != nil {
+	if confirm := c.engine.confirmLease; confirm != nil {
 		return confirm()
 	}
 	return nil

@@ -84,7 +84,7 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 	if len(c.engine.interceptors) == 0 || c.isLocal || queue == "" && p.Topic == "" {
 		return batch, nil, nil
 	}
-	if hooks := c.engine.life.hooks; ctx == context.Background() {
+	if hooks := c.engine.life.Hooks; ctx == context.Background() {
 		// Interceptors need a context that is canceled when the caller cancels or when the engine closes. Here the
 		// caller passed context.Background, which is never canceled, so the engine's own context is sufficient. Not
 		// combining the two contexts saves an allocation in every asynchronous publish.
@@ -134,7 +134,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 			err = ErrInterceptorPanic
 			e.interceptorPanics.Add(1)
 			if e.interceptorPanicLog.Allow() {
-				e.life.log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
+				e.life.Log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
 			}
 		}
 	}()
@@ -144,7 +144,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
 			// The interceptor may have failed only because of shutdown or cancellation. Report that cause instead of a
 			// rejection, because clients do not retry rejected messages.
-			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
+			return cmp.Or(e.life.CheckServing(), ctx.Err(), rejection(err))
 		}
 	}
 	m.Origin, m.Internal = original.Origin, original.Internal
@@ -156,7 +156,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	}
 	// Report a failed check as a rejection, but only if the node is still serving. If the node has stopped, that may be
 	// why the check failed, and the client should retry. Clients do not retry rejected messages.
-	if err != nil && e.life.checkServing() == nil {
+	if err != nil && e.life.CheckServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err

@@ -113,8 +113,8 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		return out, err
 	}
 	o.client, o.done = c, ctx.Done()
-	if o.Owner != nil && c.engine.life.isDraining() {
-		return out, c.engine.life.checkServing()
+	if o.Owner != nil && c.engine.life.IsDraining() {
+		return out, c.engine.life.CheckServing()
 	}
 	for {
 		if r := c.routerFor(name); r != nil {

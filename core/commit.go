@@ -10,7 +10,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/internal/forecast"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 )
 
@@ -39,7 +41,7 @@ const (
 // Each operation locks mu and appends its edits to the open batch. Whenever the committer has capacity, a single
 // goroutine seals (closes) that batch and submits it.
 type sequencer struct {
-	life        *lifecycle
+	life        *lifecycle.State
 	clock       *clock.Clock
 	events      *event.Bus
 	onDurable   func(*commitBatch) // optional callback for each batch that becomes durable; runs with mu held
@@ -62,12 +64,12 @@ type sequencer struct {
 	blocked       int // operations waiting in admit
 	admittedBytes int // bytes reserved by admit for operations that are not in the open batch yet
 
-	forecast writeForecast // used only with CommitDelay
+	forecast forecast.Writes // used only with CommitDelay
 
 	durable atomic.Uint64 // number of the newest durable batch
 }
 
-func newSequencer(life *lifecycle, clk *clock.Clock, events *event.Bus, first Seq) *sequencer {
+func newSequencer(life *lifecycle.State, clk *clock.Clock, events *event.Bus, first Seq) *sequencer {
 	s := &sequencer{life: life, clock: clk, events: events, next: first}
 	s.sealable.L, s.capacity.L = &s.mu, &s.mu
 	s.open = &commitBatch{n: 1, done: &commit{ch: make(chan struct{})}}
@@ -291,7 +293,7 @@ func (s *sequencer) sendAsyncAcksLocked() {
 // acknowledge runs and then clears the batch's callbacks. No other goroutine may be using the batch.
 func (s *sequencer) acknowledge(batch *commitBatch) {
 	for _, call := range batch.callbacks {
-		call(s.life.checkServing())
+		call(s.life.CheckServing())
 	}
 	batch.callbacks = nil
 }
@@ -309,14 +311,14 @@ func (s *sequencer) sealableLocked() bool {
 }
 
 // awaitForecastLocked keeps the open batch open for the next writes of the clients that the last commit acknowledged;
-// see writeForecast. It reports whether it waited, and releases s.mu while it does. A busy broker uses coalesceLocked
+// see package forecast. It reports whether it waited, and releases s.mu while it does. A busy broker uses coalesceLocked
 // instead.
 func (s *sequencer) awaitForecastLocked() bool {
 	mayWait := func() bool { return !s.closed && s.err == nil && s.open.bytes < minPipelinedBytes }
 	if s.recentWork >= minBusyWork || len(s.sealed) > 0 || !mayWait() {
 		return false
 	}
-	wait := s.forecast.wait(s.open.writes)
+	wait := s.forecast.Wait(s.open.writes)
 	if wait <= 0 {
 		return false
 	}
@@ -328,10 +330,10 @@ func (s *sequencer) awaitForecastLocked() bool {
 		s.sealable.Broadcast()
 	})
 	defer timer.Stop()
-	for s.open.writes < s.forecast.writes && !expired && mayWait() {
+	for s.open.writes < s.forecast.Expected && !expired && mayWait() {
 		s.sealable.Wait()
 	}
-	s.forecast.record(s.open.writes)
+	s.forecast.Record(s.open.writes)
 	return true
 }
 
@@ -377,7 +379,7 @@ func (s *sequencer) nextBatchLocked(n uint64) *commitBatch {
 // batches were submitted.
 func (s *sequencer) committed(batch *commitBatch, err error) {
 	if err != nil {
-		err = s.life.fail(err, s.fail)
+		err = s.life.Fail(err, s.fail)
 	}
 	s.mu.Lock()
 	s.sealed = append(s.sealed[:0], s.sealed[1:]...)
@@ -388,7 +390,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 		}
 	}
 	if s.commitDelay > 0 && !s.asyncCommit {
-		s.forecast.update(batch.writes+s.open.writes, batch.sealedAt, s.commitDelay)
+		s.forecast.Update(batch.writes+s.open.writes, batch.sealedAt, s.commitDelay)
 	}
 	s.completing = batch.done
 	s.sealable.Signal()
@@ -607,53 +609,4 @@ func (batch *commitBatch) seal(now int64) {
 		}
 	}
 	batch.change.Time = now
-}
-
-// maxSkippedWaits limits the backoff of a writeForecast, in batches.
-const maxSkippedWaits = 64
-
-// writeForecast predicts how many writes the next batch will get, so that a few clients can share each commit.
-//
-// Consider two clients that each wait for an acknowledgement before writing again. If every batch is sealed at once,
-// they take turns: each write arrives during the other client's commit, and so waits for two commits. A short wait for
-// the client that was just acknowledged puts both writes into one commit.
-//
-// The sequencer's lock guards all fields.
-type writeForecast struct {
-	writes   int       // writes expected in the open batch
-	deadline time.Time // when to stop waiting for the expected writes
-	skip     int       // waits to skip because earlier forecasts were wrong
-	backoff  int       // value of skip after the next wrong forecast
-}
-
-// update makes a forecast when a commit ends. The writes argument counts the writes in that commit and in the open
-// batch. The wait is limited to half of the commit's duration, because a longer wait would cost the queued clients more
-// time than it saves the others.
-func (f *writeForecast) update(writes int, sealedAt time.Time, maxWait time.Duration) {
-	now := time.Now()
-	f.writes, f.deadline = writes, now.Add(min(now.Sub(sealedAt)/2, maxWait))
-}
-
-// wait returns how long to keep a batch open that has the given number of writes. If the result is positive, the caller
-// must wait and then call record.
-func (f *writeForecast) wait(writes int) time.Duration {
-	left := time.Until(f.deadline)
-	if writes >= f.writes || left <= 0 {
-		return 0
-	}
-	if f.skip > 0 {
-		f.skip--
-		return 0
-	}
-	return left
-}
-
-// record takes the number of writes in the batch after a wait. Wrong forecasts make waits exponentially rarer, which
-// protects the latency of clients that write on their own schedule.
-func (f *writeForecast) record(writes int) {
-	if writes >= f.writes {
-		f.backoff = f.backoff * 3 / 4
-		return
-	}
-	f.skip, f.backoff = f.backoff, min(2*f.backoff+2, maxSkippedWaits)
 }

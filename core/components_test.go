@@ -10,14 +10,15 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
 // newTestSequencer returns a sequencer that is not running, so edits accumulate in its open batch.
 func newTestSequencer() *sequencer {
-	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
-	return newSequencer(life, clock.New(0, life.log), new(event.Bus), 1)
+	life := lifecycle.New(slog.New(slog.DiscardHandler), nil)
+	return newSequencer(life, clock.New(0, life.Log), new(event.Bus), 1)
 }
 
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
@@ -70,9 +71,9 @@ func TestCatalogKeepsRecreatedQueue(t *testing.T) {
 func TestLifecycleKeepsFirstFailure(t *testing.T) {
 	life, aborts := newTestSequencer().life, 0
 	for _, cause := range []error{ErrDiskFull, ErrCorrupt} {
-		_ = life.fail(cause, func(error) { aborts++ })
+		_ = life.Fail(cause, func(error) { aborts++ })
 	}
-	if err := life.checkServing(); !errors.Is(err, ErrStopped) || !errors.Is(err, ErrDiskFull) || aborts != 1 {
+	if err := life.CheckServing(); !errors.Is(err, ErrStopped) || !errors.Is(err, ErrDiskFull) || aborts != 1 {
 		t.Errorf("got error %v and %d calls of the failure callback, want an error wrapping ErrStopped and ErrDiskFull, and 1 call", err, aborts)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 )
 
 // failing is a Committer that fails every commit.
@@ -18,9 +19,9 @@ func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go don
 // An operation that depends on an earlier commit batch must fail if that batch has already failed. For example, a
 // duplicate send depends on the batch of the original send.
 func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
-	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
-	seq := newSequencer(life, clock.New(0, life.log), new(event.Bus), change.Seq(1<<40))
-	life.background(func() { seq.run(failing{errors.New("no disk")}) })
+	life := lifecycle.New(slog.New(slog.DiscardHandler), nil)
+	seq := newSequencer(life, clock.New(0, life.Log), new(event.Bus), change.Seq(1<<40))
+	life.Background(func() { seq.run(failing{errors.New("no disk")}) })
 	g, err := seq.begin()
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +32,7 @@ func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	if err := done.wait(); !errors.Is(err, ErrStopped) {
 		t.Errorf("batch error = %v, want ErrStopped", err)
 	}
-	life.work.Wait()
+	life.Wait()
 	late := seq.commitOf(n)
 	if late == nil {
 		t.Fatal("the failed batch is reported as durable")

@@ -319,7 +319,7 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 	}
 	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
 		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
-		e.life.logError("dead-letter queue is unusable; keeping messages", err, "queue", q.name, "dead_letter_queue", name)
+		e.life.LogError("dead-letter queue is unusable; keeping messages", err, "queue", q.name, "dead_letter_queue", name)
 	}
 	return nil
 }
@@ -386,7 +386,7 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 		return nil, err
 	}
 	c.auditChange("queue.create", name)
-	e.life.log.Info("dead-letter queue created", "queue", name, "source", t.source.name)
+	e.life.Log.Info("dead-letter queue created", "queue", name, "source", t.source.name)
 	return e.loadQueue(name)
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/bloom"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -177,7 +178,7 @@ type dedupIndex struct {
 	store change.Index
 	seq   *sequencer
 	clock *clock.Clock
-	life  *lifecycle
+	life  *lifecycle.State
 
 	filter dedupFilter
 	timer  *time.Timer
@@ -240,7 +241,7 @@ func (x *dedupIndex) arm() {
 
 // expire deletes the filters and stored entries of all minutes that are older than the deduplication window.
 func (x *dedupIndex) expire() {
-	if x.life.stopped() {
+	if x.life.Stopped() {
 		return
 	}
 	below := uint32(x.clock.Now()/minuteMS - dedupMinutes + 1)
@@ -250,7 +251,7 @@ func (x *dedupIndex) expire() {
 	x.filter.mu.Unlock()
 	from, ok, err := x.store.DedupFrom()
 	if err != nil {
-		x.life.logError("failed to expire deduplication IDs", err)
+		x.life.LogError("failed to expire deduplication IDs", err)
 	}
 	if ok && from < below {
 		// The error can be ignored, because the write fails only if the engine is shutting down.

@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -142,16 +143,17 @@ type Engine struct {
 	tracers             []Tracer
 	events              eventSource
 
-	audit       *audit.Log
-	access      func() *access.Policy
-	hasUser     func(name string) bool
-	aclVersion  atomic.Pointer[aclVersion]
-	blockReason atomic.Pointer[error]
+	audit        *audit.Log
+	access       func() *access.Policy
+	hasUser      func(name string) bool
+	aclVersion   atomic.Pointer[aclVersion]
+	confirmLease func() error // Options.ConfirmLease; may be nil
+	blockReason  atomic.Pointer[error]
 
 	loadMu        sync.Mutex  // serializes loading and creating queues
 	memoryConfigs configCache // guarded by loadMu
 
-	life      *lifecycle
+	life      *lifecycle.State
 	queues    loadedQueues
 	meters    *meter.Table
 	meterScan chan struct{} // semaphore that is held during scanMeters
@@ -191,10 +193,10 @@ func Open(o Options) (*Engine, error) {
 	}
 	e := &Engine{
 		store: o.Store, boot: o.Boot, firstSeq: first, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
-		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newLoadedQueues(),
+		life: lifecycle.New(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newLoadedQueues(),
 	}
 	e.shard, e.home = o.Shard, settings.HomePlacement()
-	e.hasUser, e.life.confirmLease = o.HasUser, o.ConfirmLease
+	e.hasUser, e.confirmLease = o.HasUser, o.ConfirmLease
 	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
 		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
 	}
@@ -225,7 +227,7 @@ func Open(o Options) (*Engine, error) {
 	e.claims = claim.NewTable(claimHost{e.broker}, claimHost{e.broker}.awaitWatchers)
 	e.idle = newIdleExpirer(e, o.PermanentQueues)
 	e.seq.onDurable = e.batchDurable
-	e.life.background(func() { e.seq.run(o.Committer) })
+	e.life.Background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
@@ -257,14 +259,14 @@ func (e *Engine) start() error {
 		return fmt.Errorf("load delayed topic messages: %w", err)
 	}
 	if e.space.Measure != nil {
-		e.life.background(func() {
+		e.life.Background(func() {
 			if err := e.queueUsage.load(); err != nil && !errors.Is(err, ErrNotPrimary) {
-				e.life.logError("failed to count the stored queues", err)
+				e.life.LogError("failed to count the stored queues", err)
 			}
 		})
 	}
-	e.life.background(e.sweep)
-	e.life.background(e.idle.run)
+	e.life.Background(e.sweep)
+	e.life.Background(e.idle.run)
 	return nil
 }
 
@@ -343,23 +345,23 @@ func (e *Engine) producersBlocked() error {
 //
 // It also stops deliveries to sessions. Otherwise a message released by one closing session could be redelivered to
 // another that is about to close.
-func (e *Engine) Drain() { e.life.drain() }
+func (e *Engine) Drain() { e.life.Drain() }
 
 // Failed returns a channel that is closed when a commit fails. The node must then stop, because the outcome
 // of the last changes is unknown.
-func (e *Engine) Failed() <-chan struct{} { return e.life.failed }
+func (e *Engine) Failed() <-chan struct{} { return e.life.Failed }
 
 // Err returns the commit error that stopped the engine, or nil.
-func (e *Engine) Err() error { return e.life.err() }
+func (e *Engine) Err() error { return e.life.Err() }
 
 // CheckServing returns an error that wraps ErrStopped or ErrNotPrimary if the engine currently refuses operations.
-func (e *Engine) CheckServing() error { return e.life.checkServing() }
+func (e *Engine) CheckServing() error { return e.life.CheckServing() }
 
 // Close commits accepted operations and stops all work, after which the Store may be closed. Later operations
 // return ErrStopped.
 func (e *Engine) Close() error {
 	e.Drain()
-	if !e.life.close() {
+	if !e.life.Close() {
 		return nil
 	}
 	e.stopTimers()
@@ -367,7 +369,7 @@ func (e *Engine) Close() error {
 		_ = c.wait() // a commit error is returned by the call to e.Err below
 	}
 	e.seq.close()
-	e.life.work.Wait()
+	e.life.Wait()
 	e.seq.drain()
 	e.events.Close()
 	return e.Err()
@@ -393,76 +395,17 @@ func (e *Engine) stopTimers() {
 // With AsyncCommit, awaitAck does not wait, and only checks that the engine is still serving.
 func (e *Engine) awaitAck(ctx context.Context, c *commit) error {
 	if e.seq.asyncCommit {
-		return e.life.checkServing()
+		return e.life.CheckServing()
 	}
 	return wait(ctx, c)
 }
 
 // readBarrier waits until all accepted operations are durable, so that a later read from storage sees their effects.
 func (e *Engine) readBarrier(ctx context.Context) error {
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return err
 	}
 	return wait(ctx, e.seq.barrier())
-}
-
-// lifecycle tracks whether the engine is running, draining, failed or closed, and owns its goroutines.
-type lifecycle struct {
-	log          *slog.Logger
-	leaseValid   func() bool  // Options.LeaseValid; may be nil
-	confirmLease func() error // Options.ConfirmLease; may be nil
-
-	// hooks is the context that is passed to interceptors. The close method cancels it.
-	hooks       context.Context
-	cancelHooks context.CancelFunc
-
-	draining  chan struct{}
-	drainOnce sync.Once
-	failOnce  sync.Once
-	failed    chan struct{}
-	failure   error       // why the engine failed; set before the channel above is closed
-	down      atomic.Bool // the engine has failed or is closed
-	closing   chan struct{}
-	work      sync.WaitGroup
-	workMu    sync.Mutex // ensures that no background goroutine starts after the engine is closed
-	closed    bool
-}
-
-func newLifecycle(log *slog.Logger, leaseValid func() bool) *lifecycle {
-	hooks, cancelHooks := context.WithCancel(context.Background())
-	return &lifecycle{
-		log: log, leaseValid: leaseValid, hooks: hooks, cancelHooks: cancelHooks,
-		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
-	}
-}
-
-func (lc *lifecycle) drain() { lc.drainOnce.Do(func() { close(lc.draining) }) }
-
-// close signals background work to stop and reports whether this was the first call.
-func (lc *lifecycle) close() bool {
-	lc.workMu.Lock()
-	defer lc.workMu.Unlock()
-	if lc.closed {
-		return false
-	}
-	lc.closed = true
-	close(lc.closing)
-	lc.down.Store(true)
-	lc.cancelHooks()
-	return true
-}
-
-// sleep waits for d, or until the cancel channel is closed or the engine stops.
-func (lc *lifecycle) sleep(d time.Duration, cancel <-chan struct{}) {
-	if d <= 0 {
-		return
-	}
-	select {
-	case <-time.After(d):
-	case <-cancel:
-	case <-lc.closing:
-	case <-lc.failed:
-	}
 }
 
 // isClosed reports whether ch is closed. Use it only for channels on which nothing is ever sent.
@@ -481,68 +424,4 @@ func signal(ch chan<- struct{}) {
 	case ch <- struct{}{}:
 	default:
 	}
-}
-
-func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
-
-// fail stops the engine because of err, and returns the error to report to clients. Only the first call stops the
-// engine. That call also invokes abort with the error for clients.
-func (lc *lifecycle) fail(err error, abort func(error)) error {
-	lc.failOnce.Do(func() {
-		if !errors.Is(err, ErrStopped) {
-			err = fmt.Errorf("%w: %w", ErrStopped, err)
-		}
-		lc.failure = err
-		if errors.Is(err, ErrNotPrimary) {
-			lc.log.Warn("lost primary role; no longer serving clients", "error", err)
-		} else {
-			lc.log.Error("commit failed; stopping node", "error", err)
-		}
-		abort(err)
-		close(lc.failed)
-		lc.down.Store(true)
-	})
-	return lc.failure
-}
-
-// checkServing returns an error if the engine has failed or is closed, or if the node is not the primary.
-func (lc *lifecycle) checkServing() error {
-	if !lc.down.Load() {
-		if lc.leaseValid != nil && !lc.leaseValid() {
-			return ErrNotPrimary
-		}
-		return nil
-	}
-	if err := lc.err(); err != nil {
-		return err
-	}
-	return ErrStopped
-}
-
-// logError logs a failure of background work. Failures caused by shutdown are ignored.
-func (lc *lifecycle) logError(what string, err error, args ...any) {
-	if !errors.Is(err, ErrStopped) {
-		lc.log.Error(what, append(args, "error", err)...)
-	}
-}
-
-// stopped reports whether the engine has failed or is closing.
-func (lc *lifecycle) stopped() bool { return isClosed(lc.failed) || isClosed(lc.closing) }
-
-// background runs f in a goroutine that Engine.Close waits for. If the lifecycle is already closed, f does not run.
-func (lc *lifecycle) background(f func()) {
-	lc.workMu.Lock()
-	defer lc.workMu.Unlock()
-	if lc.closed {
-		return
-	}
-	lc.work.Go(f)
-}
-
-// err returns the error that stopped the engine, or nil.
-func (lc *lifecycle) err() error {
-	if isClosed(lc.failed) {
-		return lc.failure
-	}
-	return nil
 }

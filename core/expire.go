@@ -48,9 +48,9 @@ func (e *Engine) sweep() {
 			e.quotas.Sweep()
 		case <-e.queues.trimWake:
 			e.trim()
-		case <-e.life.closing:
+		case <-e.life.Closing:
 			return
-		case <-e.life.failed:
+		case <-e.life.Failed:
 			return
 		}
 	}
@@ -68,14 +68,14 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	}
 	after := ""
 	kept := make(map[QID]int64)
-	for !e.life.stopped() {
+	for !e.life.Stopped() {
 		var page []named
 		err := e.store.Names("", after, func(name string, qid QID) bool {
 			page = append(page, named{name, qid})
 			return len(page) < pageNames
 		})
 		if err != nil {
-			e.life.logError("retention sweep failed", err)
+			e.life.LogError("retention sweep failed", err)
 			return heads
 		}
 		for _, n := range page {
@@ -180,7 +180,7 @@ func (q *queue) evict() int64 {
 // the queues that have not been used since the previous trim.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
-		if q.memory == nil && !e.life.stopped() {
+		if q.memory == nil && !e.life.Stopped() {
 			q.evict()
 		}
 	}
@@ -189,7 +189,7 @@ func (e *Engine) trim() {
 
 // expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
 func (q *queue) expireAll() {
-	for !q.engine.life.stopped() {
+	for !q.engine.life.Stopped() {
 		keep := deadLetterTarget{q}.takesExpired()
 		if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {
 			return // the dead-letter queue is still unusable; the next sweep tries again
@@ -199,7 +199,7 @@ func (q *queue) expireAll() {
 			err = q.engine.deadLetter(q, seqs)
 		}
 		if err != nil {
-			q.engine.life.logError("failed to expire messages", err, "queue", q.name)
+			q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
 			return
 		}
 		if len(seqs) == 0 {
@@ -350,12 +350,12 @@ func (q *queue) dropExpired(seqs []Seq) {
 	}
 	keep := deadLetterTarget{q}.takesExpired()
 	if err := q.dropLeased(seqs, keep); err != nil {
-		q.engine.life.logError("failed to expire messages", err, "queue", q.name)
+		q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
 		return
 	}
 	if keep {
 		if err := q.engine.deadLetter(q, seqs); err != nil {
-			q.engine.life.logError("failed to dead-letter expired messages", err, "queue", q.name)
+			q.engine.life.LogError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
 }
@@ -403,8 +403,8 @@ func (q *queue) startTrimLocked() {
 		return
 	}
 	q.trimming = true
-	q.engine.life.background(func() {
-		for q.trimBatch() && !q.engine.life.stopped() {
+	q.engine.life.Background(func() {
+		for q.trimBatch() && !q.engine.life.Stopped() {
 			if done := q.engine.seq.barrier(); done != nil && done.wait() != nil {
 				return
 			}
@@ -422,7 +422,7 @@ func (q *queue) startExpiryLocked() {
 		return
 	}
 	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.ByPlace)/expireLanes)
-	q.engine.life.background(func() {
+	q.engine.life.Background(func() {
 		q.expireAll()
 		q.mu.Lock()
 		q.trimming = false

@@ -121,7 +121,7 @@ func (x *idleExpirer) rescan() {
 
 func (x *idleExpirer) run() {
 	e := x.engine
-	for !e.life.stopped() && !e.life.isDraining() {
+	for !e.life.Stopped() && !e.life.IsDraining() {
 		x.mu.Lock()
 		stale, next, queues := x.stale, x.next, len(x.checkAt)
 		x.stale = false
@@ -129,13 +129,13 @@ func (x *idleExpirer) run() {
 		switch now := e.clock.Now(); {
 		case stale:
 			if err := x.scan(); err != nil {
-				e.life.logError("failed to scan for idle queues", err)
-				e.life.sleep(sweepInterval, nil)
+				e.life.LogError("failed to scan for idle queues", err)
+				e.life.Sleep(sweepInterval, nil)
 				x.rescan()
 			}
 		case next == 0 || next > now:
 			// Sleep for at most an hour at a time, because the wall clock can jump.
-			e.life.sleep(time.Duration(clock.Earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
+			e.life.Sleep(time.Duration(clock.Earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
 		default:
 			for i, name := range x.takeDue(now) {
 				if x.check(name); (i+1)%idlePage == 0 {
@@ -144,7 +144,7 @@ func (x *idleExpirer) run() {
 					e.seq.flush()
 				}
 			}
-			e.life.sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
+			e.life.Sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
 		}
 	}
 }
@@ -168,7 +168,7 @@ func (x *idleExpirer) takeDue(now int64) (names []string) {
 // scan schedules an idle check for every stored queue that can expire. It does not load the queues into memory.
 func (x *idleExpirer) scan() error {
 	e := x.engine
-	for after := ""; !e.life.stopped(); {
+	for after := ""; !e.life.Stopped(); {
 		var page []QID
 		err := e.store.Names("", after, func(name string, qid QID) bool {
 			page, after = append(page, qid), name
@@ -214,10 +214,10 @@ func (x *idleExpirer) check(name string) {
 	_, err := e.deleteIf(e.broker, name, x.expiredLocked)
 	switch {
 	case err == nil:
-		e.life.log.Info("idle queue deleted", "queue", name)
+		e.life.Log.Info("idle queue deleted", "queue", name)
 	case err != errInUse && err != ErrNoQueue:
 		if !errors.Is(err, ErrNotPrimary) {
-			e.life.logError("failed to check idle queue", err, "queue", name)
+			e.life.LogError("failed to check idle queue", err, "queue", name)
 		}
 		x.schedule(name, e.clock.Now()+sweepInterval.Milliseconds())
 	}

@@ -280,7 +280,7 @@ func (e *Engine) loadMoves() error {
 				t.stopLocked()
 			}
 			if t.State.Active() {
-				e.life.background(func() { e.runMove(t) })
+				e.life.Background(func() { e.runMove(t) })
 			}
 		}
 	}
@@ -355,7 +355,7 @@ func (q *queue) startMoveLocked(task MoveTask) (MoveTask, *commit, error) {
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
-	e.life.background(func() { e.runMove(t) })
+	e.life.Background(func() { e.runMove(t) })
 	return task, done, nil
 }
 
@@ -488,7 +488,7 @@ func (e *Engine) runMove(t *moveTask) {
 	r := &mover{moveTask: t, engine: e, hidden: map[Seq]int64{}}
 	for r.shouldContinue() {
 		if e.producersBlocked() != nil {
-			e.life.sleep(moveBlockedPoll, r.stop)
+			e.life.Sleep(moveBlockedPoll, r.stop)
 			continue
 		}
 		e.seq.admit(0)
@@ -502,7 +502,7 @@ func (e *Engine) runMove(t *moveTask) {
 			return
 		}
 		if t.Rate > 0 && s.taken > 0 && t.left() > 0 {
-			e.life.sleep(time.Duration(s.taken)*time.Second/time.Duration(t.Rate)-time.Since(began), r.stop)
+			e.life.Sleep(time.Duration(s.taken)*time.Second/time.Duration(t.Rate)-time.Since(began), r.stop)
 		}
 	}
 }
@@ -519,7 +519,7 @@ func (r *mover) batch() int {
 // shouldContinue reports whether the task should move more messages. It also stores the final state of a task that was
 // canceled or has timed out.
 func (r *mover) shouldContinue() bool {
-	if r.engine.life.stopped() {
+	if r.engine.life.Stopped() {
 		return false
 	}
 	if isClosed(r.stop) || r.By != nil && r.engine.actAs(*r.By).authorizeMove(&MoveOptions{Source: r.Source, Destination: r.Destination}) != nil {
@@ -569,7 +569,7 @@ func (r *mover) step(limit int) moveStep {
 	s, dead := r.move(q, deadLetterTarget{q}.takesExpired(), min(int64(limit), r.left()))
 	if len(dead) > 0 {
 		if err := e.deadLetter(q, dead); err != nil {
-			e.life.logError("move task failed to dead-letter expired messages", err, "queue", q.name)
+			e.life.LogError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
 	return s
@@ -649,7 +649,7 @@ func (r *mover) unreadable(queue string, err error) moveStep {
 	if errors.Is(err, ErrStopped) {
 		return moveStep{}
 	}
-	r.engine.life.logError("move task failed to read queue", err, "queue", queue)
+	r.engine.life.LogError("move task failed to read queue", err, "queue", queue)
 	return moveEnds(MoveFailed, MoveFailureUnreadable)
 }
 

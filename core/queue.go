@@ -256,14 +256,14 @@ func (q *queue) infoLocked() Queue {
 // degradeLocked saves a storage read error in q.readErr. It logs only the queue's first such error.
 func (q *queue) degradeLocked(err error) {
 	if q.readErr == nil {
-		q.engine.life.logError("queue degraded by storage read error", err, "queue", q.name)
+		q.engine.life.LogError("queue degraded by storage read error", err, "queue", q.name)
 	}
 	q.readErr = err
 }
 
 // logUnreadable logs a message that could not be read from storage.
 func (q *queue) logUnreadable(r Ref, err error) {
-	q.engine.life.logError("failed to read message", err, "queue", q.name, "message", r)
+	q.engine.life.LogError("failed to read message", err, "queue", q.name, "message", r)
 }
 
 // wakeAllLocked wakes every waiting receive, including those of subscribers that do not have precedence.
@@ -301,7 +301,7 @@ func (q *queue) tick() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.timerAt = 0
-	if q.deleted || q.evicted || q.engine.life.stopped() {
+	if q.deleted || q.evicted || q.engine.life.Stopped() {
 		return
 	}
 	now := q.engine.clock.Now()

@@ -94,7 +94,7 @@ func (c *loadedQueues) resetLimit() {
 
 // queue returns the named queue, loading it if necessary. The queue may already be marked as deleted.
 func (e *Engine) queue(name string) (*queue, error) {
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return nil, err
 	}
 	q := e.queues.get(name)
@@ -165,7 +165,7 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	if err != nil {
 		return Queue{}, false, err
 	}
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return Queue{}, false, err
 	}
 	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
@@ -601,7 +601,7 @@ func (e *Engine) declareMemory(c *Client, name string, cfg settings.QueueConfig,
 	q := e.newQueue(rec, qid, record.QueueState{}, true)
 	notify := func() {
 		if closed != nil {
-			e.life.background(closed)
+			e.life.Background(closed)
 		}
 	}
 	q.creator, q.owner, q.memory = c, o, lanes.NewMemoryBuffer(e.budget.Pool, o.Account, &o.queued, notify)

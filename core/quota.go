@@ -71,7 +71,7 @@ func (u *queueUsage) load() error {
 	u.changing.Lock()
 	defer u.changing.Unlock()
 	e := u.engine
-	if err := e.life.checkServing(); err != nil || u.loaded.Load() {
+	if err := e.life.CheckServing(); err != nil || u.loaded.Load() {
 		return err
 	}
 	e.seq.flush()
@@ -95,7 +95,7 @@ func (u *queueUsage) load() error {
 			of.memory, of.space = of.memory+int64(u.memoryBytes(rec)), of.space+st.StoredBytes()
 			users[*rec.Creator] = of
 		}
-		return readErr == nil && !e.life.stopped()
+		return readErr == nil && !e.life.Stopped()
 	})
 	if err = cmp.Or(err, readErr); err != nil {
 		return err
@@ -213,7 +213,7 @@ func (u *retainedUsage) loadFor(c *Client) error {
 	u.changing.Lock()
 	defer u.changing.Unlock()
 	e, policy := c.engine, u.ledger.Policy()
-	if err := e.life.checkServing(); err != nil || u.policy.Load() == policy {
+	if err := e.life.CheckServing(); err != nil || u.policy.Load() == policy {
 		return err
 	}
 	e.seq.flush()
@@ -235,7 +235,7 @@ func (u *retainedUsage) loadFor(c *Client) error {
 				u.set(u.key(topic), chargeFor(user, topic, rec))
 			}
 		}
-		return readErr == nil && !e.life.stopped()
+		return readErr == nil && !e.life.Stopped()
 	})
 	if err = cmp.Or(err, readErr); err == nil {
 		u.policy.Store(policy)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -39,7 +40,7 @@ type reapTask struct {
 type reaper struct {
 	store  Store
 	seq    *sequencer
-	life   *lifecycle
+	life   *lifecycle.State
 	bodies *bodyStore
 
 	wakeup  chan struct{}
@@ -69,7 +70,7 @@ func (rp *reaper) start() error {
 	if err != nil {
 		return err
 	}
-	rp.life.background(rp.run)
+	rp.life.Background(rp.run)
 	return nil
 }
 
@@ -92,7 +93,7 @@ func (rp *reaper) next() (r reapTask, found bool) {
 }
 
 func (rp *reaper) run() {
-	for !rp.life.stopped() {
+	for !rp.life.Stopped() {
 		some, err := rp.reapSegments()
 		if err != nil {
 			return // the remaining segments are removed after the next restart
@@ -105,17 +106,17 @@ func (rp *reaper) run() {
 			select {
 			case <-rp.wakeup:
 				continue
-			case <-rp.life.closing:
+			case <-rp.life.Closing:
 				return
-			case <-rp.life.failed:
+			case <-rp.life.Failed:
 				return
 			}
 		}
-		if rp.life.stopped() || r.after != nil && r.after.wait() != nil {
+		if rp.life.Stopped() || r.after != nil && r.after.wait() != nil {
 			return // the task is stored and resumes after a restart
 		}
 		if err := rp.reapOne(r); err != nil {
-			rp.life.logError("failed to remove data of deleted queue", err, "qid", uint64(r.qid))
+			rp.life.LogError("failed to remove data of deleted queue", err, "qid", uint64(r.qid))
 		}
 	}
 }
@@ -135,7 +136,7 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	}
 	rp.seq.end()
 	if len(runs) > 0 {
-		rp.life.sleep(reapRangeInterval, nil)
+		rp.life.Sleep(reapRangeInterval, nil)
 	}
 	return len(runs) > 0, nil
 }
@@ -163,7 +164,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 	}
 	_, err := rp.seq.write(append(edits, change.Edit{Kind: change.EditDropReap, Ref: Ref{QID: r.qid}})...)
 	if err == nil && ranged {
-		rp.life.sleep(reapRangeInterval, nil)
+		rp.life.Sleep(reapRangeInterval, nil)
 	}
 	return err
 }
@@ -204,7 +205,7 @@ func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte
 	}
 	var last Ref
 	for more := true; more; {
-		if rp.life.stopped() {
+		if rp.life.Stopped() {
 			return ErrStopped
 		}
 		var page []found

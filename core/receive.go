@@ -107,7 +107,7 @@ func (e *Engine) receive(ctx context.Context, name string, o *ReceiveOptions, ou
 	case len(out) > n:
 		// Check that this node is still the primary. After a failover, the old and the new primary could otherwise both
 		// deliver these messages.
-		err = e.life.checkServing()
+		err = e.life.CheckServing()
 	case o.Watch != nil && o.client.routerFor(name) != nil:
 		err = errEvicted // the queue gained a partition on another shard just before the Watch was registered
 	}
@@ -229,10 +229,10 @@ func (q *queue) await(ctx context.Context, w *lanes.Waiter, timeout <-chan time.
 			q.forwardWakeup(w)
 		}
 		return true, ctx.Err()
-	case <-q.engine.life.failed:
+	case <-q.engine.life.Failed:
 		q.unpark(w, nil)
-		return true, q.engine.life.failure
-	case <-q.engine.life.draining:
+		return true, q.engine.life.Err()
+	case <-q.engine.life.Draining:
 		if q.unpark(w, nil) {
 			q.forwardWakeup(w)
 			w.Woken = false
@@ -477,7 +477,7 @@ func (q *queue) prefetchLocked(l *lanes.Lane) {
 		!q.lanes.Budget.HasCapacity() {
 		return
 	}
-	q.engine.life.background(func() {
+	q.engine.life.Background(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		if q.deleted || q.evicted || l.Window.Bytes >= lanes.MaxPrefetchBytes {

@@ -292,7 +292,7 @@ func (a *Attachment) detach(q *queue) (last bool) {
 	}
 	// Count the subscriber's departure as a use of the queue, which restarts the idle period. Skip this during a
 	// shutdown: the subscriber cannot reconnect, so the idle period must not start until the broker is serving again.
-	if !q.engine.life.isDraining() {
+	if !q.engine.life.IsDraining() {
 		q.use.touch(q, nil)
 	}
 	// A deleted queue has no last subscriber. The caller might otherwise auto-delete a new queue with the same name.

@@ -306,10 +306,10 @@ func (c *Client) receiveVia(ctx context.Context, r Router, name string, o Receiv
 		case <-woken:
 		case <-timeout.C:
 			return nil, nil
-		case <-life.draining:
+		case <-life.Draining:
 			return nil, nil
-		case <-life.failed:
-			return nil, life.failure
+		case <-life.Failed:
+			return nil, life.Err()
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -107,7 +107,7 @@ func (e *Engine) countRefused(parts []queueOps) {
 			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
 			if e.exclusionLog.Allow() {
 				user, _ := p.q.creatorName()
-				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", user)
+				e.life.Log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", user)
 			}
 		}
 		for j := range parts[i].pending {
@@ -309,7 +309,7 @@ func (e *Engine) scanMeters(ctx context.Context) error {
 
 // scanMeter adds one stored queue to the meter table, unless the queue has a meter or has been deleted.
 func (e *Engine) scanMeter(name string) (err error) {
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return err
 	}
 	e.loadMu.Lock()
@@ -327,7 +327,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 		st, err := record.ReadQueueState(e.store, qid)
 		if err != nil {
 			// Count the queue as empty, so that one damaged queue does not disable the monitoring of all others.
-			e.life.logError("failed to read queue state", err, "queue", name)
+			e.life.LogError("failed to read queue state", err, "queue", name)
 		}
 		backlog = new(backlogOf(&st))
 	}
@@ -344,7 +344,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 //
 // Activity.ID is 0 for a queue that has not been loaded since the engine was opened.
 func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, error) {
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return Totals{}, err
 	}
 	if err := e.scanMeters(ctx); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
@@ -162,10 +163,10 @@ type bindingTable struct {
 const bindingLoadBatch = 256
 
 // start loads the bindings in the background. An operation that needs the bindings must call awaitLoaded first.
-func (t *bindingTable) start(store change.Index, life *lifecycle) {
+func (t *bindingTable) start(store change.Index, life *lifecycle.State) {
 	t.ready = make(chan struct{})
 	t.byQueue = make(map[QID][]*binding)
-	life.background(func() {
+	life.Background(func() {
 		defer close(t.ready)
 		read := make(chan []*binding, 16)
 		go t.load(store, life, read)
@@ -178,7 +179,7 @@ func (t *bindingTable) start(store change.Index, life *lifecycle) {
 }
 
 // load sends the stored bindings to the given channel, and then closes the channel.
-func (t *bindingTable) load(store change.Index, life *lifecycle, to chan<- []*binding) {
+func (t *bindingTable) load(store change.Index, life *lifecycle.State, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
 	var bad error
@@ -191,12 +192,12 @@ func (t *bindingTable) load(store change.Index, life *lifecycle, to chan<- []*bi
 			to <- some
 			some = make([]*binding, 0, bindingLoadBatch)
 		}
-		return bad == nil && !life.stopped()
+		return bad == nil && !life.Stopped()
 	})
 	to <- some
 	if err = cmp.Or(err, bad); err != nil {
 		t.err = fmt.Errorf("load bindings: %w", err)
-		life.logError("failed to load topic bindings", err)
+		life.LogError("failed to load topic bindings", err)
 	}
 }
 

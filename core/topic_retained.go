@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -27,7 +28,7 @@ type retainedStore struct {
 	store    change.Index
 	seq      *sequencer
 	clock    *clock.Clock
-	life     *lifecycle
+	life     *lifecycle.State
 	usage    retainedUsage
 	fence    publishFence
 
@@ -128,7 +129,7 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 
 // isRetained implements Client.IsRetained on the home shard.
 func (e *Engine) isRetained(topic string, id MessageID) (bool, error) {
-	if err := e.life.checkServing(); err != nil {
+	if err := e.life.CheckServing(); err != nil {
 		return false, err
 	}
 	rec, err := e.store.Record(retainedPrefix + topic)
@@ -192,10 +193,10 @@ func (t *retainedStore) sweep() {
 				return false, err
 			}
 		}
-		return !t.life.stopped(), nil
+		return !t.life.Stopped(), nil
 	})
 	if err != nil {
-		t.life.logError("failed to expire retained messages", err)
+		t.life.LogError("failed to expire retained messages", err)
 		next = 0
 	}
 	for {

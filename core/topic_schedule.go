@@ -60,7 +60,7 @@ func (s *scheduler) resume(e *Engine) error {
 	return err
 }
 
-func (s *scheduler) start() { s.started.Do(func() { s.client.engine.life.background(s.run) }) }
+func (s *scheduler) start() { s.started.Do(func() { s.client.engine.life.Background(s.run) }) }
 
 // wake makes the scheduler look for due messages in the named queue.
 func (s *scheduler) wake(name string) {
@@ -84,7 +84,7 @@ func (s *scheduler) queue(c *Client) (*queue, error) {
 	if err != ErrNoQueue && (err != nil || !q.isDeleted()) {
 		return q, err
 	}
-	if _, _, err := s.client.Declare(e.life.hooks, name, cfg); err != nil {
+	if _, _, err := s.client.Declare(e.life.Hooks, name, cfg); err != nil {
 		return nil, err
 	}
 	s.wake(name)
@@ -158,8 +158,8 @@ func (s *scheduler) run() {
 	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
 	watches := make(map[string]*Watch)
 	var warned time.Time
-	for !life.stopped() && !life.isDraining() {
-		life.sleep(time.Hour, s.wakeup)
+	for !life.Stopped() && !life.IsDraining() {
+		life.Sleep(time.Hour, s.wakeup)
 		s.mu.Lock()
 		names := s.ready
 		s.ready = make(map[string]bool)
@@ -172,9 +172,9 @@ func (s *scheduler) run() {
 			err := s.publishDue(name, o)
 			if errors.Is(err, ErrNoQueue) {
 				delete(watches, name)
-			} else if err != nil && !life.stopped() && time.Since(warned) > time.Minute {
+			} else if err != nil && !life.Stopped() && time.Since(warned) > time.Minute {
 				warned = time.Now()
-				life.log.Warn("cannot publish delayed topic messages; retrying", "queue", name, "error", err)
+				life.Log.Warn("cannot publish delayed topic messages; retrying", "queue", name, "error", err)
 			}
 		}
 	}
@@ -184,12 +184,12 @@ func (s *scheduler) run() {
 // have more. It returns the last error.
 func (s *scheduler) publishDue(name string, o ReceiveOptions) error {
 	life := s.client.engine.life
-	due, err := s.client.Receive(life.hooks, name, o, nil)
+	due, err := s.client.Receive(life.Hooks, name, o, nil)
 	switch {
 	case errors.Is(err, ErrNoQueue), err == nil && len(due) == 0:
 		return err
 	case err != nil:
-		life.sleep(time.Second, nil)
+		life.Sleep(time.Second, nil)
 	}
 	for i := range due {
 		if failed := s.publish(name, &due[i]); failed != nil {
@@ -229,8 +229,8 @@ func (s *scheduler) retry(name string, d *Delivery) {
 	release := Settlement{Receipt: d.Receipt, Action: SettleRelease, Delay: delay}
 	// Keep trying to release the message while the error is ErrNotPrimary, because the node may still renew its primary
 	// lease. Any other error means that the message is gone or that the engine has stopped.
-	for errors.Is(s.settle(s.client.Begin(), name, release), ErrNotPrimary) && !life.stopped() {
-		life.sleep(time.Second, nil)
+	for errors.Is(s.settle(s.client.Begin(), name, release), ErrNotPrimary) && !life.Stopped() {
+		life.Sleep(time.Second, nil)
 	}
 }
 
