@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"io"
 	"log/slog"
 	"net"
@@ -35,7 +36,10 @@ const (
 	// same connection, so that the primary, which knows who has logged in, is the first to close connections.
 	pairBytes = 40 << 10
 	maxLinger = 10 * time.Second
-	minRetry  = 20 * time.Millisecond
+	// maxDials limits the concurrent handshakes with the primary for one client address, so that the connections from
+	// other addresses do not wait behind a flood.
+	maxDials = 16
+	minRetry = 20 * time.Millisecond
 )
 
 // errNoPrimary means that no primary became known within PrimaryWait.
@@ -69,6 +73,8 @@ type Forwarder struct {
 	log   *slog.Logger
 	warn  loglimit.Limiter
 	slots connlimit.Table
+	seed  maphash.Seed
+	dials [1024]chan struct{} // semaphores for maxDials, by the hash of the client address
 
 	open                       atomic.Int64
 	relayed, refused, unserved atomic.Uint64
@@ -107,7 +113,10 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
-	f.warn.Interval = warnInterval
+	f.warn.Interval, f.seed = warnInterval, maphash.MakeSeed()
+	for i := range f.dials {
+		f.dials[i] = make(chan struct{}, maxDials)
+	}
 	if f.log == nil {
 		f.log = slog.Default()
 	}
@@ -196,7 +205,8 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 		f.log.Debug("relay", "client", client.RemoteAddr(), "error", err)
 		return
 	}
-	link, e, err := f.connect(ctx, proxyHeader)
+	address := connlimit.AddressOf(client.RemoteAddr())
+	link, e, err := f.connect(ctx, address, proxyHeader)
 	if err != nil {
 		if ctx.Err() != nil {
 			return
@@ -210,7 +220,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	f.relayed.Add(1)
 	p.link = link
 	f.slots.SetEvictable(&p.slot, false)
-	p.account.SetUser("(relayed) " + connlimit.AddressOf(client.RemoteAddr()).String()) // only the primary knows the user
+	p.account.SetUser("(relayed) " + address.String()) // only the primary knows the user
 	defer p.close()
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
@@ -230,7 +240,7 @@ func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	link, e, err := f.connect(ctx, proxyHeader)
+	link, e, err := f.connect(ctx, netip.Addr{}, proxyHeader)
 	if err != nil {
 		return nil, err
 	}
@@ -259,7 +269,7 @@ func (d *dialedConn) Close() error {
 //
 // connect also returns the current term, which ends when the primary changes. The caller must close the connection when
 // that term ends. The term may already have ended when connect returns.
-func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
+func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
 	reason := errNoPrimary
@@ -267,7 +277,7 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	for {
 		e := f.current()
 		if e.primary != (Primary{}) {
-			link, err := f.dial(ctx, e, proxyHeader)
+			link, err := f.dial(ctx, e, client, proxyHeader)
 			if err == nil {
 				return link, e, nil
 			}
@@ -290,8 +300,18 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	}
 }
 
-// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes.
-func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
+// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes. The client address
+// is zero for this node's own connections.
+func (f *Forwarder) dial(ctx context.Context, e *term, client netip.Addr, proxyHeader []byte) (*tls.Conn, error) {
+	if client.IsValid() {
+		turns := f.dials[maphash.Comparable(f.seed, client)%uint64(len(f.dials))]
+		select {
+		case turns <- struct{}{}:
+			defer func() { <-turns }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(e.ended, cancel)()

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"net"
 	"testing"
 
 	"github.com/leasemq/broker/core/budget"
@@ -23,4 +24,27 @@ func TestStandbyChargesRelayedConnections(t *testing.T) {
 	}
 	send(t, server, "b")
 	receive(t, client, "b")
+}
+
+func TestOneAddressHasLimitedHandshakesWithThePrimary(t *testing.T) {
+	p := start(t, func(o *ForwarderOptions, _ *ReceiverOptions) {
+		o.HandshakeTimeout, o.PrimaryWait = testTimeout, testTimeout
+	})
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	p.forwarder.SetPrimary(Primary{Node: "b", Address: silent.Addr().String(), Epoch: 1})
+	for range 2 * maxDials {
+		dial(t, p.address)
+	}
+	for range maxDials {
+		accept(t, silent)
+	}
+	eventually(t, "all clients are waiting", func() bool { return p.forwarder.Counts().Open == 2*maxDials })
+	own := dial(t, silent.Addr().String())
+	if next := accept(t, silent); next.RemoteAddr().String() != own.LocalAddr().String() {
+		t.Errorf("the standby opened more than %d connections", maxDials)
+	}
 }

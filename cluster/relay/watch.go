@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/leasemq/broker/internal/wait"
@@ -82,7 +83,7 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 	if err != nil {
 		return nil, err
 	}
-	link, err := f.dial(ctx, e, proxyHeader)
+	link, err := f.dial(ctx, e, netip.Addr{}, proxyHeader)
 	if err != nil {
 		return nil, err
 	}

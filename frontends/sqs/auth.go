@@ -16,6 +16,9 @@ import (
 // body lets the client reuse the connection. If the body is larger, the connection is closed.
 const maxDiscardBytes = 64 << 10
 
+// parameterBytes estimates the memory of a parsed query parameter, apart from its text.
+const parameterBytes = 96
+
 // unauthenticated is a metric label value. It is used instead of the action name if a request fails authentication.
 const unauthenticated = "Unauthenticated"
 
@@ -58,6 +61,10 @@ func (req *request) authenticate() (action string, err error) {
 		return "", req.readBody()
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
+	// The verifier keeps the parsed query parameters while the body arrives.
+	queryBytes := parameterBytes * bytes.Count(uri.QueryString(), []byte{'&'})
+	req.reservation.Account.Add(queryBytes)
+	defer req.reservation.Account.Add(-queryBytes)
 	signed := sigv4.Request{
 		Method: req.http.Method(),
 		Path:   uri.PathOriginal(),

@@ -179,7 +179,7 @@ const (
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	var mark string
 	if bytes.Count(h.RawHeaders(), []byte{'\n'}) > frontends.MaxHeaders+1 {
-		mark = tooManyHeadersMark
+		*h, mark = fasthttp.RequestHeader{}, tooManyHeadersMark // fasthttp would keep the parsed headers' memory for reuse
 	} else if h.ContentLength() > s.config.maxBodyBytes {
 		mark = tooLargeMark
 	}
