@@ -11,8 +11,9 @@ import (
 // MaxHeaders limits the number of headers in an HTTP request. A parsed header is many times larger than its text.
 const MaxHeaders = 100
 
-// headerBytes estimates the memory of a parsed header, apart from its text.
-const headerBytes = 128
+// requestBytes estimates the memory that net/http needs for a connection and the parsed headers of one request, apart
+// from their text.
+const requestBytes = 40 << 10
 
 // HTTPConnState is the ConnState hook for an [http.Server] that serves a [Listener]. It marks a connection as busy
 // during a request, and refuses a request with more than MaxHeaders headers before the server parses them.
@@ -21,7 +22,7 @@ func HTTPConnState(nc net.Conn, state http.ConnState) {
 	c.SetBusy(state == http.StateActive)
 	switch state {
 	case http.StateNew:
-		c.chargeUntilLogin(MaxHeaders * headerBytes)
+		c.chargeUntilLogin(requestBytes)
 		fallthrough
 	case http.StateIdle:
 		c.header = headerCounter{active: true}

@@ -10,8 +10,6 @@ import (
 const (
 	// memoryUserPrefix keeps a user's admin requests apart from the user's other connections in the memory budget.
 	memoryUserPrefix = "(admin API) "
-	// connBytes estimates the memory of a connection: its buffers, its goroutines and a small request.
-	connBytes = 32 << 10
 	// bodyCopies is how many copies of a request or response body exist while it is decoded or encoded.
 	bodyCopies = 3
 	// maxMonitorRequests limits the concurrent requests of a user who has only the monitor role. All such users together

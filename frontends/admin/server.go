@@ -194,7 +194,8 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 			frontends.SetEvictable(c, true)
 		},
 	}
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true, Memory: s.options.Memory, ConnBytes: connBytes}, s.log)
+	// After a login, only requests and responses are charged. The few connections themselves need little memory.
+	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true, Memory: s.options.Memory}, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 
