@@ -385,6 +385,15 @@ func TestReaderCannotStopATopic(t *testing.T) {
 		n.holds("b-all", 3)
 		n.discarded(discard.Overflow, 2)
 		n.fails(n.publish("ann", "a/y", core.Message{}), core.ErrQueueFull) // ann may write to this topic
+
+		// Only the operator can make a session reject messages, and that choice holds for every subscriber.
+		one.Charge = settings.ChargeSubscription
+		n.ok(n.declare("operator", "session/durable", one))
+		n.bindAs("ann", "news/z", "session/durable")
+		one.Charge = settings.ChargeNone
+		n.ok(n.declare("ann", "session/device", one, core.Binding{Filter: "news/session"}))
+		n.ok(errors.Join(n.publish("bob", "news/z", core.Message{}, core.Message{}), n.publish("bob", "news/session", core.Message{})))
+		n.fails(n.publish("bob", "news/session", core.Message{}), core.ErrQueueFull)
 	})
 }
 

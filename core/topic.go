@@ -241,8 +241,10 @@ func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 		for n = 1; n < len(targets) && targets[n].q == q; n++ {
 		}
 		from, cfg := len(pending), q.config()
-		// Reading a topic must not affect its publishers, so only a user who may publish can make them wait for a queue.
+		// Reading a topic must not affect its publishers, so only the operator or a user who may publish can make
+		// them wait for a queue.
 		optional := (q.memory == nil || cfg.Overflow == settings.OverflowReject) &&
+			!(cfg.OperatorRejects() && f.engine.reservedQueue(q.name)) &&
 			!slices.ContainsFunc(targets[:n], func(t target) bool { return t.mayBlock(f.engine, f.publish.Topic) })
 		for j := range f.base {
 			if f.msgs[j].Delay <= 0 && f.selects(targets[:n], j) {

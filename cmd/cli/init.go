@@ -77,6 +77,7 @@ user app
 queue all *
 topic readwrite #
 topic readwrite $exchange/#
+topic write $temp/#
 `
 
 const initAdminEnv = `# The login for the broker command, the REST API and the console.

@@ -281,6 +281,13 @@ func (c *QueueConfig) DeadLetterAt(rec []byte) int64 {
 	return at
 }
 
+// OperatorRejects reports whether an internal queue uses OverflowReject, with limits that its subscriber cannot have
+// chosen. Clients can choose these settings only for a durable subscription.
+func (c *QueueConfig) OperatorRejects() bool {
+	return c.Overflow == OverflowReject && (c.Charge != ChargeSubscription ||
+		c.InheritedFrom("overflow") != "" && !slices.Contains(c.Explicit, "max_messages") && !slices.Contains(c.Explicit, "max_size"))
+}
+
 // Exceeded reports whether a queue with that many messages and bytes is over its limits.
 func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
