@@ -68,6 +68,7 @@ type Listener struct {
 	inner  net.Listener
 	limits Limits
 	slots  connlimit.Table
+	shares connlimit.Shares
 	log    *slog.Logger
 	done   chan struct{} // closed by Close
 
@@ -78,8 +79,8 @@ type Listener struct {
 	nextScan time.Time
 
 	mu      sync.Mutex
-	conns   map[*Conn]struct{}
-	changed chan struct{} // closed and replaced when conns becomes empty
+	conns   map[*Conn]string // the open connections, with the user whose share each counts toward
+	changed chan struct{}    // closed and replaced when conns becomes empty
 	closed  bool
 }
 
@@ -107,7 +108,8 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		limits:  limits,
 		log:     log,
 		done:    make(chan struct{}),
-		conns:   make(map[*Conn]struct{}),
+		conns:   make(map[*Conn]string),
+		shares:  connlimit.Shares{Max: limits.Connections},
 		slots:   connlimit.Table{Max: limits.Connections, PerAddress: limits.PerAddress},
 		changed: make(chan struct{}),
 	}
@@ -169,7 +171,7 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 	l.mu.Lock()
 	admitted := err == nil && !l.closed
 	if admitted {
-		l.conns[c] = struct{}{}
+		l.conns[c] = ""
 	}
 	l.mu.Unlock()
 	if !admitted {
@@ -299,9 +301,26 @@ func (l *Listener) Wait(ctx context.Context) error {
 	}
 }
 
+// assign counts c toward the share of a user instead of its previous one. It returns false if that share is used up.
+func (l *Listener) assign(c *Conn, user string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	previous, open := l.conns[c]
+	if !open || previous == user {
+		return true
+	}
+	if !l.shares.Take(user) {
+		return false
+	}
+	l.shares.Release(previous)
+	l.conns[c] = user
+	return true
+}
+
 func (l *Listener) untrack(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.shares.Release(l.conns[c])
 	delete(l.conns, c)
 	l.slots.Release(&c.slot)
 	if len(l.conns) == 0 {

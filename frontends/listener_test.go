@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/leasemq/broker/core/quota"
 )
 
 func listen(t *testing.T, limits Limits) *Listener {
@@ -281,5 +283,34 @@ func TestAbandonedWaitGivesUpItsSlot(t *testing.T) {
 	wait()
 	if live.Err() != nil || abandoned.Err() == nil {
 		t.Errorf("context errors: connected client %v, disconnected client %v; want only the latter canceled", live.Err(), abandoned.Err())
+	}
+}
+
+func TestOneUserCannotTakeAllConnections(t *testing.T) {
+	l := listen(t, Limits{Connections: 8, Evict: true})
+	logIn := func(user string) (*Conn, error) {
+		dial(t, l)
+		c := accept(t, l)
+		return c, c.LogIn(user, nil)
+	}
+	var last *Conn
+	for i := range 6 {
+		var err error
+		if last, err = logIn("ann"); err != nil {
+			t.Fatalf("connection %d: %v", i, err)
+		}
+	}
+	refused, err := logIn("ann")
+	if !errors.Is(err, quota.ErrQuota) {
+		t.Fatalf("connection beyond the share: got %v, want a quota error", err)
+	}
+	_ = refused.Close()
+	other, err := logIn("bob")
+	if err != nil {
+		t.Fatalf("another user: %v", err)
+	}
+	_, _ = other.Close(), last.Close()
+	if _, err := logIn("ann"); err != nil {
+		t.Errorf("after closing a connection: %v", err)
 	}
 }

@@ -1,6 +1,11 @@
 package frontends
 
-import "github.com/leasemq/broker/core/budget"
+import (
+	"fmt"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/quota"
+)
 
 // Estimates of memory use.
 const (
@@ -51,11 +56,18 @@ func (c *Conn) Account() *budget.Account { return c.account }
 // LogIn assigns the connection to a user, and keeps it from being closed to make room for a new one. If the user later
 // holds too much memory, the pool calls onEvict, which must end the connection without blocking. If onEvict is nil, the
 // socket is closed.
-func (c *Conn) LogIn(user string, onEvict func()) {
+//
+// LogIn returns an error that wraps quota.ErrQuota if the user already has three quarters of the listener's connections
+// that other users leave free. The frontend must then refuse the login and close the connection.
+func (c *Conn) LogIn(user string, onEvict func()) error {
 	SetEvictable(c, false)
 	c.account.Add(-int(c.loginBytes.Swap(0)))
 	c.account.SetUser(user)
 	if onEvict != nil && !c.account.Evicted() {
 		c.onEvict.Store(&onEvict)
 	}
+	if !c.listener.assign(c, user) {
+		return fmt.Errorf("%w: user %.100q has used its share of the listener's %d connections", quota.ErrQuota, user, c.listener.limits.Connections)
+	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -72,6 +73,7 @@ func sentinels() []error {
 		44: match.ErrTopic,
 		45: match.ErrFilter,
 		46: ErrState,
+		47: message.ErrSelectorWork,
 	}
 }
 

@@ -89,7 +89,8 @@ func (s *Server) guard(rt route) http.Handler {
 			s.respond(w, r, 0, nil, err)
 			return
 		}
-		from.conn.LogIn(memoryUserPrefix+c.principal.Name, nil)
+		// The share of connections does not apply here, because a full listener closes idle connections.
+		_ = from.conn.LogIn(memoryUserPrefix+c.principal.Name, nil)
 		if !c.peer && s.access.callerRole(c) == roleMonitor {
 			// Once the handler has returned, a client that does not read the response must not keep the connection.
 			defer frontends.SetEvictable(from.conn, true)

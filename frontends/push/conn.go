@@ -178,7 +178,9 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
 	c.Unlock()
 	c.Owner.Account = c.Account
-	c.accepted.LogIn(client.Principal().Name, c.evict)
+	if err := c.accepted.LogIn(client.Principal().Name, c.evict); err != nil {
+		return err
+	}
 	c.untrack, err = c.server.options.Host.Track(c.Handler)
 	return err
 }

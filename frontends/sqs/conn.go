@@ -76,7 +76,10 @@ func (req *request) track(secret string) (err error) {
 	c.untrack()
 	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret}
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
-	if t.untrack, err = req.server.host.Track(t); err != nil {
+	if err = c.LogIn(req.client.user, nil); err == nil {
+		t.untrack, err = req.server.host.Track(t)
+	}
+	if err != nil {
 		t.cancel(nil)
 		// The user's connection quota may be taken up by long polls whose clients have disconnected. Close those
 		// connections, so that a retry of this request can succeed.
@@ -85,7 +88,6 @@ func (req *request) track(secret string) (err error) {
 		return revokedFailure(err)
 	}
 	c.tracked = t
-	c.LogIn(req.client.user, nil)
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -19,8 +20,8 @@ import (
 // Calling a connection's methods while holding mu can deadlock. The methods may need the connection's lock, and a
 // closing connection may hold that lock while waiting for mu.
 type connRegistry struct {
-	quotas quota.Ledger // counts the connections of each user
-	limit  int          // maximum number of connections; 0 means no limit
+	quotas quota.Ledger     // counts the connections of each user
+	shares connlimit.Shares // Max is the maximum number of connections; 0 means no limit
 	onFull func(protocol string, info plugins.ConnInfo)
 
 	mu         sync.Mutex
@@ -61,7 +62,8 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	if !r.add(e, info.Principal.Expires) {
 		r.quotas.Add(e.user, quota.Connections, -1)
 		r.onFull(p.name, info)
-		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
+		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d, of which user %.100q may have three quarters of what others leave free",
+			core.ErrQuota, r.shares.Max, e.user)
 	}
 	// Check the credentials only after adding the entry, because a concurrent configuration reload may be revoking
 	// them. If the reload came first, this check fails. If the reload comes later, it finds the entry and closes the
@@ -73,11 +75,11 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	return e.remove, nil
 }
 
-// add registers a connection. It returns false if the node's connection limit has been reached.
+// add registers a connection. It returns false if the node's connection limit or the user's share has been reached.
 func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.limit > 0 && r.open >= r.limit {
+	if r.shares.Max > 0 && r.open >= r.shares.Max || !r.shares.Take(e.user) {
 		return false
 	}
 	r.open++
@@ -171,6 +173,7 @@ func (e *connEntry) remove() {
 	}
 	r.linkLocked(e.prev, e.next)
 	r.open--
+	r.shares.Release(e.user)
 	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
 	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {

@@ -132,7 +132,7 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 func (n *Node) limitConnections() {
 	const reason = "max_connections"
 	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)
-	n.conns.limit = n.config.MaxConnections
+	n.conns.shares.Max = n.config.MaxConnections
 	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
 		n.dropped.WithLabelValues(protocol, reason).Inc()
 		warnings.Warn(info.Principal.Remote, "reason", reason)
