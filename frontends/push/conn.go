@@ -120,9 +120,13 @@ func (c *Conn) close() {
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
 	c.Unlock()
-	if !c.Account.Pending() {
-		c.Account.Close() // otherwise it lasts while the socket lingers, so that the connection can still be evicted
+	c.Account.Close()
+	// The client can keep the socket lingering. Meanwhile, it counts as a connection without a login.
+	bytes, abort := connBytes, func() { _ = frontends.Unwrap(c.Socket).Close() }
+	if _, ws := c.Socket.(*webSocket); ws || frontends.IsTLS(c.Socket) {
+		bytes = webSocketBytes
 	}
+	defer c.server.options.Host.Memory.Admit(bytes, c.Socket.RemoteAddr(), abort).Close()
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
 		if c.Draining() {
