@@ -343,7 +343,7 @@ type opsAttempt struct {
 	parts  []queueOps // one per queue
 	index  map[*queue]int
 	retain []*fanout     // topic publishes with Retain set
-	fence  *sync.RWMutex // set while a publish with Retain is in progress; see publishFence
+	fence  *sync.RWMutex // set while a publish with Retain is in progress; see retainedStore.fence
 	bytes  int           // total size of all messages and copies in the Change
 	copies int           // copies in addition to the first for each queue; limited to bound their memory
 	rounds int           // number of times that excludeSubscriptions has run

@@ -224,7 +224,7 @@ func (f *fanout) prepareSharing() {
 func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 	if f.retainsNow() {
 		if l.retain = append(l.retain, f); l.fence == nil {
-			l.fence = f.engine.retained.fence.enter()
+			l.fence = f.engine.retained.fence.Enter()
 		}
 	}
 	targets, err := f.engine.targets(l, f.publish)

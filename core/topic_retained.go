@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/fence"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -30,7 +30,10 @@ type retainedStore struct {
 	clock    *clock.Clock
 	life     *lifecycle.State
 	usage    retainedUsage
-	fence    publishFence
+	// fence keeps a new subscriber from missing an update of a retained message. A publish first looks up the topic's
+	// bindings and then joins a commit batch. A client that subscribes between those two steps is too late to get a
+	// copy, but too early to read the new retained message. It therefore waits for the publishes in progress.
+	fence fence.Fence
 
 	// The expiry sweep must not delete a retained message that was replaced while the sweep was scanning. This array
 	// lets the sweep detect a replacement. It is indexed by topic hash, and each element holds the number of the newest
@@ -86,7 +89,7 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 
 // visitRetained implements Client.RetainedAfter on the home shard. It skips the topics that c may not read.
 func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after string, visit func(topic string, m *Stored) bool) error {
-	e.retained.fence.wait()
+	e.retained.fence.Wait()
 	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
@@ -226,42 +229,4 @@ func (t *retainedStore) drop(topic string, durable uint64) error {
 		t.usage.set(t.usage.key(topic), retainedCharge{})
 	}
 	return nil
-}
-
-// publishFence keeps a new subscriber from missing an update of a retained message.
-//
-// A publish first looks up the topic's bindings and then joins a commit batch. A client that subscribes between those
-// two steps is too late to get a copy, but too early to read the new retained message. The fence lets the client wait
-// for the publishes in progress before it reads the retained message.
-type publishFence struct {
-	waiting sync.Mutex // serializes calls of wait
-	// Each publish holds a read lock. There are two locks so that new publishes never block: they use one lock while
-	// f.wait waits for the readers of the other.
-	locks   [2]sync.RWMutex
-	current atomic.Uint32 // index of the lock for new publishes
-}
-
-// enter registers a publish as in progress. Call it before looking up the bindings for a message that may be retained.
-// Call RUnlock on the result once the publish has joined a commit batch or failed.
-func (f *publishFence) enter() *sync.RWMutex {
-	for {
-		if lock := &f.locks[f.current.Load()]; lock.TryRLock() {
-			return lock
-		}
-	}
-}
-
-// wait blocks until every publish that has already called enter has either been added to a commit batch or failed.
-func (f *publishFence) wait() {
-	f.waiting.Lock()
-	defer f.waiting.Unlock()
-	for i := range f.locks {
-		f.drain(i)
-	}
-}
-
-func (f *publishFence) drain(i int) {
-	f.current.Store(uint32(1 - i))
-	f.locks[i].Lock()
-	defer f.locks[i].Unlock()
 }
