@@ -221,10 +221,9 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	}
 	err = cmp.Or(c.check(access.Manage, name), c.authorizeConfigure(name, new(settings.QueueConfig), cfg))
 	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
-	// fail. There are two such cases:
+	// fail or slow. There are two such cases:
 	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.
-	//   - Its queue is FIFO. FIFO queues do not share message bodies, so a publish to many such queues can exceed
-	//     maxFanoutBytes.
+	//   - Its queue is FIFO. It stores a deduplication entry for each copy, and a message group for each topic.
 	if err == nil && cfg.Charge == settings.ChargeSubscription && (cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO) {
 		err = c.AuthorizeQueue(access.Manage, name)
 	}

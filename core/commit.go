@@ -109,14 +109,6 @@ func (s *sequencer) releaseAdmission(bytes int) {
 	s.mu.Unlock()
 }
 
-// bytesOf returns the total size of msgs, which the caller passes to admit.
-func bytesOf(msgs []Message) (n int) {
-	for i := range msgs {
-		n += msgs[i].CountedBytes()
-	}
-	return n
-}
-
 // begin locks the sequencer and returns the open batch. On success, the caller must call end.
 func (s *sequencer) begin() (*commitBatch, error) { return s.beginAs("") }
 

@@ -325,14 +325,16 @@ func (p *queueOps) rollback() {
 
 // queueOpsList groups the operations of one publish or transaction by queue. Use it as follows:
 //
-//	l := queueOpsList{publisher: c, size: n}
+//	l := queueOpsList{publisher: c}
 //	defer l.end()
+//	// Call l.measure and l.start.
 //	for err = errEvicted; l.retry(&err); {
 //		// Add the operations to l, and pass it to commitOps.
 //	}
 type queueOpsList struct {
 	publisher *Client
 	size      int    // total size of the publisher's messages; see sequencer.admit
+	largest   int    // size of the largest of those messages
 	endTurn   func() // set while the list has the publisher's turn; see spend
 
 	opsAttempt
@@ -355,6 +357,34 @@ type opsAttempt struct {
 // errCostly means that an operation must start again in its user's turn. It is never returned to clients.
 var errCostly = errors.New("operation needs its user's turn")
 
+// measure adds the sizes of the publisher's messages.
+func (l *queueOpsList) measure(msgs ...Message) {
+	for i := range msgs {
+		n := msgs[i].CountedBytes()
+		l.size, l.largest = l.size+n, max(l.largest, n)
+	}
+}
+
+// start must precede the encoding of the messages. A large operation waits for the publisher's turn, so that a user's
+// connections cannot all hold encoded copies while they wait for sequencer.admit.
+func (l *queueOpsList) start() error {
+	switch e := l.publisher.engine; {
+	case l.size <= maxFreeBytes:
+	case l.size > e.commitBytes:
+		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, e.commitBytes>>20)
+	case !l.takeTurn():
+		return context.Canceled
+	case e.awaitStore != nil:
+		e.awaitStore(l.largest)
+	}
+	return nil
+}
+
+func (l *queueOpsList) takeTurn() bool {
+	l.endTurn = l.publisher.engine.budget.Turns.Take(l.publisher.principal.Name, l.publisher.Done)
+	return l.endTurn != nil
+}
+
 // retry reports whether to make another attempt after one that ended with *err, and empties the list for it. After
 // errCostly, it first waits for the publisher's turn.
 func (l *queueOpsList) retry(err *error) bool {
@@ -362,11 +392,9 @@ func (l *queueOpsList) retry(err *error) bool {
 		return false
 	}
 	l.leaveFence()
-	if c := l.publisher; *err == errCostly {
-		if l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done); l.endTurn == nil {
-			*err = context.Canceled
-			return false
-		}
+	if *err == errCostly && !l.takeTurn() {
+		*err = context.Canceled
+		return false
 	}
 	l.opsAttempt = opsAttempt{}
 	return true
@@ -395,9 +423,14 @@ func (l *queueOpsList) leaveFence() {
 
 // end releases what the list holds.
 func (l *queueOpsList) end() {
-	if l.leaveFence(); l.endTurn != nil {
-		l.endTurn()
+	if l.leaveFence(); l.endTurn == nil {
+		return
 	}
+	// The store copies the messages twice more before they are durable.
+	if e := l.publisher.engine; max(l.size, l.bytes) > e.commitBytes/pipelinedCommits {
+		e.seq.flush()
+	}
+	l.endTurn()
 }
 
 // of returns the operations for q, adding an empty entry to the list if q has none. The next call may reallocate the
@@ -417,7 +450,10 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 
 const (
 	// maxFanoutBytes limits the total stored size of the messages of one publish or transaction, including all copies.
+	// Options.CommitBytes can set a lower limit.
 	maxFanoutBytes = 64 << 20
+	// An operation that exceeds 1/pipelinedCommits of Options.CommitBytes keeps its user's turn until it is durable.
+	pipelinedCommits = 8
 	// editOverhead estimates the space that a message takes in a Change in addition to its record.
 	editOverhead = 32
 	// maxExclusionRounds is the maximum number of times that excludeSubscriptions runs for one publish or transaction.
@@ -425,9 +461,9 @@ const (
 	maxExclusionRounds = 64
 	// copyBytes estimates the memory of one copy until it is committed. The copies of one operation may use as much
 	// memory as Options.BindingBytes.
-	copyBytes           = 512
-	maxFreeWork         = 1024    // see queueOpsList.spend
-	encodedBytesPerWork = 4 << 10 // encoding this many bytes of a transaction counts as one unit of work
+	copyBytes    = 512
+	maxFreeWork  = 1024      // see queueOpsList.spend
+	maxFreeBytes = 128 << 10 // see queueOpsList.start
 	// ownWorkPerCopy limits queueOpsList.ownWork, as a multiple of the limit on copies.
 	ownWorkPerCopy = 16
 )
@@ -435,7 +471,7 @@ const (
 // storedBytes returns how many bytes the message copy d adds to a Change. If d can share its body with other copies,
 // the size excludes the body, and the second result is that shared body.
 func (d *pendingMessage) storedBytes() (int, *sharedBody) {
-	if d.share == nil || &d.rec[0] != &d.share.base[0] {
+	if d.share == nil {
 		return editOverhead + len(d.rec), nil
 	}
 	return editOverhead + len(d.rec) - d.share.length + message.BodyRefBytes, d.share
@@ -457,7 +493,7 @@ func storedBytes(parts []queueOps) (total int) {
 		}
 	}
 	for body, n := range copies {
-		if n >= minShareCopies {
+		if body.sharedBy(n) {
 			n = 1
 		}
 		total += n * body.length
@@ -465,14 +501,20 @@ func storedBytes(parts []queueOps) (total int) {
 	return total
 }
 
-// count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes and
-// Engine.maxCopies.
+// count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes,
+// Options.CommitBytes and Engine.maxCopies.
 //
 // Each subscription adds a copy of the message, so one user with many subscriptions could make other users' publishes
 // too large. Instead of failing such a publish, count skips some subscriptions (see excludeSubscriptions). It returns
 // ErrTooLarge only if the remaining copies still exceed the limit.
 func (l *queueOpsList) count(n int) error {
-	for l.bytes += n; l.bytes > maxFanoutBytes || l.copies > l.publisher.engine.maxCopies; {
+	e := l.publisher.engine
+	limit := min(maxFanoutBytes, e.commitBytes+l.largest)
+	if l.bytes += n; l.bytes > limit && l.rounds < maxExclusionRounds {
+		l.bytes = storedBytes(l.parts) // n may include a body that is shared with earlier copies
+		l.rounds++
+	}
+	for l.bytes > limit || l.copies > e.maxCopies {
 		if l.rounds++; l.rounds > maxExclusionRounds || !l.excludeSubscriptions() {
 			return fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
 		}

@@ -52,6 +52,12 @@ type Options struct {
 	GroupBytes int64
 	// LeaseBytes limits the memory used to track received messages that no session holds. 0 means no limit.
 	LeaseBytes int64
+	// CommitBytes limits the total size of the messages of one publish or transaction. With their copies, they may exceed
+	// it by the size of the largest message. The default and maximum is 64 MiB.
+	CommitBytes int64
+	// AwaitStore, if set, is called in the publisher's turn before a large publish or transaction, with the size of its
+	// largest message. It may wait until the store has the memory for such messages.
+	AwaitStore func(messageBytes int)
 	// Space, if set, returns the bytes that the store uses and how many more it can take. It must be cheap. If there is
 	// an ACL, each user's queues get a share of that space; see [budget.Space].
 	Space func() (used, free int64)
@@ -175,7 +181,9 @@ type Engine struct {
 	queueUsage   queueUsage
 	stored       budget.Counter // see Options.BindingBytes
 	space        budget.Space
-	maxCopies    int // see queueOpsList.copies
+	awaitStore   func(int) // Options.AwaitStore
+	commitBytes  int       // Options.CommitBytes
+	maxCopies    int       // see queueOpsList.copies
 	discards     *discard.Counter
 	exclusionLog loglimit.Limiter // for queues that are left out of a publish that exceeds maxFanoutBytes
 }
@@ -210,6 +218,7 @@ func Open(o Options) (*Engine, error) {
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)
 	e.stored = budget.Counter{Capacity: int(o.BindingBytes), Purpose: "stored queues, subscriptions and retained topics", Pool: o.Memory}
 	e.bindings.stored, e.maxCopies = &e.stored, cmp.Or(int(o.BindingBytes/copyBytes), math.MaxInt32)
+	e.awaitStore, e.commitBytes = o.AwaitStore, int(min(cmp.Or(o.CommitBytes, maxFanoutBytes), maxFanoutBytes))
 	if e.acl() != nil {
 		e.space.Measure = o.Space
 	}

@@ -143,8 +143,12 @@ func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async fun
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
-	l := queueOpsList{publisher: c, size: bytesOf(msgs)}
+	l := queueOpsList{publisher: c}
 	defer l.end()
+	l.measure(msgs...)
+	if err := l.start(); err != nil {
+		return nil, nil, err
+	}
 	out := make([]pendingMessage, len(msgs))
 	for err = errEvicted; l.retry(&err); {
 		err = nil

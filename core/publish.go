@@ -104,9 +104,14 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 
 // publishDirect implements publish for a queue without forwarding rules.
 func (e *Engine) publishDirect(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
-	size := bytesOf(msgs)
-	e.seq.admit(size)
-	defer e.seq.releaseAdmission(size)
+	l := queueOpsList{publisher: c}
+	defer l.end()
+	l.measure(msgs...)
+	if err := l.start(); err != nil {
+		return nil, nil, err
+	}
+	e.seq.admit(l.size)
+	defer e.seq.releaseAdmission(l.size)
 	pending, err := e.prepare(q, msgs)
 	if err != nil {
 		return nil, nil, err
@@ -163,13 +168,17 @@ func (d *pendingMessage) init(m *Message, cfg *settings.QueueConfig, now int64, 
 	}
 	var named Message
 	if cfg.Kind == settings.KindFIFO && m.DedupID == "" && cfg.ContentDedup {
-		sum := sha256.Sum256(m.Body)
 		named = *m
-		named.DedupID = hex.EncodeToString(sum[:])
+		named.DedupID = contentDedupID(m)
 		m = &named
 	}
 	d.assignLane(m, cfg)
 	return d.encode(m, mem)
+}
+
+func contentDedupID(m *Message) string {
+	sum := sha256.Sum256(m.Body)
+	return hex.EncodeToString(sum[:])
 }
 
 // assignLane sets the message's lane, due time and deduplication key.

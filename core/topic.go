@@ -54,12 +54,16 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	if err := c.limitRate(countExternal(p.Messages)); err != nil {
 		return nil, nil, err
 	}
+	l := queueOpsList{publisher: c}
+	defer l.end()
+	l.measure(p.Messages...)
+	if err := l.start(); err != nil {
+		return nil, nil, err
+	}
 	f, err := e.topicFanout(c, p)
 	if err != nil {
 		return nil, nil, err
 	}
-	l := queueOpsList{publisher: c, size: bytesOf(p.Messages)}
-	defer l.end()
 	for err = errEvicted; l.retry(&err); {
 		if l.parts, err = f.parts(&l); err == nil && len(l.parts) > 1 {
 			err = l.count(storedBytes(l.parts))
@@ -148,8 +152,8 @@ func dropFallbacks(targets []target) []target {
 	return slices.DeleteFunc(targets, func(t target) bool { return t.q == nil })
 }
 
-// fanout copies messages to several queues. The copies of a message share one encoded record, unless a FIFO queue has
-// to add a group or deduplication ID.
+// fanout copies messages to several queues. The copies of a message share one encoded record. FIFO queues that have
+// to add a group or deduplication ID share another.
 type fanout struct {
 	engine  *Engine
 	publish *TopicPublish // nil if the copies are made by a queue's forwarding rule, not by a topic
@@ -160,6 +164,18 @@ type fanout struct {
 	envs    []*message.SelectorEnv // each message's fields as selectors see them; created on demand
 	// extraSteps holds the work that each user's selectors have done for a message beyond their cost.
 	extraSteps map[userMessage]int
+	fifo       map[fifoVariant]fifoCopy // created on demand
+}
+
+type fifoVariant struct {
+	message      int
+	contentDedup bool
+}
+
+// fifoCopy is a message with the group and deduplication ID that FIFO queues need.
+type fifoCopy struct {
+	msg     *Message
+	pending pendingMessage
 }
 
 type userMessage struct {
@@ -213,7 +229,7 @@ func (f *fanout) prepareSharing() {
 			if f.shares == nil {
 				f.shares = make([]sharedBody, len(f.base))
 			}
-			f.shares[i] = sharedBody{base: f.base[i].rec, length: n}
+			f.shares[i] = sharedBody{length: n}
 			f.base[i].share = &f.shares[i]
 		}
 	}
@@ -307,18 +323,24 @@ func (f *fanout) env(i int) *message.SelectorEnv {
 // copyFor returns a copy of message i for a queue with configuration cfg.
 func (f *fanout) copyFor(i int, cfg *settings.QueueConfig) pendingMessage {
 	d, m := f.base[i], &f.msgs[i]
-	if cfg.Kind != settings.KindFIFO || m.Group != "" && m.DedupID != "" {
-		d.assignLane(m, cfg)
-		return d
+	if cfg.Kind == settings.KindFIFO && (m.Group == "" || m.DedupID == "") {
+		key := fifoVariant{i, cfg.ContentDedup}
+		if f.fifo[key].msg == nil {
+			own := *m
+			if own.Group = cmp.Or(own.Group, f.group); own.DedupID == "" && cfg.ContentDedup {
+				own.DedupID = contentDedupID(m)
+			} else if own.DedupID == "" {
+				own.DedupID = NewMessageID().String()
+			}
+			if f.fifo == nil {
+				f.fifo = make(map[fifoVariant]fifoCopy)
+			}
+			d.encode(&own, nil)
+			f.fifo[key] = fifoCopy{&own, d}
+		}
+		d, m = f.fifo[key].pending, f.fifo[key].msg
 	}
-	own := *m
-	if own.Group == "" {
-		own.Group = f.group
-	}
-	if own.DedupID == "" && !cfg.ContentDedup {
-		own.DedupID = NewMessageID().String()
-	}
-	d.init(&own, cfg, d.at, nil)
+	d.assignLane(m, cfg)
 	return d
 }
 

@@ -13,7 +13,8 @@ import (
 
 // When a large message goes to many durable queues, its body is stored only once, and each queue's copy refers to it. A
 // body is shared in this way if it has at least minShareBytes bytes and the message has at least minShareCopies copies.
-// The shared body is read only for delivery. Selectors, expiry and moves do not need it.
+// From largeShareBytes on, two copies are enough. The shared body is read only for delivery. Selectors, expiry and
+// moves do not need it.
 //
 // Shared bodies are grouped into segments:
 //   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
@@ -22,6 +23,7 @@ import (
 const (
 	minShareBytes   = 512
 	minShareCopies  = 4
+	largeShareBytes = 1 << 20
 	maxSegmentBytes = 4 << 20
 )
 
@@ -41,10 +43,11 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 
 // sharedBody is the body of a message that is being published to several queues.
 type sharedBody struct {
-	base   []byte // the encoded message with its body, from which the copies are made
 	length int
-	copies int    // number of copies accepted by durable queues
-	rec    []byte // the base record with its body replaced by a reference; see message.SharedRecord
+	copies int // number of copies accepted by durable queues
+	// recs caches the results of record, by the address of its argument. There can be several, because FIFO queues add a
+	// group or deduplication ID.
+	recs   map[*byte][]byte
 	ref    message.BodyRef
 	placed bool // the body has been written and ref is valid
 }
@@ -66,23 +69,27 @@ func shareBodies(parts []queueOps) {
 	}
 	each(func(d *pendingMessage) { d.share.copies++ })
 	each(func(d *pendingMessage) {
-		if d.share.copies >= minShareCopies {
+		if d.share.sharedBy(d.share.copies) {
 			d.rec = d.share.record(d.rec)
 			d.shared = true
 		}
 	})
 }
 
-// record converts the encoded message rec to a form that refers to the shared body.
+// sharedBy reports whether the body is stored only once if the message has the given number of copies.
+func (s *sharedBody) sharedBy(copies int) bool {
+	return copies >= minShareCopies || copies > 1 && s.length >= largeShareBytes
+}
+
+// record converts the encoded message rec to a form that refers to the shared body; see message.SharedRecord.
 func (s *sharedBody) record(rec []byte) []byte {
-	if &rec[0] != &s.base[0] {
-		// A FIFO queue added a group or deduplication ID to this copy, so it cannot reuse the cached record s.rec.
-		return message.SharedRecord(rec, s.length)
+	if s.recs == nil {
+		s.recs = make(map[*byte][]byte)
 	}
-	if s.rec == nil {
-		s.rec = message.SharedRecord(rec, s.length)
+	if s.recs[&rec[0]] == nil {
+		s.recs[&rec[0]] = message.SharedRecord(rec, s.length)
 	}
-	return s.rec
+	return s.recs[&rec[0]]
 }
 
 // place prepares one queue's copy of a message whose body is shared with other queues. It replaces the body in the

@@ -230,8 +230,18 @@ func (t *Tx) apply(async func([]Published, error)) (results []Published, done *c
 			return nil, nil, err
 		}
 	}
-	l := queueOpsList{publisher: t.client, size: t.bytes()}
+	l := queueOpsList{publisher: t.client}
 	defer l.end()
+	for i := range t.ops {
+		if op := &t.ops[i]; op.msg != nil {
+			l.measure(*op.msg)
+		} else if op.topic != nil {
+			l.measure(op.topic.Messages...)
+		}
+	}
+	if err := l.start(); err != nil {
+		return nil, nil, err
+	}
 	for err = errEvicted; l.retry(&err); {
 		out := make([]Published, t.sends)
 		if err = t.addOps(&l, out); err != nil {
@@ -266,28 +276,11 @@ func (t *Tx) apply(async func([]Published, error)) (results []Published, done *c
 	return results, done, err
 }
 
-// bytes returns the total size of the transaction's messages. The sequencer uses this size to decide whether the
-// transaction must wait before it joins a commit batch (see sequencer.admit).
-func (t *Tx) bytes() (n int) {
-	for i := range t.ops {
-		switch op := &t.ops[i]; {
-		case op.msg != nil:
-			n += op.msg.CountedBytes()
-		case op.topic != nil:
-			n += bytesOf(op.topic.Messages)
-		}
-	}
-	return n
-}
-
 // addOps adds the transaction's operations to l.
 //
 // If a message is sent to a queue that has forwarding rules, addOps also writes the message's ID to the out slice.
 func (t *Tx) addOps(l *queueOpsList, out []Published) error {
 	e := t.client.engine
-	if err := l.spend(int64(l.size / encodedBytesPerWork)); err != nil {
-		return err
-	}
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()

@@ -51,6 +51,22 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	return b, d.pos, nil
 }
 
+// AwaitCompaction waits while writing values of the given size could make a compaction exceed Profile.CompactionBytes.
+// It returns after five seconds at the latest, and at once for values that are small in comparison.
+func (d *DB) AwaitCompaction(valueBytes int) {
+	p := d.opts.Profile
+	limit := max(p.CompactionBytes/max(valueBytes, 1), p.sublevels())
+	if p.CompactionBytes == 0 || limit > 8*compactionSublevels {
+		return
+	}
+	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); time.Sleep(compactionPollInterval) {
+		sublevels := int(d.pebble.Metrics().Levels[0].Sublevels)
+		if d.endRead(); sublevels <= limit {
+			return
+		}
+	}
+}
+
 // pending is a submitted change whose callback has not completed.
 type pending struct {
 	batch  *pebble.Batch

@@ -46,13 +46,13 @@ const (
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
 	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels.
-	// This threshold makes Pebble start a compaction when L0 has eight sublevels. The value is 16 because Pebble counts
-	// each sublevel twice.
+	// Pebble starts a compaction when L0 has this many sublevels.
 	//
 	// A compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
 	// messages that live five seconds, the write amplification (bytes written to disk per committed byte) is 3.2 with
 	// eight sublevels and 3.7 with four.
-	compactionL0Threshold = 16
+	compactionSublevels = 8
+	largestValueBytes   = 16 << 20 // approximate size of the largest message
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
 	// The limit is high because L0 normally holds many tables. Pebble prefers to compact the tables of busy queues, so
@@ -118,8 +118,10 @@ const (
 	closeShutdownWait = 4 * time.Second
 	// Close flushes the memtables only if the WAL has at least minFlushOnCloseBytes. Replaying a smaller WAL at the
 	// next Open is faster than flushing now.
-	minFlushOnCloseBytes = 1 << 20
-	flushOnCloseWait     = 3 * time.Second // how long Close waits for the final flush
+	minFlushOnCloseBytes   = 1 << 20
+	maxCompactionWait      = 5 * time.Second // limit of AwaitCompaction
+	compactionPollInterval = 10 * time.Millisecond
+	flushOnCloseWait       = 3 * time.Second // how long Close waits for the final flush
 )
 
 // Profile sets Pebble's memory and WAL sizes.
@@ -128,6 +130,17 @@ type Profile struct {
 	MaxMemTables    int // writes stall when this many memtables are full
 	CacheBytes      int // size of the block cache; memtables count toward this limit
 	MaxLiveLogBytes int // WAL size that forces a flush, to keep replay under about a second
+	// CompactionBytes is the memory for the values that a compaction holds, which is one for each sublevel of L0. If it
+	// is small, compactions start earlier. 0 means no limit. See [DB.AwaitCompaction].
+	CompactionBytes int
+}
+
+// sublevels returns the number of L0 sublevels at which a compaction starts.
+func (p Profile) sublevels() int {
+	if p.CompactionBytes == 0 {
+		return compactionSublevels
+	}
+	return min(max(p.CompactionBytes/largestValueBytes, 2), compactionSublevels)
 }
 
 // DefaultProfile returns the default sizes. With a GOMEMLIMIT of 250 MiB, they keep memory use under 300 MiB. Replaying
@@ -258,7 +271,7 @@ func (o *Options) pebbleOptions() *pebble.Options {
 		MemTableStopWritesThreshold: o.Profile.MaxMemTables,
 		CacheSize:                   int64(o.Profile.CacheBytes),
 		DisableWAL:                  o.Memory,
-		L0CompactionThreshold:       compactionL0Threshold,
+		L0CompactionThreshold:       2 * o.Profile.sublevels(), // Pebble counts each sublevel twice
 		L0StopWritesThreshold:       compactionL0StopWrites,
 		L0CompactionFileThreshold:   compactionL0Tables,
 		TargetFileSizes:             [7]int64{tableBytesL0, tableBytesLBase},

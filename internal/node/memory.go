@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
@@ -23,6 +24,7 @@ import (
 const (
 	fallbackMemoryLimit = 4 << 30  // applies if the system does not report its memory
 	programBytes        = 32 << 20 // resident part of the executable, which the Go runtime does not count
+	minCommitBytes      = 20 << 20 // exceeds the largest message of any protocol
 	heapCheckInterval   = time.Second
 )
 
@@ -68,12 +70,14 @@ func newMemory(c configs.Node, log *slog.Logger) *memory {
 func (m *memory) fitStore(o *storage.Options) {
 	o.Profile.CacheBytes = int(min(int64(o.Profile.CacheBytes), m.limit/8))
 	o.Profile.MemTableBytes = int(min(int64(o.Profile.MemTableBytes), m.limit/32))
+	o.Profile.CompactionBytes = int(min(m.limit/8, math.MaxInt32))
 	o.MemoryBytes = uint64(m.limit / 4)
 }
 
 func (m *memory) fitEngine(o *core.Options) {
 	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/8
 	o.GroupBytes, o.LeaseBytes = m.limit/8, m.limit/16
+	o.CommitBytes = max(minCommitBytes, m.limit/16)
 }
 
 // start enforces the node's memory limit in the background until the returned function is called.

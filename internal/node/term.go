@@ -39,7 +39,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
 	o.PermanentQueues = permanentQueues(n.config)
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
-	o.Quotas, o.Space = n.quotas.Load, n.store.db.Load().Space
+	db := n.store.db.Load()
+	o.Quotas, o.Space, o.AwaitStore = n.quotas.Load, db.Space, db.AwaitCompaction
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
 	engine, err := n.policies.openEngine(o)
