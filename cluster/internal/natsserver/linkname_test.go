@@ -24,6 +24,7 @@ func TestNATSVersionIsTheTestedOne(t *testing.T) {
     now has a public alternative; BenchmarkElection and BenchmarkReload measure the difference.
   - check.go, offline.go and restoreTerm: the file formats in filestore.go, raft.go and jetstream_cluster.go.
   - fence.go: the subject of vote requests, the RAFTZ response, and how route permissions apply to subscriptions.
+  - accept.go: startRouteAcceptLoop, acceptConnections and acceptError.
   - server.go: the log messages that serverLog filters.
   - dirsync.go: the types of the fields that it reads, and when the file store calls its update handler.
   - space.go: every path from a failed write to RaftNode.Delete, and the locks held where the listed messages are logged.

@@ -25,6 +25,14 @@ type routeAuth struct{ s *Server }
 
 // Check implements server.Authentication.
 func (a routeAuth) Check(c server.ClientAuthentication) bool {
+	ok := a.allows(c)
+	if ok {
+		a.s.acceptor.authenticated(c.RemoteAddress())
+	}
+	return ok
+}
+
+func (a routeAuth) allows(c server.ClientAuthentication) bool {
 	o, sent := &a.s.o, c.GetOpts()
 	secret, expected, _ := strings.Cut(sent.Password, " ")
 	if o.ID != "" && (expected != o.ID || !slices.Contains(a.s.accepted.Load().ids, sent.Username)) {

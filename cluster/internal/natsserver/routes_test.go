@@ -3,6 +3,7 @@ package natsserver
 import (
 	"context"
 	"log/slog"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -64,5 +65,49 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 		if a.Awaits("c", "OLD") {
 			t.Errorf("TLS %t: Awaits ignores an open connection", secure)
 		}
+	}
+}
+
+// A flood of connections that never authenticate displaces only its own oldest connections.
+func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
+	t.Parallel()
+	address := clustertest.FreeAddresses(t, 2)
+	var running [2]*Server
+	for i, name := range []string{"a", "b"} {
+		id, err := identity.New([]byte("a secret of the test"), "test", name)
+		noError(t, err)
+		running[i], err = Start(Options{
+			Name: name, Cluster: "test", Dir: t.TempDir(), Secret: "secret", NoLog: true, Listen: address[i], Routes: address,
+			TLS: id.Peers(), Logger: slog.New(slog.DiscardHandler),
+		})
+		noError(t, err)
+		t.Cleanup(running[i].Close)
+	}
+	a := running[0]
+	await := func(what string, done func() bool) {
+		for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("timed out waiting for %s", what)
+			}
+		}
+	}
+	pending := func() (n int) {
+		a.acceptor.pending.Range(func(_, _ any) bool { n++; return true })
+		return n
+	}
+	await("the other server", func() bool { return a.Connected("b") && pending() == 0 })
+	var last net.Conn
+	for range 3 * maxHandshakes {
+		conn, err := net.Dial("tcp", address[0])
+		noError(t, err)
+		defer conn.Close()
+		last = conn
+	}
+	await("all but the newest connections to be closed", func() bool {
+		_, open := a.acceptor.pending.Load(last.LocalAddr().String())
+		return open && pending() <= maxHandshakes
+	})
+	if !a.Connected("b") {
+		t.Error("the flood closed an authenticated connection")
 	}
 }

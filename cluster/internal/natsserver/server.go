@@ -69,6 +69,7 @@ type Server struct {
 	secret   string                        // password for connections from this process
 	server   atomic.Pointer[server.Server] // replaced by a restart
 	accepted atomic.Pointer[acceptedIDs]
+	acceptor acceptor
 	// problem holds the string that the Problem method returns.
 	problem atomic.Value
 	stop    context.CancelFunc
@@ -101,6 +102,7 @@ func Start(o Options) (*Server, error) {
 		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
 	}
 	s := &Server{o: o, secret: rand.Text()}
+	s.acceptor.slots.Max = maxHandshakes
 	s.accepted.Store(&acceptedIDs{ids: routeIDs(o.Routes)})
 	if o.NoLog {
 		return s.startWithoutLog()
@@ -120,12 +122,7 @@ func Start(o Options) (*Server, error) {
 // check its files and replication.
 func (s *Server) startWithoutLog() (*Server, error) {
 	s.problem.Store("")
-	s.stop = func() {
-		if ns := s.nats(); ns != nil {
-			ns.Shutdown()
-			ns.WaitForShutdown()
-		}
-	}
+	s.stop = s.shutDown
 	if err := s.start(false); err != nil {
 		s.stop()
 		return nil, fmt.Errorf("listen for peers on %s: %w", s.o.Listen, err)
@@ -190,7 +187,21 @@ func (s *Server) start(fenced bool) error {
 	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
 		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}
+	if o.version == testedVersion {
+		if err := s.acceptor.start(ns); err != nil {
+			o.Logger.Warn("cannot limit handshakes on the replication port", "error", err)
+		}
+	}
 	return nil
+}
+
+// shutDown stops the NATS server, if there is one, and waits for it.
+func (s *Server) shutDown() {
+	s.acceptor.stop()
+	if ns := s.nats(); ns != nil {
+		ns.Shutdown()
+		ns.WaitForShutdown()
+	}
 }
 
 // DiskBytes returns the disk space that a log with the given size limit can use.
@@ -279,6 +290,9 @@ func (s serverLog) Fatalf(format string, v ...any) { s.write(slog.LevelError, fo
 // Errorf implements server.Logger. Failures to reach a node are logged at debug level, because the cluster
 // detects missing nodes separately.
 func (s serverLog) Errorf(format string, v ...any) {
+	if strings.HasPrefix(format, "Temporary %s Accept Error") && len(v) > 0 && v[0] == "Route" {
+		return // caused by acceptor.start
+	}
 	level := slog.LevelError
 	if strings.HasPrefix(format, "Error trying to connect to route") {
 		level = slog.LevelDebug // NATS logs this error several times per second while a peer is down

@@ -88,10 +88,7 @@ func (v *supervisor) startLog(damage string) (err error) {
 
 func (v *supervisor) stop() {
 	v.system.Close()
-	if ns := v.s.nats(); ns != nil {
-		ns.Shutdown()
-		ns.WaitForShutdown()
-	}
+	v.s.shutDown()
 }
 
 // prepare checks the log before NATS starts, and moves a damaged log aside.
