@@ -62,7 +62,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	if !r.add(e, info.Principal.Expires) {
 		r.quotas.Add(e.user, quota.Connections, -1)
 		r.onFull(p.name, info)
-		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d, of which user %.100q may have three quarters of what others leave free",
+		return nil, fmt.Errorf("%w: max_connections or the limit on open files allows %d connections, and user %.100q has used its share",
 			core.ErrQuota, r.shares.Max, e.user)
 	}
 	// Check the credentials only after adding the entry, because a concurrent configuration reload may be revoking

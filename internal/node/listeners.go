@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -128,11 +130,15 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 }
 
 // limitConnections applies max_connections. A connection counts only after its client has logged in, so that clients
-// without credentials cannot use up the limit.
+// without credentials cannot use up the limit. An eighth of the process's file descriptors is always left for the store
+// and for new connections.
 func (n *Node) limitConnections() {
 	const reason = "max_connections"
 	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)
 	n.conns.shares.Max = n.config.MaxConnections
+	if files := connlimit.OpenFiles(); files > 0 {
+		n.conns.shares.Max = min(cmp.Or(n.config.MaxConnections, files), files-files/8)
+	}
 	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
 		n.dropped.WithLabelValues(protocol, reason).Inc()
 		warnings.Warn(info.Principal.Remote, "reason", reason)
