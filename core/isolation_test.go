@@ -510,3 +510,30 @@ func TestMoveTasksHaveASharePerUser(t *testing.T) {
 		n.ok(start("bob", 0))
 	})
 }
+
+// The copies of a large message share one body, in FIFO queues too, so subscriptions cannot make a publish too large.
+func TestLargeCopiesStayWithinTheCommitLimit(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.CommitBytes = 3 << 20 }, func(t *testing.T, n *aclNode) {
+		names := []string{"a-standard"}
+		n.ok(n.declare("ann", names[0], settings.QueueConfig{}, core.Binding{Filter: "news/x"}))
+		for i := range 20 {
+			names = append(names, fmt.Sprintf("a-%d.fifo", i))
+			n.ok(n.declare("ann", names[i+1], settings.QueueConfig{Kind: settings.KindFIFO, ContentDedup: i%2 == 0}, core.Binding{Filter: "news/x"}))
+		}
+		body := []byte(strings.Repeat("x", 2<<20))
+		n.ok(n.publish("bob", "news/x", core.Message{Body: body}))
+		n.restart()
+		for _, name := range names {
+			got, err := n.receive("ann", name, nil)
+			if n.ok(err); len(got) != 1 || string(got[0].Body) != string(body) {
+				t.Fatalf("queue %s did not get the message", name)
+			}
+		}
+		tx := n.as("ann").Begin()
+		for range 2 {
+			n.ok(tx.Publish(names[0], core.Message{Body: body}))
+		}
+		_, err := tx.Commit(context.Background())
+		n.fails(err, core.ErrTooLarge, "3 MiB")
+	})
+}

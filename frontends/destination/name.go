@@ -154,11 +154,6 @@ func IsToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// ValidName reports whether name is a valid queue name.
-func ValidName(name string) bool {
-	return settings.ValidQueueName(name)
-}
-
 // HasQueueWildcards reports whether a queue name uses * or > as a wildcard. A frontend must reject such a name.
 //
 // ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
@@ -176,7 +171,7 @@ func HasQueueWildcards(client *core.Client, name string) bool {
 // checkQueueName returns an error unless a client may use the name for an ordinary queue.
 func checkQueueName(client *core.Client, name string) error {
 	switch {
-	case !ValidName(name) || client.ReservedQueue(name):
+	case !settings.ValidQueueName(name) || client.ReservedQueue(name):
 		return invalidQueueName(name)
 	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
 		return fmt.Errorf("%w: %.300q needs ActiveMQ's statistics plugin; use the admin API or the metrics", ErrInvalid, name)

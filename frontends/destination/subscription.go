@@ -231,7 +231,7 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 // rules and can get messages from elsewhere, so the consumer discards nothing and applies the selector too.
 func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
 	s.Type, s.Queue, s.Options.DiscardDenied, s.Options.Selector = BoundSubscription, o.Queue, false, o.Selector
-	if !ValidName(s.Queue) || s.conn.client.ReservedQueue(s.Queue) {
+	if !settings.ValidQueueName(s.Queue) || s.conn.client.ReservedQueue(s.Queue) {
 		return invalidQueueName(s.Queue)
 	}
 	if err := s.conn.client.AuthorizeQueue(access.Read, s.Queue); err != nil {
@@ -256,7 +256,7 @@ func (s *Subscription) openStored(t topicBinding, o SubscribeOptions) error {
 	if err := o.Check(s.Queue); err != nil {
 		return err
 	}
-	if !ValidName(s.Queue) {
+	if !settings.ValidQueueName(s.Queue) {
 		return fmt.Errorf("%w: the client ID and the subscription name must be text of at most %d bytes together",
 			ErrInvalid, settings.MaxQueueNameBytes-len(DurablePrefix+userScope(c.user)+"/"))
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -65,7 +66,7 @@ func (n Name) claimKey() claim.Key {
 // ValidTemporaryName reports whether a client may give this name to a temporary destination. ActiveMQ clients use the
 // form CONNECTION:NUMBER. The colon is required, because it distinguishes such a name from a token.
 func ValidTemporaryName(text string) bool {
-	return strings.Contains(text, ":") && ValidName(namedPrefix+text)
+	return strings.Contains(text, ":") && settings.ValidQueueName(namedPrefix+text)
 }
 
 // CreateTemporary creates a destination of the kind TempQueue or TempTopic, which exists until it is deleted or the

@@ -182,7 +182,7 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.
 	switch target := settings.DeadLetterName(a.deadLetterKey, queue); {
 	case a.bad != nil:
 		return a.bad
-	case a.deadLettered && (a.exchange != "" || !dest.ValidName(target) || client.ReservedQueue(target) || target == queue):
+	case a.deadLettered && (a.exchange != "" || !settings.ValidQueueName(target) || client.ReservedQueue(target) || target == queue):
 		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == settings.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")

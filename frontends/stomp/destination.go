@@ -157,7 +157,7 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 		}
 	case "dsub":
 		d := destination{text: text, queue: dest.DurablePrefix + rest}
-		if !dest.ValidName(rest) || len(d.queue) > settings.MaxQueueNameBytes {
+		if !settings.ValidQueueName(rest) || len(d.queue) > settings.MaxQueueNameBytes {
 			return d, invalidDestination(rest, "durable subscription")
 		}
 		return d, nil
@@ -166,7 +166,7 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 		if kind == "temp-topic" {
 			d.kind = toTempTopic
 		}
-		if !dest.ValidName(rest) {
+		if !settings.ValidQueueName(rest) {
 			return d, invalidDestination(rest, "temporary")
 		}
 		return d, nil
@@ -194,7 +194,7 @@ func invalidDestination(name, kind string) *fault {
 
 func queueDestination(client *core.Client, text, name string) (destination, *fault) {
 	d := destination{text: text, queue: match.Unescape(name), create: true}
-	if !dest.ValidName(d.queue) || client.ReservedQueue(d.queue) {
+	if !settings.ValidQueueName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
 	return d, rejectForeignSyntax(client, text, name)
