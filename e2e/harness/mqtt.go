@@ -29,7 +29,8 @@ type MQTTSession struct {
 	Expiry     uint32 // session expiry in seconds; 0 ends the session with the connection
 	ReceiveMax uint16 // limit on unacknowledged deliveries (Receive Maximum); 0 omits the property
 
-	User, Password string // omitted if empty
+	User, Password string       // omitted if empty
+	Will           *Publication // omitted if nil
 }
 
 // DialMQTT connects to addr and waits for a successful CONNACK. Test cleanup closes the connection.
@@ -60,6 +61,10 @@ func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.CleanStart, 60
 	c.Username, c.UsernameFlag, c.Password, c.PasswordFlag = s.User, s.User != "", []byte(s.Password), s.Password != ""
 	c.Properties.SessionExpiryInterval = &s.Expiry
+	if w := s.Will; w != nil {
+		c.WillFlag, c.WillTopic, c.WillMessage, c.WillQOS, c.WillRetain = true, w.Topic, []byte(w.Body), w.QoS, w.Retain
+		c.WillProperties = new(packets.Properties)
+	}
 	if s.ReceiveMax > 0 {
 		c.Properties.ReceiveMaximum = &s.ReceiveMax
 	}

@@ -62,7 +62,7 @@ func Main(m *testing.M) int {
 
 // Node is a broker process.
 type Node struct {
-	T      *testing.T
+	T      testing.TB
 	Cmd    *exec.Cmd
 	SQS    string // address of the SQS listener
 	STOMP  string // address of the STOMP listener
@@ -113,7 +113,7 @@ func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 }
 
 // SpawnCommand starts a broker from a complete command line, without waiting for it.
-func SpawnCommand(t *testing.T, command []string) *Node {
+func SpawnCommand(t testing.TB, command []string) *Node {
 	t.Helper()
 	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
 	n.Cmd = exec.Command(command[0], command[1:]...)
