@@ -381,7 +381,10 @@ func (l *queueOpsList) start() error {
 }
 
 func (l *queueOpsList) takeTurn() bool {
-	l.endTurn = l.publisher.engine.budget.Turns.Take(l.publisher.principal.Name, l.publisher.Done)
+	c := l.publisher
+	if l.endTurn = func() {}; !c.Serial && !c.principal.Broker {
+		l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done)
+	}
 	return l.endTurn != nil
 }
 

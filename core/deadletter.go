@@ -5,15 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
@@ -65,23 +61,36 @@ func unlockBoth(a, b *queue) {
 // deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
 // already have the status lanes.LeaseDead.
 func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
-	done, err := e.writeDeadLetters(q, deadLetterTarget{q}.resolve(), seqs)
-	if done != nil {
-		err = done.wait()
+	var last *commit
+	for dlq := (deadLetterTarget{q}).resolve(); len(seqs) > 0; {
+		// The queues of one user take turns, so that they do not all load large messages at once.
+		endTurn := e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
+		e.seq.admit(0)
+		done, size, err := e.writeDeadLetters(q, dlq, &seqs)
+		if last = cmp.Or(done, last); size > maxFreeBytes && done != nil {
+			err = done.wait()
+		}
+		if endTurn(); err != nil {
+			return err
+		}
 	}
-	return err
+	if last == nil {
+		return nil
+	}
+	return last.wait()
 }
 
-// writeDeadLetters moves the given messages from q to dlq as part of the open batch. A message that cannot be moved
-// stays in q.
-func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
+// writeDeadLetters takes about one batch of messages from the front of *rest, moves them from q to dlq as part of the
+// open batch, and returns their size. A message that cannot be moved stays in q.
+func (e *Engine) writeDeadLetters(q, dlq *queue, rest *[]Seq) (_ *commit, size int, _ error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
 	if dlq != nil && dlq != q && dlq.usableLocked() != nil {
 		dlq = nil
 	}
-	recs := make(map[Seq][]byte, len(seqs))
-	for _, s := range seqs {
+	seqs, recs := *rest, make(map[Seq][]byte)
+	for ; len(*rest) > 0 && size < targetBatchBytes; *rest = (*rest)[1:] {
+		s := (*rest)[0]
 		i, le := q.leases.Find(s)
 		if le == nil || le.Status != lanes.LeaseDead {
 			continue // the message was purged or settled in the meantime
@@ -99,14 +108,14 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 			continue
 		}
 		le.Status = lanes.LeaseDeleting
-		recs[s] = rec
+		recs[s], size = rec, size+len(rec)
 	}
 	if len(recs) == 0 {
-		return nil, nil
+		return nil, 0, nil
 	}
 	batch, err := e.seq.begin()
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	defer e.seq.end()
 	now := e.clock.Now()
@@ -125,7 +134,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 		}
 	}
 	q.journal.snapshot(batch)
-	return batch.done, nil
+	return batch.done, size, nil
 }
 
 // keepLocked is called when the message of lease i should be dead-lettered but the dead-letter queue is unusable. It
@@ -245,7 +254,8 @@ type deadLetterTarget struct{ source *queue }
 // expected reports whether the source's dead-letter queue exists or would be created on demand. Unlike resolve, it
 // never creates the queue.
 func (t deadLetterTarget) expected() bool {
-	return t.source.config().Redelivery.OnDemand() || t.resolve() != nil
+	policy := &t.source.config().Redelivery
+	return policy.OnDemand() || policy.DeadLetterQueue != "" && (t.resolve() != nil || t.source.deadLetterRetryAt.Load() != 0)
 }
 
 // takesExpired reports whether expired messages are dead-lettered instead of dropped.
@@ -289,14 +299,20 @@ func (t deadLetterTarget) resolve() *queue {
 	}
 	name := settings.DeadLetterName(policy.DeadLetterQueue, q.name)
 	// Any client can fill a memory queue, so the operator's policy is not enough to store its messages.
-	if !e.granted(q.shared.Load(), settings.Destination{Queue: name}) || q.memory != nil && q.creator.AuthorizeQueue(access.Write, name) != nil {
+	if q.memory != nil && q.creator.AuthorizeQueue(access.Write, name) != nil {
 		return nil
 	}
-	if policy.OnDemand() {
+	granted := e.granted(q.shared.Load(), settings.Destination{Queue: name})
+	if granted && policy.OnDemand() {
 		return t.ensure(name, name != policy.DeadLetterQueue)
 	}
 	dlq, err := e.queue(name)
-	if err != nil || dlq.isDeleted() || dlq.memory != nil || t.checkShares(dlq) != nil {
+	exists := err == nil && !dlq.isDeleted() && dlq.memory == nil
+	if !granted || exists && t.checkShares(dlq) != nil {
+		q.deadLetterRetryAt.Store(e.clock.Now() + deadLetterRetry.Milliseconds()) // keep the messages until this changes
+		return nil
+	}
+	if q.deadLetterRetryAt.Store(0); !exists {
 		return nil
 	}
 	return dlq
@@ -390,81 +406,6 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	return e.loadQueue(name)
 }
 
-// sourceIndex records which queues (the sources) use each dead-letter queue.
-//
-// Whenever a queue is loaded, policies need to know whether it has any sources. To avoid most of those storage reads,
-// sourceIndex keeps a Bloom filter of the dead-letter queues' names. Names are never removed from the filter: a stale
-// name or a hash collision only costs a storage read.
-type sourceIndex struct {
-	store Store
-	seed  maphash.Seed
-
-	filter   [sourceFilterBits / 64]atomic.Uint64
-	loadOnce sync.Once
-	// complete is true if sourceIndex.load added every stored source record to the filter. An incomplete filter is not
-	// used.
-	complete bool
-}
-
-const (
-	sourceFilterBits = 1 << 18
-	// maxSourceScan is the maximum number of records to load into the filter, which bounds the loading time. If storage
-	// has more records, the filter is not used.
-	maxSourceScan = 250_000
-)
-
-// bit returns the position of a name in the filter.
-func (x *sourceIndex) bit(name string) (word *atomic.Uint64, mask uint64) {
-	n := maphash.String(x.seed, name) % sourceFilterBits
-	return &x.filter[n/64], 1 << (n % 64)
-}
-
-func (x *sourceIndex) add(deadLetter string) {
-	word, mask := x.bit(deadLetter)
-	word.Or(mask)
-}
-
-// load adds the stored records to the filter. Missing a record that is being written concurrently is harmless, because
-// sourceIndex.put adds that record to the filter itself.
-func (x *sourceIndex) load() {
-	count := 0
-	err := x.store.Records(record.SourceRecords, "", func(key string, _ []byte) bool {
-		x.add(record.DeadLetterOf(key))
-		count++
-		return count <= maxSourceScan
-	})
-	x.complete = err == nil && count <= maxSourceScan
-}
-
-// put records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
-// new dead-letter queue. An empty name means none.
-func (x *sourceIndex) put(batch *commitBatch, name, before, now string) {
-	if before, now = settings.DeadLetterName(before, name), settings.DeadLetterName(now, name); before == now {
-		return
-	}
-	if before != "" {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(record.SourcePrefix(before) + name)})
-	}
-	if now != "" {
-		x.add(now)
-		batch.put(record.PutSource(now, name))
-	}
-}
-
-// hasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. If storage
-// cannot be read, hasSources assumes that there is such a queue and returns true.
-func (x *sourceIndex) hasSources(name string) (found bool) {
-	x.loadOnce.Do(x.load)
-	if word, mask := x.bit(name); x.complete && word.Load()&mask == 0 {
-		return false
-	}
-	err := x.store.Records(record.SourcePrefix(name), "", func(string, []byte) bool {
-		found = true
-		return false
-	})
-	return found || err != nil
-}
-
 // sourceNames lists the sources of a dead-letter queue that c may see; see Client.Sources.
 func (e *Engine) sourceNames(ctx context.Context, c *Client, name, after string, max int) ([]string, error) {
 	if err := e.readBarrier(ctx); err != nil {
@@ -514,7 +455,7 @@ func (e *Engine) deadLetterNames(ctx context.Context, c *Client, after string, m
 }
 
 // If a queue names its dead-letter queue in its own configuration, a stored record links the two (see
-// sourceIndex). There is no such record if a policy names the dead-letter queue. The functions below work out those
+// record.SourceIndex). There is no such record if a policy names the dead-letter queue. The functions below work out those
 // links from the policies.
 
 // holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
@@ -524,7 +465,7 @@ func (r *resolver) holdsDeadLetters(p settings.Policies, rec *record.Queue) bool
 			return true
 		}
 	}
-	return r.engine.sources.hasSources(rec.Name)
+	return r.engine.sources.HasSources(rec.Name)
 }
 
 // sourcesChanged reapplies the policies to the given dead-letter queues after the source queue starts or stops using

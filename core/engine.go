@@ -164,7 +164,7 @@ type Engine struct {
 	meters    *meter.Table
 	meterScan chan struct{} // semaphore that is held during scanMeters
 	resolver  resolver
-	sources   *sourceIndex
+	sources   *record.SourceIndex
 	budget    lanes.Budget
 	dedup     *dedupIndex
 	reaper    *reaper
@@ -211,7 +211,7 @@ func Open(o Options) (*Engine, error) {
 	e.broker = e.Client(Principal{Broker: true, OwnedPrefixes: []string{""}}).Local()
 	e.resolver.defaults, e.resolver.engine = o.QueueDefaults, e
 	e.resolver.policies.Store(new(o.Policies))
-	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
+	e.sources = record.NewSourceIndex(e.store)
 	e.meters, e.meterScan = meter.NewTable(), make(chan struct{}, 1)
 	e.aclVersion.Store(newACLVersion())
 	e.discards = discard.NewCounter(log)

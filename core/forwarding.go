@@ -103,7 +103,7 @@ func (fw *forwarder) publish(rules *settings.Forwarding) error {
 	if err != nil {
 		return err
 	}
-	p := TopicPublish{Topic: to.Topic, Messages: []Message{to.Message}, Retain: to.Retain, Unreliable: to.Unreliable}
+	p := TopicPublish{Topic: to.Topic, Messages: []Message{to.Message}, Retain: to.Retain, Unreliable: to.Unreliable, forwarded: true}
 	if fw.engine.reservedTopic(p.Topic) {
 		return fmt.Errorf("%w: the topic %.100q is reserved", ErrForward, p.Topic)
 	}

@@ -242,7 +242,7 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 		// A change to q's settings has not committed yet. It may come from a new subscriber that is waiting for that
 		// commit and is about to use q, so check again later.
 		x.schedule(q.name, now+rule.margin())
-	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.hasSources(q.name):
+	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.HasSources(q.name):
 		// Keep q, because it is another queue's dead-letter queue. The broker did not create q on demand, and would not
 		// create it again when a message needs it.
 		x.schedule(q.name, now+ceilMS(rule.after))

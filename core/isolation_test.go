@@ -537,3 +537,42 @@ func TestLargeCopiesStayWithinTheCommitLimit(t *testing.T) {
 		n.fails(err, core.ErrTooLarge, "3 MiB")
 	})
 }
+
+func TestForwardedDelayNeedsNoTopicPermission(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("operator", "seen", settings.QueueConfig{}, core.Binding{Filter: "b/x"}))
+		n.ok(n.declare("operator", "a-in", settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: "b/x"}}))
+		n.ok(n.send("ann", "a-in", core.Message{Delay: time.Minute}))
+		n.holds("seen", 0)
+		time.Sleep(2 * time.Minute)
+		n.holds("seen", 1)
+	})
+}
+
+func TestExpiredMessagesWaitForARefusedDeadLetterQueue(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}}))
+		n.ok(n.send("ann", "a-q", core.Message{ExpiresAt: time.Now().Add(time.Second).UnixMilli()}))
+		n.reload("user ann; queue all a-q")
+		time.Sleep(time.Minute)
+		got, err := n.receive("ann", "a-q", nil)
+		if n.ok(err); len(got) > 0 {
+			t.Error("an expired message was delivered")
+		}
+		n.holds("a-q", 1)
+		n.reload(sharedRules)
+		time.Sleep(5 * time.Minute)
+		n.holds("a-dead", 1)
+	})
+}
+
+func TestReadersSizeLimitIsNotReportedToThePublisher(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-small", settings.QueueConfig{MaxMessageBytes: 1024}, core.Binding{Filter: "news/x"}))
+		results, err := n.as("bob").PublishTopic(t.Context(), core.TopicPublish{Topic: "news/x", Messages: []core.Message{{Body: make([]byte, 3000)}}}, nil)
+		if n.ok(err); results[0].TooLarge != 0 {
+			t.Errorf("the publisher got %+v", results[0])
+		}
+	})
+}

@@ -491,10 +491,13 @@ func (e *Engine) runMove(t *moveTask) {
 			e.life.Sleep(moveBlockedPoll, r.stop)
 			continue
 		}
+		// One user's tasks take turns, so that they do not all load large messages at once.
+		endTurn := e.budget.Moves.Take(cmp.Or(r.By, new(access.User)).Name, nil)
 		e.seq.admit(0)
 		began := time.Now()
 		s := r.step(r.batch())
-		if s.done != nil && s.done.wait() != nil {
+		failed := s.done != nil && s.done.wait() != nil
+		if endTurn(); failed {
 			return
 		}
 		if s.end {

@@ -242,7 +242,7 @@ func (e *Engine) storeNew(user string, rec *record.Queue, bound []*binding) (Que
 	e.recordEvent(batch, event.QueueCreated, name, nil)
 	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: record.EncodeQueue(rec)})
 	batch.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
-	e.sources.put(batch, name, "", rec.Config.Redelivery.DeadLetterQueue)
+	e.sources.Put(batch.put, name, "", rec.Config.Redelivery.DeadLetterQueue)
 	for _, b := range bound {
 		batch.putBinding(b, qid)
 	}
@@ -359,7 +359,7 @@ func (q *queue) storeRecordLocked(rec *record.Queue) (*commit, error) {
 		return nil, err
 	}
 	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: record.EncodeQueue(rec)})
-	e.sources.put(batch, q.name, old.Config.Redelivery.DeadLetterQueue, rec.Config.Redelivery.DeadLetterQueue)
+	e.sources.Put(batch.put, q.name, old.Config.Redelivery.DeadLetterQueue, rec.Config.Redelivery.DeadLetterQueue)
 	done := batch.done
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	e.seq.end()
@@ -465,7 +465,7 @@ func (e *Engine) deleteIf(c *Client, name string, condition func(*queue) bool) (
 		}
 		q.journal.endIncarnation(batch)
 		batch.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		q.engine.sources.put(batch, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
+		q.engine.sources.Put(batch.put, name, q.rec.WithoutPolicies().Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(batch, event.QueueDeleted, name, nil)
 		e.moves.forget(batch, q.id)
 		e.bindings.removeQueue(batch, q.id)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/paced"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -221,7 +222,7 @@ func (u *retainedUsage) loadFor(c *Client) error {
 		u.set(key, retainedCharge{})
 	}
 	var readErr error
-	err := walkRecords(e.store, retainedByPrefix, "", func(name string, v []byte) bool {
+	err := paced.Walk(e.store, retainedByPrefix, "", func(name string, v []byte) bool {
 		if len(v) < retainedByHeader || v[0] != retainedByVersion {
 			return true
 		}

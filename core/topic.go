@@ -36,6 +36,7 @@ type TopicPublish struct {
 
 	by        *Client // the publisher; see Tx.PublishTopicAs
 	ownerOnly bool    // see Client.authorizePublish
+	forwarded bool    // made by a queue's forwarding rule
 }
 
 // TopicResult is the result of publishing one message to a topic.
@@ -238,7 +239,7 @@ func (f *fanout) prepareSharing() {
 // parts finds the queues that are bound to the topic, and returns the message copies to add to each. The caller must
 // add them to l.
 func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
-	if f.retainsNow() {
+	if f.extraSteps = nil; f.retainsNow() {
 		if l.retain = append(l.retain, f); l.fence == nil {
 			l.fence = f.engine.retained.fence.Enter()
 		}
@@ -351,6 +352,7 @@ func countCopies(parts []queueOps, results []TopicResult) {
 			d := &parts[i].pending[j]
 			switch {
 			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != settings.OverflowReject:
+			case d.skip == skipTooLarge && d.optional: // a reader's limit must not affect the publisher
 			case d.skip == skipFull:
 				results[d.op].Full++
 			case d.skip == skipTooLarge:

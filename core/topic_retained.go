@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/fence"
 	"github.com/leasemq/broker/core/internal/lifecycle"
+	"github.com/leasemq/broker/core/internal/paced"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -93,6 +94,8 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
+	store := paced.Open(ctx, e.store, e.budget.Pool, &e.budget.Reads, c.principal.Name)
+	defer store.Close()
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {
 		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
@@ -114,7 +117,7 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 		// Look up a single topic directly, in two cases:
 		//   - The filter has no wildcard.
 		//   - The filter is like "a/#". It also matches topic "a", which the scan of prefix "a/" below would miss.
-		rec, err := e.store.Record(retainedPrefix + name)
+		rec, err := store.Record(retainedPrefix + name)
 		if err == nil && rec != nil {
 			if err = message.CheckRecord(rec); err == nil {
 				_, err = show(name, rec)
@@ -127,7 +130,7 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	if !wild {
 		return nil
 	}
-	return e.retained.walk(literal, after, show)
+	return walkRetained(store, literal, after, show)
 }
 
 // isRetained implements Client.IsRetained on the home shard.
@@ -156,10 +159,10 @@ func cutLiteral(filter string) (string, bool) {
 	return filter[:i], true
 }
 
-// walk visits, in order, the retained messages whose topics have the prefix and sort after the given topic.
-func (t *retainedStore) walk(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
+// walkRetained visits, in order, the retained messages whose topics have the prefix and sort after the given topic.
+func walkRetained(store change.Index, prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
 	var bad error
-	err := walkRecords(t.store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
+	err := paced.Walk(store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
 		if bad = message.CheckRecord(rec); bad != nil {
 			return false
 		}
@@ -185,7 +188,7 @@ func (t *retainedStore) sweep() {
 	t.seq.flush() // makes earlier publishes visible to the scan
 	next := int64(message.MaxTime + 1)
 	durable := t.seq.durableBatch()
-	err := t.walk("", "", func(topic string, rec []byte) (bool, error) {
+	err := walkRetained(t.store, "", "", func(topic string, rec []byte) (bool, error) {
 		at := message.ExpiresAt(rec)
 		switch {
 		case at == 0:

@@ -25,6 +25,8 @@ const (
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
 
+	scheduleTurn = 10 * time.Millisecond // target duration of one queue's batch
+
 	// Default limits of a user's queue. They apply to anonymous clients only if there is an ACL.
 	maxScheduledMessages = 1_000_000
 	maxScheduledBytes    = 1 << 30
@@ -120,10 +122,10 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 }
 
 // encodeScheduled encodes Retain and Unreliable as bytes, the length-prefixed publisher ID, and the publisher's user
-// unless that is the broker.
+// unless that is the broker. It also omits the user of a forwarded message, who needs no permission on the topic.
 func encodeScheduled(p *TopicPublish) Attribute {
 	value := change.AppendString(change.AppendBool(change.AppendBool(nil, p.Retain), p.Unreliable), p.From)
-	if !p.by.principal.Broker {
+	if !p.by.principal.Broker && !p.forwarded {
 		value = cmp.Or(p.by.user(), new(access.User)).Append(value)
 	}
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
@@ -155,8 +157,8 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 
 func (s *scheduler) run() {
 	life := s.client.engine.life
-	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
-	watches := make(map[string]*Watch)
+	o := ReceiveOptions{MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
+	watches, batches := make(map[string]*Watch), make(map[string]int)
 	var warned time.Time
 	for !life.Stopped() && !life.IsDraining() {
 		life.Sleep(time.Hour, s.wakeup)
@@ -168,8 +170,13 @@ func (s *scheduler) run() {
 			if watches[name] == nil {
 				watches[name] = NewWatch(func() { s.wake(name) })
 			}
-			o.Watch = watches[name]
+			// A message can have thousands of copies, so a queue's batch grows only while its turns are short.
+			o.Watch, o.Max = watches[name], max(batches[name], 1)
+			began := time.Now()
 			err := s.publishDue(name, o)
+			if batches[name] = min(2*o.Max, scheduleBatch); time.Since(began) > scheduleTurn {
+				delete(batches, name)
+			}
 			if errors.Is(err, ErrNoQueue) {
 				delete(watches, name)
 			} else if err != nil && !life.Stopped() && time.Since(warned) > time.Minute {

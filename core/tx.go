@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/internal/paced"
 )
 
 // MaxTxOps limits the number of operations in a transaction.
@@ -604,12 +605,6 @@ const (
 	clientRecordVersion = 1
 )
 
-// Page size limits for walkRecords.
-const (
-	recordPage      = 256
-	recordPageBytes = 1 << 20
-)
-
 // txRecord is a pending record write. A nil value deletes the record.
 type txRecord struct {
 	name  string
@@ -670,7 +665,7 @@ func (e *Engine) clientRecords(ctx context.Context, prefix, after string, visit 
 		after = clientRecordPrefix + after
 	}
 	var bad error
-	err := walkRecords(e.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
+	err := paced.Walk(e.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
 		if v, bad = recordValue(v); bad != nil {
 			return false
 		}
@@ -688,34 +683,4 @@ func recordValue(v []byte) ([]byte, error) {
 		return nil, ErrCorrupt
 	}
 	return v[1:], nil
-}
-
-// walkRecords visits the stored records whose names have the prefix, starting after the given name. It copies a page of
-// records at a time, so that no iterator is open while the callback runs.
-func walkRecords(store change.Index, prefix, after string, visit func(name string, value []byte) bool) error {
-	type record struct {
-		name  string
-		value []byte
-	}
-	for {
-		var page []record
-		size := 0
-		err := store.Records(prefix, after, func(name string, v []byte) bool {
-			page = append(page, record{name, slices.Clone(v)})
-			size += len(v)
-			return len(page) < recordPage && size < recordPageBytes
-		})
-		if err != nil {
-			return err
-		}
-		for _, r := range page {
-			if !visit(r.name, r.value) {
-				return nil
-			}
-		}
-		if len(page) < recordPage && size < recordPageBytes {
-			return nil
-		}
-		after = page[len(page)-1].name
-	}
 }

@@ -124,7 +124,7 @@ func (s *inbound) client(p principal) *core.Client {
 			clear(s.clients)
 		}
 		c = s.router.options.Engine.Client(p.decode()).Local()
-		s.clients[p] = c
+		s.clients[p], c.Serial = c, true
 	}
 	return c
 }

@@ -42,5 +42,5 @@ func WithListen(listen func(address string) net.Listener) func(*Options) {
 
 // Limits returns the limits that the node's components enforce.
 func (n *Node) Limits() (memory int64, store uint64, connections int) {
-	return n.memory.limit, n.store.options.MaxBytes, n.conns.limit
+	return n.memory.limit, n.store.options.MaxBytes, n.conns.shares.Max
 }

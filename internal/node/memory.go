@@ -26,6 +26,9 @@ const (
 	programBytes        = 32 << 20 // resident part of the executable, which the Go runtime does not count
 	minCommitBytes      = 20 << 20 // exceeds the largest message of any protocol
 	heapCheckInterval   = time.Second
+	// heapAlarmChecks is how many checks in a row must find the heap full. The copies that commits and compactions make
+	// of large messages are freed sooner.
+	heapAlarmChecks = 3
 )
 
 var errHeapFull = fmt.Errorf("%w: the node is close to node.memory_limit", core.ErrQuota)
@@ -105,7 +108,7 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		metrics.Read(sample)
 		return int64(sample[0].Value.Uint64()) > m.limit/4*3-programBytes
 	}
-	for tick := time.Tick(heapCheckInterval); ; {
+	for tick, streak := time.Tick(heapCheckInterval), 0; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -114,7 +117,10 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		if full() {
 			runtime.GC() // measure again: the live heap size is updated only by a garbage collection
 		}
-		switch alarm := full(); {
+		if streak++; !full() {
+			streak = 0
+		}
+		switch alarm := streak >= heapAlarmChecks; {
 		case m.alarm.Swap(alarm) == alarm:
 		case alarm:
 			m.log.Warn("memory is nearly full; rejecting publishes", "limit_bytes", m.limit)

@@ -49,12 +49,12 @@ func (a *acceptor) start(ns *server.Server) error {
 		return err
 	}
 	defer file.Close()
-	if err := theirs.SetDeadline(time.Unix(1, 0)); err != nil {
-		return err
-	}
 	ln, err := net.FileListener(file)
 	if err != nil {
 		return err
+	}
+	if err := theirs.SetDeadline(time.Unix(1, 0)); err != nil {
+		return errors.Join(err, ln.Close())
 	}
 	a.listener = ln
 	a.running.Go(func() {

@@ -30,6 +30,9 @@ type Budget struct {
 	groups budget.Counter // counts message groups and selector cursors
 	leases budget.Counter // counts the leases that no session holds
 	Turns  budget.Turns
+	// Reads of retained messages, steps of move tasks and dead-lettering have separate turns, because each of them can
+	// wait for one of the others.
+	Reads, Moves, DeadLetters budget.Turns
 
 	// NoDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
 	NoDelays delayedLane

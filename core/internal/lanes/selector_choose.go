@@ -456,16 +456,22 @@ func (t *selectorTest) match(rec []byte) (matches, known bool, err error) {
 	if matches = t.env.Match(t.sel); t.env.Steps >= 0 {
 		return matches, true, nil
 	}
-	if t.endTurn == nil {
-		if t.endTurn = t.turns.Take(t.user, t.cancel); t.endTurn == nil {
-			return false, false, nil
-		}
+	if !t.takeTurn() {
+		return false, false, nil
 	}
 	limit := t.sel.Cost() + t.env.ExtraSteps()
 	t.env.Steps = limit
 	matches = t.env.Match(t.sel)
 	t.spent, t.overrun = t.spent+limit-t.env.Steps, t.overrun || t.env.Steps < 0
 	return matches, true, nil
+}
+
+// takeTurn waits for the user's turn, unless the test has it. It returns false if the wait was canceled.
+func (t *selectorTest) takeTurn() bool {
+	if t.endTurn == nil {
+		t.endTurn = t.turns.Take(t.user, t.cancel)
+	}
+	return t.endTurn != nil
 }
 
 // end gives up the user's turn. Call it before locking the queue.
@@ -515,6 +521,11 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 		return !p.more
 	}
 	p.next = p.from
+	// Even a cheap selector is costly for a whole page, and a user can have thousands of consumers that scan at once.
+	if !p.test.takeTurn() {
+		p.more = true
+		return nil
+	}
 	var err error
 	if p.dueEnd == 0 {
 		for i := 0; i < len(p.cached) && visit(Position{Seq: p.cached[i].Seq}, p.cached[i].Record); i++ {
