@@ -25,7 +25,7 @@ const (
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
 
-	scheduleTurn = 10 * time.Millisecond // target duration of one queue's batch
+	scheduleTurn = 10 * time.Millisecond // a queue's turn ends after this time; one message can have thousands of copies
 
 	// Default limits of a user's queue. They apply to anonymous clients only if there is an ACL.
 	maxScheduledMessages = 1_000_000
@@ -157,8 +157,9 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 
 func (s *scheduler) run() {
 	life := s.client.engine.life
-	o := ReceiveOptions{MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
-	watches, batches := make(map[string]*Watch), make(map[string]int)
+	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
+	watches := make(map[string]*Watch)
+	held := make(map[string][]Delivery) // by queue, the received messages for which its last turn had no time
 	var warned time.Time
 	for !life.Stopped() && !life.IsDraining() {
 		life.Sleep(time.Hour, s.wakeup)
@@ -170,12 +171,10 @@ func (s *scheduler) run() {
 			if watches[name] == nil {
 				watches[name] = NewWatch(func() { s.wake(name) })
 			}
-			// A message can have thousands of copies, so a queue's batch grows only while its turns are short.
-			o.Watch, o.Max = watches[name], max(batches[name], 1)
-			began := time.Now()
-			err := s.publishDue(name, o)
-			if batches[name] = min(2*o.Max, scheduleBatch); time.Since(began) > scheduleTurn {
-				delete(batches, name)
+			o.Watch = watches[name]
+			rest, err := s.publishDue(name, o, held[name])
+			if held[name] = rest; len(rest) == 0 {
+				delete(held, name)
 			}
 			if errors.Is(err, ErrNoQueue) {
 				delete(watches, name)
@@ -187,25 +186,28 @@ func (s *scheduler) run() {
 	}
 }
 
-// publishDue publishes one batch of a queue's due messages, and makes sure that the queue gets another turn when it may
-// have more. It returns the last error.
-func (s *scheduler) publishDue(name string, o ReceiveOptions) error {
+// publishDue publishes a queue's due messages for one turn, and makes sure that the queue gets another turn when it may
+// have more. It receives a new batch unless due holds the rest of the previous one. It returns the rest of the batch
+// and the last error.
+func (s *scheduler) publishDue(name string, o ReceiveOptions, due []Delivery) (_ []Delivery, err error) {
 	life := s.client.engine.life
-	due, err := s.client.Receive(life.Hooks, name, o, nil)
+	if len(due) == 0 {
+		due, err = s.client.Receive(life.Hooks, name, o, nil)
+	}
 	switch {
 	case errors.Is(err, ErrNoQueue), err == nil && len(due) == 0:
-		return err
+		return nil, err
 	case err != nil:
 		life.Sleep(time.Second, nil)
 	}
-	for i := range due {
-		if failed := s.publish(name, &due[i]); failed != nil {
+	for began := time.Now(); len(due) > 0 && time.Since(began) < scheduleTurn; due = due[1:] {
+		if failed := s.publish(name, &due[0]); failed != nil {
 			err = failed
-			s.retry(name, &due[i])
+			s.retry(name, &due[0])
 		}
 	}
 	s.wake(name)
-	return err
+	return due, err
 }
 
 // publish atomically publishes a due message and deletes it from the named queue. It discards the message if its sender

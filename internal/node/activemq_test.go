@@ -311,8 +311,9 @@ func TestStoreLimitRefusesProducersUntilConsumersFreeSpace(t *testing.T) {
 			err = c.Do("SEND", string(body), "destination", "/queue/orders")
 			time.Sleep(time.Second)
 		}
-		if sent < 31 || sent > 48 || !strings.Contains(err.Error(), "storage.max_size") {
-			t.Fatalf("sending failed after %d messages with %v; want a storage.max_size error after 31 to 48 messages", sent, err)
+		// With an ACL, one user gets three quarters of the store.
+		if sent < 23 || sent > 36 || !strings.Contains(err.Error(), "storage.max_size") {
+			t.Fatalf("sending failed after %d messages with %v; want a storage.max_size error after 23 to 36 messages", sent, err)
 		}
 		n.expect(time.Minute, "orders", int64(sent))
 		c = n.login("admin")
