@@ -17,7 +17,10 @@ func TestStandbyChargesRelayedConnections(t *testing.T) {
 	for range 5 {
 		_, refused := p.connect(t)
 		_ = refused.Close() // the client keeps its end open
-		eventually(t, "the closed connection is released or evicted", func() bool { return p.forwarder.Counts().Open <= 2 })
+		// Wait until it is charged as lingering. If that coincided with the next connection, both could be evicted.
+		eventually(t, "only the closed connection lingers", func() bool {
+			return p.forwarder.Counts().Open == 2 && pool.Stats().Used == 2*pairBytes+2*bufferBytes
+		})
 	}
 	if s := pool.Stats(); s.Evicted < 4 || s.Used < pairBytes {
 		t.Errorf("got %+v, want the lingering connections to be evicted", s)
