@@ -174,7 +174,8 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), loginWait)
 	defer cancel()
-	// If the request has an unread body, net/http does not notice that the connection has been evicted.
+	// Cancel the login if the connection is closed to free memory. The request's context is not enough, because net/http
+	// does not watch the connection while the request has an unread body.
 	conn := callerOf(r).source.conn
 	conn.SetWaiting(new(context.CancelCauseFunc(func(error) { cancel() })))
 	defer conn.SetWaiting(nil)

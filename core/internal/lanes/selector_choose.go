@@ -427,8 +427,8 @@ func (pg *Pager) noteDue(page *selectorPage, now int64) {
 	}
 }
 
-// selectorTest evaluates a cursor's selector without the queue lock. Costly evaluations wait for the turn of the
-// cursor's user.
+// selectorTest evaluates a cursor's selector without the queue lock. Scans of a page and costly evaluations wait
+// for the turn of the cursor's user.
 type selectorTest struct {
 	sel     *selector.Selector
 	env     *message.SelectorEnv
