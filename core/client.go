@@ -64,6 +64,10 @@ type Client struct {
 // Principal returns the identity that the client acts for.
 func (c *Client) Principal() Principal { return c.principal }
 
+// MaxBodyBytes returns the size of the largest body that this node accepts; see Options.BodyBytes. Every publish checks
+// it. A frontend needs it only to stop decompressing a body early.
+func (c *Client) MaxBodyBytes() int { return c.engine.bodyBytes }
+
 // ConfirmPrimary keeps a node that has lost the primary role from sending stale results to clients. Call it after an
 // operation completes and before sending the result. If it returns nil, no other node had become the primary when the
 // result was produced. If it returns an error, that error wraps ErrNotPrimary, and the result must not be sent.

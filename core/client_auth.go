@@ -388,8 +388,10 @@ func (c *Client) TakeQuota(r quota.Resource) error {
 	if c.principal.Broker {
 		return nil
 	}
-	if err := c.engine.queueUsage.loadFor(c, r); err != nil {
-		return err
+	if c.Account().Limited(r) {
+		if err := c.engine.queueUsage.loadFor(c, r); err != nil {
+			return err
+		}
 	}
 	return c.engine.quotas.Take(c.principal.Name, r)
 }

@@ -335,6 +335,7 @@ type queueOpsList struct {
 	publisher *Client
 	size      int    // total size of the publisher's messages; see sequencer.admit
 	largest   int    // size of the largest of those messages
+	body      int    // size of the largest body that is new to the broker
 	endTurn   func() // set while the list has the publisher's turn; see spend
 
 	opsAttempt
@@ -361,7 +362,9 @@ var errCostly = errors.New("operation needs its user's turn")
 func (l *queueOpsList) measure(msgs ...Message) {
 	for i := range msgs {
 		n := msgs[i].CountedBytes()
-		l.size, l.largest = l.size+n, max(l.largest, n)
+		if l.size, l.largest = l.size+n, max(l.largest, n); !msgs[i].Internal {
+			l.body = max(l.body, len(msgs[i].Body))
+		}
 	}
 }
 
@@ -370,6 +373,8 @@ func (l *queueOpsList) measure(msgs ...Message) {
 func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
 	case l.size <= maxFreeBytes:
+	case l.body > e.bodyBytes:
+		return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d", ErrTooLarge, l.body, e.bodyBytes)
 	case l.size > e.commitBytes:
 		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, e.commitBytes>>20)
 	case !l.takeTurn():

@@ -52,6 +52,8 @@ type Options struct {
 	GroupBytes int64
 	// LeaseBytes limits the memory used to track received messages that no session holds. 0 means no limit.
 	LeaseBytes int64
+	// BodyBytes limits the body of a new message. It must be at least 1 MiB. The default and maximum is MaxBodyBytes.
+	BodyBytes int64
 	// CommitBytes limits the total size of the messages of one publish or transaction. With their copies, they may exceed
 	// it by the size of the largest message. The default and maximum is 64 MiB.
 	CommitBytes int64
@@ -182,6 +184,7 @@ type Engine struct {
 	stored       budget.Counter // see Options.BindingBytes
 	space        budget.Space
 	awaitStore   func(int) // Options.AwaitStore
+	bodyBytes    int       // Options.BodyBytes
 	commitBytes  int       // Options.CommitBytes
 	maxCopies    int       // see queueOpsList.copies
 	discards     *discard.Counter
@@ -219,6 +222,7 @@ func Open(o Options) (*Engine, error) {
 	e.stored = budget.Counter{Capacity: int(o.BindingBytes), Purpose: "stored queues, subscriptions and retained topics", Pool: o.Memory}
 	e.bindings.stored, e.maxCopies = &e.stored, cmp.Or(int(o.BindingBytes/copyBytes), math.MaxInt32)
 	e.awaitStore, e.commitBytes = o.AwaitStore, int(min(cmp.Or(o.CommitBytes, maxFanoutBytes), maxFanoutBytes))
+	e.bodyBytes = int(min(cmp.Or(o.BodyBytes, MaxBodyBytes), MaxBodyBytes))
 	if e.acl() != nil {
 		e.space.Measure = o.Space
 	}

@@ -222,9 +222,9 @@ func TestSelectorsUseOnlyTheirUsersMemory(t *testing.T) {
 }
 
 func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
-	policy := &quota.Policy{Default: quota.Limits{quota.Fanout: 600}}
+	policy := &quota.Policy{Default: quota.Limits{quota.Fanout: 2400}}
 	withUsers(t, func(o *core.Options) { o.Quotas = func() *quota.Policy { return policy } }, func(t *testing.T, n *aclNode) {
-		costly := func(filter string) core.Binding { // counts 232 in a memory queue
+		costly := func(filter string) core.Binding { // counts about 920 in a memory queue
 			return core.Binding{Filter: filter, Options: core.BindingOptions{Selector: "b IS NULL OR " + likes(100)}}
 		}
 		n.ok(n.memoryQueue("ann", "session/1", costly("news/a/b/c")))
@@ -243,6 +243,32 @@ func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
 		n.ok(n.publish("bob", "news/a/b/c", core.Message{}))
 		n.holds("session/bob", 1)
 		n.discarded(discard.TooCostly, 3)
+	})
+}
+
+func TestBodyLimitAppliesToEveryPublish(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.BodyBytes = 1 << 20 }, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{}))
+		fits, large := core.Message{Body: make([]byte, 1<<20)}, core.Message{Body: make([]byte, 1<<20+1)}
+		n.ok(n.send("ann", "a-q", fits))
+		n.fails(n.send("ann", "a-q", large), core.ErrTooLarge, "1048576")
+		n.fails(n.publish("ann", "a/x", large), core.ErrTooLarge, "1048576")
+		tx := n.as("ann").Begin()
+		n.ok(tx.Publish("a-q", large))
+		_, err := tx.Commit(t.Context())
+		n.fails(err, core.ErrTooLarge, "1048576")
+	})
+}
+
+func TestAnonymousBindingsLeaveRoomForTheOperator(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.BindingBytes, o.Access = 1<<20, nil }, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("", "q", settings.QueueConfig{}))
+		var err error
+		for i := 0; err == nil; i++ {
+			err = n.as("").Bind(t.Context(), core.Binding{Queue: "q", Filter: fmt.Sprint("a/", i)})
+		}
+		n.fails(err, core.ErrQuota)
+		n.ok(n.engine.Client(core.Principal{Broker: true}).Bind(t.Context(), core.Binding{Queue: "q", Filter: "a/operator"}))
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -168,22 +169,24 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	if err := e.life.CheckServing(); err != nil {
 		return Queue{}, false, err
 	}
+	// After a failover, clients declare their queues again. They must not wait for queueUsage.load.
+	if q, err := e.queue(name); err == nil {
+		if info, pending, ok := q.redeclare(); ok {
+			return info, false, wait(ctx, pending)
+		}
+	}
 	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
 		return Queue{}, false, err
 	}
-	refused := e.admitFanout(bound...) // matters only if the queue is new, but is too slow to run under the locks
+	refused := e.admitFanout(bound...) // too slow to run under the locks
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
 	q, err := e.loadQueue(name)
 	if err == nil {
-		q.mu.Lock()
-		q.use.touch(q, nil)
-		info, deleted, pending := q.infoLocked(), q.deleted, q.journal.configBatch
-		q.mu.Unlock()
-		if !deleted {
+		if info, pending, ok := q.redeclare(); ok {
 			e.loadMu.Unlock()
-			return info, false, wait(ctx, e.seq.commitOf(pending))
+			return info, false, wait(ctx, pending)
 		}
 		err = ErrNoQueue
 	}
@@ -202,6 +205,18 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	c.auditChange("queue.create", name)
 	defer e.resolver.sourcesChanged(name, cfg.Redelivery.DeadLetterQueue)
 	return info, true, wait(ctx, done)
+}
+
+// redeclare counts as a use of the queue. It returns the queue's description, and the commit that makes its settings
+// durable. The last result is false if the queue has been deleted or unloaded.
+func (q *queue) redeclare() (Queue, *commit, bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.deleted || q.evicted {
+		return Queue{}, nil, false
+	}
+	q.use.touch(q, nil)
+	return q.infoLocked(), q.engine.seq.commitOf(q.journal.configBatch), true
 }
 
 // create stores and registers a new queue for client c. The caller holds e.loadMu.
@@ -269,6 +284,9 @@ func (e *Engine) configure(ctx context.Context, c *Client, name string, edit fun
 	var done *commit
 	// deadLetters holds the names of the queue's old and new dead-letter queue. It ignores names from policies.
 	var deadLetters []string
+	if err := e.queueUsage.loadFor(c, quota.Queues); err != nil {
+		return Queue{}, err
+	}
 	for asked := ""; ; {
 		// The edit callback runs under the queue lock, but a new dead-letter queue must be validated without that lock.
 		// A change of dead-letter queue therefore takes two passes through this loop. The first pass only saves the new

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"container/list"
 	"fmt"
 	"slices"
 	"sync"
@@ -185,8 +186,9 @@ type Attachment struct {
 	closed    atomic.Bool
 
 	// Guarded by q.mu.
-	paused  bool   // see Pause
-	standby func() // callback of the Watch whose receive was refused because another subscriber has precedence
+	rank    *list.Element // entry in ranking.all
+	paused  bool          // see Pause
+	standby func()        // callback of the Watch whose receive was refused because another subscriber has precedence
 }
 
 func (a *Attachment) attachLocked(q *queue) error {
@@ -349,7 +351,7 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if r := q.ranking; r != nil {
-		n.Ranked = len(r.all)
+		n.Ranked = r.all.Len()
 	}
 	n.All, n.Forwarded = int(q.use.consumers), int(q.use.forwarded.Load())
 	return n
@@ -358,12 +360,12 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 // ranking decides which of a queue's subscribers may receive if some of them are exclusive or have a priority. It is
 // guarded by the queue's lock.
 type ranking struct {
-	all          []*Attachment // the ranked subscribers, oldest first
-	preferential int           // number of exclusive or priority subscribers
+	all          list.List // the ranked subscribers (*Attachment), oldest first
+	preferential int       // number of exclusive or priority subscribers
 }
 
 func (r *ranking) add(a *Attachment, dp *lanes.Dispatcher) {
-	r.all = append(r.all, a)
+	a.rank = r.all.PushBack(a)
 	if a.options.preferential() {
 		r.preferential++
 		dp.DismissHolders() // they join again once sticky groups resume
@@ -372,14 +374,14 @@ func (r *ranking) add(a *Attachment, dp *lanes.Dispatcher) {
 
 // remove reports whether a was the last ranked subscriber.
 func (r *ranking) remove(a *Attachment) (last bool) {
-	r.all = slices.DeleteFunc(r.all, func(other *Attachment) bool { return other == a })
+	r.all.Remove(a.rank)
 	if r.preferential > 0 {
 		r.wake()
 	}
 	if a.options.preferential() {
 		r.preferential--
 	}
-	return len(r.all) == 0
+	return r.all.Len() == 0
 }
 
 // suspendsStickyGroups reports whether the queue has an exclusive or priority subscriber. Such a subscriber can block
@@ -389,7 +391,8 @@ func (r *ranking) suspendsStickyGroups() bool { return r != nil && r.preferentia
 // leader returns the oldest exclusive subscriber. If there is none, it returns a subscriber with the highest priority
 // among those that are ready to take any message, or nil.
 func (r *ranking) leader() (leader *Attachment) {
-	for _, a := range r.all {
+	for e := r.all.Front(); e != nil; e = e.Next() {
+		a := e.Value.(*Attachment)
 		if a.options.Exclusive {
 			return a
 		}
@@ -406,7 +409,8 @@ func (r *ranking) wake() { r.wakeFollowers(r.leader()) }
 // wakeFollowers fires the watches of the refused subscribers that may receive alongside the leader. If the leader is
 // nil, it fires all of them.
 func (r *ranking) wakeFollowers(leader *Attachment) {
-	for _, a := range r.all {
+	for e := r.all.Front(); e != nil; e = e.Next() {
+		a := e.Value.(*Attachment)
 		if ready := a.standby; ready != nil && a.follows(leader) {
 			a.standby = nil
 			ready()

@@ -290,18 +290,17 @@ func (f *fanout) selects(bindings []target, i int) bool {
 // matches reports whether the selector of b accepts message i. Most messages need no more than the selector's cost,
 // which the subscriber was charged for. The others share one allowance among all of that user's selectors.
 func (f *fanout) matches(b *binding, i int) bool {
-	env := f.env(i)
-	env.Steps = b.sel.Cost()
-	if ok := env.Match(b.sel); env.Steps >= 0 {
-		return ok
-	}
-	if f.extraSteps == nil {
-		f.extraSteps = make(map[userMessage]int)
-	}
-	key, limit := userMessage{b.payer, i}, env.ExtraSteps()
-	env.Steps = b.sel.Cost() + limit - f.extraSteps[key]
+	env, key := f.env(i), userMessage{b.payer, i}
+	extra := env.ExtraSteps() - f.extraSteps[key]
+	env.Steps = b.sel.Cost() + extra
 	ok := env.Match(b.sel)
-	if f.extraSteps[key] = limit - max(env.Steps, 0); env.Steps < 0 {
+	if used := extra - max(env.Steps, 0); used > 0 {
+		if f.extraSteps == nil {
+			f.extraSteps = make(map[userMessage]int)
+		}
+		f.extraSteps[key] += used
+	}
+	if env.Steps < 0 {
 		f.engine.skipCopies(b, 1, message.ErrSelectorWork)
 	}
 	return ok

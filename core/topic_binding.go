@@ -302,8 +302,12 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 		if len(b.Options.NoLocal)+len(b.Options.Data) > MaxBindingOptionBytes || b.Options.Accept > AcceptUnreliable {
 			return nil, ErrInvalidArgument
 		}
+		endTurn := func() {}
+		if len(b.Options.Selector) > selector.CheapBytes && !c.Serial {
+			endTurn = c.engine.budget.Pool.TakeTurn(c.principal.Name, c.Done)
+		}
 		sel, err := selector.Parse(b.Options.Selector)
-		if err != nil {
+		if endTurn(); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
@@ -709,8 +713,16 @@ func (t *bindingTable) charge(b *binding, sign int) {
 	if b.session != nil {
 		b.session.Account.Add(sign * b.memoryBytes())
 	} else {
-		t.stored.Add(budget.Payer{User: b.payer}, sign*b.memoryBytes())
+		t.stored.Add(b.memoryPayer(), sign*b.memoryBytes())
 	}
+}
+
+// memoryPayer returns the party that is charged for the memory of a stored binding.
+func (b *binding) memoryPayer() budget.Payer {
+	if b.operator {
+		return budget.Payer{Queue: b.Queue}
+	}
+	return budget.Payer{User: b.payer}
 }
 
 // admitStored returns ErrQuota if the given bindings, which have the same payer, do not fit in that payer's memory.
@@ -718,7 +730,7 @@ func (t *bindingTable) admitStored(bindings ...*binding) error {
 	var payer budget.Payer
 	size := 0
 	for _, b := range bindings {
-		payer.User, size = b.payer, size+b.memoryBytes()
+		payer, size = b.memoryPayer(), size+b.memoryBytes()
 	}
 	return t.stored.Admit(payer, size)
 }

@@ -240,6 +240,9 @@ func (t *Tx) apply(async func([]Published, error)) (results []Published, done *c
 			l.measure(op.topic.Messages...)
 		}
 	}
+	if t.alreadyStored {
+		l.body = 0
+	}
 	if err := l.start(); err != nil {
 		return nil, nil, err
 	}

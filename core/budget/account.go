@@ -179,6 +179,16 @@ func (a *Account) Throttle(ctx context.Context) error {
 	return err
 }
 
+// TakeTurn calls [Pool.TakeTurn] for the account's user.
+func (a *Account) TakeTurn(ctx context.Context) (end func()) {
+	if a != nil {
+		if u := a.user.Load(); u != nil {
+			return a.pool.TakeTurn(u.name, ctx.Done())
+		}
+	}
+	return func() {}
+}
+
 // TryReserve adds n bytes to the account's usage if that much memory is available now, and reports whether it did. Even
 // when memory is short, it succeeds if the account's total usage stays within SmallBytes. It always fails if the
 // account has been evicted.

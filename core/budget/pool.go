@@ -44,6 +44,7 @@ type Pool struct {
 	// turn is used as a lock. Large allocations that must wait for memory take it in turn, so the allocation that has
 	// waited longest is served first.
 	turn chan struct{}
+	work Turns // see TakeTurn
 
 	used             atomic.Int64
 	recovered        atomic.Bool // a shortage has ended since Run last checked

@@ -44,3 +44,14 @@ func (t *Turns) Take(user string, cancel <-chan struct{}) (end func()) {
 		return nil
 	}
 }
+
+// TakeTurn waits until no other connection of the user does work that takes much processor time, such as decompression.
+// It returns the function that ends the turn. If cancel is closed first, or p is nil, it returns without the turn.
+func (p *Pool) TakeTurn(user string, cancel <-chan struct{}) (end func()) {
+	if p != nil {
+		if end := p.work.Take(user, cancel); end != nil {
+			return end
+		}
+	}
+	return func() {}
+}

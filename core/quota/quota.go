@@ -40,12 +40,12 @@ func (r Resource) String() string {
 }
 
 // FanoutWeight returns how much a subscription counts toward the Fanout limit. A stored subscription counts 4, and
-// any other 1. Every 128 steps in the cost of its selector add 1.
+// any other 1. Every 32 steps in the cost of its selector add 1.
 func FanoutWeight(stored bool, selectorCost int) int64 {
 	if stored {
-		return 4 + int64(selectorCost/128)
+		return 4 + int64(selectorCost/32)
 	}
-	return 1 + int64(selectorCost/128)
+	return 1 + int64(selectorCost/32)
 }
 
 // Limits holds one user's limit for each resource. Zero means unlimited.

@@ -12,6 +12,7 @@ const (
 	maxDepth        = 64       // nesting of parentheses, NOT and unary signs
 	maxPatternBytes = 512      // length of a LIKE pattern
 	MaxCost         = 64 << 10 // see Selector.Cost
+	CheapBytes      = 256      // parsing a longer selector can cost much more than an ordinary request
 )
 
 // ErrSyntax is wrapped by every error that Parse returns.

@@ -357,7 +357,7 @@ func sendAttacks(body string) []attack {
 	return []attack{
 		{name: "large bodies", steps: []step{{do: large, clients: 64, bound: 64, scaled: true}}},
 		{name: "unfinished bodies", steps: []step{{do: large, stall: inRequest, clients: 16, bound: 100, scaled: true}}},
-		{name: "compressed bodies", needs: compression, steps: descending(compressed, 32<<20, 16<<20, 1<<20)},
+		{name: "compressed bodies", needs: compression, steps: descending(compressed, 32<<20, 16<<20, 4<<20, 1<<20)},
 		{name: "many headers", steps: []step{{clients: 16, perConn: 200, batch: 100, bound: 3200, do: func(c client, t turn) {
 			c.send(message{to: t.queue("q"), body: "x", headers: headers})
 		}}}},

@@ -66,7 +66,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	if kinds := advisedKinds(name); kinds != nil {
 		return c.addAdvisoryConsumer(info, kinds)
 	}
-	sel, err := parseSelector(info.Selector)
+	sel, err := c.parseSelector(info.Selector)
 	if err != nil {
 		return err
 	}
@@ -136,12 +136,12 @@ func (k *consumer) memoryBytes() int { return 1024 + len(k.destination.Name) + l
 func clampPrefetch(n int32) int { return min(max(int(n), 0), core.MaxInFlight) }
 
 // parseSelector returns nil for an empty selector.
-func parseSelector(text string) (*selector.Selector, error) {
+func (c *conn) parseSelector(text string) (*selector.Selector, error) {
 	text = strings.TrimSpace(text)
 	if text == "" {
 		return nil, nil
 	}
-	sel, err := selector.ParseStrict(text)
+	sel, err := c.ParseSelector(selector.ParseStrict, text)
 	if err == nil {
 		return sel, nil
 	}

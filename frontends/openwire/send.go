@@ -125,7 +125,12 @@ func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 	if inTx { // the transaction outlives the read buffer
 		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
 	}
-	options := jms.Options{MaxBodyBytes: int(c.server.config.MaxBody), Now: c.server.broker.Now(), Reserve: c.reserve}
+	options := jms.Options{
+		MaxBodyBytes: min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()), Now: c.server.broker.Now(), Reserve: c.reserve,
+	}
+	if m.Compressed {
+		options.TakeTurn = func() func() { return c.Account.TakeTurn(c.Context()) }
+	}
 	if c.server.config.PopulateUserID {
 		options.UserID = c.Client.Principal().Name
 	}

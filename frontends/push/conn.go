@@ -69,6 +69,7 @@ type Conn struct {
 	changed   sync.Cond
 	out       writeBuffer
 	consumers []*Consumer
+	bucket    uint8 // see taskQueue
 }
 
 func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
@@ -180,6 +181,7 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	client.OnInterrupt(c.Handler.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
+	c.bucket = c.server.workers.bucket(client.Principal().Name)
 	c.Unlock()
 	c.Owner.Account = c.Account
 	if err := c.accepted.LogIn(client.Principal().Name, c.evict); err != nil {

@@ -21,6 +21,8 @@ const (
 	// assumedMessageSize is the write buffer space reserved for a message whose size is unknown until the
 	// message is read from disk.
 	assumedMessageSize = HighWater / 16
+	// largeBodyBytes is the size above which a topic's message is encoded in the turn of the subscriber's user.
+	largeBodyBytes = 128 << 10
 	// deadPeerPause is how long a consumer sleeps after finding that its client has disconnected. The pause gives the
 	// connection's reader goroutine time to detect the disconnect and end the connection.
 	deadPeerPause = 10 * time.Millisecond
@@ -133,6 +135,15 @@ type Consumer struct {
 	readable      *selector.Selector
 	readableUntil <-chan struct{} // closed when permissions change and k.readable must be rebuilt
 	memory        batchMemory
+}
+
+// ParseSelector calls parse, which is [selector.Parse] or [selector.ParseStrict]. For a long selector, it first waits
+// for the user's turn. Call it without holding the connection's lock.
+func (c *Conn) ParseSelector(parse func(string) (*selector.Selector, error), text string) (*selector.Selector, error) {
+	if len(text) > selector.CheapBytes {
+		defer c.Account.TakeTurn(c.ctx)()
+	}
+	return parse(text)
 }
 
 // Consume creates a consumer, which delivers nothing until [Consumer.StartLocked] is called. Call Consume after
@@ -250,7 +261,7 @@ func (k *Consumer) scheduleLocked() {
 		return
 	}
 	k.state = consumerRunning
-	k.conn.server.workers.submit(k)
+	k.conn.server.workers.submit(k, k.conn.bucket)
 }
 
 // errStopped ends the delivery loop of a stopped consumer.
@@ -400,6 +411,10 @@ func (k *Consumer) offer(batch []core.Delivery) {
 //
 // Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
+	// One publish makes all of a user's subscriptions copy the message at the same time.
+	if slices.ContainsFunc(batch, func(d core.Delivery) bool { return len(d.Body) > largeBodyBytes && len(d.Topic) > 0 }) {
+		defer k.conn.Account.TakeTurn(k.conn.ctx)()
+	}
 	if mu := k.options.Serialize; mu != nil {
 		mu.Lock()
 		defer mu.Unlock()

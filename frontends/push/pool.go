@@ -1,11 +1,38 @@
 package push
 
-import "sync"
+import (
+	"hash/maphash"
+	"math/bits"
+	"sync"
+)
 
 // MaxIdleWorkers is the number of idle goroutines that a server keeps for writes and deliveries.
 const MaxIdleWorkers = 64
 
 type task interface{ run() }
+
+// taskQueue is a fair queue. It hashes users to 64 FIFO queues and serves those in turn, so that a user's task does not
+// wait behind thousands of deliveries to another user.
+type taskQueue struct {
+	buckets  [64]Replies[task]
+	occupied uint64 // has a bit for each bucket that is not empty
+	last     int    // bucket that was served last
+}
+
+func (q *taskQueue) push(t task, bucket uint8) {
+	b := &q.buckets[bucket]
+	b.Complete(b.Reserve(t))
+	q.occupied |= 1 << bucket
+}
+
+func (q *taskQueue) pop() (task, bool) {
+	q.last = (q.last + 1 + bits.TrailingZeros64(bits.RotateLeft64(q.occupied, -q.last-1))) % len(q.buckets)
+	b := &q.buckets[q.last]
+	if b.Len() == 1 {
+		q.occupied &^= 1 << q.last
+	}
+	return b.Pop()
+}
 
 // workerPool runs the socket writes and message deliveries of all connections, so an idle connection needs only its
 // reader goroutine.
@@ -17,26 +44,32 @@ type task interface{ run() }
 // the pool maintains this invariant: while any task is queued, one more worker is about to start taking tasks.
 type workerPool struct {
 	workers sync.WaitGroup
+	seed    maphash.Seed
 
 	mu       sync.Mutex
-	wake     sync.Cond     // idle workers wait here; wake.L must point to mu
-	tasks    Replies[task] // used as a plain FIFO queue; holds each writer and each consumer at most once
-	idle     int           // workers that are waiting and have not been signaled
-	starting bool          // a worker has been signaled or created, but has not run yet
+	wake     sync.Cond // idle workers wait here; wake.L must point to mu
+	tasks    taskQueue // holds each writer and each consumer at most once
+	idle     int       // workers that are waiting and have not been signaled
+	starting bool      // a worker has been signaled or created, but has not run yet
 	closed   bool
 }
 
+// bucket returns the argument of submit for a user's tasks.
+func (p *workerPool) bucket(user string) uint8 {
+	return uint8(maphash.String(p.seed, user) % uint64(len(p.tasks.buckets)))
+}
+
 // submit queues t for a worker. It never blocks.
-func (p *workerPool) submit(t task) {
+func (p *workerPool) submit(t task, bucket uint8) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.tasks.Complete(p.tasks.Reserve(t))
+	p.tasks.push(t, bucket)
 	p.startWorkerLocked()
 }
 
 // startWorkerLocked wakes or creates a worker if tasks are queued and no worker is about to start.
 func (p *workerPool) startWorkerLocked() {
-	if p.starting || p.tasks.Len() == 0 {
+	if p.starting || p.tasks.occupied == 0 {
 		return
 	}
 	p.starting = true
@@ -52,7 +85,7 @@ func (p *workerPool) work() {
 	p.mu.Lock()
 	for {
 		p.starting = false
-		for t, ok := p.tasks.Pop(); ok; t, ok = p.tasks.Pop() {
+		for t, ok := p.tasks.pop(); ok; t, ok = p.tasks.pop() {
 			p.startWorkerLocked()
 			p.mu.Unlock()
 			t.run()

@@ -20,7 +20,7 @@ func TestBlockedTasksDoNotDelayOtherTasks(t *testing.T) {
 			var started atomic.Int32
 			unblock := make(chan struct{})
 			for range tasks {
-				p.submit(taskFunc(func() { started.Add(1); <-unblock }))
+				p.submit(taskFunc(func() { started.Add(1); <-unblock }), 0)
 			}
 			synctest.Wait()
 			if n := started.Load(); n != tasks {
@@ -30,4 +30,18 @@ func TestBlockedTasksDoNotDelayOtherTasks(t *testing.T) {
 			synctest.Wait()
 		}
 	})
+}
+
+func TestUsersTakeTurnsInTheTaskQueue(t *testing.T) {
+	var q taskQueue
+	var order string
+	for _, user := range "aaaab?c" {
+		q.push(taskFunc(func() { order += string(user) }), uint8(user)%64)
+	}
+	for next, ok := q.pop(); ok; next, ok = q.pop() {
+		next.run()
+	}
+	if want := "abc?aaa"; order != want || q.occupied != 0 {
+		t.Errorf("the tasks ran in the order %s, want %s; occupied is %b", order, want, q.occupied)
+	}
 }

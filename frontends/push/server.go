@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"net"
 	"slices"
@@ -90,7 +91,7 @@ func NewServer(o Options) *Server {
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 	}
-	s.workers.wake.L = &s.workers.mu
+	s.workers.wake.L, s.workers.seed = &s.workers.mu, maphash.MakeSeed()
 	return s
 }
 

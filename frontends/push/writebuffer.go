@@ -85,7 +85,7 @@ func (c *Conn) WriteStatelessLocked(b []byte) {
 		w.buf = nil
 	} else if !w.writing {
 		w.writing = true
-		c.server.workers.submit((*writer)(c))
+		c.server.workers.submit((*writer)(c), c.bucket)
 	}
 }
 

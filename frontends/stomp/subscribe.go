@@ -243,7 +243,7 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		return invalidHeader("ack", mode, "auto, client or client-individual")
 	}
 	if text, ok := f.Lookup("selector"); ok {
-		sel, err := selector.Parse(text)
+		sel, err := s.conn.ParseSelector(selector.Parse, text)
 		if err != nil {
 			return fail("Invalid selector", "%v.", err)
 		}

@@ -22,9 +22,10 @@ import (
 )
 
 const (
-	fallbackMemoryLimit = 4 << 30  // applies if the system does not report its memory
-	programBytes        = 32 << 20 // resident part of the executable, which the Go runtime does not count
-	minCommitBytes      = 20 << 20 // exceeds the largest message of any protocol
+	fallbackMemoryLimit = 4 << 30   // applies if the system does not report its memory
+	programBytes        = 32 << 20  // resident part of the executable, which the Go runtime does not count
+	minCommitBytes      = 20 << 20  // exceeds the largest message of any protocol
+	fullBodyLimit       = 512 << 20 // lowest memory limit that allows bodies of core.MaxBodyBytes
 	heapCheckInterval   = time.Second
 	// heapAlarmChecks is how many checks in a row must find the heap full. The copies that commits and compactions make
 	// of large messages are freed sooner.
@@ -81,6 +82,10 @@ func (m *memory) fitEngine(o *core.Options) {
 	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/8
 	o.GroupBytes, o.LeaseBytes = m.limit/8, m.limit/16
 	o.CommitBytes = max(minCommitBytes, m.limit/16)
+	// The store holds about a dozen copies of the largest messages at a time, in its log, tables and compactions.
+	if m.limit < fullBodyLimit {
+		o.BodyBytes = m.limit / 64
+	}
 }
 
 // start enforces the node's memory limit in the background until the returned function is called.

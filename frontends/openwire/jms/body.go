@@ -29,10 +29,10 @@ func opaqueContentType(kind wire.Type) string {
 }
 
 // decodeBody returns the body to store, which is at most limit bytes long. It returns nil for a null body.
-func decodeBody(m *wire.Message, limit int, reserve func(int) error) (body []byte, err error) {
+func decodeBody(m *wire.Message, limit int, o Options) (body []byte, err error) {
 	body, decodeText := m.Content, wire.DecodeText
 	if m.Compressed && len(body) > 0 {
-		if body, err = inflateContent(m, limit, reserve); err != nil {
+		if body, err = inflateContent(m, limit, o); err != nil {
 			return nil, err
 		}
 		decodeText = wire.DecodeTextInPlace
@@ -53,17 +53,17 @@ func tooLarge(limit int) error {
 }
 
 // inflateContent decompresses the content of m. It stops as soon as the body must exceed limit.
-func inflateContent(m *wire.Message, limit int, reserve func(int) error) ([]byte, error) {
+func inflateContent(m *wire.Message, limit int, o Options) ([]byte, error) {
 	if m.Kind != wire.TypeBytesMessage {
 		most := limit
 		if m.Kind == wire.TypeTextMessage {
 			most = lengthBytes + 2*limit // modified UTF-8 takes up to twice the space of UTF-8
 		}
-		return inflate(m.Content, most+1, func(size int) error {
+		return inflate(m.Content, most+1, o.TakeTurn, func(size int) error {
 			if size > most {
 				return tooLarge(limit)
 			}
-			return reserve(size)
+			return o.Reserve(size)
 		})
 	}
 	if len(m.Content) < lengthBytes {
@@ -74,7 +74,7 @@ func inflateContent(m *wire.Message, limit int, reserve func(int) error) ([]byte
 		return nil, tooLarge(limit)
 	}
 	// Java clients compress their whole buffer, including its unused end. Only the stated length is the body.
-	content, err := inflate(m.Content[lengthBytes:], int(length), reserve)
+	content, err := inflate(m.Content[lengthBytes:], int(length), o.TakeTurn, o.Reserve)
 	if err == nil && len(content) < int(length) {
 		return nil, fmt.Errorf("%w: the compressed body has %d bytes instead of %d", core.ErrInvalidArgument, len(content), length)
 	}
@@ -85,13 +85,16 @@ func inflateContent(m *wire.Message, limit int, reserve func(int) error) ([]byte
 //
 // A stream does not state its size. If it is large, inflate therefore reads it twice: first to measure it, and then
 // into a buffer that admit has allowed.
-func inflate(compressed []byte, n int, admit func(size int) error) (content []byte, err error) {
+func inflate(compressed []byte, n int, takeTurn func() func(), admit func(size int) error) (content []byte, err error) {
 	var rest int64
 	r, err := zlib.NewReader(bytes.NewReader(compressed))
 	if err == nil {
 		content, err = io.ReadAll(io.LimitReader(r, int64(min(n, budget.SmallBytes))))
 	}
 	if err == nil && len(content) == budget.SmallBytes {
+		if takeTurn != nil {
+			defer takeTurn()()
+		}
 		rest, err = io.Copy(io.Discard, io.LimitReader(r, int64(n-len(content))))
 	}
 	if err != nil {

@@ -28,6 +28,8 @@ type Options struct {
 	Now int64
 	// Reserve, if set, is called before ToCore allocates much memory. ToCore returns its error.
 	Reserve func(bytes int) error
+	// TakeTurn, if set, is called before ToCore inflates a large body. ToCore calls the result when it has finished.
+	TakeTurn func() (end func())
 }
 
 const (
@@ -59,7 +61,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 			return core.Message{}, err
 		}
 	}
-	body, err := decodeBody(m, min(cmp.Or(o.MaxBodyBytes, core.MaxBodyBytes), core.MaxBodyBytes), o.Reserve)
+	body, err := decodeBody(m, min(cmp.Or(o.MaxBodyBytes, core.MaxBodyBytes), core.MaxBodyBytes), o)
 	if err != nil {
 		return core.Message{}, err
 	}
