@@ -48,7 +48,7 @@ type Client struct {
 	// Done is optional. A frontend sets it before using the client to a channel that is closed when the connection ends.
 	// Costly publishes then stop with context.Canceled.
 	Done <-chan struct{}
-	// Serial means that one goroutine makes the calls of several users, so a call must not wait for its user's turn.
+	// Serial means that one goroutine makes the calls of several users, so a call must not wait for its turn or the store.
 	Serial bool
 
 	engine    *Engine

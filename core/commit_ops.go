@@ -379,7 +379,7 @@ func (l *queueOpsList) start() error {
 		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, e.commitBytes>>20)
 	case !l.takeTurn():
 		return context.Canceled
-	case e.awaitStore != nil:
+	case e.awaitStore != nil && !l.publisher.Serial:
 		e.awaitStore(l.largest)
 	}
 	return nil

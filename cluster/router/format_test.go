@@ -50,6 +50,7 @@ func operations() map[string]operation {
 		"barrier":           barrierMethod,
 		"importProducers":   importProducersMethod,
 		"exportProducers":   exportProducersMethod,
+		"awaitStore":        awaitStoreMethod,
 		"forgetChain":       forgetChainMethod,
 		"cancelWatch":       cancelWatchMethod,
 		"releaseOwner":      releaseOwnerMethod,

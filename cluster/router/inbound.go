@@ -55,6 +55,7 @@ func newHandlers() handlers {
 		return s.router.confirm(ctx, apply)
 	})
 	publishMethod.handle(h, servePublish)
+	awaitStoreMethod.handleBlocking(h, serveAwaitStore)
 	forgetChainMethod.handle(h, serveForgetChain)
 	receiveMethod.handle(h, serveReceive)
 	settleMethod.handle(h, serveSettle)

@@ -18,6 +18,7 @@ const (
 	barrierMethod         method[none, none]                    = 25 // its response shows that earlier calls have been dispatched
 	importProducersMethod method[movedQueue, none]              = 26
 	exportProducersMethod method[exportCall, page]              = 27
+	awaitStoreMethod      method[int, none]                     = 28  // see Options.AwaitStore
 	forgetChainMethod     method[uint64, none]                  = 165 // no more calls of a broken chain will arrive
 )
 

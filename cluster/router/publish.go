@@ -156,7 +156,7 @@ func (s send) offload(k *conn, route core.Route, shards []int) error {
 	// The call is not ordered with the client's later sends, most of which stay on this shard. Losing the call is
 	// therefore no reason to interrupt the client.
 	return load.track(finish, func(done func([]core.Published, error)) error {
-		return publishMethod.start(k, s.client, s.call, done)
+		return k.inTurn(s.client, largest(s.call.Messages), func() error { return publishMethod.start(k, s.client, s.call, done) })
 	})
 }
 
@@ -170,10 +170,12 @@ func returnsToLocal(err error) bool {
 // core.PublishChain must learn of a refusal before it starts its next send, which the local partition could store.
 func (s send) offer(k *conn, done func([]core.Published, error)) error {
 	v := newVerdict()
-	err := publishMethod.startChained(k, s.client, s.call, false, func(out []core.Published, err error) {
-		if !v.decide(err) {
-			done(out, err)
-		}
+	err := k.inTurn(s.client, largest(s.call.Messages), func() error {
+		return publishMethod.startChained(k, s.client, s.call, false, func(out []core.Published, err error) {
+			if !v.decide(err) {
+				done(out, err)
+			}
+		})
 	})
 	if err != nil {
 		return err
@@ -213,7 +215,9 @@ func (s *send) start(ctx context.Context, shards []int) error {
 		// messages, or if they are replies to a temporary queue, because refused replies are dropped.
 		final := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
 		write := func(k *conn) error {
-			return publishMethod.startChained(k, s.client, s.call, final, func(out []core.Published, err error) { s.finish(out, err, others) })
+			return k.inTurn(s.client, largest(s.call.Messages), func() error {
+				return publishMethod.startChained(k, s.client, s.call, final, func(out []core.Published, err error) { s.finish(out, err, others) })
+			})
 		}
 		if peers.leastBusy(others...) == nil {
 			return peers.withConn(ctx, k.shard, write)
@@ -238,6 +242,38 @@ func (s *send) finish(out []core.Published, err error, others []int) {
 			s.done(nil, err)
 		}
 	})
+}
+
+// largeMessageBytes is about the smallest size for which the store makes a message wait, at the lowest memory limit.
+const largeMessageBytes = 256 << 10
+
+// largest returns the size of the largest message.
+func largest(msgs []core.Message) (size int) {
+	for i := range msgs {
+		size = max(size, msgs[i].CountedBytes())
+	}
+	return size
+}
+
+// inTurn runs write, which sends messages of up to the given size. If they are large, it first waits for the user's turn
+// and for the other shard's store. That shard serves a link's calls in order, so a wait there would delay all users.
+func (k *conn) inTurn(c *core.Client, size int, write func() error) error {
+	if r := k.peer.router; size >= largeMessageBytes {
+		end := r.turns.Take(c.Principal().Name, c.Done)
+		if end == nil {
+			return context.Canceled
+		}
+		defer end()
+		_, _ = awaitStoreMethod.callOn(r.ctx, k, c, size) // write reports a link that has failed
+	}
+	return write()
+}
+
+func serveAwaitStore(_ context.Context, s *inbound, _ *core.Client, size int) (none, error) {
+	if await := s.router.options.AwaitStore; await != nil {
+		await(size)
+	}
+	return none{}, nil
 }
 
 // startOrdered is like method.start, for a call that must not take effect if an earlier call of the same connection was lost.
@@ -298,5 +334,7 @@ func (p publisher) PublishTopic(ctx context.Context, c *core.Client, in core.Top
 	if done == nil {
 		done = func([]core.TopicResult, error) {}
 	}
-	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error { return publishTopicMethod.startChained(k, c, in, true, done) })
+	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error {
+		return k.inTurn(c, largest(in.Messages), func() error { return publishTopicMethod.startChained(k, c, in, true, done) })
+	})
 }

@@ -283,3 +283,46 @@ func TestSendsContinueWhileAQueueMoves(t *testing.T) {
 		})
 	}
 }
+
+func TestLargePublishWaitsForTheStoreWithoutBlockingTheLink(t *testing.T) {
+	waiting, resume := make(chan int, 8), make(chan struct{})
+	f := newFixture(t, 2, func(o *core.Options) {
+		o.AwaitStore = func(size int) {
+			waiting <- size
+			<-resume
+		}
+	})
+	defer close(resume)
+	f.declare("q", standard(0))
+	c, large := f.Client(1), []core.Message{{Body: make([]byte, 300<<10)}}
+	for name, publish := range map[string]func() error{
+		"queue": func() error { return f.trySend(1, "q", "", string(large[0].Body)) },
+		"topic": func() error {
+			_, err := c.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: large}, nil)
+			return err
+		},
+		"transaction": func() error {
+			tx := c.Begin()
+			if err := tx.Publish("q", large[0]); err != nil {
+				return err
+			}
+			_, err := core.Await(t.Context(), tx.CommitAsync)
+			return err
+		},
+	} {
+		result := make(chan error, 1)
+		go func() { result <- publish() }()
+		select {
+		case <-waiting:
+		case err := <-result:
+			t.Fatalf("%s: the publish returned %v without waiting for the store", name, err)
+		}
+		small := make(chan error, 1)
+		go func() { small <- f.trySend(1, "q", "", "small") }()
+		f.eventually("a small message has passed the large one", func() bool { return len(small) > 0 })
+		f.must(<-small)
+		resume <- struct{}{}
+		f.eventually("the large message is stored without a second wait", func() bool { return len(result) > 0 })
+		f.must(<-result)
+	}
+}

@@ -45,6 +45,8 @@ type Options struct {
 	Patience time.Duration
 	// Memory, if set, is charged for the leases and memory queues that the clients of other shards have on this one.
 	Memory *budget.Pool
+	// AwaitStore is the engine's core.Options.AwaitStore. It is called for the clients of other shards.
+	AwaitStore func(messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
 	// Provision, if set, is called when more queues can be created: on the home shard after [Router.Add] has made a shard
@@ -75,6 +77,7 @@ type Router struct {
 	producers   *producers
 	handlers    handlers
 	load        sendLoad      // of this shard
+	turns       budget.Turns  // see conn.inTurn
 	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
 	directoryCurrent atomic.Bool // this shard has all announced claims, and is receiving their changes

@@ -171,7 +171,17 @@ func (rc *remoteCommit) start(ctx context.Context, shard int, in *commitCall) er
 	if in.Tx.Producer == (core.ProducerSeq{}) {
 		rc.verdict = newVerdict()
 	}
-	err := rc.router.peers.withConn(ctx, shard, func(k *conn) error { return rc.write(k, in) })
+	size := 0
+	for i := range in.Tx.Ops {
+		if op := &in.Tx.Ops[i]; op.Message != nil {
+			size = max(size, op.Message.CountedBytes())
+		} else if op.Topic != nil {
+			size = max(size, largest(op.Topic.Messages))
+		}
+	}
+	err := rc.router.peers.withConn(ctx, shard, func(k *conn) error {
+		return k.inTurn(rc.client, size, func() error { return rc.write(k, in) })
+	})
 	if err != nil || rc.verdict == nil {
 		return err
 	}

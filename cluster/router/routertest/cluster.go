@@ -111,8 +111,8 @@ func (c *Cluster) Start(shard int) {
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
 		Engine: s.Engine, Generation: s.Generation, Epoch: s.Epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
-		Continues: s.Continues,
-		Dial:      func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
+		Continues: s.Continues, AwaitStore: o.AwaitStore,
+		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)
 	s.Router.Serve(c.Network.Listen(shard))
