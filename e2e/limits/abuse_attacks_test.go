@@ -122,6 +122,7 @@ func attacks() []attack {
 	return slices.Concat(
 		anonymousAttacks(body), connectionAttacks(body), destinationAttacks(body), subscriptionAttacks(), selectorAttacks(body),
 		groupAttacks(), sendAttacks(body), deferredAttacks(body), consumerAttacks(body), protocolAttacks(body),
+		deadLetterAttacks(body),
 	)
 }
 
@@ -300,6 +301,15 @@ func selectorAttacks(body string) []attack {
 		{name: "selectors on own messages", needs: selectors | temporaries, steps: []step{
 			ownMessages(440, 40, 1_000_000), ownMessages(20, 20, 1_000_000), ownMessages(1, 100, 10_000), ownMessages(1, 10, 1000),
 		}},
+		{name: "selectors on a temporary backlog", needs: selectors | temporaries, steps: []step{{
+			clients: 1, perConn: 9990, batch: 111, bound: 9990, do: func(c client, t turn) {
+				if t.nth > 0 && t.nth <= 9000 {
+					c.send(message{to: temporary(tempQueueKind, 1), body: "x", headers: []string{"a", strings.Repeat("b", 1000)}})
+				} else {
+					c.subscribe(subscription{from: temporary(tempQueueKind, 1), id: t.id(0), selector: fmt.Sprintf("a LIKE '%%b_c%d%%'", t.nth)})
+				}
+			},
+		}}},
 		{name: "topic selectors", needs: selectors, steps: selecting(func(t turn) subscription { return subscription{from: t.feed("wide")} })},
 		{name: "durable selectors", needs: selectors, steps: selecting(func(t turn) subscription {
 			return subscription{from: t.feed("wide"), durable: true}
@@ -407,6 +417,14 @@ func deferredAttacks(body string) []attack {
 	return []attack{
 		{name: "delayed queue messages", needs: delays, steps: delayed(func(t turn) destination { return t.queue("q") }, false)},
 		{name: "delayed topic messages", needs: delays | topics, steps: delayed(func(t turn) destination { return t.topic("later") }, false)},
+		{name: "delayed fan-outs", needs: delays | topics, steps: []step{
+			{session: persistent, hangUp: true, perConn: 600, batch: 50, bound: 2400, do: func(c client, t turn) {
+				c.subscribe(subscription{from: t.topic("due"), id: t.id(0), durable: true})
+			}},
+			{perConn: 750, batch: 50, bound: 3000, do: func(c client, t turn) {
+				c.send(message{to: t.topic("due"), body: body[:400], delay: time.Millisecond})
+			}},
+		}},
 		{name: "delayed replies", needs: delays | temporaries, steps: delayed(func(turn) destination { return destination{kind: replyKind} }, true)},
 		{name: "delayed temporary messages", needs: delays | temporaries, steps: delayed(func(turn) destination { return temporary(tempTopicKind, 1) }, true)},
 		{name: "dead letters", needs: rejection, steps: poison(func(t turn) destination { return t.queue(fmt.Sprint(t.run, "-", t.i-t.nth)) })},
@@ -439,6 +457,12 @@ func consumerAttacks(body string) []attack {
 	}
 	small := backlog(110_000, 1, func(t turn) destination { return t.shared("small") }, false)
 	small.scaled = true
+	crowd := step{stall: inResponse, clients: 300, bound: 300, do: func(c client, t turn) {
+		if t.i > 1 {
+			time.Sleep(time.Second) // the others subscribe together, and are impatient once the first has succeeded
+		}
+		c.subscribe(subscription{from: t.feed("large"), id: "s"})
+	}}
 	return []attack{
 		{name: "messages in flight", steps: []step{small, {perConn: 1000, batch: 100, bound: small.bound, scaled: true, do: func(c client, t turn) {
 			if t.nth == 0 {
@@ -457,9 +481,60 @@ func consumerAttacks(body string) []attack {
 			backlog(20, 1<<20, func(t turn) destination { return t.feed(fmt.Sprint("kept/", t.i)) }, true),
 			unread(func(t turn) subscription { return subscription{from: t.feed("kept/#")} }),
 		}},
+		{name: "readers of a large retained message", needs: retained, steps: []step{
+			backlog(1, len(body), func(t turn) destination { return t.feed("large") }, true), crowd,
+		}},
+		{name: "retained scans", needs: retained, steps: []step{
+			backlog(30_000, 1, func(t turn) destination { return t.feed(fmt.Sprint("many/", t.i, "/s")) }, true),
+			{clients: 200, perConn: 4, batch: 4, bound: 800, do: func(c client, t turn) {
+				c.subscribe(subscription{from: t.feed(fmt.Sprint("many/+/z", t.nth)), id: t.id(0)})
+			}},
+		}},
 		{name: "unread subscriptions", needs: topics, steps: []step{
 			unread(func(t turn) subscription { return subscription{from: t.feed("flood")} }),
 			backlog(60, 1<<20, func(t turn) destination { return t.feed("flood") }, false),
+		}},
+	}
+}
+
+// arn is the prefix of a queue's Amazon Resource Name.
+const arn = "arn:aws:sqs:us-east-1:000000000000:"
+
+// deadLetterAttacks make the broker move large messages out of many queues at the same time.
+func deadLetterAttacks(body string) []attack {
+	const queues = 20
+	source := func(t turn) destination { return t.queue(fmt.Sprint(t.run, "-", t.i%queues)) }
+	dead := func(t turn) destination { return destination{queueKind, source(t).name + "-dead"} }
+	// fill sends count messages to queues that have a dead-letter queue and the given setting.
+	fill := func(count int, body string, setting ...string) step {
+		return step{clients: 1, perConn: count, bound: count, hangUp: true, do: func(c client, t turn) {
+			headers := []string{"x-dead-letter-exchange", "", "x-dead-letter-routing-key", dead(t).name}
+			c.send(message{to: source(t), body: body, headers: append(headers, setting...)})
+		}}
+	}
+	plain := strings.Repeat("x", len(body))
+	return []attack{
+		{name: "large expired messages", on: only("stomp"), steps: []step{fill(60, body[:3<<20], "x-message-ttl", "500")}},
+		{name: "large messages of a lost connection", on: only("stomp"), steps: []step{
+			fill(3*queues, plain, "x-delivery-limit", "0"),
+			{clients: 1, perConn: 3 * queues, bound: 3 * queues, hangUp: true, do: func(c client, t turn) {
+				if t.nth < queues {
+					c.subscribe(subscription{from: source(t), id: t.id(0)})
+				}
+				c.receive("", keep)
+			}},
+		}},
+		{name: "move tasks with large messages", on: only("sqs"), steps: []step{
+			{bound: queues, do: func(c client, t turn) {
+				c.create(dead(t))
+				c.(*sqsClient).call("CreateQueue", map[string]any{"QueueName": source(t).name, "Attributes": map[string]string{
+					"RedrivePolicy": `{"maxReceiveCount":1,"deadLetterTargetArn":"` + arn + dead(t).name + `"}`,
+				}}, nil)
+			}},
+			{perConn: 2 * queues, bound: 8 * queues, do: func(c client, t turn) { c.send(message{to: dead(t), body: plain}) }},
+			{clients: queues, bound: queues, do: func(c client, t turn) {
+				c.(*sqsClient).call("StartMessageMoveTask", map[string]any{"SourceArn": arn + dead(t).name, "DestinationArn": arn + source(t).name}, nil)
+			}},
 		}},
 	}
 }
@@ -470,7 +545,6 @@ func protocolAttacks(body string) []attack {
 	for i := range 50 {
 		tags[fmt.Sprintf("%0128d", i)] = strings.Repeat("x", 256)
 	}
-	const arn = "arn:aws:sqs:us-east-1:000000000000:"
 	return []attack{
 		{name: "tagged queues", on: only("sqs"), steps: []step{{perConn: 500, clients: 8, do: func(c client, t turn) {
 			c.(*sqsClient).call("CreateQueue", map[string]any{"QueueName": t.queue(t.id(0)).name, "tags": tags}, nil)
