@@ -119,7 +119,9 @@ func withHeader(name, value string) core.Message {
 func likes(n int) string { return strings.Repeat("a LIKE '%b_c%' OR ", n-1) + "a LIKE '%b_c%'" }
 
 func TestCostlySelectorIsRefused(t *testing.T) {
-	if _, err := selector.Parse(likes(440)); !errors.Is(err, selector.ErrSyntax) || !strings.Contains(err.Error(), "too costly") {
+	limit := fmt.Sprintf("limit %d;", quota.FanoutWeight(false, selector.MaxCost)-quota.FanoutWeight(false, 0))
+	_, err := selector.Parse(likes(440))
+	if !errors.Is(err, selector.ErrSyntax) || !strings.Contains(err.Error(), "too costly") || !strings.Contains(err.Error(), limit) {
 		t.Errorf("Parse returned %v for 440 LIKE conditions", err)
 	}
 }
@@ -463,7 +465,7 @@ func TestExpandedDeadLetterNameCannotBeReserved(t *testing.T) {
 
 func TestControlCharactersInNamesAreRefused(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
-		for _, bad := range []string{"\n", "\x1b", "\x7f", "\u0085"} {
+		for _, bad := range []string{"\n", "\x1b", "\x7f", "\u0085", "\u2028", "\u2029", "\u061c", "\u202e", "\u2066"} {
 			n.fails(n.declare("ann", "a-"+bad, settings.QueueConfig{}), core.ErrInvalidName)
 			n.fails(n.declare("ann", "a-q", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "a-" + bad, MaxReceives: 1}}), core.ErrInvalidConfig)
 			n.fails(n.declare("ann", "a-q", settings.QueueConfig{}, core.Binding{Filter: "a/" + bad}), core.ErrInvalidTopic)

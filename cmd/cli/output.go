@@ -5,19 +5,18 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"unicode"
-	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // output prints a command's results in the format selected by -o.
@@ -72,7 +71,7 @@ func (o *output) show(value any, t table, names ...string) error {
 // tabs.
 func (o *output) exact(text string) error {
 	if isTerminal(o.w) {
-		text = printable(text, "\n\t")
+		text = printable.Escape(text, "\n\t")
 	}
 	_, err := io.WriteString(o.w, text)
 	return err
@@ -97,12 +96,7 @@ func (o *output) json(value any, options ...json.Options) error {
 	if err != nil {
 		return err
 	}
-	// JSON does not require escaping the control characters U+007F to U+009F. Escape them anyway, because a terminal
-	// would interpret them.
-	b = regexp.MustCompile(`[\x7f-\x{9f}]`).ReplaceAllFunc(b, func(control []byte) []byte {
-		return fmt.Appendf(nil, `\u%04x`, []rune(string(control))[0])
-	})
-	_, err = o.w.Write(append(b, '\n'))
+	_, err = printable.JSONWriter{To: o.w}.Write(append(b, '\n'))
 	return err
 }
 
@@ -115,23 +109,7 @@ func lines(list []string) string {
 
 // printEscaped prints a human-readable message with control characters escaped.
 func printEscaped(w io.Writer, format string, args ...any) {
-	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
-}
-
-// printable escapes invalid UTF-8 and unprintable characters in s. The second argument lists characters to leave
-// unescaped, such as a newline.
-func printable(s, keep string) string {
-	var b strings.Builder
-	for len(s) > 0 {
-		r, n := utf8.DecodeRuneInString(s)
-		if valid := r != utf8.RuneError || n > 1; valid && (strconv.IsPrint(r) || strings.ContainsRune(keep, r)) {
-			b.WriteString(s[:n])
-		} else {
-			b.WriteString(strings.Trim(strconv.Quote(s[:n]), `"`))
-		}
-		s = s[n:]
-	}
-	return b.String()
+	_, _ = io.WriteString(w, printable.Escape(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
 }
 
 // table is text in columns.
@@ -150,7 +128,7 @@ func (t table) write(w io.Writer) error {
 	for _, row := range t.rows {
 		cells := make([]string, len(row))
 		for i, cell := range row {
-			cells[i] = printable(cell, "")
+			cells[i] = printable.Escape(cell, "")
 		}
 		fmt.Fprintln(tw, strings.Join(cells, "\t"))
 	}

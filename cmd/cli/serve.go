@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -215,7 +216,7 @@ func newLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 	_ = level.UnmarshalText([]byte(cfg.Level))
 	options := &slog.HandlerOptions{Level: level}
 	if cfg.Format == "json" {
-		return slog.New(slog.NewJSONHandler(w, options))
+		return slog.New(slog.NewJSONHandler(printable.JSONWriter{To: w}, options))
 	}
 	return slog.New(slog.NewTextHandler(w, options))
 }

@@ -50,6 +50,10 @@ type Record struct {
 // producer's ID.
 type Key [16]byte
 
+// ScopedPrefix starts a message's deduplication ID if the rest of that ID is a Key in hexadecimal. SQS does not allow
+// spaces in IDs, so its clients cannot send such an ID.
+const ScopedPrefix = "user "
+
 // userKey is a hash of a user name. Users with the same hash count as one user when the Store evicts producers.
 type userKey [4]byte
 

@@ -13,8 +13,9 @@ import (
 	"errors"
 	"strings"
 	"sync"
-	"unicode"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Limits on topics and filters.
@@ -56,15 +57,14 @@ func CheckFilter(filter string) error {
 	return nil
 }
 
-// wellFormed reports whether name is UTF-8 within the limits, and has none of the control characters U+0000 to U+001F
-// and U+007F to U+009F (MQTT 5.0, section 1.5.4).
+// wellFormed reports whether name is UTF-8 within the limits, and has no control characters (MQTT 5.0, section 1.5.4).
 func wellFormed(name string) bool {
 	if name == "" || len(name) > MaxBytes || strings.Count(name, "/") >= MaxLevels {
 		return false
 	}
 	for i := range len(name) {
 		if c := name[i]; c < ' ' || c > '~' { // most names are printable ASCII, and need no decoding
-			return utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+			return utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
 		}
 	}
 	return true

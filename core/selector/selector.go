@@ -13,6 +13,7 @@ const (
 	maxPatternBytes = 512      // length of a LIKE pattern
 	MaxCost         = 64 << 10 // see Selector.Cost
 	CheapBytes      = 256      // parsing a longer selector can cost much more than an ordinary request
+	fanoutSteps     = 32       // the cost that counts as 1 toward quotas.fanout; see quota.FanoutWeight
 )
 
 // ErrSyntax is wrapped by every error that Parse returns.
@@ -85,7 +86,8 @@ func Parse(text string) (*Selector, error) {
 	}
 	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
 	if s.measure(root); s.cost > MaxCost {
-		return nil, fmt.Errorf("%w: too costly: %d steps per message, limit %d; use IN, or fewer LIKE conditions", ErrSyntax, s.cost, MaxCost)
+		return nil, fmt.Errorf("%w: too costly: it counts %d toward quotas.fanout, limit %d; use IN, or fewer LIKE conditions",
+			ErrSyntax, (s.cost+fanoutSteps-1)/fanoutSteps, MaxCost/fanoutSteps)
 	}
 	return s, nil
 }

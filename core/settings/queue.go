@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // QueueKind determines how a queue orders its messages.
@@ -295,5 +295,5 @@ func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 
 // ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8, without control characters.
 func ValidQueueName(name string) bool {
-	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
 }

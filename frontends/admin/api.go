@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -181,6 +182,7 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 }
 
 func writeError(w http.ResponseWriter, status int, e Error) {
+	e.Message = printable.Escape(e.Message, "\n") // a configuration error can have several lines
 	writeJSON(w, status, ErrorResponse{Error: e})
 }
 

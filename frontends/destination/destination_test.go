@@ -378,6 +378,9 @@ func TestUsersHaveSeparateDurableSubscriptionsAndDedupIDs(t *testing.T) {
 	if id := ann.DedupID("1"); id == bob.DedupID("1") || id == ann.DedupID("2") || id != n.connect("ann", "").DedupID("1") {
 		t.Error("a deduplication ID must depend on the user and the client's ID, and on nothing else")
 	}
+	if id := ann.DedupID("1"); n.connect("", "").DedupID(id) == id || !strings.Contains(id, " ") {
+		t.Errorf("an anonymous client or an SQS client can send the ID %q", id)
+	}
 }
 
 func TestUserWithoutPermissionsReservesNoConnectionID(t *testing.T) {

@@ -79,13 +79,14 @@ func (c *Conn) AuthorizeSend(t Target) error {
 }
 
 // DedupID returns the value for core.Message.DedupID, given the ID that the client chose. It scopes the ID to the user,
-// so that a FIFO queue never takes one user's message for a duplicate of another user's.
+// so that a FIFO queue never takes one user's message for a duplicate of another user's. An anonymous client's ID is
+// unchanged, unless it looks like a scoped one.
 func (c *Conn) DedupID(id string) string {
-	if id == "" || c.user == "" {
+	if id == "" || c.user == "" && !strings.HasPrefix(id, dedup.ScopedPrefix) {
 		return id
 	}
 	key := dedup.MakeKey(c.user, id)
-	return hex.EncodeToString(key[:])
+	return dedup.ScopedPrefix + hex.EncodeToString(key[:])
 }
 
 // DropReply reports whether to ignore the failure of a publish to a temporary queue. If the queue is deleted or full,

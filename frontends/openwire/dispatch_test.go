@@ -1,6 +1,8 @@
 package openwire
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/core"
@@ -14,5 +16,14 @@ func TestMessageLeasedAfterAPullEndedIsRefused(t *testing.T) {
 	k.endPullLocked()
 	if taken := k.DeliverLocked(make([]core.Delivery, 1)); taken != 0 {
 		t.Errorf("the consumer took %d messages, want 0", taken)
+	}
+}
+
+func TestExceptionsEscapeControlCharacters(t *testing.T) {
+	const raw, escaped = "a\x1b\n\u202e", `a\x1b\n\u202e`
+	for _, err := range []error{throw(classRolledBack, "%s", raw), fmt.Errorf("%w: %s", core.ErrQuota, raw)} {
+		if got := new(server).exceptionOf(err); !strings.HasSuffix(got.Message, escaped) || got.Class == classJMS {
+			t.Errorf("got %q, want a specific class and %s", got, escaped)
+		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/errmatch"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -53,7 +54,7 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	class := classJMS
 	switch {
 	case errors.As(err, &e):
-		return wire.Exception(*e)
+		class, err = e.Class, e
 	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
 	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
 		class = classSecurity
@@ -75,5 +76,5 @@ func (s *server) exceptionOf(err error) wire.Exception {
 		s.LogError("command failed", err)
 		return wire.Exception{Class: classJMS, Message: "the request failed because of an internal error"}
 	}
-	return wire.Exception{Class: class, Message: err.Error()}
+	return wire.Exception{Class: class, Message: printable.Escape(err.Error(), "")}
 }

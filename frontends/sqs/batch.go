@@ -1,5 +1,7 @@
 package sqs
 
+import "github.com/leasemq/broker/internal/printable"
+
 // checkBatch checks that a batch request has an allowed number of entries and that their IDs are valid. An error fails
 // the entire batch.
 func (req *request) checkBatch(action string) error {
@@ -69,7 +71,7 @@ func (req *request) writeBatch(action string, success func(r *result)) {
 				w.field("Id", req.params.entries[i].id)
 				w.boolField("SenderFault", !info.receiver)
 				w.plainField("Code", info.code)
-				w.field("Message", bytesOf(f.message))
+				w.field("Message", bytesOf(printable.Escape(f.message, "")))
 				w.endItem("BatchResultErrorEntry")
 			}
 		}

@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -261,7 +263,8 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName) {
 		w.endMember("Attribute")
 	}
 	if wanted&nameDedupID != 0 && len(d.DedupID) > 0 {
-		w.member("Attribute", "MessageDeduplicationId", d.DedupID)
+		// Without the prefix, the ID is valid in SQS, so a consumer can send it on.
+		w.member("Attribute", "MessageDeduplicationId", bytes.TrimPrefix(d.DedupID, []byte(dedup.ScopedPrefix)))
 	}
 	if wanted&nameGroupID != 0 && len(d.Group) > 0 {
 		w.member("Attribute", "MessageGroupId", d.Group)

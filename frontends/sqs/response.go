@@ -10,6 +10,7 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // namespace is the XML namespace of all responses.
@@ -400,7 +401,7 @@ func (w *responseWriter) query() bool { return w.xml || w.wrapped }
 func (w *responseWriter) fail(f *failure, requestID string) {
 	w.b = w.b[:0]
 	info := f.fault.info()
-	message := f.message
+	message := printable.Escape(f.message, "")
 	if w.query() && f.fault == faultNoQueue {
 		message = noQueueXML
 	}

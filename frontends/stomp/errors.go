@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -160,5 +161,5 @@ func appendError(b []byte, v frame.Version, f *fault, receipt string) []byte {
 	if receipt != "" {
 		b = frame.AppendHeader(b, v, "receipt-id", receipt)
 	}
-	return frame.AppendBody(b, append([]byte(f.detail), '\n'))
+	return frame.AppendBody(b, append([]byte(printable.Escape(f.detail, "")), '\n'))
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -23,7 +24,7 @@ func openAudit(path string, log *slog.Logger) (*audit.Log, error) {
 	if err := file.append(nil); err != nil {
 		return nil, fmt.Errorf("%w: log.audit_file: %w", ErrFile, err)
 	}
-	return audit.New(slog.NewJSONHandler(file, nil)), nil
+	return audit.New(slog.NewJSONHandler(printable.JSONWriter{To: file}, nil)), nil
 }
 
 // auditFile appends audit entries to a file. It reopens the file for each entry, so a tool such as logrotate can rename

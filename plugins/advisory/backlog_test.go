@@ -41,3 +41,10 @@ func TestFloodNeitherSuppressesNorDelaysOthers(t *testing.T) {
 		})
 	}
 }
+
+// A name that made the topic invalid would suppress the advisories about its client.
+func TestControlCharactersInTopicLevelsAreEncoded(t *testing.T) {
+	if got, want := escape("ö/\n\x7f\u202e"), "ö%2F%0A%7F%E2%80%AE"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 const (
@@ -154,11 +155,13 @@ func (d destination) notice(added bool) notice {
 // that appears to be about another client or destination.
 func escape(name string) string {
 	var b []byte
-	for _, c := range []byte(name) {
-		if c < ' ' || strings.IndexByte("%/+#", c) >= 0 {
-			b = fmt.Appendf(b, "%%%02X", c)
+	for _, r := range name {
+		if printable.IsControl(r) || strings.ContainsRune("%/+#", r) {
+			for _, c := range []byte(string(r)) {
+				b = fmt.Appendf(b, "%%%02X", c)
+			}
 		} else {
-			b = append(b, c)
+			b = append(b, string(r)...)
 		}
 	}
 	return string(b)

@@ -6,6 +6,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Version identifies an MQTT version by the Protocol Level byte of the CONNECT packet.
@@ -30,9 +32,9 @@ type Error struct {
 // Error returns the text followed by the reason code.
 func (e *Error) Error() string { return fmt.Sprintf("%s (0x%02X)", e.Text, e.Reason.Code) }
 
-// Errorf returns an Error with formatted text.
+// Errorf returns an Error with formatted text. It escapes control characters, which may come from a client.
 func Errorf(r packets.Code, format string, args ...any) *Error {
-	return &Error{Reason: r, Text: fmt.Sprintf(format, args...)}
+	return &Error{Reason: r, Text: printable.Escape(fmt.Sprintf(format, args...), "")}
 }
 
 // Packet is an undecoded packet. Body is valid until the next [Reader.Fill].

@@ -155,3 +155,9 @@ func BenchmarkAppendPublish(b *testing.B) {
 		buf = o.Append(buf[:0], V5)
 	}
 }
+
+func TestErrorfEscapesControlCharacters(t *testing.T) {
+	if got, want := Errorf(packets.ErrQuotaExceeded, "%s", "a\x00\n\u202e").Text, `a\x00\n\u202e`; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

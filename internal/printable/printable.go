@@ -1,0 +1,52 @@
+// Package printable keeps control characters out of names, error messages and logs.
+package printable
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// IsControl reports whether r can change how the text around it is displayed. That is true of the C0 and C1 controls,
+// DEL, the line and paragraph separators, and the bidirectional controls.
+func IsControl(r rune) bool {
+	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+}
+
+// Escape escapes invalid UTF-8 and unprintable characters in s, as in a Go string literal. The second argument lists
+// characters to leave unescaped, such as a newline.
+func Escape(s, keep string) string {
+	var b strings.Builder
+	for len(s) > 0 {
+		r, n := utf8.DecodeRuneInString(s)
+		if valid := r != utf8.RuneError || n > 1; valid && (strconv.IsPrint(r) || strings.ContainsRune(keep, r)) {
+			b.WriteString(s[:n])
+		} else {
+			b.WriteString(strings.Trim(strconv.Quote(s[:n]), `"`))
+		}
+		s = s[n:]
+	}
+	return b.String()
+}
+
+// JSONWriter escapes the control characters that JSON allows in strings, because a terminal would interpret them.
+type JSONWriter struct{ To io.Writer }
+
+// Write writes p, which must be complete JSON values, with one call to w.To.
+func (w JSONWriter) Write(p []byte) (int, error) {
+	b := make([]byte, 0, len(p))
+	for _, r := range string(p) {
+		if r > ' ' && IsControl(r) {
+			b = fmt.Appendf(b, `\u%04x`, r)
+		} else {
+			b = utf8.AppendRune(b, r)
+		}
+	}
+	if _, err := w.To.Write(b); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
