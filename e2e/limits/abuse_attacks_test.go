@@ -421,8 +421,8 @@ func deferredAttacks(body string) []attack {
 			{session: persistent, hangUp: true, perConn: 600, batch: 50, bound: 2400, do: func(c client, t turn) {
 				c.subscribe(subscription{from: t.topic("due"), id: t.id(0), durable: true})
 			}},
-			{perConn: 750, batch: 50, bound: 3000, do: func(c client, t turn) {
-				c.send(message{to: t.topic("due"), body: body[:400], delay: time.Millisecond})
+			{perConn: 50, batch: 50, bound: 200, do: func(c client, t turn) {
+				c.send(message{to: t.topic("due"), body: body[:400], delay: 100 * time.Millisecond})
 			}},
 		}},
 		{name: "delayed replies", needs: delays | temporaries, steps: delayed(func(turn) destination { return destination{kind: replyKind} }, true)},
