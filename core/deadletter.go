@@ -265,10 +265,17 @@ func (t deadLetterTarget) takesExpired() bool { return t.source.config().Expired
 // any other settlement.
 func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 	q := t.source
-	switch cfg := q.config(); {
-	case !s.Action.mayDeadLetter(), !s.valid(), s.Action == SettleExpired && !cfg.ExpiredToDLQ:
+	cfg := q.config()
+	if !s.Action.mayDeadLetter() || !s.valid() || s.Action == SettleExpired && !cfg.ExpiredToDLQ {
 		return nil
-	case s.Action == SettlePoison && cfg.Redelivery.DeadLetterQueue == "":
+	}
+	// Avoid creating a dead-letter queue before it is needed. Each receive can fail at most once, so a message has
+	// failed no more often than it has been received.
+	r, err := q.receiptOf(s)
+	switch givesUp := s.givesUp(cfg, r.Receives); {
+	case err != nil && s.Action == SettleReject:
+		return nil
+	case givesUp && cfg.Redelivery.DeadLetterQueue == "":
 		name := s.Fallback
 		if cfg.Kind == settings.KindFIFO {
 			name += ".fifo"
@@ -277,15 +284,8 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 			return nil
 		}
 		return t.ensure(name, false)
-	}
-	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.OnDemand() {
-		r, err := q.receiptOf(s)
-		// Avoid creating the dead-letter queue before it is needed. A rejected message is dead-lettered only after
-		// MaxReceives failures, and each receive can fail at most once. A message that has been received fewer than
-		// MaxReceives times therefore cannot be dead-lettered yet.
-		if err != nil || !policy.Exhausted(r.Receives) {
-			return nil
-		}
+	case s.Action == SettleReject && cfg.Redelivery.OnDemand() && !givesUp && !cfg.Redelivery.Exhausted(r.Receives):
+		return nil
 	}
 	return t.resolve()
 }

@@ -122,7 +122,7 @@ func (fw *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 	}
 	if main {
 		if q != fw.visited[0] && d.tooLarge(cfg) {
-			return fmt.Errorf("queue %q: %w", q.name, ErrTooLarge)
+			return fmt.Errorf("queue %q: %w: the queue's limit is %d bytes", q.name, ErrTooLarge, cfg.MaxMessageBytes)
 		}
 		d.copy, d.op = false, fw.op
 	} else {

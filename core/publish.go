@@ -234,7 +234,8 @@ func checkMessage(m *Message, cfg *settings.QueueConfig) error {
 	}
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
-		return ErrTooLarge
+		return fmt.Errorf("%w: the limits are %d bytes for the body, and %d attributes with %d bytes in total",
+			ErrTooLarge, MaxBodyBytes, MaxAttributes, MaxAttributeBytes)
 	case cfg.MaxMessageBytes > 0 && !m.Internal && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
 		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, m.SizeBytes(), cfg.MaxMessageBytes)
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType)) > MaxGroupBytes:

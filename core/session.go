@@ -223,7 +223,7 @@ func (a *Attachment) Options() AttachOptions { return a.options }
 // Closed reports whether Close has been called. The Attachment must not be nil.
 func (a *Attachment) Closed() bool { return a.closed.Load() }
 
-// Prefetch returns the queue's current Prefetch setting. It takes no locks. For an internal queue on another shard,
+// Prefetch returns the queue's current PrefetchLimit. It takes no locks. For an internal queue on another shard,
 // it returns the value at the time of Attach.
 func (a *Attachment) Prefetch() int {
 	switch {
@@ -232,7 +232,7 @@ func (a *Attachment) Prefetch() int {
 	case a.q == nil:
 		return a.prefetch
 	}
-	return a.q.config().Prefetch
+	return a.q.config().PrefetchLimit()
 }
 
 // SetPrefetch tells a memory queue how many messages its subscriber can take without acknowledging any. Values above

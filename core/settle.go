@@ -61,6 +61,9 @@ type Settlement struct {
 	// the message's queue is a FIFO queue, ".fifo" is appended to the name. All settlements in one call or transaction
 	// must use the same name.
 	//
+	// With a Fallback, SettleReject acts as SettlePoison unless the queue retries the message once more; see
+	// settings.QueueConfig.Retries.
+	//
 	// The broker creates the fallback on demand, for which the client needs neither the Manage permission nor quota. The
 	// name must therefore come from the frontend, never from the client.
 	Fallback string
@@ -72,7 +75,12 @@ type Settlement struct {
 // valid reports whether the settlement's action and arguments are in range.
 func (s *Settlement) valid() bool {
 	return s.Delay >= 0 && s.Delay <= settings.MaxVisibility && s.Action < numSettleActions &&
-		(s.Action != SettlePoison || settings.ValidQueueName(s.Fallback+".fifo") && s.Fallback != "")
+		(s.Fallback == "" && s.Action != SettlePoison || s.Fallback != "" && settings.ValidQueueName(s.Fallback+".fifo"))
+}
+
+// givesUp reports whether s acts as SettlePoison on a message that has failed that many times, this delivery included.
+func (s *Settlement) givesUp(cfg *settings.QueueConfig, failures uint32) bool {
+	return s.Action == SettlePoison || s.Action == SettleReject && s.Fallback != "" && (!cfg.Retries() || cfg.Redelivery.Exhausted(failures))
 }
 
 // errDecided means that one call tried to settle the same message twice. It is never returned to clients.
@@ -292,7 +300,9 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		if le.Session != nil {
 			failures++
 		}
-		if policy.Exhausted(failures) {
+		if s.givesUp(q.rec.Config, failures) {
+			d.action, d.dead = SettlePoison, DeadLetterRejected
+		} else if policy.Exhausted(failures) {
 			d.dead = DeadLetterMaxReceives
 		} else {
 			d.until = now + policy.Backoff(int(failures), s.Delay).Milliseconds()

@@ -106,7 +106,7 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 		p.Retain = p.Retain && i == len(f.msgs)-1
 		m.Attributes = append(slices.Clip(m.Attributes), encodeScheduled(&p))
 		if len(m.Attributes) > MaxAttributes {
-			return nil, ErrTooLarge
+			return nil, fmt.Errorf("%w: a delayed topic message can have at most %d attributes", ErrTooLarge, MaxAttributes-1)
 		}
 		d.share, d.optional = nil, p.SkipFull
 		d.init(&m, &settings.QueueConfig{}, d.at, nil)

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/core/internal/paced"
 )
 
-// MaxTxOps limits the number of operations in a transaction.
-const MaxTxOps = 10_000
+// MaxTxOps limits the number of operations in a transaction. One can settle all that a queue has in flight.
+const MaxTxOps = MaxInFlight
 
 // Tx commits publishes, settlements and record writes atomically. It is single-use and not safe for
 // concurrent use.
@@ -240,6 +240,7 @@ func (t *Tx) apply(async func([]Published, error)) (results []Published, done *c
 			l.measure(op.topic.Messages...)
 		}
 	}
+	l.size = max(l.size, t.size*editOverhead) // many small operations must wait for their user's turn too
 	if t.alreadyStored {
 		l.body = 0
 	}

@@ -110,8 +110,7 @@ type QueueConfig struct {
 	DiscardIdle bool `json:"discard_idle,omitzero"`
 	// OrphanExpiry replaces IdleExpiry after a restart or failover, as described above.
 	OrphanExpiry time.Duration `json:"orphan_expiry,omitzero"`
-	// Prefetch limits each subscriber's unacknowledged messages. The frontends enforce it. Zero selects the protocol's
-	// default.
+	// Prefetch limits each subscriber's unacknowledged messages. The frontends enforce it; see PrefetchLimit.
 	Prefetch    int           `json:"prefetch,omitzero"`
 	ReceiveWait time.Duration `json:"receive_wait,omitzero"`
 	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. See
@@ -247,6 +246,24 @@ func (c *QueueConfig) MetadataBytes() int {
 		}
 	}
 	return n
+}
+
+// NoPrefetch is the PrefetchLimit of a queue whose subscribers must ask for each message.
+const NoPrefetch = -1
+
+// PrefetchLimit returns NoPrefetch if a user or a policy has set Prefetch to 0. Otherwise it returns Prefetch, and 0
+// selects the protocol's default.
+func (c *QueueConfig) PrefetchLimit() int {
+	if c.Prefetch == 0 && (slices.Contains(c.Explicit, "prefetch") || c.InheritedFrom("prefetch") != "") {
+		return NoPrefetch
+	}
+	return c.Prefetch
+}
+
+// Retries reports whether the queue has settings for redelivering a message that its consumer has given up on. A memory
+// queue never does, because no policy can limit the number of its redeliveries.
+func (c *QueueConfig) Retries() bool {
+	return c.Kind != KindMemory && (c.Redelivery.InitialDelay > 0 || c.Redelivery.MaxReceives > 0)
 }
 
 // PastRetention reports whether a message with the given enqueue time is older than the queue's retention period.

@@ -230,9 +230,12 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 	return nil
 }
 
+// maxDropBatch limits the records that one commit deletes, because a large commit delays other clients.
+const maxDropBatch = 10_000
+
 // dropRecords deletes records in order, in as many transactions as needed.
 func dropRecords(ctx context.Context, client *core.Client, names ...string) error {
-	for chunk := range slices.Chunk(names, core.MaxTxOps) {
+	for chunk := range slices.Chunk(names, maxDropBatch) {
 		tx := client.Begin()
 		for _, name := range chunk {
 			if err := tx.DropRecord(name); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -205,8 +206,16 @@ func (c *Conn) WaitConsumers() {
 }
 
 // Prefetch returns the queue's limit on unacknowledged messages per subscriber, or 0 if there is no limit. Enforcing
-// the limit is up to the Sink.
-func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
+// the limit is up to the Sink. For a queue that allows no prefetching, the limit is 1.
+func (k *Consumer) Prefetch() int {
+	if n := k.attachment.Prefetch(); n != settings.NoPrefetch {
+		return n
+	}
+	return 1
+}
+
+// NoPrefetch reports whether the queue wants a client that can ask for each message to do so.
+func (k *Consumer) NoPrefetch() bool { return k.attachment.Prefetch() == settings.NoPrefetch }
 
 // SetPrefetch tells the core which prefetch limit the Sink enforces; see [core.Attachment.SetPrefetch].
 func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
