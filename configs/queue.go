@@ -22,7 +22,7 @@ type Queue struct {
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
 	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1s, or 0s for unlimited."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
-	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default 0, the protocol's limit). A STOMP subscriber can choose another value."`
+	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value."`
 	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
@@ -45,10 +45,10 @@ type Queue struct {
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
 	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. A name from the configuration file is created on demand; the CLI and the REST API need an existing queue or a placeholder. {queue} stands for the name of this queue, as in DLQ.{queue}. It must be a FIFO queue if and only if this queue is one."`
-	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message. In STOMP, a timeout or a lost connection also counts."`
+	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP, MQTT and JMS, it counts as failed if the consumer rejects the message. In STOMP and JMS, a timeout or a lost connection also counts."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 
-	PersistentOnly *bool `yaml:"persistent_only" doc:"Discard non-persistent messages instead of dead-lettering them (default false). These are STOMP messages with persistent:false and MQTT messages with QoS 0."`
+	PersistentOnly *bool `yaml:"persistent_only" doc:"Discard non-persistent messages instead of dead-lettering them (default false). These are NON_PERSISTENT JMS messages, STOMP messages with persistent:false and MQTT messages with QoS 0."`
 }
 
 // queuePlaceholder stands for the name of the source queue in DeadLetter.Queue.
@@ -70,7 +70,7 @@ func (q Queue) deadLetterKindDiffers() bool {
 
 // Redelivery configures the backoff after a failed delivery.
 type Redelivery struct {
-	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection, such as a STOMP NACK (default 0s)."`
+	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection, such as a STOMP NACK or a JMS client giving up (default 0s)."`
 	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant. Values between 0 and 1 are invalid."`
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
 

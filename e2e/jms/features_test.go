@@ -92,8 +92,8 @@ func compileFeatures(t *testing.T, client string) javaProgram {
 const featuresConfig = `
 queues: {priority: {priority: true}, fullQueue: {max_messages: 1}}
 policies:
-  - {match: ownDeadLetterQueue, dead_letter: {queue: "DLQ.{queue}", max_receives: 10}}
-  - {match: discardIsCounted, dead_letter: {queue: "DLQ.{queue}", max_receives: 10, persistent_only: true}}
+  - {match: ownDeadLetterQueue, dead_letter: {queue: "DLQ.{queue}", max_receives: 1}}
+  - {match: discardIsCounted, dead_letter: {queue: "DLQ.{queue}", max_receives: 1, persistent_only: true}}
 `
 
 func TestFeatures(t *testing.T) {

@@ -3,6 +3,7 @@ package openwire
 import (
 	"cmp"
 	"errors"
+	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -106,7 +107,7 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 		}
 		return nil
 	case wire.AckPoison:
-		s.Action, s.Fallback, s.Cause = core.SettlePoison, defaultDeadLetterQueue, ack.PoisonCause.Message
+		s = poisonSettlement(ack)
 	case wire.AckExpired:
 		s.Action = core.SettleExpired
 	}
@@ -123,6 +124,16 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 	}
 	k.unacked.removeCovered(cover)
 	return batch
+}
+
+// poisonSettlement returns the settlement for a message that the client has given up on. The queue's redelivery settings
+// apply, unless the client has refused the message as a duplicate, which it would only do again.
+func poisonSettlement(ack *wire.MessageAck) core.Settlement {
+	s := core.Settlement{Action: core.SettleReject, Fallback: defaultDeadLetterQueue, Cause: ack.PoisonCause.Message}
+	if text := ack.PoisonCause.Message; strings.HasPrefix(text, "Suppressing duplicate ") || strings.HasPrefix(text, "Duplicate ") {
+		s.Action = core.SettlePoison
+	}
+	return s
 }
 
 // mayBatchLocked reports whether a healthy client may be waiting for more messages before it acknowledges any.

@@ -2,6 +2,7 @@ package openwire
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
@@ -35,6 +36,9 @@ type consumer struct {
 	batchTime   int64             // when delivery of the current batch began, in Unix milliseconds
 	endedGroups []int             // positions in the current batch of the messages that close their group
 	unsendable  []core.Settlement // messages of the current batch that could not be encoded
+	// The queue's settings at the time of the latest redelivery.
+	retries    bool
+	redelivery settings.Redelivery
 
 	// Guarded by the connection's lock.
 	prefetch int // 0 means that the client pulls each message
@@ -155,6 +159,10 @@ func (c *conn) parseSelector(text string) (*selector.Selector, error) {
 // the core, and also to the client if the client asked for more.
 func (k *consumer) limitPrefetch(prefetch int) int {
 	if limit := k.source.Prefetch(); limit > 0 && limit < prefetch {
+		// A MessageListener never pulls. As in ActiveMQ, a client can therefore opt out by choosing its own prefetch.
+		if k.source.NoPrefetch() && !k.subscription.Options.Browse && isDefaultPrefetch(prefetch) {
+			limit = 0
+		}
 		prefetch = limit
 		k.conn.Lock()
 		k.conn.writeLocked(&wire.ConsumerControl{ConsumerID: k.id, Destination: k.destination, Prefetch: int32(limit)})
@@ -163,6 +171,9 @@ func (k *consumer) limitPrefetch(prefetch int) int {
 	k.source.SetPrefetch(max(prefetch, 1))
 	return prefetch
 }
+
+// isDefaultPrefetch reports whether n is the Java client's default for queues, durable subscriptions or topics.
+func isDefaultPrefetch(n int) bool { return n == 1000 || n == 100 || n == math.MaxInt16 }
 
 // setPrefetch handles ConsumerControl. A failover client restores its consumers with prefetch 0 and raises it later.
 func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
@@ -31,8 +32,18 @@ func (k *consumer) CreditLocked() (messages int, bytes int64) {
 	return messages, math.MaxInt64
 }
 
-// BeforeDeliver records the delivery time.
-func (k *consumer) BeforeDeliver([]core.Delivery) { k.batchTime = k.conn.server.broker.Now() }
+// BeforeDeliver records the delivery time. If the batch has a redelivery, it also looks up the queue's current settings.
+func (k *consumer) BeforeDeliver(batch []core.Delivery) {
+	k.batchTime = k.conn.server.broker.Now()
+	for i := range batch {
+		if k.leased && batch[i].Redelivered {
+			if config, err := k.subscription.QueueConfig(); err == nil {
+				k.retries, k.redelivery = config.Retries(), config.Redelivery
+			}
+			return
+		}
+	}
+}
 
 // DeliverLocked writes a MessageDispatch for every delivery. It refuses the batch if the pull that asked for it has timed
 // out, because the client might never pull again and no other consumer could receive the message.
@@ -97,7 +108,17 @@ func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
 			m.Destination = wire.Destination{Kind: wire.Topic, Name: destination.TopicName(string(d.Topic)).Text}
 		}
 	}
-	jms.FromCore(d, m)
+	if !d.Redelivered || !k.retries {
+		jms.FromCore(d, m)
+		return
+	}
+	// Without this property, a transacted client refuses a message whose delivery count exceeds the client's own limit,
+	// and the application never sees the broker's retries.
+	var delay time.Duration
+	if failures := int(d.State.Failures); failures > 0 {
+		delay = k.redelivery.Backoff(failures, 0)
+	}
+	jms.FromCore(d, m, wire.Property{Name: "redeliveryDelay", Value: delay.Milliseconds()})
 }
 
 // AfterDeliver settles the messages that the broker cannot keep. It also releases each sticky group whose last message

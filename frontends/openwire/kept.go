@@ -105,7 +105,7 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 	k.takeLocked(ack)
 	k.source.WakeLocked()
 	if ack.AckType == wire.AckPoison {
-		s.Action, s.Fallback, s.Cause = core.SettlePoison, defaultDeadLetterQueue, ack.PoisonCause.Message
+		s = poisonSettlement(ack)
 	}
 	if ack.AckType != wire.AckDelivered && ack.AckType != wire.AckRedelivered {
 		from, to := k.kept.covered(c.server, ack)

@@ -19,6 +19,8 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
+	"github.com/leasemq/broker/frontends/openwire/wire"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
@@ -28,6 +30,7 @@ type exampleNode struct {
 	*broker.Node
 	t       *testing.T
 	stomp   *frontendtest.PipeListener
+	jms     *frontendtest.PipeListener
 	options []broker.Option
 }
 
@@ -42,12 +45,16 @@ func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), over
 	synctest.Test(t, func(t *testing.T) {
 		n, disk := &exampleNode{t: t}, vfs.NewMem()
 		n.options = []broker.Option{
-			broker.FromConfig(l.Config), broker.WithFrontends("stomp"),
+			broker.FromConfig(l.Config), broker.WithFrontends("stomp", "openwire"),
 			internal.WithStorage(func(o *storage.Options) { o.FS, o.Profile.MemTableBytes = disk, 1<<20 }),
 			internal.WithListen(func(address string) net.Listener {
 				if strings.HasSuffix(address, ":61613") {
 					n.stomp = frontendtest.NewPipeListener()
 					return n.stomp
+				}
+				if strings.HasSuffix(address, ":61616") {
+					n.jms = frontendtest.NewPipeListener()
+					return n.jms
 				}
 				return frontendtest.NewPipeListener()
 			}),
@@ -129,6 +136,70 @@ func TestActiveMQExampleRedeliversSixTimes(t *testing.T) {
 		}
 		c.Must(t, "NACK", "", "id", m.Headers["ack"])
 		n.expect(time.Second, "ActiveMQ.DLQ", 1)
+		n.expect(0, "orders", 0)
+	})
+}
+
+// consumeOverJMS connects as "app" and creates the given consumers.
+func (n *exampleNode) consumeOverJMS(consumers ...wire.ConsumerInfo) *openwiretest.Client {
+	n.t.Helper()
+	c, err := openwiretest.Connect(n.jms.Dial(n.t), wire.ConnectionInfo{UserName: "app", Password: "p", ClientID: "app"})
+	for _, info := range consumers {
+		if info.PrefetchSize = 10; err == nil {
+			_, err = c.Subscribe(info)
+		}
+	}
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return c
+}
+
+func TestActiveMQExampleBacksOffForJMSConsumersAcrossRestarts(t *testing.T) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		consumers := []wire.ConsumerInfo{
+			{Destination: openwiretest.Queue("orders")},
+			{Destination: openwiretest.Queue("orders.fifo")},
+			{Destination: openwiretest.Topic("orders"), SubscriptionName: "s"},
+		}
+		c := n.consumeOverJMS(consumers...)
+		for _, info := range consumers {
+			m := c.Text(info.Destination, "x")
+			m.GroupID = "g"
+			must(c.Request(m))
+		}
+		rejected := time.Now()
+		for i, seconds := range []int64{0, 1, 5, 25, 125, 625, 3125} {
+			delay := time.Duration(seconds) * time.Second
+			if i%2 == 0 && i > 0 {
+				must(errors.Join(c.Close(), n.Close()))
+				time.Sleep(delay - 2*time.Second)
+				n.Node = run(t, n.options...)
+				c = n.consumeOverJMS(consumers...)
+			}
+			for range consumers {
+				d, err := c.Receive(time.Hour)
+				if d == nil {
+					t.Fatalf("delivery %d did not arrive: %v", i+1, err)
+				}
+				properties, _ := wire.DecodeMap(d.Message.Properties)
+				ms, has := properties.Get("redeliveryDelay").(int64)
+				if waited := time.Since(rejected).Round(time.Second); waited != delay || int(d.RedeliveryCounter) != i || has != (i > 0) || ms != 1000*seconds {
+					t.Errorf("%s: redelivery %d came after %v with %v, want redelivery %d after %v", d.Destination, d.RedeliveryCounter, waited, properties, i, delay)
+				}
+				must(c.Request(openwiretest.NewAck(d, wire.AckPoison)))
+			}
+			rejected = time.Now()
+		}
+		must(c.Close())
+		n.expect(0, "ActiveMQ.DLQ", 2)
+		n.expect(0, "ActiveMQ.DLQ.fifo", 1)
 		n.expect(0, "orders", 0)
 	})
 }

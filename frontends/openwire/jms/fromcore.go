@@ -22,8 +22,8 @@ const maxForeignBytes = wire.MaxStringBytes / 3
 const expiryToleranceMS = 10_000
 
 // FromCore fills m with a delivery. It keeps m.Destination and m.MessageID.BrokerSequenceID, which the caller sets, and
-// overwrites every other field. The result may point into d.
-func FromCore(d *core.Delivery, m *wire.Message) {
+// overwrites every other field. The result may point into d. The added properties replace those of the same names.
+func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	e, native := d.Envelope()
 	var p private
 	if native {
@@ -67,7 +67,7 @@ func FromCore(d *core.Delivery, m *wire.Message) {
 	default:
 		m.Content = d.Body
 	}
-	setAttributes(d, m, native)
+	setAttributes(d, m, native, added)
 }
 
 // distinguishCopy gives a dead letter its own producer ID, which is the same in every delivery.
@@ -99,9 +99,8 @@ func expiration(d *core.Delivery, sent int64) int64 {
 }
 
 // setAttributes sets the properties of m, and the headers that are stored as attributes. The native argument says
-// whether the message was sent over OpenWire.
-func setAttributes(d *core.Delivery, m *wire.Message, native bool) {
-	var properties wire.Map
+// whether the message was sent over OpenWire. The message's own properties follow the given ones.
+func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wire.Map) {
 	add := func(name string, value any) { // the first value of a name wins, as in selectors
 		if !slices.ContainsFunc(properties, func(p wire.Property) bool { return p.Name == name }) {
 			properties = append(properties, wire.Property{Name: name, Value: value})

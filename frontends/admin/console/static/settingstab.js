@@ -12,7 +12,7 @@ const edited = [
   { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 4d; 0s: forever.' },
   { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.' },
   { key: 'idle_expiry', flag: 'idle-expiry', label: 'Idle expiry', detail: 'Delete the queue after it is unused for this long; 0s: never.' },
-  { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber; 0: use the protocol limit.', number: true },
+  { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber; 0 by default: use the protocol limit. Setting it to 0 turns prefetching off.', number: true },
   { key: 'dead_letter.queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional.' },
   { key: 'dead_letter.max_receives', flag: 'dead-letter-max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.', number: true },
   { key: 'max_message_size', flag: 'max-message-size', label: 'Max message size', detail: 'Such as 64KiB; 0: use the protocol limit.' },
