@@ -68,6 +68,7 @@ func TestOnlyOldestExclusiveSubscriberReceives(t *testing.T) {
 			g.t.Error("Close reported the last subscriber, but two remain")
 		}
 		first.expect(false, "")
+		first.watch.Cancel()
 		plain.expect(false, "")
 		second.expect(true, "2")
 		second.Close()
@@ -80,7 +81,7 @@ func TestOnlyOldestExclusiveSubscriberReceives(t *testing.T) {
 
 func TestLowerPriorityReceivesWhileHigherIsPaused(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
-		g.subscriber(core.AttachOptions{Priority: 9, Selective: true})
+		g.subscriber(core.AttachOptions{Priority: 9}).Pause()
 		low, high := g.subscriber(core.AttachOptions{Priority: -1}), g.subscriber(core.AttachOptions{})
 		g.send("1", "2", "3")
 		low.expect(false, "")
@@ -103,6 +104,7 @@ func TestOutrankedSubscriberPassesOnItsWakeup(t *testing.T) {
 		g.send("1")
 		low.expect(true, "")
 		high.expect(true, "1")
+		low.expect(true, "")
 	})
 }
 

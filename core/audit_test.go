@@ -50,7 +50,9 @@ func Audit(e *Engine) error {
 				errs = append(errs, fmt.Errorf("queue %q: %w", name, err))
 			}
 		}
-		kept += int64(q.lanes.Due.Window.Bytes + q.lanes.Tail.Window.Bytes + q.lanes.Tail.Recent.Bytes)
+		if q.memory == nil {
+			kept += int64(q.lanes.Due.Window.Bytes + q.lanes.Tail.Window.Bytes + q.lanes.Tail.Recent.Bytes)
+		}
 		for _, l := range q.lanes.ByPlace {
 			kept += int64(l.Window.Bytes + l.Recent.Bytes)
 		}
@@ -79,7 +81,7 @@ func (q *queue) audit() (errs []error) {
 	all := []*lanes.Lane{q.lanes.Tail}
 	for p, l := range q.lanes.ByPlace {
 		check(l.Place == p, "lane %v is indexed under %v", l.Place, p)
-		check(l.Count > 0 || l.InRing || l.InStickyRing || l.Asleep, "lane %v is empty and stays in memory", p)
+		check(l.Count > 0 || l.InRing || l.Asleep, "lane %v is empty and stays in memory", p)
 		all = append(all, l)
 	}
 	returned := make(map[*lanes.Lane]int)
@@ -153,38 +155,27 @@ func (q *queue) auditGroups(all []*lanes.Lane) (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	g := q.dispatch.Sticky
-	if g == nil {
-		for _, l := range all {
-			check(!l.InStickyRing && l.Holder == nil, "lane %v is assigned, but there are no sticky consumers", l.Place)
-		}
-		return errs
-	}
-	turns, held := 0, 0
+	g, held := q.dispatch.Sticky, 0
 	for _, l := range all {
-		ring := g.Free
-		if c := l.Holder; c != nil {
+		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
+		check(l.Slot.Listed() || l == q.lanes.Tail || !sure || !q.lanes.Ready(l) || l.Asleep, "ready lane %v is not in the index", l.Place)
+		if c := l.Holder; g == nil {
+			check(c == nil, "lane %v is assigned, but there are no sticky consumers", l.Place)
+		} else if c != nil {
 			_, in := g.Consumers[c]
 			_, has := c.Held[l]
 			check(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.Place, in, has)
-			check(g.Idle[l.Place] == nil, "lane %v: group is both held and idle", l.Place)
-			ring = c.Ring
+			check(g.Idle[l.Place.N] == nil, "lane %v: group is both held and idle", l.Place)
 			held++
 		}
-		check(slices.Contains(ring, l) == l.InStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.Place, l.InStickyRing)
-		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
-		check(l.InStickyRing || l == q.lanes.Tail || !sure || !q.lanes.Ready(l), "ready lane %v is not in a sticky ring", l.Place)
-		if l.InStickyRing {
-			turns++
-		}
 	}
-	inRings := len(g.Free)
+	if g == nil {
+		return errs
+	}
 	for c := range g.Consumers {
-		inRings += len(c.Ring)
 		held -= len(c.Held)
-		check(c.Waiter == nil || c.Waiter.List == &q.dispatch.Waiters.Sticky && !c.Waiter.Woken, "a sticky consumer is in the wrong waiter list")
+		check(c.Waiter == nil || c.Waiter.Parked && !c.Waiter.Woken, "a sticky consumer's waiter is not waiting")
 	}
-	check(turns == g.Scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.Scheduled, inRings)
 	check(held == 0, "%d assigned lanes are not listed by their consumers", held)
 	check(g.Order.Len() == len(g.Idle) && len(g.Idle) <= lanes.MaxIdleGroups, "idle groups: %d in the list, %d in the map", g.Order.Len(), len(g.Idle))
 	return errs
@@ -239,13 +230,10 @@ func (q *queue) auditSelectors() (errs []error) {
 		if !v.Started {
 			continue
 		}
-		for i, cl := range v.Ring {
-			check(cl.InRing && !slices.Contains(v.Ring[:i], cl), "%q has a lane twice in its ring", text)
-		}
 		for l, cl := range v.Lanes {
 			check(q.lanes.Get(l.Place) == l, "%q references an unknown lane", text)
 			check(!cl.Paging && cl.Lane == l, "%q: lane %v is being paged", text, l.Place)
-			check(cl.InRing || !cl.Behind && (q.lanes.FIFO() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the ring", text, l.Place)
+			check(cl.Slot.Listed() || l == q.lanes.Tail || !cl.Behind && (q.lanes.FIFO() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the index", text, l.Place)
 		}
 		for s, i := range q.leases.BySeq.Each() {
 			le := &q.leases.Slab[i]
@@ -256,7 +244,13 @@ func (q *queue) auditSelectors() (errs []error) {
 			if q.lanes.FIFO() || le.Status != lanes.LeaseReturned || !slices.Contains(q.dispatch.Selectors.Matches[s], v) {
 				continue
 			}
-			check(cl != nil && (slices.Contains(cl.Ready, lanes.PositionOf(le)) || slices.Contains(cl.Poison, lanes.PositionOf(le))), "%q: returned message %d is not listed as ready", text, s)
+			listed := false
+			if cl != nil {
+				for _, m := range slices.Concat(cl.Ready, cl.Poison) {
+					listed = listed || m.Position == lanes.PositionOf(le)
+				}
+			}
+			check(listed, "%q: returned message %d is not listed as ready", text, s)
 		}
 	}
 	return errs

@@ -439,7 +439,7 @@ func (q *queue) trimBatch() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
-		c, f := q.dispatch.Next(now, nil, lanes.FairShare{})
+		c, f := q.dispatch.Next(&lanes.Search{Now: now})
 		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&c, nil) == nil {
 			continue
 		}
@@ -454,7 +454,7 @@ func (q *queue) trimBatch() bool {
 		p := q.dropPickLocked(i)
 		p.dropReason = discard.Overflow
 		picks = append(picks, p)
-		q.dispatch.Rotate(&c, nil, false)
+		q.dispatch.Rotate(&c, false)
 	}
 	if len(picks) > 0 {
 		if _, err := q.writePicksLocked(picks, nil); err == nil {

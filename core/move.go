@@ -595,7 +595,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 			}
 			now := e.clock.Now()
 			// This does not take the message; r.move does that later.
-			c, f := q.dispatch.NextInOrder(now, nil, lanes.FairShare{})
+			c, f := q.dispatch.NextInOrder(&lanes.Search{Now: now})
 			switch f {
 			case lanes.FoundNone:
 				return nil
@@ -757,7 +757,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	now := r.engine.clock.Now()
 	size := int64(0)
 	for int64(len(picks)+len(records)+len(dead)) < limit && size < moveBatchBytes {
-		c, found := q.dispatch.NextInOrder(now, nil, lanes.FairShare{})
+		c, found := q.dispatch.NextInOrder(&lanes.Search{Now: now})
 		if found != lanes.FoundOne {
 			break
 		}
@@ -806,7 +806,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			q.leases.Slab[p.index].Status = lanes.LeaseDeleting
 			picks = append(picks, p)
 		}
-		q.dispatch.Rotate(&c, nil, true)
+		q.dispatch.Rotate(&c, true)
 	}
 	return picks, records, dead, MoveFailureNone
 }
@@ -823,7 +823,7 @@ func (q *queue) hideUnroutableLocked(c *lanes.Candidate, now int64) (pick, Seq) 
 	q.leases.Hold(le, lanes.LeaseHidden)
 	q.leases.Schedule(i, until)
 	q.lanes.BlockGroup(le)
-	q.dispatch.Rotate(c, nil, true)
+	q.dispatch.Rotate(c, true)
 	return pick{index: i, state: le.StateAt(until)}, le.Seq
 }
 

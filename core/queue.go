@@ -47,7 +47,6 @@ type queue struct {
 	leases   lanes.LeaseTable
 	lanes    lanes.Set
 	dispatch lanes.Dispatcher
-	ranking  *ranking     // nil until the first ranked subscriber attaches
 	pager    *lanes.Pager // nil until first needed; use pagerLocked
 	journal  journal
 	ages     lanes.AgeTracker
@@ -268,9 +267,6 @@ func (q *queue) logUnreadable(r Ref, err error) {
 
 // wakeAllLocked wakes every waiting receive, including those of subscribers that do not have precedence.
 func (q *queue) wakeAllLocked() {
-	if q.ranking != nil {
-		q.ranking.wakeFollowers(nil)
-	}
 	q.dispatch.WakeAll()
 }
 

@@ -57,10 +57,11 @@ type ReceiveOptions struct {
 	// ErrOverLimit. A receive fails with ErrQuota if the selector has exceeded the user's memory, or has skipped a
 	// message because testing it needed too much work.
 	Selector *selector.Selector
-	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
+	// Consumer, if set, makes the queue deliver messages in send order, and each message group to the same consumer.
+	// Without it, a standard queue serves its groups round-robin, unless the receive has a selector.
 	Consumer *StickyConsumer
-	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while an exclusive
-	// or priority subscriber has precedence. Use it together with Watch.
+	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while another
+	// subscriber has precedence. Use it together with Watch.
 	Attachment *Attachment
 
 	client *Client         // set by Receive, so that a long poll can check the ACL again
@@ -222,18 +223,18 @@ func (q *queue) await(ctx context.Context, w *lanes.Waiter, timeout <-chan time.
 	case <-w.Signal:
 		return false, nil
 	case <-timeout:
-		q.unpark(w, nil)
+		q.unpark(w)
 		return true, nil
 	case <-ctx.Done():
-		if q.unpark(w, nil) {
+		if q.unpark(w) {
 			q.forwardWakeup(w)
 		}
 		return true, ctx.Err()
 	case <-q.engine.life.Failed:
-		q.unpark(w, nil)
+		q.unpark(w)
 		return true, q.engine.life.Err()
 	case <-q.engine.life.Draining:
-		if q.unpark(w, nil) {
+		if q.unpark(w) {
 			q.forwardWakeup(w)
 			w.Woken = false
 		}
@@ -256,9 +257,8 @@ func (q *queue) park(o *ReceiveOptions, w *lanes.Waiter) bool {
 	return true
 }
 
-// unpark removes w from its waiter list and reports whether w had already been woken. The subscriber a, which may be
-// nil, is the one that w receives for.
-func (q *queue) unpark(w *lanes.Waiter, a *Attachment) bool {
+// unpark removes w from its waiter list and reports whether w had already been woken.
+func (q *queue) unpark(w *lanes.Waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.use.touch(q, nil)
@@ -267,8 +267,6 @@ func (q *queue) unpark(w *lanes.Waiter, a *Attachment) bool {
 	}
 	if w.Parked {
 		w.List.Remove(w)
-	} else if a != nil {
-		a.standby = nil
 	}
 	return false
 }
@@ -307,12 +305,16 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 		}
 		w.Want, w.Demand = o.Max, o.demand()
 	}
-	if ok, err := o.Attachment.admitLocked(q, o.Watch); !ok {
+	if ok, err := o.Attachment.admitLocked(q, w); !ok {
 		q.mu.Unlock()
 		return out, false, err
 	}
-	picks, dead, err := q.findLocked(o, w, deadLetters, buf[:0])
-	if err != nil {
+	var search lanes.Search
+	picks, dead, yield, err := q.findLocked(o, w, &search, deadLetters, buf[:0])
+	if q.dispatch.EndTurn(o.Attachment.ranked()); err != nil || yield {
+		if yield {
+			q.dispatch.Standby(w, &search)
+		}
 		q.mu.Unlock()
 		return out, false, err
 	}
@@ -353,31 +355,32 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 }
 
 // findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
-// message or reaches the end of the queue.
-func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, deadLetters bool, picks []pick) ([]pick, []Seq, error) {
+// message or reaches the end of the queue. The boolean result is true if the search s has yielded to another subscriber.
+func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, s *lanes.Search, deadLetters bool, picks []pick) ([]pick, []Seq, bool, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
-			return picks, nil, err
+			return picks, nil, false, err
 		}
 		if q.skipped.Load() != nil {
-			return picks, nil, *q.skipped.Swap(nil)
+			return picks, nil, false, *q.skipped.Swap(nil)
 		}
 		q.use.touch(q, nil)
 		var v *lanes.SelectorCursor
 		if o.Selector != nil {
 			var err error
 			if v, err = q.dispatch.Selectors.CursorFor(o.Selector, o.client.principal.Name); err != nil {
-				return picks, nil, err
+				return picks, nil, false, err
 			}
 		}
 		if o.Owner != nil && !o.Owner.lock() {
-			return picks, nil, context.Canceled // the session has ended
+			return picks, nil, false, context.Canceled // the session has ended
 		}
-		to := q.stickyConsumerLocked(o)
 		if limit == 0 {
 			limit = q.dispatch.FairShare(o.Max, o.Wait == 0 && o.Watch == nil, w)
 		}
-		picks, dead, need, page := q.chooseLocked(o, limit, v, to, deadLetters, picks)
+		*s = lanes.Search{Holder: q.stickyConsumerLocked(o), Subscriber: o.Attachment.ranked(), Ordered: o.Consumer != nil, Now: q.engine.clock.Now()}
+		q.dispatch.Begin(s, v, limit)
+		picks, dead, need, page := q.chooseLocked(o, s, deadLetters, picks)
 		if o.Owner != nil {
 			o.Owner.mu.Unlock()
 		}
@@ -392,20 +395,20 @@ func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, deadLetters bool,
 		q.blockGroupsLocked(picks)
 		if len(picks) > 0 || len(dead) > 0 || need != lanes.NeedPage {
 			if len(picks)+len(dead) == 0 && need == lanes.NoCredit {
-				return picks, dead, context.Canceled
+				return picks, dead, false, context.Canceled
 			}
-			return picks, dead, nil
+			return picks, dead, need == lanes.Yield && len(picks)+len(dead) == 0, nil
 		}
 		err := q.pagerLocked().ReadMore(&page, o.done)
 		if err == nil && v == nil && page.Lane != nil {
-			err = q.pagerLocked().ReadAhead(o.Max, to)
+			err = q.pagerLocked().ReadAhead(o.Max, &page)
 		}
 		if err != nil {
 			q.degradeLocked(err)
-			return picks, nil, err
+			return picks, nil, false, err
 		}
 		if v != nil && isClosed(o.done) {
-			return picks, nil, context.Canceled
+			return picks, nil, false, context.Canceled
 		}
 	}
 }
@@ -489,46 +492,32 @@ func (q *queue) prefetchLocked(l *lanes.Lane) {
 	})
 }
 
-// chooseLocked leases messages for a receive without reading storage. The selector cursor and the group holder may each
-// be nil. It returns:
+// chooseLocked leases messages for a receive without reading storage. It returns:
 //   - the chosen messages
 //   - the messages to dead-letter
 //   - the reason it stopped
 //   - the lane to read next, if that reason is lanes.NeedPage
-func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCursor, to *lanes.GroupHolder, deadLetters bool, picks []pick) ([]pick, []Seq, lanes.FindResult, lanes.Candidate) {
+func (q *queue) chooseLocked(o *ReceiveOptions, s *lanes.Search, deadLetters bool, picks []pick) ([]pick, []Seq, lanes.FindResult, lanes.Candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
-	now := q.engine.clock.Now()
+	now, selective := s.Now, o.Selector != nil
 	size, taken, drops := int64(0), 0, 0
-	left := lanes.FairShare{Rest: limit}
-	if to != nil {
-		left.Groups = q.dispatch.Sticky.Share()
-	}
-	var last *lanes.Lane
 	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
-		if o.Owner == nil && q.leases.InFlight >= MaxInFlight || v != nil && q.leases.Len() >= lanes.MaxLeases {
-			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
+		if o.Owner == nil && q.leases.InFlight >= MaxInFlight || selective && q.leases.Len() >= lanes.MaxLeases {
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || selective
 			break
 		}
-		var c lanes.Candidate
-		var f lanes.FindResult
-		if v != nil {
-			c, f = q.dispatch.Selectors.Next(v, now)
-		} else {
-			c, f = q.dispatch.Next(now, to, left)
-		}
+		c, f := q.dispatch.Next(s)
 		if f != lanes.FoundOne {
 			return picks, dead, f, c
 		}
 		if c.Index < 0 && !q.lanes.AdmitLease() {
-			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || v != nil
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || selective
 			break
 		}
-		shared := to == nil || c.Lane == nil || c.Lane == q.lanes.Tail
-		if q.lanes.FIFO() {
-			shared = c.Lane != last
-		}
-		if shared && left.Rest <= 0 {
+		if f = q.dispatch.Admit(s, &c); f == lanes.Yield {
+			return picks, dead, f, c
+		} else if f != lanes.FoundOne {
 			break
 		}
 		bytes := q.leases.CandidateBytes(&c)
@@ -544,7 +533,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCurs
 				// later messages must not have overtaken it.
 				q.lanes.BlockGroup(&q.leases.Slab[c.Index])
 			}
-			q.dispatch.Rotate(&c, to, false)
+			q.dispatch.Taken(s, &c, false)
 			continue
 		}
 		if o.Grant != nil && !o.Grant(bytes) && (taken > 0 || o.Owner != nil) {
@@ -559,14 +548,8 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *lanes.SelectorCurs
 		} else {
 			taken++
 			size += bytes
-			last = c.Lane
-			if shared {
-				left.Rest--
-			}
 		}
-		if p.first = q.dispatch.Rotate(&c, to, !p.drop); p.first {
-			left.Groups--
-		}
+		p.first = q.dispatch.Taken(s, &c, !p.drop)
 		picks = append(picks, p)
 	}
 	q.prefetchLocked(q.lanes.Tail)
@@ -793,9 +776,8 @@ type Watch struct {
 	w lanes.Waiter
 	q *queue // queue on which the watch is waiting, or on which it last fired
 
-	attachment *Attachment // subscriber of the latest receive, or nil
-	returning  *queue      // see setReturning
-	router     Router      // set while the watch may be waiting on other shards
+	returning *queue // see setReturning
+	router    Router // set while the watch may be waiting on other shards
 }
 
 // NewWatch returns a Watch to pass in ReceiveOptions.
@@ -825,7 +807,7 @@ func (w *Watch) cancelLocal() {
 	w.setReturning(nil)
 	if q := w.q; q != nil {
 		w.q = nil
-		if q.unpark(&w.w, w.attachment) {
+		if q.unpark(&w.w) {
 			q.forwardWakeup(&w.w)
 		}
 		w.w.Woken = false
@@ -840,7 +822,7 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 		// evicted from memory.
 		w.cancelLocal()
 	}
-	w.q, w.attachment = q, o.Attachment
+	w.q = q
 	out, err := q.receive(o, &w.w, out)
 	if got := len(out) - n; err != nil || got == 0 || got == o.Max && !o.MoreCredit {
 		w.setReturning(nil)

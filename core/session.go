@@ -1,7 +1,6 @@
 package core
 
 import (
-	"container/list"
 	"fmt"
 	"slices"
 	"sync"
@@ -162,14 +161,14 @@ func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 type AttachOptions struct {
 	// Ranked enables the other options. A ranked subscriber competes only with the queue's other ranked subscribers.
 	Ranked bool
-	// Exclusive asks for all of the queue's messages. If a queue has exclusive subscribers, only the oldest of them
-	// receives.
+	// Exclusive asks for all of the queue's messages, including all message groups. If a queue has exclusive subscribers,
+	// only the one with the highest priority receives, or the oldest of those.
 	Exclusive bool
-	// Priority decides which subscribers are served first. A subscriber gets no messages while one with a higher
-	// priority is ready to receive; see [Attachment.Pause].
+	// Priority decides which subscribers are served first. A subscriber gets no message that one with a higher priority
+	// is ready to take (see [Attachment.Pause]), unless the message's group is assigned to it.
 	Priority int
-	// Selective means that the subscriber has a selector. It then never blocks subscribers with a lower priority.
-	Selective bool
+	// InOrder keeps later messages from overtaking one that has been received more than three times. Exclusive implies it.
+	InOrder bool
 }
 
 // preferential reports whether o describes an exclusive subscriber or one with a priority other than the default.
@@ -185,10 +184,15 @@ type Attachment struct {
 	router    atomic.Pointer[Router] // set once the subscriber may be attached on other shards
 	closed    atomic.Bool
 
-	// Guarded by q.mu.
-	rank    *list.Element // entry in ranking.all
-	paused  bool          // see Pause
-	standby func()        // callback of the Watch whose receive was refused because another subscriber has precedence
+	subscriber lanes.Subscriber // guarded by q.mu
+}
+
+// ranked returns the subscriber's entry in its queue's ranking, or nil if it has none.
+func (a *Attachment) ranked() *lanes.Subscriber {
+	if a == nil || !a.options.Ranked {
+		return nil
+	}
+	return &a.subscriber
 }
 
 func (a *Attachment) attachLocked(q *queue) error {
@@ -200,11 +204,9 @@ func (a *Attachment) attachLocked(q *queue) error {
 		q.use.forwarded.Add(1)
 	}
 	q.use.touch(q, nil)
-	if a.options.Ranked {
-		if q.ranking == nil {
-			q.ranking = new(ranking)
-		}
-		q.ranking.add(a, &q.dispatch)
+	if o := a.options; o.Ranked {
+		a.subscriber = lanes.Subscriber{Exclusive: o.Exclusive, InOrder: o.InOrder, Priority: o.Priority}
+		q.dispatch.Attach(&a.subscriber)
 	}
 	return nil
 }
@@ -249,8 +251,8 @@ func (a *Attachment) SetPrefetch(messages int) {
 	}
 }
 
-// Pause lets subscribers with a lower priority receive until this subscriber's next receive. Call it when the
-// subscriber has no room for more messages.
+// Pause gives up the subscriber's precedence until its next receive. Call it when the subscriber has no room for more
+// messages. Otherwise subscribers with a lower priority, or with more message groups, wait for it.
 func (a *Attachment) Pause() {
 	if a == nil || !a.options.Ranked {
 		return
@@ -261,10 +263,7 @@ func (a *Attachment) Pause() {
 	if q := a.q; q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if r := q.ranking; !a.paused && r.preferential > 0 {
-			defer r.wake()
-		}
-		a.paused = true
+		q.dispatch.Pause(&a.subscriber)
 	}
 }
 
@@ -298,12 +297,12 @@ func (a *Attachment) detach(q *queue) (last bool) {
 		q.use.touch(q, nil)
 	}
 	// A deleted queue has no last subscriber. The caller might otherwise auto-delete a new queue with the same name.
-	return a.options.Ranked && q.ranking.remove(a) && !q.deleted
+	return a.options.Ranked && q.dispatch.Detach(&a.subscriber) && !q.deleted
 }
 
 // admitLocked reports whether a receive from q may take messages now. If another subscriber has precedence, the
-// receive's watch fires when that changes. The watch may be nil.
-func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
+// waiter w, which may be nil, is woken when that changes.
+func (a *Attachment) admitLocked(q *queue, w *lanes.Waiter) (bool, error) {
 	if a == nil || !a.options.Ranked || q.deleted || q.evicted {
 		return true, nil
 	}
@@ -313,26 +312,15 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 	if err := a.checkPlacement(q.rec); err != nil {
 		return false, err
 	}
-	a.paused, a.standby = false, nil
 	// A shard without a partition can hold stranded messages (see Router.Stranded), but does not know all subscribers.
 	// It must not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
-	if r := q.ranking; !a.closed.Load() &&
-		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {
+	if q.dispatch.Resume(&a.subscriber, w) && !a.closed.Load() &&
+		(q.dispatch.Ranking.Preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard)) {
 		return true, nil
 	}
-	if watch != nil {
-		if w := &watch.w; w.Woken {
-			q.dispatch.Forward(w)
-			w.Woken = false
-		}
-		a.standby = watch.w.Ready
-	}
+	q.dispatch.EndTurn(&a.subscriber)
+	q.dispatch.Standby(w, nil)
 	return false, nil
-}
-
-// follows reports whether a may receive alongside the result of ranking.leader.
-func (a *Attachment) follows(leader *Attachment) bool {
-	return leader == nil || leader == a || !leader.options.Exclusive && a.options.Priority >= leader.options.Priority
 }
 
 // SubscriberCount counts the subscribers that are attached to a queue on one shard.
@@ -350,80 +338,12 @@ func (e *Engine) Subscribers(name string) (n SubscriberCount) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if r := q.ranking; r != nil {
-		n.Ranked = r.all.Len()
-	}
-	n.All, n.Forwarded = int(q.use.consumers), int(q.use.forwarded.Load())
-	return n
+	return SubscriberCount{All: int(q.use.consumers), Ranked: q.dispatch.Ranking.Len(), Forwarded: int(q.use.forwarded.Load())}
 }
 
-// ranking decides which of a queue's subscribers may receive if some of them are exclusive or have a priority. It is
-// guarded by the queue's lock.
-type ranking struct {
-	all          list.List // the ranked subscribers (*Attachment), oldest first
-	preferential int       // number of exclusive or priority subscribers
-}
-
-func (r *ranking) add(a *Attachment, dp *lanes.Dispatcher) {
-	a.rank = r.all.PushBack(a)
-	if a.options.preferential() {
-		r.preferential++
-		dp.DismissHolders() // they join again once sticky groups resume
-	}
-}
-
-// remove reports whether a was the last ranked subscriber.
-func (r *ranking) remove(a *Attachment) (last bool) {
-	r.all.Remove(a.rank)
-	if r.preferential > 0 {
-		r.wake()
-	}
-	if a.options.preferential() {
-		r.preferential--
-	}
-	return r.all.Len() == 0
-}
-
-// suspendsStickyGroups reports whether the queue has an exclusive or priority subscriber. Such a subscriber can block
-// the others from receiving, and a message group assigned to a blocked subscriber would be stuck. r may be nil.
-func (r *ranking) suspendsStickyGroups() bool { return r != nil && r.preferential > 0 }
-
-// leader returns the oldest exclusive subscriber. If there is none, it returns a subscriber with the highest priority
-// among those that are ready to take any message, or nil.
-func (r *ranking) leader() (leader *Attachment) {
-	for e := r.all.Front(); e != nil; e = e.Next() {
-		a := e.Value.(*Attachment)
-		if a.options.Exclusive {
-			return a
-		}
-		if !a.paused && !a.options.Selective && (leader == nil || a.options.Priority > leader.options.Priority) {
-			leader = a
-		}
-	}
-	return leader
-}
-
-// wake fires the watches of the subscribers that were refused and may now receive.
-func (r *ranking) wake() { r.wakeFollowers(r.leader()) }
-
-// wakeFollowers fires the watches of the refused subscribers that may receive alongside the leader. If the leader is
-// nil, it fires all of them.
-func (r *ranking) wakeFollowers(leader *Attachment) {
-	for e := r.all.Front(); e != nil; e = e.Next() {
-		a := e.Value.(*Attachment)
-		if ready := a.standby; ready != nil && a.follows(leader) {
-			a.standby = nil
-			ready()
-		}
-	}
-}
-
-// StickyConsumer identifies a receiver for sticky message groups on a standard queue. Once a consumer receives a
-// message of a group, no other sticky consumer gets that group's messages. This rule does not apply to:
-//   - receives with a selector
-//   - receives without a StickyConsumer
-//   - delayed messages
-//   - queues that have an exclusive or priority subscriber; see AttachOptions
+// StickyConsumer identifies a receiver that gets messages in send order, and keeps its message groups. Once a consumer
+// receives a message of a group, no other sticky consumer gets that group's messages. Receives without a StickyConsumer
+// ignore the assignment. A FIFO queue assigns no groups, because it blocks a group while a message is in flight.
 //
 // A StickyConsumer may be used with only one queue at a time, and by only one receive at a time. However, its Close
 // method is safe to call concurrently.
@@ -463,9 +383,9 @@ func (c *StickyConsumer) Closed() bool {
 
 // CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
 // The receipt r identifies a delivery from that group.
-func (c *StickyConsumer) CloseGroup(r Receipt) {
+func (c *StickyConsumer) CloseGroup(r Receipt, group string) {
 	if router := c.router.Load(); router != nil {
-		(*router).CloseGroup(c, r)
+		(*router).CloseGroup(c, r, group)
 	}
 	c.mu.Lock()
 	q := c.q
@@ -475,8 +395,8 @@ func (c *StickyConsumer) CloseGroup(r Receipt) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if g := q.dispatch.Sticky; g != nil && q.journal.qid == r.Ref.QID && g.Unassign(&c.groups, r.Ref.Place) {
-		q.dispatch.Schedule(q.lanes.Get(r.Ref.Place))
+	if q.journal.qid == r.Ref.QID {
+		q.dispatch.Unassign(&c.groups, settings.GroupHash(group))
 	}
 }
 
@@ -484,7 +404,7 @@ func (c *StickyConsumer) CloseGroup(r Receipt) {
 // groups. It returns nil if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *lanes.GroupHolder {
 	c := o.Consumer
-	if c == nil || o.Selector != nil || q.rec.Config.Kind != settings.KindStandard || q.ranking.suspendsStickyGroups() {
+	if c == nil || q.lanes.FIFO() {
 		return nil
 	}
 	c.mu.Lock()

@@ -40,7 +40,7 @@ type Router interface {
 	ReleaseOwner(o *Owner, failed func(MessageKey) bool)
 	CancelWatch(w *Watch)
 	CloseConsumer(k *StickyConsumer)
-	CloseGroup(k *StickyConsumer, r Receipt)
+	CloseGroup(k *StickyConsumer, r Receipt, group string)
 
 	// Subscribers of the partitions on other shards. The engine attaches them to its own queue. Receive must also
 	// attach a subscriber that the router has not seen.

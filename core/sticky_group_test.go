@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -194,35 +195,15 @@ func TestCloseGroupReleasesGroup(t *testing.T) {
 		a := g.take(one, 1)
 		b := g.take(one, 1)
 		g.settle(a, core.SettleDelete)
-		one.CloseGroup(a[0].Receipt)
+		one.CloseGroup(a[0].Receipt, "a")
 		g.send("b 2", "a 2")
 		g.expect(g.take(two, 10), "a 2")
-		one.CloseGroup(b[0].Receipt)
+		one.CloseGroup(b[0].Receipt, "b")
 		g.expect(g.take(two, 10), "b 2")
-		one.CloseGroup(b[0].Receipt) // no effect: the group now belongs to the other consumer
+		one.CloseGroup(b[0].Receipt, "b") // no effect: the group now belongs to the other consumer
 		g.send("b 3")
 		g.expect(g.take(one, 10), "")
 		g.expect(g.take(two, 10), "b 3")
-	})
-}
-
-// While a queue has a priority subscriber, consumers give up their message groups and can receive from any group.
-func TestPrioritySubscriberSuspendsStickyGroups(t *testing.T) {
-	withGroups(t, func(g *groupFixture) {
-		one, two := g.member(), g.member()
-		g.take(two, 1)
-		g.send("a 1", "a 2", "b 1")
-		g.expect(g.take(one, 1), "a 1")
-		priority := g.n.attach("q", core.AttachOptions{Ranked: true, Priority: 1})
-		g.expect(g.take(two, 10), "a 2, b 1")
-		g.send("a 3")
-		g.expect(g.take(one, 10), "a 3")
-		priority.Close()
-		g.send("a 4")
-		g.expect(g.take(two, 10), "a 4")
-		g.send("a 5", "c 1")
-		g.expect(g.take(one, 10), "c 1")
-		g.expect(g.take(two, 10), "a 5")
 	})
 }
 
@@ -285,9 +266,9 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 // When a consumer gives up a message group, by any means, the other waiting consumers are woken.
 func TestReleasedGroupWakesConsumers(t *testing.T) {
 	for name, leave := range map[string]func(n *node, one *member, r core.Receipt){
-		"closed": func(_ *node, one *member, r core.Receipt) { one.CloseGroup(r) },
+		"closed": func(_ *node, one *member, r core.Receipt) { one.CloseGroup(r, "a") },
 		"gone":   func(_ *node, one *member, _ core.Receipt) { one.Close() },
-		"suspended": func(n *node, _ *member, _ core.Receipt) {
+		"exclusive": func(n *node, _ *member, _ core.Receipt) {
 			n.attach("q", core.AttachOptions{Ranked: true, Exclusive: true})
 		},
 	} {
@@ -319,19 +300,46 @@ func TestReleasedGroupWakesConsumers(t *testing.T) {
 	}
 }
 
-// A repeatedly redelivered message blocks its own group and no other.
-func TestRedeliveryPreservesGroupOrder(t *testing.T) {
-	withGroups(t, func(g *groupFixture) {
-		one := g.member()
-		g.send("a 1", "a 2", "b 1", "b 2")
-		for range 10 {
-			got := g.take(one, 2)
-			if all := bodyList(got); all != "a 1, b 1" && all != "b 1, a 1" {
-				t.Fatalf("got %q, want the first of each group", all)
-			}
-			g.settle(got, core.SettleRelease)
+// A repeatedly redelivered message blocks its own group. Other messages can overtake it, unless the subscriber has asked for
+// strict order.
+func TestPoisonMessageIsOvertakenOnlyWhereNoOrderIsPromised(t *testing.T) {
+	for _, text := range []string{"", "TRUE"} {
+		for _, test := range []struct {
+			options core.AttachOptions
+			sent    []string
+			want    string
+		}{
+			{core.AttachOptions{}, []string{"a 1", "a 2", "b 1", "2"}, "b 1, 2, a 2"},
+			{core.AttachOptions{}, []string{"1", "a 1", "2"}, "a 1, 2"},
+			{core.AttachOptions{InOrder: true}, []string{"1", "a 1", "2"}, "a 1, 2"},
+			{core.AttachOptions{Exclusive: true}, []string{"a 1", "a 2", "b 1", "2"}, "a 2, b 1, 2"},
+		} {
+			withGroups(t, func(g *groupFixture) {
+				sel, _ := selector.Parse(text)
+				m, strict := g.member(), test.options != core.AttachOptions{}
+				test.options.Ranked = true
+				o := core.ReceiveOptions{Owner: m.owner, Consumer: m.StickyConsumer, Selector: sel, Attachment: g.n.attach("q", test.options)}
+				g.send(test.sent...)
+				var others []core.Delivery
+				for failures := 0; failures < 10 || len(others) < len(test.sent)-1; {
+					got, err := g.n.client.Receive(g.t.Context(), "q", o, nil)
+					if err != nil || len(got) != 1 {
+						g.t.Fatal(got, err)
+					}
+					action := core.SettleDelete
+					if body := bodyList(got); body != test.sent[0] {
+						if others = append(others, got[0]); (failures < 10) == (strict || body == "a 2") {
+							g.t.Errorf("%+v, selector %q: got %s after %d failures", test, text, body, failures)
+						}
+					} else if failures++; failures < 10 {
+						action = core.SettleRelease
+					}
+					g.settle(got, action)
+				}
+				g.expect(others, test.want)
+			})
 		}
-	})
+	}
 }
 
 // An empty message group stays assigned to its consumer. To bound memory, the queue keeps only the most recent of these
@@ -374,7 +382,7 @@ type consumerPool struct {
 	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// Consumers randomly receive, settle, release, disconnect and suspend sticky groups. The test checks that:
+// Consumers randomly receive, settle, release, disconnect and give up their groups. The test checks that:
 //   - Each group is delivered in order, to one consumer at a time.
 //   - Each message is deleted once.
 //   - No consumer keeps waiting while a message is available to it.
@@ -441,7 +449,7 @@ func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 		if c.plain && rng.IntN(4) == 0 {
 			length := time.Duration(rng.IntN(20)) * time.Millisecond
 			time.AfterFunc(time.Duration(rng.IntN(20))*time.Millisecond, func() {
-				a, _ := c.n.client.Attach("q", core.AttachOptions{Ranked: true, Priority: 1}) // fails after the test has ended
+				a, _ := c.n.client.Attach("q", core.AttachOptions{Ranked: true, Exclusive: true}) // fails after the test has ended
 				time.AfterFunc(length, func() { a.Close() })
 			})
 		}

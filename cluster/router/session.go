@@ -264,6 +264,7 @@ type releaseCall struct {
 type closeGroupCall struct {
 	Consumer uint64
 	Receipt  core.Receipt
+	Group    string
 }
 
 type declareMemoryCall struct {
@@ -328,10 +329,10 @@ func (v sessionRouter) CloseConsumer(consumer *core.StickyConsumer) {
 }
 
 // CloseGroup implements core.Router.
-func (v sessionRouter) CloseGroup(consumer *core.StickyConsumer, r core.Receipt) {
+func (v sessionRouter) CloseGroup(consumer *core.StickyConsumer, r core.Receipt, group string) {
 	v.eachConn(func(k *conn) {
 		if id := k.consumers[consumer]; id != 0 && k.shard == int(r.Shard) {
-			closeGroupMethod.notify(k, v.router.broker, closeGroupCall{id, r})
+			closeGroupMethod.notify(k, v.router.broker, closeGroupCall{id, r, group})
 		}
 	})
 }
@@ -405,7 +406,7 @@ func handleSessions(h handlers) {
 	})
 	closeGroupMethod.handle(h, func(s *inbound, _ *core.Client, in closeGroupCall, _ func(none, error)) error {
 		if k := s.consumers[in.Consumer]; k != nil {
-			k.CloseGroup(in.Receipt)
+			k.CloseGroup(in.Receipt, in.Group)
 		}
 		return nil
 	})

@@ -317,6 +317,24 @@ func RecordID(rec []byte) ID {
 	return ID(rec[9:recordHeaderBytes])
 }
 
+// RecordPriority returns the priority, 0 to 9, of a record that has passed CheckRecord.
+func RecordPriority(rec []byte) uint8 { return min(rec[2]>>4, MaxPriority) }
+
+// RecordGroup returns the message group of a record that has passed CheckRecord. The result points into rec.
+func RecordGroup(rec []byte) []byte {
+	if rec[1]&recordNames == 0 {
+		return nil
+	}
+	r := change.Reader{Rest: rec[recordHeadBytes(rec[1]):]}
+	if rec[1]&recordExpires != 0 {
+		r.Take(recordTimeBytes)
+	}
+	if rec[1]&recordShared != 0 {
+		r.Take(BodyRefBytes)
+	}
+	return r.Bytes()
+}
+
 // Decode decodes rec into s. It leaves s.Seq unchanged, because a record does not contain its sequence number. The
 // slices in s point into rec instead of holding copies.
 func Decode(rec []byte, s *Stored) error {

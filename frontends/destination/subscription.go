@@ -118,7 +118,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	}
 	if s.Type != NonDurableSubscription && !o.Browse && !o.Implicit {
 		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
-		if s.Options.Selector == nil && c.server.options.Settings.StickyGroups && !from.Temporary {
+		if c.server.options.Settings.StickyGroups {
 			s.Options.Sticky = c.client.NewStickyConsumer()
 		}
 	}

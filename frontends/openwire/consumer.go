@@ -123,6 +123,7 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 		k.kept = newKeptList(&buffer, pendingLimit, prefetch)
 	}
 	if err == nil {
+		k.subscription.Options.InOrder = true // the client itself gives up on a message that keeps failing
 		k.source, err = k.subscription.Consume(k)
 	}
 	if err != nil {

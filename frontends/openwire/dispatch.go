@@ -129,7 +129,7 @@ func (k *consumer) AfterDeliver(batch []core.Delivery) {
 		d := &batch[i]
 		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
 		if options.Sticky != nil && !reopened {
-			options.Sticky.CloseGroup(d.Receipt)
+			options.Sticky.CloseGroup(d.Receipt, string(d.Group))
 		}
 	}
 	k.endedGroups, k.unsendable = nil, nil

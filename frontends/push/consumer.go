@@ -54,14 +54,14 @@ type Sink interface {
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	// Sticky, if set, enables sticky message groups: once this consumer has received a message of a group, the queue
-	// sends the group's later messages to it too. The caller is responsible for calling Sticky.Close.
+	// Sticky, if set, selects send order and sticky message groups: once this consumer has received a message of a group,
+	// the queue sends the group's later messages to it too. The caller is responsible for calling Sticky.Close.
 	Sticky *core.StickyConsumer
 
-	// Ranked, Exclusive and Priority have the same meaning as in [core.AttachOptions]. A ranked consumer keeps its place
-	// among the queue's consumers until [Consumer.Unrank] is called.
-	Ranked, Exclusive bool
-	Priority          int
+	// Ranked, Exclusive, InOrder and Priority have the same meaning as in [core.AttachOptions]. A ranked consumer keeps its
+	// place among the queue's consumers until [Consumer.Unrank] is called.
+	Ranked, Exclusive, InOrder bool
+	Priority                   int
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
@@ -154,7 +154,7 @@ func (c *Conn) ParseSelector(parse func(string) (*selector.Selector, error), tex
 // is unavailable.
 func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, error) {
 	attachment, err := c.Client.Attach(queue, core.AttachOptions{
-		Ranked: o.Ranked, Exclusive: o.Exclusive, Priority: o.Priority, Selective: o.Selector != nil,
+		Ranked: o.Ranked, Exclusive: o.Exclusive, Priority: o.Priority, InOrder: o.InOrder,
 	})
 	if err != nil && o.Ranked {
 		return nil, err
@@ -311,11 +311,13 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		case len(k.held) > 0:
 			k.offer(k.held)
 		case k.memory.wanted > 0:
+			k.attachment.Pause()
 			err = k.awaitMemory()
 		case k.options.Browse:
 			empty, err = k.browse(messages)
 		case k.options.Shared && !frontends.PeerAlive(c.Socket):
 			k.watch.Cancel()
+			k.attachment.Pause()
 			wait.For(c.ctx.Done(), deadPeerPause)
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
@@ -462,7 +464,7 @@ func (k *Consumer) finish(err error) {
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}
-	if !k.options.Ranked {
+	if k.attachment.Pause(); !k.options.Ranked {
 		k.attachment.Close()
 	}
 	k.held = nil

@@ -67,7 +67,7 @@ func (s *subscription) AfterDeliver(batch []core.Delivery) {
 		}
 		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
 		if !reopened {
-			s.Options.Sticky.CloseGroup(d.Receipt)
+			s.Options.Sticky.CloseGroup(d.Receipt, string(d.Group))
 		}
 	}
 }

@@ -1,61 +1,99 @@
 package lanes
 
-import "github.com/leasemq/broker/core/settings"
+import (
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/settings"
+)
 
-// FairShare limits one receive to its fair share of the ready messages. Message groups that are already assigned
-// to the receiving consumer do not count toward the share.
-type FairShare struct {
-	Groups int // unassigned groups that a sticky consumer may claim
-	// Rest is how much else the receive may take. It counts:
-	//   - message groups, on a FIFO queue
-	//   - ungrouped messages, for a sticky consumer
-	//   - messages, in all other cases
-	Rest int
+// A Search holds the state of one receive while it takes messages. Set the exported fields and call Dispatcher.Begin.
+// For each message, call Next, Admit, Take and Taken. Give up the Search when the queue lock is released.
+type Search struct {
+	Holder     *GroupHolder // nil if the receive ignores which consumer a group is assigned to
+	Subscriber *Subscriber  // nil unless the receive belongs to a ranked subscriber
+	// Ordered asks for the messages in send order, instead of serving the groups round-robin. A receive with a selector or
+	// an exclusive subscriber, and any receive from a priority queue, is always ordered.
+	Ordered bool
+	Now     int64 // Unix milliseconds
+
+	cursor      *SelectorCursor
+	strict      bool  // no message may overtake a poison message
+	fresh       bool  // look for a message to overtake a poison message
+	wholeGroups bool  // finish a FIFO group before starting the next
+	last        *Lane // lane of the last message taken
+
+	// The receive's fair share. Messages of the groups that are assigned to Holder count toward neither part.
+	groups int // lanes of unassigned groups that Holder may still claim
+	rest   int // other messages that the receive may still take; on a FIFO queue, groups
+
+	rivals
 }
 
-// popFirst removes the first element of a ring.
-func popFirst[T any](ring []*T) []*T {
-	ring[0] = nil
-	if len(ring) == 1 {
-		return nil
+// Begin prepares a search for the matches of cursor v, which may be nil. The limit comes from FairShare.
+func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
+	s.cursor, s.rest = v, limit
+	sub := s.Subscriber
+	if sub != nil {
+		s.strict, s.Ordered = sub.Exclusive || sub.InOrder, s.Ordered || sub.Exclusive
+		sub.cursor, sub.holder, sub.seen = v, s.Holder, true
 	}
-	return ring[1:]
+	// A batch blocks each FIFO group that it has a message of. If it followed the send order across groups, one consumer
+	// could block them all.
+	s.wholeGroups = dp.lanes.FIFO() && (sub == nil || !sub.Exclusive && dp.Ranking.Len() > 1)
+	if s.Holder != nil {
+		x := &dp.order
+		if v != nil {
+			x = &v.order
+		}
+		s.groups = max(1, (len(x.free)+len(dp.Sticky.Consumers)-1)/len(dp.Sticky.Consumers))
+		if x.held[s.Holder].lower(nil) != nil {
+			s.rest = max(limit, 1) // nobody would wake the consumer again for its own groups
+		}
+	}
 }
 
 // Next returns the next message to deliver.
 //
 // A message that keeps being redelivered (a poison message) could starve the messages behind it. To prevent starvation,
-// deliveries alternate between the poison message and the others. Sticky groups are exempt, because their messages must
-// stay in order.
-func (dp *Dispatcher) Next(now int64, to *GroupHolder, left FairShare) (Candidate, FindResult) {
-	c, f := dp.NextInOrder(now, to, left)
-	if f != FoundOne || !dp.lanes.isPoison(&c) || to != nil && c.Lane != nil && c.Lane != dp.lanes.Tail {
+// deliveries alternate between the poison message and the others. That does not apply to an exclusive subscriber or one
+// with InOrder. In an ordered receive, a poison message is never overtaken by its own group.
+func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
+	if v := s.cursor; v != nil {
+		if s.fresh = v.skipPoison && !s.strict; s.fresh {
+			c, f := dp.nextOrdered(s)
+			if s.fresh = false; f != FoundNone {
+				return c, f
+			}
+		}
+		return dp.nextOrdered(s)
+	}
+	c, f := dp.NextInOrder(s)
+	if f != FoundOne || s.strict || !dp.lanes.isPoison(&c) {
 		return c, f
 	}
 	if dp.skipPoison = !dp.skipPoison; dp.skipPoison {
-		if other, f := dp.nextBehind(c.Lane, now, to, left); f != FoundNone {
+		if other, f := dp.nextBehind(s, c.Lane); f != FoundNone {
 			return other, f
 		}
 	}
 	return c, f
 }
 
-// NextInOrder returns the next message to deliver. Requeued messages come first, then messages whose delay has ended,
-// then new messages.
+// NextInOrder returns the next message to deliver, even if it is a poison message. The search must have no selector.
 //
+// Unless the search is ordered, requeued messages come first, then messages whose delay has ended, then new messages.
 // On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
 // therefore alternates between the delayed lane and the other lanes.
-func (dp *Dispatcher) NextInOrder(now int64, to *GroupHolder, left FairShare) (Candidate, FindResult) {
+func (dp *Dispatcher) NextInOrder(s *Search) (Candidate, FindResult) {
+	if s.Ordered || dp.lanes.Config.Kind == settings.KindPriority {
+		return dp.nextOrdered(s)
+	}
 	if dp.lanes.MultiLane() {
-		if to != nil && left.Rest <= 0 {
-			return dp.nextInRings(now, to, left)
-		}
 		due, f := dp.lanes.NextDue()
 		lanesFirst := f == FoundOne && dp.lanes.lastWasDelayed && dp.lanes.Config.Kind == settings.KindStandard
 		if f != FoundNone && !lanesFirst {
 			return due, f
 		}
-		if c, f := dp.nextInRings(now, to, left); f != FoundNone || !lanesFirst {
+		if c, f := dp.nextInRing(s.Now); f != FoundNone || !lanesFirst {
 			return c, f
 		}
 		return due, FoundOne
@@ -72,7 +110,12 @@ func (dp *Dispatcher) NextInOrder(now int64, to *GroupHolder, left FairShare) (C
 
 // nextBehind returns another message to deliver when lane l starts with a poison message (a message that keeps being
 // redelivered). A nil l means the delayed lane.
-func (dp *Dispatcher) nextBehind(l *Lane, now int64, to *GroupHolder, left FairShare) (Candidate, FindResult) {
+func (dp *Dispatcher) nextBehind(s *Search, l *Lane) (Candidate, FindResult) {
+	if s.Ordered {
+		s.fresh = true
+		defer func() { s.fresh = false }()
+		return dp.nextOrdered(s)
+	}
 	if l != nil && dp.lanes.MultiLane() {
 		return dp.lanes.NextInWindow(l)
 	}
@@ -84,25 +127,15 @@ func (dp *Dispatcher) nextBehind(l *Lane, now int64, to *GroupHolder, left FairS
 	case f != FoundNone:
 		return c, f
 	case dp.lanes.MultiLane():
-		return dp.nextInRings(now, to, left)
+		return dp.nextInRing(s.Now)
 	}
 	return dp.lanes.NextInWindow(dp.lanes.Tail)
-}
-
-func (dp *Dispatcher) nextInRings(now int64, to *GroupHolder, left FairShare) (Candidate, FindResult) {
-	if to != nil {
-		return dp.Sticky.next(to, left)
-	}
-	return dp.nextInRing(now)
 }
 
 // nextInRing returns the next message from the first lane in the ring, the round-robin list of lanes. If that lane has
 // nothing to deliver, nextInRing removes it from the ring and tries the next lane.
 func (dp *Dispatcher) nextInRing(now int64) (Candidate, FindResult) {
 	for len(dp.lanes.Ring) > 0 {
-		if dp.lanes.Config.Kind == settings.KindPriority {
-			dp.lanes.firstByPriority()
-		}
 		l := dp.lanes.Ring[0]
 		c, f := dp.lanes.NextInLane(l)
 		switch {
@@ -117,29 +150,67 @@ func (dp *Dispatcher) nextInRing(now int64) (Candidate, FindResult) {
 	return Candidate{}, FoundNone
 }
 
-// Rotate is called after a message is taken from a lane. It passes the turn to the next lane in the ring. A FIFO or
-// priority lane is an exception: it keeps the turn as long as it has ready messages.
-//
-// The result is true if this delivery assigned the message's group to the receiving consumer.
-func (dp *Dispatcher) Rotate(c *Candidate, to *GroupHolder, delivered bool) (first bool) {
+// share returns the part of the receive's fair share that c counts toward, or nil. It also reports whether taking c
+// would assign a group to s.Holder.
+func (dp *Dispatcher) share(s *Search, c *Candidate) (left *int, claims bool) {
 	switch {
-	case c.cl != nil && !dp.lanes.FIFO():
-		dp.Selectors.rotate(c.cl)
-		return false
-	case to != nil:
-		return dp.Sticky.rotate(to, c.Lane, delivered)
+	case dp.lanes.FIFO() && c.Lane == s.last:
+		return nil, false
+	case s.Holder == nil || c.tag.group == 0:
+		return &s.rest, false
+	case dp.holderOf(c.tag.group) == s.Holder:
+		return nil, false
+	case c.Lane != nil && c.Lane.Place.Kind == change.PlaceGroup:
+		return &s.groups, true
 	}
-	l := c.Lane
-	if l == nil || len(dp.lanes.Ring) == 0 || dp.lanes.Ring[0] != l {
-		return false
+	return &s.rest, true
+}
+
+// Admit decides whether the receive may take c, the result of Next. It returns FoundOne if so, FoundNone if the receive
+// has had its fair share, and Yield if another subscriber has precedence.
+func (dp *Dispatcher) Admit(s *Search, c *Candidate) FindResult {
+	switch left, claims := dp.share(s, c); {
+	case left == nil:
+	case *left <= 0:
+		return FoundNone
+	case dp.findRival(s, c, claims):
+		return Yield
 	}
-	if dp.lanes.Ready(l) {
-		if dp.lanes.FIFO() || !delivered || dp.lanes.Config.Kind == settings.KindPriority {
-			return false
+	return FoundOne
+}
+
+// Taken is called after Take. The delivered argument is false if the message was dropped or dead-lettered instead. The
+// result is true if this delivery assigned the message's group to the receiving consumer.
+func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool) {
+	if delivered {
+		left, claims := dp.share(s, c)
+		if s.last, first = c.Lane, claims; left != nil {
+			*left--
 		}
-		dp.lanes.Ring = append(popFirst(dp.lanes.Ring), l)
-		return false
+		if s.Holder != nil && c.tag.group != 0 {
+			dp.assignGroup(c, s.Holder)
+		}
 	}
-	dp.leaveRing()
-	return false
+	dp.Rotate(c, delivered)
+	return first
+}
+
+// Rotate passes the turn to the next lane in the ring after a message has been taken. A FIFO lane is an exception: it
+// keeps the turn as long as it has ready messages.
+func (dp *Dispatcher) Rotate(c *Candidate, delivered bool) {
+	ring := dp.lanes.Ring
+	if delivered && !c.ordered && !dp.lanes.FIFO() && len(ring) > 0 && ring[0] == c.Lane && dp.lanes.Ready(c.Lane) {
+		dp.lanes.Ring = append(popFirst(ring), c.Lane)
+		return
+	}
+	dp.SkipBlocked()
+}
+
+// popFirst removes the first element of a ring.
+func popFirst[T any](ring []*T) []*T {
+	ring[0] = nil
+	if len(ring) == 1 {
+		return nil
+	}
+	return ring[1:]
 }

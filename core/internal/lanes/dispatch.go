@@ -14,8 +14,8 @@ import (
 
 // Dispatcher decides which message is delivered next and which receiver is woken for it. It works only in memory.
 //
-// Three structures help it find a ready message: the round-robin list of lanes (the ring), the assignment of sticky
-// groups to consumers, and each selector's known matches. The dispatcher updates them whenever a lane changes.
+// Three structures help it find a ready message: the round-robin list of lanes (the ring), the index of the lanes in send
+// order, and each selector's known matches. The dispatcher updates them whenever a lane changes.
 type Dispatcher struct {
 	lanes *Set
 	clock *clock.Clock
@@ -23,13 +23,15 @@ type Dispatcher struct {
 	Waiters   waitQueue
 	Selectors selectorSet
 	Sticky    *stickyGroups // nil unless the queue has a sticky consumer
+	Ranking   ranking
+	order     laneIndex
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See Dispatcher.Next.
 	skipPoison bool
 	// Returning counts the consumers that are between two receives and have credit for more messages. They count as
 	// ready although they are not waiting; see core.Watch.
 	Returning atomic.Int32
-	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
+	// emptied estimates how many empty lanes have built up in the ring since sweepRing last removed such lanes.
 	emptied int
 }
 
@@ -43,7 +45,12 @@ func (dp *Dispatcher) Init(lanes *Set, clk *clock.Clock) {
 func (dp *Dispatcher) Reset(st *record.QueueState) {
 	dp.lanes.Reset(st)
 	dp.Selectors.Reset()
-	dp.Sticky.reset()
+	dp.order = laneIndex{}
+	if dp.Sticky != nil {
+		for c := range dp.Sticky.Consumers {
+			clear(c.Held)
+		}
+	}
 }
 
 // Add appends a new message to the lane at p and returns the lane. The keep argument says whether the lane may cache
@@ -79,7 +86,7 @@ func (dp *Dispatcher) EnsureLane(p change.Place, ls record.Lane, fresh bool) *La
 	}
 	dp.lanes.ByPlace[p] = l
 	dp.lanes.countGroups(len(dp.lanes.ByPlace))
-	dp.Sticky.restoreHolder(l)
+	dp.restoreHolder(l)
 	return l
 }
 
@@ -139,9 +146,12 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 // Take removes c, the message chosen for delivery, from the ready messages.
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
-	if c.cl != nil && !dp.lanes.FIFO() {
+	switch {
+	case c.cl != nil && !dp.lanes.FIFO():
 		dp.Selectors.take(c)
-	} else {
+	case c.inner:
+		dp.lanes.takeAt(c)
+	default:
 		dp.lanes.takeHead(c)
 	}
 }
@@ -185,18 +195,30 @@ func (dp *Dispatcher) Forget(s change.Seq) bool {
 	return true
 }
 
-// Schedule gives a lane a turn in the round robin if it has a ready message. The tail lane (ungrouped messages) needs a
-// turn only when it competes with message groups on a standard queue.
+// Schedule puts a lane in line for delivery if it has a ready message. The tail lane (ungrouped messages) needs a turn in
+// the ring only when it competes with message groups on a standard queue.
+//
+// If a group is assigned to a consumer, Schedule wakes that consumer. For any other group, it wakes one sticky consumer.
 func (dp *Dispatcher) Schedule(l *Lane) {
-	if l == dp.lanes.Tail && (!dp.lanes.MultiLane() || dp.lanes.Config.Kind != settings.KindStandard) {
+	ls := dp.lanes
+	if l == ls.Tail && (!ls.MultiLane() || ls.Config.Kind != settings.KindStandard) || !ls.Ready(l) {
 		return
 	}
-	if !l.InRing && dp.lanes.Ready(l) {
+	if !l.InRing {
 		l.InRing = true
-		dp.lanes.Ring = append(dp.lanes.Ring, l)
+		ls.Ring = append(ls.Ring, l)
 	}
-	dp.Sticky.schedule(l)
-	if dp.lanes.FIFO() {
+	if l == ls.Tail {
+		return
+	}
+	head, _ := ls.head(l)
+	if l.NumReturned > 0 {
+		head = min(head, l.Pos) // see Set.NextInLane
+	}
+	if dp.order.add(&l.Slot, head) && l.Holder == nil && l.Place.Kind == change.PlaceGroup {
+		dp.Waiters.signalSticky(1)
+	}
+	if dp.Waiters.wakeHolder(l, &dp.Waiters.Sticky); ls.FIFO() {
 		dp.Selectors.onNewHead(l)
 	}
 }
@@ -212,18 +234,19 @@ func (dp *Dispatcher) reschedule(l *Lane) {
 //
 // Checking l.Window for cached messages is enough. The other cache, l.Recent, is always empty when the lane is empty.
 func (dp *Dispatcher) dropIfEmpty(l *Lane) {
-	if (l.InRing && (len(dp.Selectors.Cursors) > 0 || dp.Sticky != nil) || l.InStickyRing) && l.Count == 0 {
+	if l.InRing && l.Count == 0 {
 		dp.sweepRing()
 	}
-	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.InStickyRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
+	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
 		return
 	}
 	l.Recent.reset()
 	if dp.lanes.ByPlace[l.Place] == l {
 		delete(dp.lanes.ByPlace, l.Place)
 		dp.lanes.countGroups(len(dp.lanes.ByPlace))
-		dp.Sticky.rememberHolder(l)
+		l.Slot.remove()
 		dp.Selectors.forgetLane(l)
+		dp.rememberHolder(l)
 	}
 }
 
@@ -235,27 +258,26 @@ func (dp *Dispatcher) leaveRing() {
 	dp.dropIfEmpty(l)
 }
 
-// SkipBlocked removes the first lane from the ring if it has no deliverable message.
+// SkipBlocked removes the lanes without a deliverable message from the front of the ring.
 func (dp *Dispatcher) SkipBlocked() {
-	if len(dp.lanes.Ring) > 0 && !dp.lanes.Ready(dp.lanes.Ring[0]) {
+	for len(dp.lanes.Ring) > 0 && !dp.lanes.Ready(dp.lanes.Ring[0]) {
 		dp.leaveRing()
 	}
 }
 
-// sweepRing removes lanes with nothing to deliver from the round-robin rings.
+// sweepRing removes lanes with nothing to deliver from the round-robin ring.
 //
-// An ordinary receive removes empty lanes as it reaches them. But receives with a selector or sticky groups bypass the
-// main ring, so empty lanes would pile up there.
+// A round-robin receive removes empty lanes as it reaches them. But ordered receives bypass the ring, so empty lanes
+// would pile up there.
 //
-// To limit the cost, most calls only count one more lane that may be empty. The rings are scanned once that count
-// reaches about half of the lanes in them.
+// To limit the cost, most calls only count one more lane that may be empty. The ring is scanned once that count
+// reaches about half of the lanes in it.
 func (dp *Dispatcher) sweepRing() {
 	const minSweep = 64
-	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.Ring), dp.Sticky.scheduledLanes())/2 {
+	if dp.emptied++; dp.emptied < minSweep+len(dp.lanes.Ring)/2 {
 		return
 	}
 	dp.emptied = 0
-	dp.Sticky.sweep()
 	all := dp.lanes.Ring
 	dp.lanes.Ring = nil
 	for _, l := range all {
@@ -303,41 +325,6 @@ func (dp *Dispatcher) resume(now int64) (n int) {
 // RecheckDelays is called after a configuration change, which may have altered the queue's delay. It reschedules every
 // FIFO lane that is waiting for that delay to end.
 func (dp *Dispatcher) RecheckDelays() { dp.Wake(dp.resume(math.MaxInt64)) }
-
-// JoinGroups registers a consumer for sticky message groups. It creates dp.Sticky for the first such consumer.
-func (dp *Dispatcher) JoinGroups(c *GroupHolder) {
-	if dp.Sticky == nil {
-		dp.Sticky = newStickyGroups(dp.lanes, &dp.Waiters, dp.dropIfEmpty)
-	}
-	dp.Sticky.join(c)
-}
-
-// LeaveGroups unregisters a consumer of sticky message groups. dp.Sticky is discarded when the last such consumer
-// leaves.
-func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
-	g := dp.Sticky
-	if g == nil || !g.leave(c) {
-		return
-	}
-	dp.Sticky = nil
-	for _, l := range g.Free {
-		l.InStickyRing = false
-		if l.Count == 0 && l.InRing {
-			dp.emptied++
-		}
-		dp.dropIfEmpty(l)
-	}
-	dp.sweepRing()
-}
-
-// DismissHolders unregisters every consumer of sticky message groups.
-func (dp *Dispatcher) DismissHolders() {
-	if g := dp.Sticky; g != nil {
-		for c := range g.Consumers {
-			dp.LeaveGroups(c)
-		}
-	}
-}
 
 // maxImmediateWait is how long a TTLImmediate message waits for a consumer that is ready but slow.
 const maxImmediateWait = 5 * time.Second

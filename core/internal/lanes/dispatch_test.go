@@ -49,21 +49,16 @@ func addDurable(dp *Dispatcher, groups ...string) {
 	}
 }
 
-// wantTaken takes every message available to the consumer and compares the sequence numbers with want. The groups
-// argument limits how many unassigned message groups the consumer may claim.
-func wantTaken(t *testing.T, dp *Dispatcher, to *GroupHolder, groups int, want ...change.Seq) {
+// wantTaken takes every message available to the consumer, which may be nil, and compares the sequence numbers with want.
+func wantTaken(t *testing.T, dp *Dispatcher, to *GroupHolder, want ...change.Seq) {
 	t.Helper()
 	var got []change.Seq
-	for {
-		c, result := dp.Next(0, to, FairShare{Groups: groups, Rest: 1})
-		if result != FoundOne {
-			break
-		}
+	s := &Search{Holder: to, Ordered: to != nil}
+	dp.Begin(s, nil, 100)
+	for c, result := dp.Next(s); result == FoundOne && dp.Admit(s, &c) == FoundOne; c, result = dp.Next(s) {
 		got = append(got, dp.lanes.Leases.seqOf(&c))
 		dp.Take(&c)
-		if dp.Rotate(&c, to, true) {
-			groups--
-		}
+		dp.Taken(s, &c, true)
 	}
 	if !slices.Equal(got, want) {
 		t.Fatalf("took %v, want %v", got, want)
@@ -74,7 +69,7 @@ func TestDispatcherGroupOrder(t *testing.T) {
 	for kind, want := range map[settings.QueueKind][]change.Seq{settings.KindStandard: {1, 4, 2, 3}, settings.KindFIFO: {1, 2, 3, 4}} {
 		dp := newTestDispatcher(kind)
 		addDurable(dp, "a", "a", "a", "b")
-		wantTaken(t, dp, nil, 0, want...)
+		wantTaken(t, dp, nil, want...)
 	}
 }
 
@@ -82,23 +77,23 @@ func TestDispatcherHidesUncommittedMessages(t *testing.T) {
 	dp := newTestDispatcher(settings.KindStandard)
 	addDurable(dp, "")
 	addMessage(dp, 2, "")
-	wantTaken(t, dp, nil, 0, 1)
+	wantTaken(t, dp, nil, 1)
 	dp.lanes.DurableTail = 2
-	wantTaken(t, dp, nil, 0, 2)
+	wantTaken(t, dp, nil, 2)
 }
 
 func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
 	dp := newTestDispatcher(settings.KindFIFO)
 	addDurable(dp, "a")
 	place := dp.lanes.Ring[0].Place
-	wantTaken(t, dp, nil, 0, 1)
+	wantTaken(t, dp, nil, 1)
 	dp.Restore(change.Ref{Place: place, Seq: 1}, change.MessageState{VisibleAt: 1000}, 0)
 	_, le := dp.lanes.Leases.Find(1)
 	le.Status = LeaseDeleting
 	addDurable(dp, "a", "b")
-	wantTaken(t, dp, nil, 0, 3)
+	wantTaken(t, dp, nil, 3)
 	dp.Forget(1)
-	wantTaken(t, dp, nil, 0, 2)
+	wantTaken(t, dp, nil, 2)
 }
 
 func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
@@ -107,11 +102,11 @@ func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
 	dp.JoinGroups(first)
 	dp.JoinGroups(second)
 	addDurable(dp, "a", "b")
-	wantTaken(t, dp, first, dp.Sticky.Share(), 1)
+	wantTaken(t, dp, first, 1)
 	addDurable(dp, "a")
-	wantTaken(t, dp, second, 10, 2)
+	wantTaken(t, dp, second, 2)
 	dp.LeaveGroups(first)
-	wantTaken(t, dp, second, 10, 3)
+	wantTaken(t, dp, second, 3)
 }
 
 // laneStore is a fake Store that holds empty messages with sequence numbers from 1 to laneStore.Last.
@@ -147,7 +142,7 @@ func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
 	if err := pg.Fetch(dp.lanes.Tail); err != nil {
 		t.Fatal(err)
 	}
-	wantTaken(t, dp, nil, 0, 1, 3)
+	wantTaken(t, dp, nil, 1, 3)
 	if n := dp.lanes.Budget.WindowBytes.Load(); n != 0 {
 		t.Errorf("%d bytes remain cached, want 0", n)
 	}
@@ -170,12 +165,12 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 		t.Fatal("the waiting receive was woken by a message that does not match its selector")
 	}
 	addDurable(dp, "b", "a")
-	c, result := dp.Selectors.Next(cursor, 0)
+	c, result := dp.Next(&Search{cursor: cursor})
 	if !w.Woken || result != FoundOne || c.Entry.Seq != 2 {
 		t.Fatalf("woken = %v, result = %v, message = %d; want a wakeup for message 2", w.Woken, result, c.Entry.Seq)
 	}
 	dp.Take(&c)
-	wantTaken(t, dp, nil, 0, 1, 3)
+	wantTaken(t, dp, nil, 1, 3)
 }
 
 func parkWaiter(wq *waitQueue, list *waiterList, want int) *Waiter {

@@ -11,8 +11,9 @@
 //   - A [Lease] tracks a received message until its deletion is durable. A timed lease ends with its visibility
 //     timeout, and a session lease with its session. The message is then returned, meaning ready for redelivery. A
 //     spilled lease exists only as a delivery record in storage.
-//   - The [Dispatcher] chooses the next message (choose.go) and wakes a [Waiter] (waiter.go). It keeps each sticky
-//     group with one consumer (sticky.go), and remembers the matches of each selector (selector.go).
+//   - The [Dispatcher] chooses the next message (choose.go) and wakes a [Waiter] (waiter.go). It serves the lanes
+//     round-robin or in send order (order.go), keeps each sticky group with one consumer (sticky.go), gives subscribers
+//     their precedence (ranking.go), and remembers the matches of each selector (selector.go).
 //
 // # Concurrency
 //
@@ -23,7 +24,8 @@
 //
 //   - Storage exposes writes before fsync, so reads and deliveries stop at Set.DurableTail.
 //   - A lane's stored cursor never passes a leased message that has no delivery record.
-//   - A receive never scans: ready messages are indexed, and a selector evaluates each message once.
+//   - A receive never scans storage: ready messages are indexed, and a selector evaluates each message once. Only in a
+//     lane that mixes groups or priorities does a receive search the cache, up to the lookahead.
 package lanes
 
 import "errors"

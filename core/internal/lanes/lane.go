@@ -64,12 +64,12 @@ type Lane struct {
 
 	InFlight []change.Seq // in-flight messages that block the rest of a FIFO group, sorted
 
-	Paging       bool         // a page read is in progress
-	Deleted      []change.Seq // messages deleted during that read; the read may still return them
-	InRing       bool
-	InStickyRing bool         // the lane is listed in stickyGroups.Free or in GroupHolder.Ring
-	Holder       *GroupHolder // sticky consumer assigned to this group
-	Asleep       bool         // waiting in Set.sleeping for the FIFO queue's delay to end
+	Paging  bool         // a page read is in progress
+	Deleted []change.Seq // messages deleted during that read; the read may still return them
+	InRing  bool
+	Slot    slot         // entry in Dispatcher.order
+	Holder  *GroupHolder // sticky consumer assigned to this group
+	Asleep  bool         // waiting in Set.sleeping for the FIFO queue's delay to end
 
 	DeltaBatch uint64
 	DeltaIndex int
@@ -177,6 +177,14 @@ func (w *window) remove(p Position) {
 	}
 }
 
+// compact drops the holes if there are many. They pile up behind a message that has to wait for a particular consumer.
+func (w *window) compact() {
+	if w.Holes > pageEntries {
+		w.Buf = slices.DeleteFunc(w.Buf, func(e entry) bool { return e.Record == nil })
+		w.Head, w.Holes = 0, 0
+	}
+}
+
 // startsWithHole reports whether the first entry is a hole (an entry whose message has been removed).
 func (w *window) startsWithHole() bool { return w.Len() > 0 && w.front().Record == nil }
 
@@ -241,6 +249,11 @@ func (l *Lane) mergePage(page []entry, end change.Seq, more bool, known func(cha
 	}
 	l.Recent.reset()
 	l.AtTail = true
+}
+
+// unread reports whether a page read would add durable messages to l.Window.
+func (l *Lane) unread(durableTail change.Seq) bool {
+	return !l.AtTail && (l.Next <= durableTail || l.Recent.Len() > 0 && l.gapEnd < l.Next)
 }
 
 // block stops a FIFO lane from delivering the messages that follow message s, until Unblock is called.

@@ -41,6 +41,11 @@ type Lease struct {
 	Size    int32
 	Segment change.QID // segment of the shared body; 0 if the body is inline
 
+	// group and rank are the message's tag. They are valid only if tagged is set, because a delivery record lacks them.
+	group  uint64
+	rank   uint8
+	tagged bool
+
 	Status leaseStatus
 	// Sets counts how often the delivery record has been written. It is SetsMany if the record was written more than
 	// once, or if the count is unknown.
@@ -88,8 +93,11 @@ func (s *SessionLeases) Forget() {
 // needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const SetsMany = 2
 
-// SetRecordInfo copies the message's size and body segment ID from the encoded message rec into the lease.
+func (l *Lease) setTag(t tag) { l.group, l.rank, l.tagged = t.group, t.rank, true }
+
+// SetRecordInfo copies the message's size, tag and body segment ID from the encoded message rec into the lease.
 func (l *Lease) SetRecordInfo(rec []byte) {
+	l.setTag(tagOf(rec))
 	l.Size, l.Segment = int32(message.CountedBytes(rec)), 0
 	if ref := message.RecordRef(rec); ref != nil {
 		l.Segment = ref.Segment()

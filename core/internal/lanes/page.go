@@ -76,36 +76,52 @@ func (pg *Pager) ReadMore(c *Candidate, cancel <-chan struct{}) error {
 	switch {
 	case c.cl != nil:
 		return pg.readSelected(c, cancel)
+	case c.inner:
+		pg.readTags(c.Lane)
+		return nil
 	case c.Lane == nil:
 		return pg.FetchDue()
 	}
 	return pg.Fetch(c.Lane)
 }
 
+// readTags reads a page of the lane's requeued messages whose leases have no tag. A nil l means the delayed lane.
+func (pg *Pager) readTags(l *Lane) {
+	returned, room := pg.Lanes.Due.Returned, pg.Lanes.Budget.pageBytes()
+	if l != nil {
+		returned = l.Returned
+	}
+	for i := 0; i < len(returned) && room > 0; i++ {
+		if _, le := pg.Lanes.Leases.Find(returned[i]); le != nil && le.Status == LeaseReturned && !le.tagged {
+			rec, _ := pg.Read(le) // a message that cannot be read is reported when it is delivered
+			le.tagged, room = true, room-max(len(rec), pageBytes/pageEntries)
+		}
+	}
+}
+
 // ReadAhead lets one receive return messages from several lanes.
 //
 // A receive stops reading storage as soon as it has one message, so any further messages must already be in memory.
-// ReadAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages.
-func (pg *Pager) ReadAhead(limit int, to *GroupHolder) error {
-	ring := func() []*Lane {
-		switch {
-		case to == nil:
-			return pg.Lanes.Ring
-		case len(to.Ring) > 0 || pg.Dispatch.Sticky == nil:
-			return to.Ring
+// ReadAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages. The
+// search result c is the one that was passed to ReadMore.
+func (pg *Pager) ReadAhead(limit int, c *Candidate) error {
+	for i, n := 0, 0; i < readAheadLanes && n < limit; i++ {
+		var l *Lane
+		if free := pg.Dispatch.order.free; c.ordered && i < len(free) {
+			l = free[i].lane
+		} else if !c.ordered && i < len(pg.Lanes.Ring) {
+			l = pg.Lanes.Ring[i]
+		} else {
+			break
 		}
-		return pg.Dispatch.Sticky.Free
-	}
-	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < limit; i++ {
-		l := ring()[i]
 		if _, f := pg.Lanes.NextInLane(l); f == NeedPage && !l.Paging {
 			if err := pg.Fetch(l); err != nil {
 				return err
 			}
 		}
-		if pg.Lanes.FIFO() {
-			// A receive takes all available messages of a FIFO group before it moves to the next group, so count all of
-			// this lane's cached messages.
+		if pg.Lanes.FIFO() || l.Place.Kind == change.PlacePriority {
+			// A receive takes all available messages of such a lane before it moves to the next, so count all of this
+			// lane's cached messages.
 			n += max(1, l.Window.Len())
 		} else {
 			n++

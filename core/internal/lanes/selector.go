@@ -1,7 +1,6 @@
 package lanes
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/leasemq/broker/core/budget"
@@ -9,7 +8,6 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
-	"github.com/leasemq/broker/core/settings"
 )
 
 // Selector limits.
@@ -41,8 +39,8 @@ const (
 	cursorBytes     = 1 << 10 // not counting the selector
 	cursorLaneBytes = 256
 	matchBytes      = 48 // an entry in selectorSet.Matches
-	positionBytes   = 24 // an entry in a heap of matches
-	headBytes       = 8
+	positionBytes   = 32 // an entry in a heap of matches
+	headBytes       = 24
 	// eagerHeadroom is the memory that a cursor must have to spare in order to test messages before it is asked for them.
 	eagerHeadroom = 256 << 10
 )
@@ -109,10 +107,10 @@ type SelectorCursor struct {
 	// Lanes holds the cursor's state for each lane. A lane needs an entry only while it has matching messages, or
 	// messages that have not been tested yet.
 	Lanes map[*Lane]*cursorLane
-	Ring  []*cursorLane // lanes that may have a match, in round-robin order
+	order laneIndex // group and priority lanes that may have a match
 	// heads lists the FIFO lanes whose first message the cursor has yet to test. It starts as the lanes that were ready
 	// when the cursor started.
-	heads []*Lane
+	heads minHeap[delayedHead]
 	Due   *cursorLane // state for the delayed lane
 }
 
@@ -120,16 +118,16 @@ type SelectorCursor struct {
 type cursorLane struct {
 	cursor *SelectorCursor
 	Lane   *Lane // nil for the delayed lane
-	InRing bool
+	Slot   slot  // entry in SelectorCursor.order
 
 	Behind        bool // the stored messages from pos onward still have to be tested
 	dueDuringRead bool // a delayed message became due during the page read
 	Paging        bool // a page read is in progress
 	pos           Position
 
-	Ready  minHeap[Position] // matching messages that may be ready for delivery
-	Poison minHeap[Position] // matching messages that were received more than poisonThreshold times
-	Window window            // matching records from the last page
+	Ready  minHeap[match] // matching messages that may be ready for delivery
+	Poison minHeap[match] // matching messages without a group that were received more than poisonThreshold times
+	Window window         // matching records from the last page
 
 	// These fields cache the lane's next message, whose sequence number is headSeq.
 	//   - A FIFO queue caches only whether the message matches the selector, in headMatches.
@@ -138,6 +136,14 @@ type cursorLane struct {
 	head        []byte
 	headMatches bool
 }
+
+// match is a message that matches a selector.
+type match struct {
+	Position
+	tag
+}
+
+func matchBefore(a, b match) bool { return a.before(b.Position) }
 
 // charge adds n bytes to the cursor's memory. If the payer has no room for them, the next receive fails.
 func (v *SelectorCursor) charge(n int) {
@@ -154,14 +160,21 @@ func (v *SelectorCursor) hasRoom(n int) bool {
 }
 
 // pop removes the first entry of one of the cursor's heaps.
-func (v *SelectorCursor) pop(h *minHeap[Position]) {
-	h.pop(Position.before)
+func (v *SelectorCursor) pop(h *minHeap[match]) {
+	h.pop(matchBefore)
 	v.charge(-positionBytes)
+}
+
+// remove deletes entry i of cl.Ready, which must be sorted.
+func (cl *cursorLane) remove(i int) {
+	cl.Ready = slices.Delete(cl.Ready, i, i+1)
+	cl.cursor.charge(-positionBytes)
 }
 
 // dropLane frees the cursor's state for a lane.
 func (v *SelectorCursor) dropLane(cl *cursorLane) {
 	cl.Window.reset()
+	cl.Slot.remove()
 	delete(v.Lanes, cl.Lane)
 	v.charge(-cursorLaneBytes - positionBytes*(len(cl.Ready)+len(cl.Poison)))
 }
@@ -170,7 +183,7 @@ func (v *SelectorCursor) dropLane(cl *cursorLane) {
 func (v *SelectorCursor) fallBehind(l *Lane, from change.Seq) {
 	cl := v.laneOf(l)
 	cl.Behind, cl.pos.Seq, v.evaluating = true, from, false
-	v.enqueue(cl)
+	v.enqueue(cl, from)
 	v.set.waiters.signal(1, &v.Waiters, nil)
 }
 
@@ -180,7 +193,7 @@ func (v *SelectorCursor) laneOf(l *Lane) *cursorLane {
 	}
 	cl := v.Lanes[l]
 	if cl == nil {
-		cl = &cursorLane{cursor: v, Lane: l, Window: window{budget: v.Due.Window.budget}}
+		cl = &cursorLane{cursor: v, Lane: l, Slot: slot{lane: l}, Window: window{budget: v.Due.Window.budget}}
 		v.Lanes[l] = cl
 		v.charge(cursorLaneBytes)
 	}
@@ -206,35 +219,47 @@ func (v *SelectorCursor) release() {
 		}
 	}
 	v.charge(-v.bytes)
-	v.Started, v.full, v.matched, v.Lanes, v.Ring, v.heads, v.Due = false, false, false, nil, nil, nil, nil
+	v.Started, v.full, v.matched, v.Lanes, v.order, v.heads, v.Due = false, false, false, nil, laneIndex{}, nil, nil
 }
 
-// enqueue adds cl to the ring if it is not already there.
-func (v *SelectorCursor) enqueue(cl *cursorLane) {
-	if cl.Lane != nil && !cl.InRing {
-		cl.InRing = true
-		v.Ring = append(v.Ring, cl)
+// enqueue notes that a lane may have a match with the sequence number seq or a higher one, and wakes the consumer that
+// the lane is assigned to.
+func (v *SelectorCursor) enqueue(cl *cursorLane, seq change.Seq) {
+	if l := cl.Lane; l != nil && l != v.set.lanes.Tail {
+		v.order.add(&cl.Slot, seq)
+		v.set.waiters.wakeHolder(l, &v.Waiters)
 	}
 }
 
-// leaveRing removes lane i from the cursor's round-robin list. It also frees the cursor's state for that lane if there
-// are no matches, nothing is cached and nothing is left to scan.
-func (v *SelectorCursor) leaveRing(i int) {
-	cl := v.Ring[i]
-	cl.InRing = false
-	if i == 0 {
-		v.Ring = popFirst(v.Ring)
-	} else {
-		v.Ring = slices.Delete(v.Ring, i, i+1)
+// enqueueHead moves the first lane of v.heads to v.order, unless top, which may be nil, comes before it. It reports
+// whether it took a lane.
+func (v *SelectorCursor) enqueueHead(top *slot) bool {
+	if len(v.heads) == 0 || top != nil && top.key < v.heads[0].seq {
+		return false
 	}
-	if len(cl.Ready)+len(cl.Poison) == 0 && !cl.Behind && cl.headSeq == 0 && v.Lanes[cl.Lane] == cl {
+	if h := v.heads.pop(delayedHead.before); v.set.lanes.Contains(h.l) {
+		v.enqueue(v.laneOf(h.l), h.seq)
+	}
+	v.charge(-headBytes)
+	return true
+}
+
+// dequeue removes a lane from v.order. It also frees the cursor's state for that lane if there are no matches, nothing is
+// cached and nothing is left to scan.
+func (v *SelectorCursor) dequeue(cl *cursorLane) {
+	if cl.Slot.remove(); !cl.available() && cl.headSeq == 0 {
 		v.dropLane(cl)
 	}
 }
 
-// available reports whether the cursor may have a match.
-func (v *SelectorCursor) available() bool {
-	return !v.Started || v.full || len(v.Ring)+len(v.heads) > 0 || v.Due.Behind || len(v.Due.Ready)+len(v.Due.Poison) > 0
+// available reports whether the lane, which may be nil, may have a match.
+func (cl *cursorLane) available() bool {
+	return cl != nil && (cl.Behind || len(cl.Ready)+len(cl.Poison) > 0)
+}
+
+// available reports whether the cursor may have a match for consumer c, which may be nil.
+func (v *SelectorCursor) available(c *GroupHolder) bool {
+	return !v.Started || v.full || len(v.heads) > 0 || v.order.first(c) != nil || v.Due.available() || v.Lanes[v.set.lanes.Tail].available()
 }
 
 // PositionOf returns the position of a leased message within its lane.
@@ -280,15 +305,15 @@ func newSelectorIndex(cursors map[string]*SelectorCursor) *selectorIndex {
 }
 
 // evaluate tests the message in x.env against the selector of each given cursor, and records the matches.
-func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *Lane, s change.Seq) {
+func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *Lane, e *entry) {
 	for _, v := range cursors {
 		if !v.evaluating {
 			continue
 		}
 		if matches, known := ss.tryMatch(x.env, v.Selector); !known {
-			v.fallBehind(l, s)
+			v.fallBehind(l, e.Seq)
 		} else if matches {
-			ss.addMatch(v.laneOf(l), Position{Seq: s}, nil)
+			ss.addMatch(v.laneOf(l), match{Position{Seq: e.Seq}, tagOf(e.Record)}, nil)
 		}
 	}
 }
@@ -364,21 +389,20 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 		Window: window{budget: &ss.lanes.Budget.WindowBytes},
 	}
 	if ss.lanes.FIFO() {
-		v.heads = slices.Clone(ss.lanes.Ring)
+		for _, l := range ss.lanes.Ring {
+			head, _ := ss.lanes.head(l)
+			v.heads.push(delayedHead{seq: head, l: l}, delayedHead.before)
+		}
 		v.charge(forLanes)
 		return
 	}
-	lanes := ss.lanes.All()
-	slices.SortFunc(lanes, func(a, b *Lane) int {
-		return cmp.Or(cmp.Compare(a.Place.Kind, b.Place.Kind), cmp.Compare(a.Place.N, b.Place.N))
-	})
-	for _, l := range lanes {
+	for _, l := range ss.lanes.All() {
 		cl := v.laneOf(l)
 		cl.Behind, cl.pos.Seq = true, l.Pos
 		if l.Spill != 0 {
 			cl.pos.Seq = min(l.Spill, l.Pos)
 		}
-		v.enqueue(cl)
+		v.enqueue(cl, cl.pos.Seq)
 	}
 	for s, i := range ss.lanes.Leases.BySeq.Each() {
 		switch le := &ss.lanes.Leases.Slab[i]; {
@@ -386,6 +410,7 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 		case le.Lane != nil:
 			cl := v.Lanes[le.Lane]
 			cl.pos.Seq = min(cl.pos.Seq, s)
+			v.enqueue(cl, s)
 		case (Position{Due: le.Place.N, Seq: s}).before(v.Due.pos):
 			v.Due.pos = Position{Due: le.Place.N, Seq: s}
 		}
@@ -394,9 +419,11 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 
 // addMatch records that the message at p matches the cursor's selector. If the message is ready, the next receive with
 // that selector may take it. The le argument is the message's lease, or nil if it has none.
-func (ss *selectorSet) addMatch(cl *cursorLane, p Position, le *Lease) {
+func (ss *selectorSet) addMatch(cl *cursorLane, p match, le *Lease) {
 	if le != nil && le.Status == LeaseDeleting {
 		return
+	} else if le != nil {
+		le.setTag(p.tag)
 	}
 	if ss.Matches == nil {
 		ss.Matches = make(map[change.Seq][]*SelectorCursor)
@@ -420,21 +447,21 @@ func (ss *selectorSet) unmatch(s change.Seq) {
 	delete(ss.Matches, s)
 }
 
-func (ss *selectorSet) pushMatch(cl *cursorLane, p Position, le *Lease) {
-	if le != nil && ss.lanes.Config.Kind == settings.KindStandard && !ss.lanes.Config.InOrder && le.Receives > poisonThreshold {
-		cl.Poison.push(p, Position.before)
+func (ss *selectorSet) pushMatch(cl *cursorLane, p match, le *Lease) {
+	if le != nil && p.group == 0 && ss.lanes.poisoned(le) {
+		cl.Poison.push(p, matchBefore)
 	} else {
-		cl.Ready.push(p, Position.before)
+		cl.Ready.push(p, matchBefore)
 	}
 	cl.cursor.charge(positionBytes)
-	cl.cursor.enqueue(cl)
+	cl.cursor.enqueue(cl, p.Seq)
 }
 
 // onReturned offers a requeued message to every cursor whose selector matches it.
 func (ss *selectorSet) onReturned(le *Lease) {
 	cursors := ss.Matches[le.Seq]
 	for _, v := range cursors {
-		ss.pushMatch(v.laneOf(le.Lane), PositionOf(le), le)
+		ss.pushMatch(v.laneOf(le.Lane), match{PositionOf(le), tag{le.group, le.rank}}, le)
 	}
 	if v := ss.waiters.assign(cursors, le.Lane); v != nil {
 		ss.waiters.signal(1, &v.Waiters, nil)
@@ -452,7 +479,7 @@ func (ss *selectorSet) OnSpilled(le *Lease) {
 		if p := PositionOf(le); !cl.Behind || p.before(cl.pos) {
 			cl.Behind, cl.pos = true, p
 		}
-		v.enqueue(cl)
+		v.enqueue(cl, le.Seq)
 		ss.waiters.signal(1, &v.Waiters, nil)
 	}
 	ss.unmatch(le.Seq)
@@ -529,14 +556,14 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 			continue
 		}
 		ss.steps -= len(x.others) / 8
-		x.evaluate(ss, x.others, l, e.Seq)
+		x.evaluate(ss, x.others, l, e)
 		for j := range x.names {
 			x.env.Steps = lockedMessageSteps
 			value, found := x.env.Value(x.names[j].name)
 			ss.steps -= 1 + lockedMessageSteps - x.env.Steps
 			if text, ok := value.Text(); ok && found && len(text) <= selector.MaxTextBytes {
 				ss.steps -= len(text) / 256
-				x.evaluate(ss, x.names[j].cursors[text], l, e.Seq)
+				x.evaluate(ss, x.names[j].cursors[text], l, e)
 			}
 		}
 		if v := ss.waiters.assign(ss.Matches[e.Seq], l); v != nil {
@@ -570,6 +597,7 @@ func (ss *selectorSet) onNewHead(l *Lane) {
 		return
 	}
 	c, f := ss.lanes.NextInLane(l)
+	head, _ := ss.lanes.head(l)
 	var buf [8]*SelectorCursor
 	cursors := buf[:0]
 	for _, v := range ss.Cursors {
@@ -582,10 +610,9 @@ func (ss *selectorSet) onNewHead(l *Lane) {
 				continue
 			}
 		}
-		v.enqueue(v.laneOf(l))
+		v.enqueue(v.laneOf(l), head)
 		cursors = append(cursors, v)
 	}
-	head, _ := ss.lanes.head(l)
 	if l.offered == head {
 		// An earlier call has already assigned this message to a receiver. Wake the cursors' waiters only if that
 		// receiver does not take it.

@@ -9,134 +9,66 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
-	"github.com/leasemq/broker/core/settings"
 )
-
-// firstByPriority finds the lane with the highest priority in v.Ring[i:] and swaps it into v.Ring[i].
-func (v *SelectorCursor) firstByPriority(i int) {
-	for j := i + 1; j < len(v.Ring); j++ {
-		if v.Ring[j].Lane.Place.N < v.Ring[i].Lane.Place.N {
-			v.Ring[i], v.Ring[j] = v.Ring[j], v.Ring[i]
-		}
-	}
-}
 
 // maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock.
 const maxHeads = 256
 
-// Next returns the next message to deliver among those that match the cursor's selector. Like Dispatcher.Next, it keeps
-// a repeatedly redelivered message from starving the others. Within a lane, new and requeued messages are merged in
-// sequence order.
-func (ss *selectorSet) Next(v *SelectorCursor, now int64) (Candidate, FindResult) {
-	if ss.lanes.FIFO() {
-		return ss.nextHead(v, now)
-	}
-	if v.skipPoison {
-		if c, f := ss.nextInOrder(v, true); f != FoundNone {
-			return c, f
-		}
-	}
-	return ss.nextInOrder(v, false)
-}
-
 // mayMatch reports whether a ready message may match the cursor's selector.
-func (ss *selectorSet) mayMatch(v *SelectorCursor) bool {
-	if !v.Started || v.full || ss.lanes.FIFO() {
-		return v.available()
+func (dp *Dispatcher) mayMatch(v *SelectorCursor) bool {
+	if !v.Started || v.full || dp.lanes.FIFO() {
+		return v.available(nil)
 	}
-	_, f := ss.nextInOrder(v, false)
+	_, f := dp.nextOrdered(&Search{cursor: v})
 	return f != FoundNone
 }
 
-// nextInOrder returns the first message that matches v's selector, in the delivery order of Dispatcher.NextInOrder. If
-// the fresh argument is true, it skips messages that have been redelivered repeatedly.
-func (ss *selectorSet) nextInOrder(v *SelectorCursor, fresh bool) (Candidate, FindResult) {
-	if ss.lanes.MultiLane() {
-		due, f := ss.nextInLane(v.Due, fresh)
-		lanesFirst := f == FoundOne && ss.lanes.lastWasDelayed && ss.lanes.Config.Kind == settings.KindStandard
-		if f != FoundNone && !lanesFirst {
-			return due, f
-		}
-		if c, f := ss.nextInRing(v, fresh); f != FoundNone || !lanesFirst {
-			return c, f
-		}
-		return due, FoundOne
+// head returns the first message of lane l that matches the search's selector. A nil l means the delayed lane. If storage
+// must be read first, the second result is NeedPage, and the first holds the position to read from.
+func (ss *selectorSet) head(s *Search, l *Lane) (Candidate, FindResult) {
+	cl := s.cursor.Due
+	if l != nil {
+		cl = s.cursor.Lanes[l]
 	}
-	tail, f := ss.nextInRing(v, fresh)
-	// Requeued messages are delivered before delayed messages that have become due.
-	if f == FoundOne && tail.Index >= 0 || f == NeedPage && tail.Entry.Seq < ss.lanes.Tail.Pos {
-		return tail, f
+	switch {
+	case cl == nil, l == nil && ss.lanes.FIFO():
+		return Candidate{}, FoundNone
+	case ss.lanes.FIFO():
+		return ss.groupHead(cl, s.Now)
 	}
-	if c, f := ss.nextInLane(v.Due, fresh); f != FoundNone {
-		return c, f
-	}
-	return tail, f
-}
-
-// nextInRing tries the lanes in v.Ring in turn and returns the next message that matches v's selector. It removes lanes
-// with no matching message from the ring.
-func (ss *selectorSet) nextInRing(v *SelectorCursor, fresh bool) (Candidate, FindResult) {
-	for i := 0; i < len(v.Ring); {
-		if ss.lanes.Config.Kind == settings.KindPriority {
-			v.firstByPriority(i)
-		}
-		cl := v.Ring[i]
-		if !ss.lanes.Contains(cl.Lane) || v.Lanes[cl.Lane] != cl {
-			v.leaveRing(i)
-			continue
-		}
-		c, f := ss.nextInLane(cl, fresh)
-		switch {
-		case f != FoundNone:
-			return c, f
-		case fresh && len(cl.Poison) > 0:
-			// This search skipped the lane's repeatedly redelivered messages. Keep the lane in the ring, so that a
-			// later search finds them.
-			i++
-		default:
-			v.leaveRing(i)
-		}
-	}
-	return Candidate{}, FoundNone
-}
-
-// nextInLane returns the lane's next message that matches the selector. If storage must be read first, the second
-// result is NeedPage, and the first holds the position to read from.
-func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (Candidate, FindResult) {
 	for {
 		h := &cl.Ready
-		if !fresh && len(cl.Poison) > 0 && (len(*h) == 0 || cl.Poison[0].before((*h)[0])) {
+		if !s.fresh && len(cl.Poison) > 0 && (len(*h) == 0 || matchBefore(cl.Poison[0], (*h)[0])) {
 			h = &cl.Poison
 		}
-		c := Candidate{Lane: cl.Lane, Index: -1, cl: cl}
 		if len(*h) == 0 || cl.Behind && !(*h)[0].before(cl.pos) {
 			if cl.Behind {
-				c.Entry.Seq, c.Entry.Due = cl.pos.Seq, cl.pos.Due
-				return c, NeedPage
+				return Candidate{Lane: l, Index: -1, Entry: entry{Seq: cl.pos.Seq, Due: cl.pos.Due}, cl: cl}, NeedPage
 			}
-			return c, FoundNone
+			return Candidate{}, FoundNone
 		}
-		p := (*h)[0]
-		if i, le := ss.lanes.Leases.Find(p.Seq); le != nil {
-			if le.Status == LeaseReturned {
-				c.Index = i
-				return c, FoundOne
-			}
-			// The message has already been taken, so remove it from the heap. If it is requeued, onReturned adds it
-			// again.
-			cl.cursor.pop(h)
-			continue
+		if c, f := ss.candidate(cl, (*h)[0]); f != FoundNone {
+			return c, f
 		}
-		if !slices.Contains(ss.Matches[p.Seq], cl.cursor) {
-			cl.cursor.pop(h)
-			continue
-		}
-		c.Entry.Seq, c.Entry.Due = p.Seq, p.Due
-		if c.Entry.Record = ss.recordAt(cl, p); c.Entry.Record == nil {
-			return c, NeedPage
-		}
-		return c, FoundOne
+		cl.cursor.pop(h)
 	}
+}
+
+// candidate returns FoundNone if the match m has been taken. If it is requeued later, onReturned lists it again.
+func (ss *selectorSet) candidate(cl *cursorLane, m match) (Candidate, FindResult) {
+	c := Candidate{Lane: cl.Lane, Index: -1, cl: cl, tag: m.tag}
+	i, le := ss.lanes.Leases.Find(m.Seq)
+	switch {
+	case le != nil && le.Status == LeaseReturned:
+		c.Index = i
+		return c, FoundOne
+	case le != nil || !slices.Contains(ss.Matches[m.Seq], cl.cursor):
+		return c, FoundNone
+	}
+	if c.Entry = (entry{m.Seq, m.Due, ss.recordAt(cl, m.Position)}); c.Entry.Record == nil {
+		return c, NeedPage
+	}
+	return c, FoundOne
 }
 
 // recordAt returns the message at p in encoded form if it is cached, or nil if it must be read from storage. The
@@ -169,100 +101,57 @@ func (ss *selectorSet) recordAt(cl *cursorLane, p Position) []byte {
 // take removes a matching message from the selector's cursor and from its lane. The message may be anywhere in the
 // lane.
 func (ss *selectorSet) take(c *Candidate) {
-	cl := c.cl
-	p := Position{Seq: c.Entry.Seq, Due: c.Entry.Due}
-	if c.Index >= 0 {
-		p = PositionOf(&ss.lanes.Leases.Slab[c.Index])
+	cl, p := c.cl, ss.lanes.positionOf(c)
+	switch cl.cursor.skipPoison = ss.lanes.isPoison(c); {
+	case len(cl.Poison) > 0 && cl.Poison[0].Position == p:
+		cl.cursor.pop(&cl.Poison)
+	case cl.Ready[0].Position == p:
+		cl.cursor.pop(&cl.Ready)
+	default: // found by scanMatches
+		cl.remove(slices.IndexFunc(cl.Ready, func(m match) bool { return m.Position == p }))
 	}
-	h := &cl.Ready
-	if len(cl.Poison) > 0 && cl.Poison[0] == p {
-		h = &cl.Poison
-	}
-	cl.cursor.skipPoison = h == &cl.Poison
-	cl.cursor.pop(h)
 	cl.headSeq, cl.head = 0, nil
 	cl.Window.remove(p)
 	for cl.Window.startsWithHole() {
 		cl.Window.pop()
 	}
-	ss.lanes.takeAt(c, p)
+	ss.lanes.takeAt(c)
 }
 
-// rotate moves a lane to the back of its selector cursor's round-robin ring.
-func (ss *selectorSet) rotate(cl *cursorLane) {
-	v := cl.cursor
-	if cl.Lane == nil || ss.lanes.Config.Kind != settings.KindStandard || len(v.Ring) < 2 {
-		return
+// groupHead returns the first message of a FIFO group if it matches the cursor's selector. Groups must stay in order, so
+// the whole group is skipped if that message does not match.
+func (ss *selectorSet) groupHead(cl *cursorLane, now int64) (Candidate, FindResult) {
+	c, f := ss.lanes.NextInLane(cl.Lane)
+	switch {
+	case f == NeedPage:
+		return c, f
+	case f == FoundNone, ss.lanes.blocked(cl.Lane, &c, now):
+		return c, FoundNone
 	}
-	for i := range v.Ring {
-		if v.Ring[i] == cl {
-			if i == 0 { // common case
-				v.Ring = append(popFirst(v.Ring), cl)
-				return
-			}
-			copy(v.Ring[i:], v.Ring[i+1:])
-			v.Ring[len(v.Ring)-1] = cl
-			return
+	c.cl = cl
+	if cl.headSeq != ss.lanes.Leases.seqOf(&c) {
+		if c.Index >= 0 {
+			return c, NeedPage
 		}
+		matches, known := ss.tryMatchRecord(cl.cursor, c.Entry.Record)
+		if !known {
+			return c, NeedPage
+		}
+		cl.headSeq, cl.headMatches = c.Entry.Seq, matches
 	}
+	// Treat an expired message as matching every selector, so that the receive drops it.
+	if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
+		return c, FoundOne
+	}
+	if c.Index < 0 {
+		// The message does not match. Do not cache that result, because a cached result would keep cl, the cursor's
+		// state for this lane, from being freed. The message is in memory, so testing it again is cheap.
+		cl.headSeq = 0
+	}
+	return c, FoundNone
 }
 
-// nextHead returns the next message of a FIFO queue that matches v's selector. Groups must stay in order, so it tests
-// only the first message of each group. If that message does not match, the whole group is skipped.
-func (ss *selectorSet) nextHead(v *SelectorCursor, now int64) (Candidate, FindResult) {
-	for n := 0; len(v.Ring)+len(v.heads) > 0; n++ {
-		if n == maxHeads {
-			// Let other operations take the queue lock during a long search. Returning NeedPage without a lane makes
-			// readSelected release the lock briefly.
-			return Candidate{cl: v.Due}, NeedPage
-		}
-		if len(v.Ring) == 0 {
-			if l := v.heads[0]; ss.lanes.Contains(l) {
-				v.enqueue(v.laneOf(l))
-			}
-			v.heads = popFirst(v.heads)
-			v.charge(-headBytes)
-			continue
-		}
-		cl := v.Ring[0]
-		if cl.Lane == ss.lanes.Tail || !ss.lanes.Contains(cl.Lane) || v.Lanes[cl.Lane] != cl {
-			v.leaveRing(0)
-			continue
-		}
-		c, f := ss.lanes.NextInLane(cl.Lane)
-		switch {
-		case f == NeedPage:
-			return c, f
-		case f == FoundNone, ss.lanes.blocked(cl.Lane, &c, now):
-			v.leaveRing(0)
-			continue
-		}
-		c.cl = cl
-		if cl.headSeq != ss.lanes.Leases.seqOf(&c) {
-			if c.Index >= 0 {
-				return c, NeedPage
-			}
-			matches, known := ss.tryMatchRecord(v, c.Entry.Record)
-			if !known {
-				return c, NeedPage
-			}
-			cl.headSeq, cl.headMatches = c.Entry.Seq, matches
-		}
-		// Treat an expired message as matching every selector, so that the receive drops it.
-		if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
-			return c, FoundOne
-		}
-		if c.Index < 0 {
-			// The message does not match. Do not cache that result, because a cached result would keep cl, the cursor's
-			// state for this lane, from being freed. The message is in memory, so testing it again is cheap.
-			cl.headSeq = 0
-		}
-		v.leaveRing(0)
-	}
-	return Candidate{}, FoundNone
-}
-
-// readSelected is called when selectorSet.Next returns NeedPage. It reads from storage the messages that the search
+// readSelected is called when a search with a selector returns NeedPage. It reads from storage the messages that the search
 // needs in order to continue, and tests them without the queue lock. It may stop early if cancel is closed.
 func (pg *Pager) readSelected(c *Candidate, cancel <-chan struct{}) error {
 	cl := c.cl
@@ -407,7 +296,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 		}
 		p := Position{Due: e.Due, Seq: e.Seq}
 		_, le := pg.Lanes.Leases.Find(e.Seq)
-		pg.Dispatch.Selectors.addMatch(cl, p, le)
+		pg.Dispatch.Selectors.addMatch(cl, match{p, page.tags[i]}, le)
 		if le == nil && len(e.Record) > 0 && slices.Contains(pg.Dispatch.Selectors.Matches[e.Seq], v) {
 			cl.Window.push(*e)
 		}
@@ -490,7 +379,8 @@ type selectorPage struct {
 	end    change.Seq // a read of an ordinary lane stops before this sequence number
 	dueEnd uint64     // a read of the delayed lane stops before this due time
 	found  []entry
-	keep   int // how many more bytes of matching messages may be cached
+	tags   []tag // one for each entry of found
+	keep   int   // how many more bytes of matching messages may be cached
 	mem    arena
 	next   Position // start of the next page
 	more   bool     // the page filled up, so more messages may follow
@@ -512,7 +402,7 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 			if p.keep -= len(rec); p.keep >= 0 && len(p.found) < cursorPageEntries {
 				e.Record = p.mem.copy(rec)
 			}
-			p.found = append(p.found, e)
+			p.found, p.tags = append(p.found, e), append(p.tags, tagOf(rec))
 		}
 		n++
 		size += len(rec)

@@ -91,8 +91,10 @@ type FindResult uint8
 const (
 	FoundNone FindResult = iota
 	FoundOne
-	NeedPage // the caller must read from storage and retry
-	NoCredit // the receiver has no room for the message; only package core reports this
+	NeedPage  // the caller must read from storage and retry
+	NoCredit  // the receiver has no room for the message; only package core reports this
+	Yield     // another subscriber has precedence; see Dispatcher.Standby
+	foundHeld // the lane has ready messages, but none for this search
 )
 
 // Candidate is the message chosen for the next delivery. It stays in its lane until Dispatcher.Take removes it.
@@ -101,6 +103,10 @@ type Candidate struct {
 	Index int32       // lease index, or -1 if the message has no lease
 	Entry entry       // the message itself; set only if it has no lease
 	cl    *cursorLane // the selector cursor's state for the lane; nil without a selector
+
+	tag     tag  // complete only where the search needed it
+	ordered bool // the message was found by Dispatcher.nextOrdered
+	inner   bool // the message may not be the first of its lane
 }
 
 // poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). To keep
@@ -139,11 +145,13 @@ func (ls *Set) newLane(p change.Place, st record.Lane) *Lane {
 		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.
 		w.budget = nil
 	}
-	return &Lane{
+	l := &Lane{
 		unbounded: ls.Config.Kind == settings.KindMemory,
 		Place:     p, Pos: st.Cursor, Next: st.Cursor, Count: st.Count,
 		Newest: ls.DurableTail, gapEnd: ls.DurableTail, Window: w, Recent: w,
 	}
+	l.Slot.lane = l
+	return l
 }
 
 // Ready reports whether a lane may have a deliverable message, including one not yet read from storage.
@@ -240,7 +248,7 @@ func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
 		}
 		return Candidate{}, FoundNone
 	}
-	if !l.AtTail && (l.Next <= ls.DurableTail || l.Recent.Len() > 0 && l.gapEnd < l.Next) {
+	if l.unread(ls.DurableTail) {
 		return Candidate{Lane: l}, NeedPage
 	}
 	return Candidate{}, FoundNone
@@ -274,17 +282,11 @@ func (ls *Set) nextDueFresh() (Candidate, FindResult) {
 
 // isPoison reports whether a message has been redelivered so often that later messages may overtake it.
 func (ls *Set) isPoison(c *Candidate) bool {
-	return c.Index >= 0 && ls.Config.Kind == settings.KindStandard && !ls.Config.InOrder && ls.Leases.Slab[c.Index].Receives > poisonThreshold
+	return c.Index >= 0 && ls.poisoned(&ls.Leases.Slab[c.Index])
 }
 
-// firstByPriority moves the highest-priority lane to the front of the ring. A linear search is enough, because there
-// are only ten priorities.
-func (ls *Set) firstByPriority() {
-	for i, l := range ls.Ring {
-		if l.Place.N < ls.Ring[0].Place.N {
-			ls.Ring[0], ls.Ring[i] = l, ls.Ring[0]
-		}
-	}
+func (ls *Set) poisoned(le *Lease) bool {
+	return ls.Config.Kind == settings.KindStandard && !ls.Config.InOrder && le.Receives > poisonThreshold
 }
 
 // blocked reports whether a FIFO lane must wait before it delivers message c. A lane waits if an earlier message is in
@@ -343,8 +345,17 @@ func (ls *Set) takeHead(c *Candidate) {
 	}
 }
 
-// takeAt removes c, the message chosen for delivery, from position p. The position may be anywhere in the lane.
-func (ls *Set) takeAt(c *Candidate, p Position) {
+// positionOf returns the position of c within its lane.
+func (ls *Set) positionOf(c *Candidate) Position {
+	if c.Index >= 0 {
+		return PositionOf(&ls.Leases.Slab[c.Index])
+	}
+	return Position{Due: c.Entry.Due, Seq: c.Entry.Seq}
+}
+
+// takeAt removes c, the message chosen for delivery, from anywhere in its lane.
+func (ls *Set) takeAt(c *Candidate) {
+	p := ls.positionOf(c)
 	switch {
 	case c.Index >= 0:
 		ls.Unreturn(c.Lane)

@@ -2,300 +2,208 @@ package lanes
 
 import (
 	"container/list"
-	"slices"
 
 	"github.com/leasemq/broker/core/change"
 )
 
-// MaxIdleGroups limits how many empty message groups of a queue stay assigned to their consumers. When there are more,
-// the group that has been empty longest is unassigned.
+// MaxIdleGroups limits how many message groups without a lane stay assigned to their consumers. When there are more, the
+// group that has been unused longest is unassigned, unless its last message is still leased.
 const MaxIdleGroups = 4096
 
 // GroupHolder is the state of a sticky consumer within one queue. It is guarded by the queue's lock.
 type GroupHolder struct {
-	Held map[*Lane]struct{} // nil unless the consumer is registered
-	Ring []*Lane            // this consumer's message groups that may have a ready message, in round-robin order
-	// turn decides where the next receive looks first. It cycles through this consumer's groups, the unassigned groups
-	// and the messages without a group.
-	turn   int
-	Waiter *Waiter // the consumer's waiting receive, or nil
+	Held   map[*Lane]struct{} // lanes of the consumer's groups; nil unless the consumer is registered
+	idle   int                // number of the consumer's entries in stickyGroups.Idle
+	Waiter *Waiter            // the consumer's waiting receive, or nil
 }
 
 // Joined reports whether the consumer is registered; see Dispatcher.JoinGroups.
 func (c *GroupHolder) Joined() bool { return c.Held != nil }
 
-// stickyGroups assigns the message groups of a queue to consumers. Each group is a lane.
-//
-// Lanes with a ready message are kept in round-robin lists (rings), so a receive never has to search for one:
-//   - GroupHolder.Ring holds the lanes assigned to that consumer.
-//   - stickyGroups.Free holds the unassigned lanes.
-//   - Set.Ring holds both kinds, for receives that have no sticky consumer.
+// groups returns the number of groups that are assigned to the consumer.
+func (c *GroupHolder) groups() int { return len(c.Held) + c.idle }
+
+// stickyGroups assigns the message groups of a queue to consumers. If a group has a lane, Lane.Holder names its consumer.
+// A group has no lane while it is empty, or while all of its messages are in mixed lanes (see lookahead).
 type stickyGroups struct {
-	lanes   *Set
-	waiters *waitQueue
-	onIdle  func(*Lane) // frees a lane if it is empty; called when the lane leaves g.Free or a GroupHolder.Ring
-
 	Consumers map[*GroupHolder]struct{}
-	Free      []*Lane
-	Scheduled int // total number of lanes in stickyGroups.Free and in every GroupHolder.Ring
-
-	// Idle remembers the consumer of each message group that is currently empty. Its values are elements of g.Order.
-	Idle  map[change.Place]*list.Element
-	Order list.List // an idleGroup for each empty group, oldest first
+	Idle      map[uint64]*list.Element // assigned groups without a lane, by hash; the values are elements of Order
+	Order     list.List                // an *idleGroup for each entry in Idle, least recently used first
 }
 
 type idleGroup struct {
-	place change.Place
+	group uint64
 	by    *GroupHolder
+	last  change.Seq // the message of a mixed lane that was delivered last
 }
 
-func newStickyGroups(lanes *Set, wq *waitQueue, onIdle func(*Lane)) *stickyGroups {
-	g := &stickyGroups{
-		lanes: lanes, waiters: wq, onIdle: onIdle,
-		Consumers: make(map[*GroupHolder]struct{}), Idle: make(map[change.Place]*list.Element),
-	}
-	for _, l := range lanes.Ring {
-		g.schedule(l)
-	}
-	return g
-}
+func groupPlace(group uint64) change.Place { return change.Place{Kind: change.PlaceGroup, N: group} }
 
-// join registers a consumer. A consumer that is already registered keeps its message groups.
-func (g *stickyGroups) join(c *GroupHolder) {
-	if _, in := g.Consumers[c]; !in {
-		c.Held, c.Ring, c.Waiter = make(map[*Lane]struct{}), nil, nil
-		g.Consumers[c] = struct{}{}
+// JoinGroups registers a consumer for sticky message groups. A consumer that is already registered keeps its groups.
+func (dp *Dispatcher) JoinGroups(c *GroupHolder) {
+	if dp.Sticky == nil {
+		dp.Sticky = &stickyGroups{Consumers: make(map[*GroupHolder]struct{}), Idle: make(map[uint64]*list.Element)}
+	}
+	if _, in := dp.Sticky.Consumers[c]; !in {
+		*c = GroupHolder{Held: make(map[*Lane]struct{})}
+		dp.Sticky.Consumers[c] = struct{}{}
 	}
 }
 
-// leave removes a consumer and unassigns its message groups. It returns true if that was the last consumer.
-func (g *stickyGroups) leave(c *GroupHolder) (last bool) {
-	if _, in := g.Consumers[c]; !in {
-		return false
+// LeaveGroups unregisters a consumer and unassigns its groups. dp.Sticky is discarded when the last consumer leaves.
+func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
+	g := dp.Sticky
+	if g == nil {
+		return
+	} else if _, in := g.Consumers[c]; !in {
+		return
 	}
 	delete(g.Consumers, c)
 	if c.Waiter != nil {
-		g.waiters.signalOne(c.Waiter, 1)
+		dp.Waiters.signalOne(c.Waiter, 1)
 	}
+	n := c.groups()
 	for l := range c.Held {
-		l.Holder = nil
+		dp.setHolder(l, nil)
 	}
-	ring := c.Ring
-	c.Held, c.Ring = nil, nil
-	if len(g.Consumers) == 0 {
-		g.Free = append(ring, g.Free...)
-		g.waiters.signalAll(&g.waiters.Sticky)
-		return true
+	for k := g.Order.Front(); c.idle > 0; {
+		this := k
+		if k = k.Next(); this.Value.(*idleGroup).by == c {
+			g.forget(this)
+		}
 	}
-	g.Free = append(g.Free, ring...)
-	g.waiters.signalSticky(len(g.Free))
-	return false
+	c.Held = nil
+	delete(dp.order.held, c)
+	for _, v := range dp.Selectors.Cursors {
+		delete(v.order.held, c)
+	}
+	if dp.offerGroups(n); len(g.Consumers) == 0 {
+		dp.Sticky = nil
+	}
+}
+
+// DismissHolders unregisters every consumer of sticky message groups.
+func (dp *Dispatcher) DismissHolders() {
+	if g := dp.Sticky; g != nil {
+		for c := range g.Consumers {
+			dp.LeaveGroups(c)
+		}
+	}
+}
+
+// Unassign takes a message group away from consumer c, if c has it. The group is given by its hash.
+func (dp *Dispatcher) Unassign(c *GroupHolder, group uint64) {
+	if dp.holderOf(group) != c {
+		return
+	}
+	if l := dp.lanes.ByPlace[groupPlace(group)]; l != nil {
+		dp.setHolder(l, nil)
+	} else {
+		dp.Sticky.forget(dp.Sticky.Idle[group])
+	}
+	dp.offerGroups(1)
+}
+
+// offerGroups wakes receives for n groups that have lost their consumer.
+func (dp *Dispatcher) offerGroups(n int) {
+	if len(dp.order.free) > 0 || dp.lanes.hasUngrouped() {
+		dp.Waiters.signalSticky(n)
+	}
+	for _, v := range dp.Selectors.Cursors {
+		if v.available(new(GroupHolder)) {
+			dp.Waiters.signal(n, &v.Waiters, nil)
+		}
+	}
+}
+
+// holderOf returns the consumer that a group is assigned to, or nil.
+func (dp *Dispatcher) holderOf(group uint64) *GroupHolder {
+	if dp.Sticky == nil {
+		return nil
+	} else if l := dp.lanes.ByPlace[groupPlace(group)]; l != nil {
+		return l.Holder
+	} else if k := dp.Sticky.Idle[group]; k != nil {
+		return k.Value.(*idleGroup).by
+	}
+	return nil
+}
+
+// assignGroup is called when message m of a group is delivered to consumer c. The group is unassigned or already c's.
+func (dp *Dispatcher) assignGroup(m *Candidate, c *GroupHolder) {
+	if m.Lane != nil && m.Lane.Holder == c {
+		return
+	}
+	if l := dp.lanes.ByPlace[groupPlace(m.tag.group)]; l == nil {
+		dp.Sticky.remember(dp.lanes.Leases, idleGroup{m.tag.group, c, dp.lanes.Leases.seqOf(m)})
+	} else if l.Holder != c {
+		dp.setHolder(l, c)
+	}
+}
+
+// setHolder assigns a group's lane to consumer c, or to none if c is nil.
+func (dp *Dispatcher) setHolder(l *Lane, c *GroupHolder) {
+	if l.Holder != nil {
+		delete(l.Holder.Held, l)
+	}
+	if l.Holder = c; c != nil {
+		c.Held[l] = struct{}{}
+	}
+	if l.Slot.remove() {
+		dp.order.add(&l.Slot, l.Slot.key)
+	}
+	for _, v := range dp.Selectors.Cursors {
+		if cl := v.Lanes[l]; cl != nil && cl.Slot.remove() {
+			v.order.add(&cl.Slot, cl.Slot.key)
+		}
+	}
+}
+
+// remember records the consumer of a group that has no lane, so that the group's later messages go to the same consumer.
+func (g *stickyGroups) remember(leases *LeaseTable, group idleGroup) {
+	if k := g.Idle[group.group]; k != nil {
+		k.Value.(*idleGroup).last = group.last
+		g.Order.MoveToBack(k)
+		return
+	}
+	for n := 0; n < 2 && g.Order.Len() >= MaxIdleGroups; n++ {
+		if k := g.Order.Front(); leases.Has(k.Value.(*idleGroup).last) {
+			g.Order.MoveToBack(k)
+		} else {
+			g.forget(k)
+		}
+	}
+	g.Idle[group.group] = g.Order.PushBack(new(group))
+	group.by.idle++
 }
 
 func (g *stickyGroups) forget(k *list.Element) {
-	g.Order.Remove(k)
-	delete(g.Idle, k.Value.(idleGroup).place)
+	group := g.Order.Remove(k).(*idleGroup)
+	delete(g.Idle, group.group)
+	group.by.idle--
 }
 
-// Share returns how many unassigned message groups one receive may claim. The limit spreads the groups evenly across
-// consumers.
-func (g *stickyGroups) Share() int {
-	return (len(g.Free) + len(g.Consumers) - 1) / len(g.Consumers)
-}
-
-// available reports whether c may have a message to receive. If c is nil, it considers only unassigned groups and
-// ungrouped messages.
-func (g *stickyGroups) available(c *GroupHolder) bool {
-	return c != nil && len(c.Ring) > 0 || len(g.Free) > 0 || g.lanes.hasUngrouped()
-}
-
-// Unassign takes a message group away from consumer c and reports whether the group's lane must be rescheduled.
-func (g *stickyGroups) Unassign(c *GroupHolder, p change.Place) bool {
-	if k := g.Idle[p]; k != nil && k.Value.(idleGroup).by == c {
-		g.forget(k)
-	}
-	if l := g.lanes.ByPlace[p]; l != nil && l.Holder == c {
-		if l.InStickyRing {
-			i := len(c.Ring) - 1 // recently used lanes are near the end
-			for c.Ring[i] != l {
-				i--
-			}
-			c.Ring = slices.Delete(c.Ring, i, i+1)
-			l.InStickyRing = false
-			g.Scheduled--
-		}
-		delete(c.Held, l)
-		l.Holder = nil
-		return true
-	}
-	return false
-}
-
-// reset forgets all lanes and their assignments to consumers. It is called after the queue has replaced its lanes, for
-// example in a purge.
-func (g *stickyGroups) reset() {
-	if g == nil {
-		return
-	}
-	for c := range g.Consumers {
-		clear(c.Held)
-		c.Ring = nil
-	}
-	g.Free, g.Scheduled = nil, 0
-}
-
-// schedule puts a message group's lane in line for delivery if it has a ready message.
-//
-// If the group is assigned to a consumer, the lane joins that consumer's ring, and the consumer is woken. Otherwise the
-// lane joins g.Free, and any sticky consumer may be woken to claim it.
-func (g *stickyGroups) schedule(l *Lane) {
-	if g == nil || l == g.lanes.Tail || l.InStickyRing || !g.lanes.Ready(l) {
-		return
-	}
-	l.InStickyRing = true
-	g.Scheduled++
+// rememberHolder is called when a lane is freed.
+func (dp *Dispatcher) rememberHolder(l *Lane) {
 	if c := l.Holder; c != nil {
-		c.Ring = append(c.Ring, l)
-		if c.Waiter != nil {
-			g.waiters.signalOne(c.Waiter, 1)
-		}
+		dp.setHolder(l, nil)
+		dp.Sticky.remember(dp.lanes.Leases, idleGroup{group: l.Place.N, by: c})
+	}
+}
+
+// restoreHolder is called when a lane is created. It gives a group's lane to the group's consumer.
+func (dp *Dispatcher) restoreHolder(l *Lane) {
+	if dp.Sticky == nil || l.Place.Kind != change.PlaceGroup {
 		return
 	}
-	g.Free = append(g.Free, l)
-	g.waiters.signalSticky(1)
-}
-
-// unschedule removes the first lane from the given ring.
-func (g *stickyGroups) unschedule(ring *[]*Lane) {
-	l := (*ring)[0]
-	*ring = popFirst(*ring)
-	l.InStickyRing = false
-	g.Scheduled--
-	g.onIdle(l)
-}
-
-// next returns the next message for consumer c. Three sources take turns: the groups assigned to c, unassigned groups,
-// and messages without a group.
-func (g *stickyGroups) next(c *GroupHolder, left FairShare) (Candidate, FindResult) {
-	const sources = 3
-	for i := range sources {
-		ring := &c.Ring
-		switch (c.turn + i) % sources {
-		case 1:
-			if ring = &g.Free; left.Groups <= 0 {
-				continue
-			}
-		case 2:
-			if left.Rest <= 0 {
-				continue
-			}
-			if next, f := g.lanes.NextInLane(g.lanes.Tail); f != FoundNone {
-				return next, f
-			}
-			continue
-		}
-		for len(*ring) > 0 {
-			if next, f := g.lanes.NextInLane((*ring)[0]); f != FoundNone {
-				return next, f
-			}
-			g.unschedule(ring)
-		}
-	}
-	return Candidate{}, FoundNone
-}
-
-// rotate ends lane l's turn in the round-robin order. The delivered argument says whether consumer c got a message from
-// l. If it did and l's message group had no consumer yet, rotate assigns the group to c and returns true.
-func (g *stickyGroups) rotate(c *GroupHolder, l *Lane, delivered bool) (first bool) {
-	if delivered {
-		c.turn++
-	}
-	if l == nil || l == g.lanes.Tail {
-		return false
-	}
-	ring := &c.Ring
-	if l.Holder == nil {
-		ring = &g.Free
-	}
-	if len(*ring) == 0 || (*ring)[0] != l {
-		return false
-	}
-	if delivered && l.Holder == nil {
-		first, l.Holder = true, c
-		c.Held[l] = struct{}{}
-	}
-	if !g.lanes.Ready(l) {
-		g.unschedule(ring)
-	} else if delivered {
-		*ring = popFirst(*ring)
-		c.Ring = append(c.Ring, l)
-	}
-	return first
-}
-
-// rememberHolder records which consumer held a message group, so that the group's later messages go to the same
-// consumer. It runs when the group becomes empty and its lane is freed.
-func (g *stickyGroups) rememberHolder(l *Lane) {
-	if l.Holder == nil || g == nil {
-		return
-	}
-	delete(l.Holder.Held, l)
-	if g.Order.Len() >= MaxIdleGroups {
-		g.forget(g.Order.Front())
-	}
-	g.Idle[l.Place] = g.Order.PushBack(idleGroup{place: l.Place, by: l.Holder})
-	l.Holder = nil
-}
-
-// restoreHolder gives a previously empty message group back to its former consumer, if that consumer is still
-// registered. It is called when a new lane is created for the group.
-func (g *stickyGroups) restoreHolder(l *Lane) {
-	if g == nil {
-		return
-	}
-	k := g.Idle[l.Place]
-	if k == nil {
-		return
-	}
-	c := k.Value.(idleGroup).by
-	g.forget(k)
-	if _, in := g.Consumers[c]; in {
-		l.Holder = c
-		c.Held[l] = struct{}{}
+	if k := dp.Sticky.Idle[l.Place.N]; k != nil {
+		dp.setHolder(l, k.Value.(*idleGroup).by)
+		dp.Sticky.forget(k)
 	}
 }
 
-func (g *stickyGroups) scheduledLanes() int {
-	if g == nil {
-		return 0
+// wakeHolder wakes the consumer of lane l, if it has one and that consumer is waiting in the given list.
+func (wq *waitQueue) wakeHolder(l *Lane, list *waiterList) {
+	if c := l.Holder; c != nil && c.Waiter != nil && c.Waiter.List == list {
+		wq.signalOne(c.Waiter, 1)
 	}
-	return g.Scheduled
-}
-
-// sweep removes lanes without a ready message from all sticky rings.
-func (g *stickyGroups) sweep() {
-	if g == nil {
-		return
-	}
-	g.Free = g.sweepRing(g.Free)
-	for c := range g.Consumers {
-		c.Ring = g.sweepRing(c.Ring)
-	}
-}
-
-func (g *stickyGroups) sweepRing(ring []*Lane) (kept []*Lane) {
-	for _, l := range ring {
-		if g.lanes.Ready(l) {
-			kept = append(kept, l)
-			continue
-		}
-		l.InStickyRing = false
-		g.Scheduled--
-		if !l.InRing {
-			// Free the lane if it is empty. A lane that is still in Set.Ring cannot be freed yet;
-			// Dispatcher.sweepRing handles it.
-			g.onIdle(l)
-		}
-	}
-	return kept
 }

@@ -1,6 +1,9 @@
 package lanes
 
-import "github.com/leasemq/broker/core/selector"
+import (
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
 
 // maxExpected caps wakeups.expected, the estimate of how many receivers will soon ask for messages.
 const maxExpected = 16
@@ -9,7 +12,8 @@ const maxExpected = 16
 // them. A receive with a selector waits in a separate list, SelectorCursor.Waiters.
 type waitQueue struct {
 	Plain   waiterList // receives that accept any message
-	Sticky  waiterList // receives of sticky consumers
+	Sticky  waiterList // receives of sticky consumers that have no selector
+	Standby waiterList // receives of subscribers over which another one has precedence
 	Wakeups wakeups
 }
 
@@ -201,7 +205,7 @@ func (wq *waitQueue) assign(cursors []*SelectorCursor, l *Lane) *SelectorCursor 
 	switch {
 	case l == nil || l.Holder == nil:
 		n += wq.Sticky.Len
-	case l.Holder.Waiter != nil:
+	case l.Holder.Waiter != nil && l.Holder.Waiter.List == &wq.Sticky:
 		n++
 	}
 	if n > 0 {
@@ -238,8 +242,8 @@ func (wq *waitQueue) markSkipped(cursors []*SelectorCursor, except *SelectorCurs
 // If the receive uses a selector, the list belongs to that selector's cursor. The list is nil if the cursor has been
 // discarded.
 func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *waiterList, available bool) {
-	if to != nil {
-		return &dp.Waiters.Sticky, dp.Sticky.available(to)
+	if sel == nil && to != nil {
+		return &dp.Waiters.Sticky, dp.order.first(to) != nil || dp.lanes.hasUngrouped()
 	}
 	if sel == nil {
 		return &dp.Waiters.Plain, dp.lanes.Available()
@@ -248,7 +252,7 @@ func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *
 	if v == nil {
 		return nil, true
 	}
-	return &v.Waiters, v.available()
+	return &v.Waiters, v.available(to)
 }
 
 // Parked returns the number of receives that are waiting for messages.
@@ -271,10 +275,9 @@ func (dp *Dispatcher) Wake(n int) {
 		dp.Waiters.Wakeups.Deferred += n
 		return
 	}
-	// Wake sticky consumers here only for messages that have no group. Wakeups for grouped messages are handled by
-	// stickyGroups.schedule.
+	// Dispatcher.Schedule wakes sticky consumers for the lanes of message groups.
 	var consumers *waiterList
-	if dp.Waiters.Sticky.Len > 0 && dp.lanes.hasUngrouped() {
+	if dp.Waiters.Sticky.Len > 0 && (dp.lanes.hasUngrouped() || dp.lanes.Config.Kind == settings.KindPriority) {
 		consumers = &dp.Waiters.Sticky
 	}
 	dp.Waiters.signal(n, &dp.Waiters.Plain, consumers)
@@ -306,7 +309,7 @@ func (dp *Dispatcher) WakeSkipped() {
 			continue
 		}
 		v.Waiters.Skipped = false
-		if v.Waiters.Len > 0 && dp.Selectors.mayMatch(v) {
+		if v.Waiters.Len > 0 && dp.mayMatch(v) {
 			dp.Waiters.signal(1, &v.Waiters, nil)
 		}
 	}
@@ -319,19 +322,18 @@ func (dp *Dispatcher) WakeSkipped() {
 	if dp.lanes.Available() {
 		dp.Wake(dp.unreserved())
 	}
-	if g := dp.Sticky; g != nil && len(g.Free) > 0 {
-		dp.Waiters.signalSticky(len(g.Free))
+	if dp.Sticky != nil {
+		dp.Waiters.signalSticky(len(dp.order.free))
 	}
 }
 
 // WakeNext is called after a successful receive. If the queue may have more ready messages, it wakes another waiter.
 func (dp *Dispatcher) WakeNext(sel *selector.Selector, to *GroupHolder, w *Waiter) {
-	list, available := dp.WaitersOf(sel, to)
-	if g := dp.Sticky; g != nil && list == &dp.Waiters.Sticky {
-		// Ignore the groups that are assigned to a consumer, because no other waiter could take their messages.
-		available = g.available(nil)
+	if to != nil {
+		to = new(GroupHolder) // no other waiter could take the messages of this consumer's groups
 	}
-	if available && list.Len > 0 {
+	list, available := dp.WaitersOf(sel, to)
+	if available && list != nil && list.Len > 0 {
 		if dp.unreserved() > 0 {
 			dp.wakeList(list, 1)
 		} else {
@@ -345,6 +347,7 @@ func (dp *Dispatcher) WakeNext(sel *selector.Selector, to *GroupHolder, w *Waite
 func (dp *Dispatcher) WakeAll() {
 	dp.Waiters.signalAll(&dp.Waiters.Plain)
 	dp.Waiters.signalAll(&dp.Waiters.Sticky)
+	dp.Waiters.signalAll(&dp.Waiters.Standby)
 	for _, v := range dp.Selectors.Cursors {
 		dp.Waiters.signalAll(&v.Waiters)
 	}
@@ -353,11 +356,11 @@ func (dp *Dispatcher) WakeAll() {
 // ForwardIfMoved prevents a lost wakeup when waiter w changes waiter lists. The list argument is the list to which w
 // belongs now.
 //
-// After w is woken for a message, the departure of its sticky consumer or a change of the queue's ranking can move w to
+// After w is woken for a message, the departure of its sticky consumer can move w to
 // a different waiter list. Then w might not take the message, and no other waiter would know about it. So if w has
 // changed lists, ForwardIfMoved wakes another waiter from the old list.
 func (dp *Dispatcher) ForwardIfMoved(w *Waiter, list *waiterList) {
-	if w != nil && w.Woken && w.List != list {
+	if w != nil && w.Woken && w.List != list && w.List != &dp.Waiters.Standby {
 		dp.wakeList(w.List, 1)
 	}
 }

@@ -1,0 +1,189 @@
+package lanes
+
+import "container/list"
+
+// maxPeers is how many of the newest subscribers a receive compares itself with before it claims a message group.
+const maxPeers = 64
+
+// Subscriber is a consumer that competes with the queue's other ranked subscribers. See core.AttachOptions for the
+// exported fields.
+type Subscriber struct {
+	Exclusive, InOrder bool
+	Priority           int
+
+	entry  *list.Element // in ranking.all
+	paused bool          // has no room for messages
+	blocks bool          // another subscriber is waiting in waitQueue.Standby until this one has had its turn
+
+	// These fields describe the latest receive.
+	seen   bool // there has been one
+	waiter *Waiter
+	cursor *SelectorCursor
+	holder *GroupHolder
+}
+
+// preferential reports whether the subscriber is exclusive or has a priority other than the default.
+func (s *Subscriber) preferential() bool { return s.Exclusive || s.Priority != 0 }
+
+// ranking lists the ranked subscribers of a queue.
+type ranking struct {
+	all          list.List   // of *Subscriber, oldest first
+	Preferential int         // number of exclusive or priority subscribers
+	exclusive    *Subscriber // the oldest of the exclusive subscribers with the highest priority, or nil
+}
+
+// Len returns the number of ranked subscribers.
+func (r *ranking) Len() int { return r.all.Len() }
+
+// Attach adds a subscriber.
+func (dp *Dispatcher) Attach(s *Subscriber) {
+	r := &dp.Ranking
+	if s.entry = r.all.PushBack(s); s.preferential() {
+		r.Preferential++
+	}
+	if s.Exclusive && (r.exclusive == nil || s.Priority > r.exclusive.Priority) {
+		r.exclusive = s
+		dp.DismissHolders() // the exclusive subscriber gets all groups
+	}
+}
+
+// Detach removes a subscriber, and reports whether it was the last one.
+func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
+	r := &dp.Ranking
+	if r.all.Remove(s.entry); s.preferential() {
+		r.Preferential--
+	}
+	if r.exclusive == s {
+		r.exclusive = nil
+		for e := r.all.Front(); e != nil && (r.exclusive == nil || r.exclusive.Priority < s.Priority); e = e.Next() {
+			if o := e.Value.(*Subscriber); o.Exclusive && (r.exclusive == nil || o.Priority > r.exclusive.Priority) {
+				r.exclusive = o
+			}
+		}
+		if s.blocks = r.exclusive == nil; !s.blocks {
+			dp.DismissHolders()
+			dp.wakeSubscriber(r.exclusive)
+		}
+	}
+	dp.EndTurn(s)
+	return r.Len() == 0
+}
+
+// Resume is called at the start of a subscriber's receive, whose waiter w may be nil. It returns false if another
+// subscriber has exclusive access.
+func (dp *Dispatcher) Resume(s *Subscriber, w *Waiter) bool {
+	s.paused, s.waiter = false, w
+	return dp.Ranking.exclusive == nil || dp.Ranking.exclusive == s
+}
+
+// Pause lets the other subscribers go first until the next call to Resume.
+func (dp *Dispatcher) Pause(s *Subscriber) {
+	s.paused = true
+	dp.EndTurn(s)
+}
+
+// EndTurn is called at the end of a receive. It wakes the receives that have yielded to its subscriber, which may be nil.
+func (dp *Dispatcher) EndTurn(s *Subscriber) {
+	if s != nil && s.blocks {
+		s.blocks = false
+		dp.Waiters.signalAll(&dp.Waiters.Standby)
+		dp.Waiters.Wakeups.Skipped = true // in case a receive that yielded has been canceled since
+		dp.WakeSkipped()
+	}
+}
+
+// Standby makes w, which may be nil, wait until another subscriber no longer has precedence. Pass the search if Admit
+// returned Yield for it, and nil if the receive was refused before it searched.
+func (dp *Dispatcher) Standby(w *Waiter, s *Search) {
+	if s != nil {
+		s.rival.blocks = true
+		if dp.wakeSubscriber(s.rival); s.cursor != nil {
+			s.cursor.Waiters.Skipped = true
+		}
+	} else if w != nil && w.Woken && w.List != &dp.Waiters.Standby {
+		dp.Forward(w)
+	}
+	if dp.consumeWakeup(w); w != nil && !w.Last {
+		dp.Waiters.Park(&dp.Waiters.Standby, w)
+	}
+}
+
+// wakeSubscriber wakes a subscriber that is waiting for messages, or for exclusive access that it now has.
+func (dp *Dispatcher) wakeSubscriber(s *Subscriber) {
+	if w := s.waiter; w != nil && w.Parked && (w.List != &dp.Waiters.Standby || s == dp.Ranking.exclusive) {
+		dp.Waiters.signalOne(w, 1)
+	}
+}
+
+// rivals caches what a search has found out about the other subscribers that are ready to receive.
+type rivals struct {
+	rival *Subscriber // the subscriber that the search yields to
+
+	knowsHigher, knowsPeer bool
+	higher                 *Subscriber // the subscriber with a higher priority whose next message comes first
+	higherWants            orderKey    // that message
+	peer                   *Subscriber // the subscriber with the same priority and selector that has the fewest groups
+}
+
+// findRival reports whether another subscriber must get the chance to take c first. As in ActiveMQ, a message goes to the
+// ready subscriber with the highest priority that can take it. Among equals, a new group goes to the one with the fewest.
+func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
+	r := &dp.Ranking
+	if s.rival = nil; s.Subscriber == nil || r.Len() == 1 || r.exclusive != nil {
+		return false
+	}
+	if r.Preferential > 0 && !s.knowsHigher {
+		dp.findHigher(s)
+	}
+	if s.higher != nil && !dp.lanes.keyOf(c, FoundOne).before(s.higherWants) {
+		s.rival = s.higher
+	} else if claims {
+		if !s.knowsPeer {
+			dp.findPeer(s)
+		}
+		// Tolerate a small difference, so that consumers with many groups can claim several in one receive.
+		if n := s.Holder.groups(); s.peer != nil && s.peer.holder.groups() < n-n/8 {
+			s.rival = s.peer
+		}
+	}
+	return s.rival != nil && !dp.limited()
+}
+
+func (dp *Dispatcher) findHigher(s *Search) {
+	s.knowsHigher = true
+	for e := dp.Ranking.all.Front(); e != nil && (s.higher == nil || s.higherWants != orderKey{}); e = e.Next() {
+		o := e.Value.(*Subscriber)
+		if o.paused || o.Priority <= s.Subscriber.Priority {
+			continue
+		}
+		var wants orderKey // comes before every message if only the subscriber's own receive can tell
+		if o.seen && (o.cursor == nil || o.cursor.Started && !o.cursor.full) {
+			other := Search{Now: s.Now, cursor: o.cursor}
+			if o.holder != nil && o.holder.Joined() {
+				other.Holder = o.holder
+			}
+			c, f := dp.nextOrdered(&other)
+			if wants = dp.lanes.keyOf(&c, f); f == FoundNone {
+				continue
+			}
+		}
+		if s.higher == nil || wants.before(s.higherWants) {
+			s.higher, s.higherWants = o, wants
+		}
+	}
+}
+
+func (dp *Dispatcher) findPeer(s *Search) {
+	s.knowsPeer = true
+	for e, n := dp.Ranking.all.Back(), 0; e != nil && n < maxPeers; e, n = e.Prev(), n+1 {
+		o := e.Value.(*Subscriber)
+		if o != s.Subscriber && !o.paused && o.Priority == s.Subscriber.Priority && o.cursor == s.cursor &&
+			o.holder != nil && o.holder.Joined() && (s.peer == nil || o.holder.groups() < s.peer.holder.groups()) {
+			s.peer = o
+		}
+	}
+}
+
+// limited reports whether a limit on leases may keep a receive from taking a ready message. Waking a particular receive
+// for a message could then start an endless exchange of wakeups.
+func (dp *Dispatcher) limited() bool { return dp.Selectors.Limited || !dp.lanes.AdmitLease() }

@@ -1,0 +1,330 @@
+package core_test
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// orderModel runs subscribers as a frontend does, and checks each delivery against the rules of order and precedence.
+type orderModel struct {
+	t    *testing.T
+	n    *node
+	rng  *rand.Rand
+	kind settings.QueueKind
+	now  time.Duration
+
+	messages    []*orderMessage // in send order, until they are deleted
+	sent        int
+	subscribers []*orderSubscriber // oldest first
+	holders     map[string]*orderSubscriber
+}
+
+type orderMessage struct {
+	number, priority int
+	group, color     string
+	due              time.Duration // 0 without a delay
+	with             *orderSubscriber
+	receipt          core.Receipt
+}
+
+type orderSubscriber struct {
+	core.AttachOptions
+	color    string // selects all colors if empty
+	prefetch int
+	options  core.ReceiveOptions
+	held     []*orderMessage
+	woken    chan struct{}
+	paused   bool
+}
+
+// Subscribers with random selectors, priorities and exclusivity receive random messages. No delivery may break the send
+// order, a group's assignment or a subscriber's precedence, and no subscriber may keep waiting for a message.
+func TestOrderAndPrecedenceInEveryCombination(t *testing.T) {
+	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority, settings.KindFIFO, settings.KindMemory} {
+		for seed := range uint64(20) {
+			t.Run(fmt.Sprint(kind, "/seed=", seed), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					n := &node{t: t, fs: vfs.NewMem()}
+					if seed%3 == 0 {
+						n.tune = func(o *core.Options) { o.WindowBytes = 1 } // every message is read from storage
+					}
+					n.open()
+					defer func() { n.close() }()
+					m := &orderModel{t: t, n: n, rng: rand.New(rand.NewPCG(seed, 1)), kind: kind, holders: map[string]*orderSubscriber{}}
+					m.run(seed)
+				})
+			})
+		}
+	}
+}
+
+func (m *orderModel) must(err error) {
+	m.t.Helper()
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *orderModel) run(seed uint64) {
+	c, err := m.n.client, error(nil)
+	if m.kind == settings.KindMemory {
+		_, err = c.DeclareMemory("q", settings.QueueConfig{Kind: m.kind}, c.NewOwner(), nil)
+	} else {
+		_, _, err = c.Declare(m.t.Context(), "q", settings.DefaultQueueConfig(m.kind))
+	}
+	m.must(err)
+	for range 150 {
+		var s *orderSubscriber
+		if len(m.subscribers) > 0 {
+			s = m.subscribers[m.rng.IntN(len(m.subscribers))]
+		}
+		switch n := m.rng.IntN(100); {
+		case n < 30:
+			m.send(seed%2 == 0)
+		case n < 38 && len(m.subscribers) < 5, s == nil:
+			m.attach(seed)
+		case n < 42:
+			m.detach(s)
+		case n < 48:
+			m.now += time.Second
+			time.Sleep(time.Second)
+		case n == 48 && m.kind != settings.KindMemory:
+			for len(m.subscribers) > 0 {
+				m.detach(m.subscribers[0])
+			}
+			m.n.close()
+			m.n.open()
+		case len(s.held) > 0:
+			m.settle(s, n < 60)
+		}
+		m.settleDown()
+	}
+	m.now += time.Minute
+	time.Sleep(time.Minute) // the audit expects the postponed delivery records to be written
+	m.settleDown()
+	m.must(core.Audit(m.n.engine))
+}
+
+func (m *orderModel) pick(choices ...string) string { return choices[m.rng.IntN(len(choices))] }
+
+func (m *orderModel) send(delays bool) {
+	var batch []core.Message
+	for range 1 + m.rng.IntN(4) {
+		m.sent++
+		o := &orderMessage{number: m.sent, group: m.pick("", "", "a", "b", "c", "d"), color: m.pick("red", "blue")}
+		msg := core.Message{Body: fmt.Append(nil, o.number), Attributes: []core.Attribute{{Name: "color", Type: "String", Value: []byte(o.color)}}}
+		switch m.kind {
+		case settings.KindFIFO:
+			o.group, msg.DedupID = cmp.Or(o.group, "e"), fmt.Sprint(o.number)
+		case settings.KindPriority:
+			o.priority = m.rng.IntN(3)
+			msg.Priority = message.PriorityOf(uint8(o.priority))
+		}
+		if delays && m.rng.IntN(4) == 0 && (m.kind == settings.KindStandard || m.kind == settings.KindPriority) {
+			msg.Delay, o.due = time.Second/2, m.now+time.Second/2
+		}
+		msg.Group = o.group
+		batch, m.messages = append(batch, msg), append(m.messages, o)
+	}
+	_, err := m.n.client.Publish(m.t.Context(), "q", batch, nil)
+	m.must(err)
+}
+
+func (m *orderModel) attach(seed uint64) {
+	s := &orderSubscriber{color: m.pick("", "", "red", "blue"), prefetch: 1 + m.rng.IntN(6), woken: make(chan struct{}, 1)}
+	s.AttachOptions = core.AttachOptions{Ranked: true, InOrder: true, Exclusive: seed%5 == 0 && m.rng.IntN(3) == 0}
+	if seed%4 < 2 {
+		s.Priority = m.rng.IntN(3)
+	}
+	c, leader := m.n.client, m.exclusive()
+	s.options = core.ReceiveOptions{Owner: c.NewOwner(), Consumer: c.NewStickyConsumer(), Attachment: m.n.attach("q", s.AttachOptions)}
+	s.options.Watch = core.NewWatch(s.wake)
+	if s.color != "" {
+		s.options.Selector, _ = selector.Parse("color = '" + s.color + "'")
+	}
+	if m.subscribers = append(m.subscribers, s); m.exclusive() != leader {
+		clear(m.holders)
+	}
+	s.wake()
+}
+
+func (s *orderSubscriber) String() string {
+	return fmt.Sprintf("subscriber %v selecting %q", s.AttachOptions, s.color)
+}
+
+func (s *orderSubscriber) wake() {
+	select {
+	case s.woken <- struct{}{}:
+	default:
+	}
+}
+
+func (m *orderModel) detach(s *orderSubscriber) {
+	s.options.Watch.Cancel()
+	m.must(m.n.client.ReleaseOwner(s.options.Owner, nil))
+	s.options.Consumer.Close()
+	s.options.Attachment.Close()
+	for _, o := range s.held {
+		o.with = nil
+	}
+	for group, holder := range m.holders {
+		if holder == s {
+			delete(m.holders, group)
+		}
+	}
+	m.subscribers = slices.DeleteFunc(m.subscribers, func(o *orderSubscriber) bool { return o == s })
+}
+
+// settle deletes or requeues the subscriber's oldest message.
+func (m *orderModel) settle(s *orderSubscriber, requeue bool) {
+	o, action := s.held[0], core.SettleRelease
+	if s.held, o.with = s.held[1:], nil; !requeue {
+		action, m.messages = core.SettleDelete, slices.DeleteFunc(m.messages, func(other *orderMessage) bool { return other == o })
+	}
+	errs, err := m.n.client.Settle(m.t.Context(), "q", []core.Settlement{{Receipt: o.receipt, Action: action}}, nil)
+	if m.must(cmp.Or(append(errs, err)...)); s.paused {
+		s.wake()
+	}
+}
+
+// settleDown runs the woken subscribers in random order until all are waiting.
+func (m *orderModel) settleDown() {
+	for receives := 0; ; receives++ {
+		synctest.Wait()
+		woken := slices.DeleteFunc(slices.Clone(m.subscribers), func(s *orderSubscriber) bool { return len(s.woken) == 0 })
+		if len(woken) == 0 {
+			break
+		} else if receives > 500 {
+			m.t.Fatal("the subscribers keep waking each other")
+		}
+		m.receive(woken[m.rng.IntN(len(woken))])
+	}
+	for _, s := range m.subscribers {
+		if next := m.eligible(s, nil); !s.paused && len(next) > 0 {
+			m.t.Fatalf("%+v keeps waiting although %+v is ready", s, next[0])
+		}
+	}
+}
+
+func (m *orderModel) receive(s *orderSubscriber) {
+	<-s.woken
+	if s.options.Max = s.prefetch - len(s.held); s.options.Max == 0 {
+		s.paused = true
+		s.options.Watch.Cancel()
+		s.options.Attachment.Pause()
+		return
+	}
+	s.paused = false
+	got, err := m.n.client.Receive(m.t.Context(), "q", s.options, nil)
+	m.must(err)
+	var batch []*orderMessage
+	for _, d := range got {
+		next := m.eligible(s, batch)
+		i := slices.IndexFunc(next, func(o *orderMessage) bool { return fmt.Sprint(o.number) == string(d.Body) })
+		// With several subscribers, a batch from a FIFO queue finishes one group before it starts the next.
+		if i < 0 || i > 0 && !(m.kind == settings.KindFIFO && len(m.subscribers) > 1 && len(batch) > 0 && batch[len(batch)-1].group == next[i].group) {
+			m.t.Fatalf("%v got message %s, want %+v", s, d.Body, append(next, nil)[0])
+		}
+		o := next[i]
+		for _, other := range m.subscribers {
+			if other.Priority > s.Priority && !other.paused && slices.Contains(m.eligible(other, nil), o) {
+				m.t.Fatalf("%+v got %+v, which %+v was ready to take", s, o, other)
+			}
+		}
+		if o.group != "" && m.kind != settings.KindFIFO {
+			if d.FirstOfGroup != (m.holders[o.group] == nil) {
+				m.t.Fatalf("FirstOfGroup is %v for %+v", d.FirstOfGroup, o)
+			}
+			m.holders[o.group] = s
+		}
+		o.with, o.receipt, s.held, batch = s, d.Receipt, append(s.held, o), append(batch, o)
+		s.wake()
+	}
+}
+
+// exclusive returns the subscriber that has exclusive access, or nil.
+func (m *orderModel) exclusive() (leader *orderSubscriber) {
+	for _, s := range m.subscribers {
+		if s.Exclusive && (leader == nil || s.Priority > leader.Priority) {
+			leader = s
+		}
+	}
+	return leader
+}
+
+// eligible returns the messages that s may add to a batch, in the order in which it must take them.
+func (m *orderModel) eligible(s *orderSubscriber, batch []*orderMessage) (all []*orderMessage) {
+	blocked := map[string]bool{} // FIFO groups
+	for _, o := range m.messages {
+		holder := cmp.Or(m.exclusive(), m.holders[o.group], s)
+		if o.with == nil && o.due <= m.now && holder == s && cmp.Or(s.color, o.color) == o.color && !blocked[o.group] {
+			all = append(all, o)
+		}
+		blocked[o.group] = blocked[o.group] || m.kind == settings.KindFIFO && !slices.Contains(batch, o)
+	}
+	slices.SortStableFunc(all, func(a, b *orderMessage) int { return b.priority - a.priority })
+	return all
+}
+
+func TestNewGroupGoesToSubscriberWithFewestGroups(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
+		m := &orderModel{t: g.t, n: g.n, rng: rand.New(rand.NewPCG(1, 1)), holders: map[string]*orderSubscriber{}}
+		for i := range 9 {
+			if i == 0 || i == 2 || i == 3 {
+				m.attach(2)
+				s := m.subscribers[len(m.subscribers)-1]
+				s.color, s.options.Selector, s.prefetch = "", nil, 100
+				m.settleDown()
+			}
+			m.messages = append(m.messages, &orderMessage{number: i, group: fmt.Sprint(i)})
+			_, err := g.n.client.Publish(g.t.Context(), "q", []core.Message{{Body: fmt.Append(nil, i), Group: fmt.Sprint(i)}}, nil)
+			m.must(err)
+			if m.settleDown(); i == 3 && len(m.subscribers[2].held) != 1 {
+				g.t.Error("the first group after the third subscriber joined went to another subscriber")
+			}
+		}
+		for i, s := range m.subscribers {
+			if len(s.held) != 3 {
+				g.t.Errorf("subscriber %d has %d of the 9 groups, want 3", i, len(s.held))
+			}
+		}
+	})
+}
+
+// In a priority queue, all groups share the lane of their priority.
+func TestWaitingMessageDoesNotStallOtherGroupsOfItsPriority(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
+		if err := g.n.client.Delete(g.t.Context(), "q"); err != nil {
+			g.t.Fatal(err)
+		}
+		if _, _, err := g.n.client.Declare(g.t.Context(), "q", settings.DefaultQueueConfig(settings.KindPriority)); err != nil {
+			g.t.Fatal(err)
+		}
+		slow, fast := g.member(), g.member()
+		g.send("a 1", "a 2")
+		g.expect(g.take(slow, 1), "a 1")
+		const n = 6000 // more than the lane caches
+		g.send(slices.Repeat([]string{"b 1"}, n)...)
+		for left := n; left > 0; {
+			got := g.take(fast, 100)
+			if left -= len(got); len(got) == 0 || string(got[0].Group) != "b" {
+				g.t.Fatalf("got %q with %d messages of group b left", bodyList(got), left)
+			}
+			g.settle(got, core.SettleDelete)
+		}
+		g.expect(g.take(slow, 10), "a 2")
+		time.Sleep(time.Minute) // see orderModel.run
+	})
+}
