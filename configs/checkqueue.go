@@ -38,9 +38,6 @@ func (k *checker) queues(c Config) {
 		k.queue(c, key, q)
 		k.deadLetter(key, q)
 		k.forwarding(key, q, byName)
-		if q.deadLetterKindDiffers() {
-			k.fail(key+".dead_letter.queue", "%s is not of the same kind: either both queue names end in %s or neither does", q.DeadLetter.Queue, fifoSuffix)
-		}
 	}
 	if q := c.AutoCreateQueue; q != nil {
 		const key = "auto_create_queue"

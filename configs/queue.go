@@ -44,7 +44,7 @@ type Queue struct {
 
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
-	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. A name from the configuration file is created on demand; the CLI and the REST API need an existing queue or a placeholder. {queue} stands for the name of this queue, as in DLQ.{queue}. It must be a FIFO queue if and only if this queue is one."`
+	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. A name from the configuration file is created on demand; the CLI and the REST API need an existing queue or a placeholder. {queue} stands for the name of this queue, as in DLQ.{queue}."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP, MQTT and JMS, it counts as failed if the consumer rejects the message. In STOMP and JMS, a timeout or a lost connection also counts."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 
@@ -60,12 +60,6 @@ func (d DeadLetter) names(queue string) bool {
 	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(d.Queue, fifoSuffix), queuePlaceholder)
 	rest, ok := strings.CutPrefix(strings.TrimSuffix(queue, fifoSuffix), prefix)
 	return d.Queue == queue || perQueue && ok && strings.HasSuffix(rest, suffix)
-}
-
-// deadLetterKindDiffers reports whether q is a FIFO queue and its dead-letter queue is not, or the reverse.
-func (q Queue) deadLetterKindDiffers() bool {
-	name := q.DeadLetter.Queue
-	return name != "" && !strings.Contains(name, queuePlaceholder) && strings.HasSuffix(name, fifoSuffix) != q.IsFIFO()
 }
 
 // Redelivery configures the backoff after a failed delivery.

@@ -10,7 +10,6 @@ import (
 //
 // Settings that would be invalid for the new queue are dropped:
 //   - FIFO settings, if it is a standard queue
-//   - the dead-letter queue, if only one of the two queues is FIFO
 //   - a forwarding rule or dead-letter queue that points to the new queue itself
 func (q Queue) Instantiate(name string) Queue {
 	q.Name = name
@@ -19,7 +18,7 @@ func (q Queue) Instantiate(name string) Queue {
 		q.SQSAttributes = maps.Clone(q.SQSAttributes)
 		delete(q.SQSAttributes, "FifoThroughputLimit")
 	}
-	if q.deadLetterKindDiffers() || q.DeadLetter.names(name) {
+	if q.DeadLetter.names(name) {
 		q.DeadLetter = DeadLetter{}
 	}
 	q.CopyTo = slices.DeleteFunc(slices.Clone(q.CopyTo), func(to string) bool { return to == name })

@@ -213,11 +213,15 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 // putMovedLocked enqueues a message that was moved from another queue. The message adds the given number of bytes to
 // the queue's size.
 //
-// If q is a FIFO queue, the delay is ignored and the message ID serves as the deduplication ID.
+// If q is a FIFO queue, the delay is ignored and the message ID serves as the deduplication ID. A message without a group
+// gets the queue's name as its group.
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {
 	case settings.KindFIFO:
+		if len(s.Group) == 0 {
+			s.Group = []byte(q.name)
+		}
 		d.lane = Place{Kind: PlaceGroup, N: settings.GroupHash(string(s.Group))}
 		s.DedupID = []byte(s.ID.String())
 	case settings.KindMemory: // has only the tail lane
@@ -347,8 +351,6 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 		return errors.New("a queue cannot be its own dead-letter queue")
 	case kind == settings.KindMemory || q.engine.reservedQueue(name):
 		return errors.New("the name is reserved for internal queues")
-	case (kind == settings.KindFIFO) != (q.config().Kind == settings.KindFIFO):
-		return errors.New("wrong kind: a queue and its dead-letter queue must both be FIFO queues, or neither")
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ var (
 	// ErrQuota means that a user or the node has used up a resource. It is wrapped in an error that names the limit,
 	// and frontends may show that text to the client.
 	ErrQuota = quota.ErrQuota
-	// ErrDeadLetterQueue means that the dead-letter queue does not exist, is of the wrong kind, or does not accept
+	// ErrDeadLetterQueue means that the dead-letter queue does not exist, or does not accept
 	// messages from the source queue.
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )

@@ -54,10 +54,9 @@ const (
 	MoveFailureNone          MoveFailure = 0
 	MoveFailureNoDestination MoveFailure = 1 // the destination or a message's original queue does not exist
 	MoveFailureNoOrigin      MoveFailure = 2 // the task has no destination, and a message has no queue to return to
-	MoveFailureKind          MoveFailure = 3 // the move is between a FIFO queue and a non-FIFO queue
-	MoveFailureFull          MoveFailure = 4 // the destination is full
-	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message
-	MoveFailureTime          MoveFailure = 6 // the task exceeded MaxMoveTime
+	MoveFailureFull          MoveFailure = 3 // the destination is full
+	MoveFailureUnreadable    MoveFailure = 4 // storage could not read a message
+	MoveFailureTime          MoveFailure = 5 // the task exceeded MaxMoveTime
 )
 
 // MoveTask describes a task that moves messages from one queue to others.
@@ -310,10 +309,9 @@ func (e *Engine) newMove(c *Client, o MoveOptions) MoveTask {
 	}
 }
 
-// checkMoveTarget checks that the destination exists, differs from the source and has a compatible kind.
+// checkMoveTarget checks that the destination exists and differs from the source.
 func (e *Engine) checkMoveTarget(source, name string) error {
-	from, err := e.queue(source)
-	if err != nil {
+	if _, err := e.queue(source); err != nil {
 		return err
 	}
 	to, err := e.queue(name)
@@ -326,17 +324,10 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 		return fmt.Errorf("%w: move source and destination must differ", ErrInvalidArgument)
 	case to.memory != nil:
 		return fmt.Errorf("%w: the move destination cannot be a memory queue", ErrInvalidArgument)
-	case !sameOrder(from, to):
-		return fmt.Errorf("%w: cannot move messages between FIFO and non-FIFO queues", ErrInvalidArgument)
 	case to.isDeleted():
 		return ErrMoveTarget
 	}
 	return nil
-}
-
-// sameOrder reports whether both queues are FIFO or neither is. Moves cannot mix the two.
-func sameOrder(a, b *queue) bool {
-	return (a.config().Kind == settings.KindFIFO) == (b.config().Kind == settings.KindFIFO)
 }
 
 // startMoveLocked stores and starts a new task, and assigns it an ID unless it has one. It returns a copy, because the
@@ -562,8 +553,8 @@ func (r *mover) step(limit int) moveStep {
 		return s
 	}
 	if name != "" {
-		switch s := r.addTarget(q, name); {
-		case s.end && r.canSkip() && (s.failure == MoveFailureNoDestination || s.failure == MoveFailureKind):
+		switch s := r.addTarget(name); {
+		case s.end && r.canSkip() && s.failure == MoveFailureNoDestination:
 			r.missing = name
 		case s.end:
 			return s
@@ -658,15 +649,13 @@ func (r *mover) unreadable(queue string, err error) moveStep {
 
 // addTarget checks that the named queue can receive the moved messages, and adds it to r.targets. If that list is full,
 // its oldest entry is dropped.
-func (r *mover) addTarget(source *queue, name string) moveStep {
+func (r *mover) addTarget(name string) moveStep {
 	to, err := r.engine.queue(name)
 	switch {
 	case errors.Is(err, ErrNoQueue):
 		return moveEnds(MoveFailed, MoveFailureNoDestination)
 	case err != nil:
 		return r.unreadable(name, err)
-	case !sameOrder(source, to):
-		return moveEnds(MoveFailed, MoveFailureKind)
 	case to.isDeleted():
 		return moveEnds(MoveFailed, MoveFailureNoDestination)
 	}
@@ -728,9 +717,9 @@ func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) 
 	for _, to := range locked {
 		err := to.usableLocked()
 		switch {
-		case err == nil && sameOrder(q, to):
+		case err == nil:
 			targets[to.name] = &moveTarget{q: to}
-		case err != nil && !errors.Is(err, ErrNoQueue) && err != errEvicted:
+		case !errors.Is(err, ErrNoQueue) && err != errEvicted:
 			return r.unreadable(to.name, err), nil
 		}
 	}

@@ -81,7 +81,10 @@ func explainAccess(rights *access.Rights, permission, kind, name string) (d acce
 	case match.CheckFilter(name) != nil, verb == access.Write && match.CheckTopic(name) != nil:
 		return d, fmt.Errorf("invalid topic %q: wildcards must be whole levels, and are allowed only with read", name)
 	}
-	return rights.ExplainTopic(verb, name), nil
+	if verb == access.Read {
+		err = match.CheckFilterSyntax(name)
+	}
+	return rights.ExplainTopic(verb, name), err
 }
 
 func printDecision(w io.Writer, d access.Decision, path string, lines []string) {

@@ -117,7 +117,7 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move NAME DESTINATION",
 		Short: "Move messages from one queue to another",
-		Long: "Starts a task that moves the ready messages. The queues must both be FIFO or both be non-FIFO.\n" +
+		Long: "Starts a task that moves the ready messages.\n" +
 			"The messages arrive as new messages.",
 		Args: cobra.ExactArgs(2),
 	}

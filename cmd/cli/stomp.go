@@ -16,6 +16,7 @@ import (
 	"github.com/go-stomp/stomp/v3"
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
@@ -129,7 +130,7 @@ func queueDestination(queue string) string {
 
 // topicDestination converts a topic such as a/b to /topic/a.b.
 func topicDestination(topic string) string {
-	return "/topic/" + strings.NewReplacer("%2F", ".", ".", "%2E").Replace(url.PathEscape(topic))
+	return "/topic/" + string(match.AppendDotted(nil, topic))
 }
 
 // isProtocolHeader reports whether a STOMP header has a special meaning to the broker. Only the other headers represent

@@ -24,6 +24,12 @@ const (
 
 const fifoSuffix = ".fifo"
 
+// Limits that ElasticMQ does not have. The importer lowers larger values, with a warning.
+const (
+	maxReceives   = 1000
+	maxVisibility = 12 * time.Hour
+)
+
 // Importer returns a function for [configs.Sources.Import] that reads the ElasticMQ file at path. If path is empty, it
 // returns nil.
 //
@@ -56,6 +62,7 @@ func (m *importer) run(environ []string) error {
 		"sqs.region":      defaultRegion,
 		"sqs.limits":      "relaxed", // like ElasticMQ, skip AWS's 60-second cooldowns, such as between purges
 		"sqs.auto_create": "never",
+		"sqs.validation":  "elasticmq",
 	} {
 		m.errs = append(m.errs, m.out.Set(key, value, "import "+m.path))
 	}
@@ -378,7 +385,10 @@ func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
 		key := parent + "." + name
 		switch name {
 		case "defaultVisibilityTimeout":
-			q.VisibilityTimeout = m.seconds(key, v)
+			if q.VisibilityTimeout = m.seconds(key, v); q.VisibilityTimeout != nil && *q.VisibilityTimeout > maxVisibility {
+				m.warn(v, "%s: changed to the maximum of %s", key, configs.DurationText(maxVisibility))
+				*q.VisibilityTimeout = maxVisibility
+			}
 		case "delay":
 			q.Delay = m.seconds(key, v)
 		case "receiveMessageWait":
@@ -441,7 +451,10 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 			q.DeadLetter.Queue = m.text(v)
 		case "maxReceiveCount":
 			if n, err := v.Int(); m.check(parent+"."+name, err) {
-				limit := int(n)
+				limit := int(min(max(n, 1), maxReceives))
+				if int64(limit) != n {
+					m.warn(v, "%s.%s: changed to %d; the range is 1 to %d", parent, name, limit, maxReceives)
+				}
 				q.DeadLetter.MaxReceives = &limit
 			}
 		default:
@@ -475,11 +488,6 @@ func (m *importer) finishQueues() {
 			q.ContentDedup = nil
 		}
 		m.finishDeadLetters(&q, declared, "queues."+q.Name, source)
-		if q.DeadLetter.Queue != "" && q.IsFIFO() != strings.HasSuffix(q.DeadLetter.Queue, fifoSuffix) {
-			m.warn(source, "queues.%s.deadLettersQueue: %s is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely",
-				q.Name, q.DeadLetter.Queue)
-			q.DeadLetter = configs.DeadLetter{}
-		}
 		m.finishForwarding(&q, declared, "queues."+q.Name, source)
 		m.out.PutQueue(q)
 		m.out.SetOrigin("queues", "import "+m.path)
@@ -487,9 +495,6 @@ func (m *importer) finishQueues() {
 	}
 	if q := m.out.Config.AutoCreateQueue; q != nil {
 		m.finishDeadLetters(q, declared, "auto-create-queues.template", m.template)
-		if q.DeadLetter.Queue != "" {
-			m.warn(m.template, "auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as %s", q.DeadLetter.Queue)
-		}
 		m.finishForwarding(q, declared, "auto-create-queues.template", m.template)
 	}
 }

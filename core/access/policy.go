@@ -195,11 +195,11 @@ func parseRule(kind, rest string) (rule, error) {
 		return u, fmt.Errorf("%s rule is missing a name", kind)
 	case two && !known:
 		return u, fmt.Errorf("%q is not a valid permission for a %s", word, kind)
-	case !u.queue && match.CheckFilter(u.pattern) != nil:
-		return u, fmt.Errorf("%q is not a valid topic filter", u.pattern)
 	}
-	u.set(u.pattern)
-	return u, nil
+	if u.set(u.pattern); u.queue {
+		return u, match.CheckGlobSyntax(u.pattern)
+	}
+	return u, match.CheckFilterSyntax(u.pattern)
 }
 
 // Named reports whether the policy has rules for any user other than the anonymous user.

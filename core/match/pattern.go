@@ -8,12 +8,15 @@ import (
 
 // Pattern matches queue or topic names with ActiveMQ's wildcards: "*" matches one level, and a final ">" matches zero
 // or more. If the pattern contains a slash, slashes separate its levels. Otherwise dots do.
+//
+// If a "*" is only part of a level, as in "orders-*", the pattern is matched by [Glob] instead.
 type Pattern struct {
 	levels    []string
 	separator string
+	glob      string // the pattern's text if it is matched by Glob
 }
 
-// ParsePattern parses a pattern such as "orders.*.eu" or "sensors/>".
+// ParsePattern parses a pattern such as "orders.*.eu", "sensors/>" or "orders-*".
 func ParsePattern(text string) (Pattern, error) {
 	p := Pattern{separator: "."}
 	if strings.Contains(text, "/") {
@@ -28,12 +31,17 @@ func ParsePattern(text string) (Pattern, error) {
 		return p, errors.New("a pattern cannot be a comma-separated list")
 	}
 	p.levels = strings.Split(text, p.separator)
+	if slices.ContainsFunc(p.levels, func(level string) bool { return len(level) > 1 && strings.Contains(level, "*") }) {
+		p.glob = text
+	}
 	for i, level := range p.levels {
 		switch {
-		case level == "+" || level == "#":
+		case hasLevel(level, "+", "#"):
 			return p, errors.New("use * instead of +, and > instead of #")
-		case len(level) > 1 && strings.ContainsAny(level, "*>"):
-			return p, errors.New("a wildcard must be a whole level, as in orders.* or orders.>")
+		case len(level) > 1 && strings.Contains(level, ">"):
+			return p, errors.New("> must be a whole level, as in orders.>; to match a prefix, write orders-*")
+		case level == ">" && p.glob != "":
+			return p, errors.New("omit >, because a * within a level already matches any text, including further levels")
 		case level == ">" && i < len(p.levels)-1:
 			return p, errors.New("> must be the last level")
 		case level == "" && p.separator == ".":
@@ -46,28 +54,49 @@ func ParsePattern(text string) (Pattern, error) {
 // LiteralPrefix returns the levels before the first wildcard, such as "orders.eu" for "orders.eu.*.new".
 func (p Pattern) LiteralPrefix() string {
 	levels := p.levels
-	if i := slices.IndexFunc(levels, func(level string) bool { return level == "*" || level == ">" }); i >= 0 {
+	if i := slices.IndexFunc(levels, func(level string) bool { return strings.ContainsAny(level, "*>") }); i >= 0 {
 		levels = levels[:i]
 	}
 	return strings.Join(levels, p.separator)
 }
 
 // MatchesName reports whether p matches a queue name.
-func (p Pattern) MatchesName(name string) bool { return p.matches(name, p.separator) }
+func (p Pattern) MatchesName(name string) bool {
+	if p.glob != "" {
+		return Glob(p.glob, name)
+	}
+	return p.matches(name, p.separator)
+}
 
 // CoversFilter reports whether p matches every topic that a topic filter matches.
 func (p Pattern) CoversFilter(filter string) bool {
+	if p.glob != "" { // only a * can match the text of a wildcard, and "a/#" also stands for the topic "a"
+		glob := strings.ReplaceAll(p.glob, p.separator, "/")
+		return Glob(glob, filter) && Glob(glob, strings.TrimSuffix(filter, "/#"))
+	}
 	return p.matches(filter, "/") && (!strings.HasSuffix(filter, "#") ||
 		p.levels[len(p.levels)-1] == ">" && len(p.levels) <= strings.Count(filter, "/")+1)
 }
 
 // Overlaps reports whether some name matches both patterns. It compares only their levels and ignores their separators.
+// If either is matched by [Glob], it compares only the text before the first wildcard, and may wrongly report true.
 func (p Pattern) Overlaps(other Pattern) bool {
+	if p.glob != "" || other.glob != "" {
+		x, xWild := p.start()
+		y, yWild := other.start()
+		return yWild && strings.HasPrefix(x, y) || xWild && strings.HasPrefix(y, x)
+	}
 	a, b := p.levels, other.levels
 	for len(a) > 0 && len(b) > 0 && a[0] != ">" && b[0] != ">" && (a[0] == b[0] || a[0] == "*" || b[0] == "*") {
 		a, b = a[1:], b[1:]
 	}
 	return len(a)+len(b) == 0 || len(a) > 0 && a[0] == ">" || len(b) > 0 && b[0] == ">"
+}
+
+// start returns the text before the first wildcard, with slashes between levels, and whether there is a wildcard.
+func (p Pattern) start() (text string, wild bool) {
+	text, _, wild = strings.Cut(strings.ReplaceAll(strings.Join(p.levels, "/"), ">", "*"), "*")
+	return text, wild
 }
 
 func (p Pattern) matches(rest, separator string) bool {

@@ -20,6 +20,9 @@ func DefaultVirtualTopic() VirtualTopic {
 
 // ParseVirtualTopic parses a topic pattern such as "orders.>" and a queue name prefix such as "Consumer.*.".
 func ParseVirtualTopic(topics, prefix string) (VirtualTopic, error) {
+	if err := CheckDottedSyntax(topics); err != nil {
+		return VirtualTopic{}, fmt.Errorf("invalid topic pattern: %w", err)
+	}
 	filter, _, ok := ParseDotted(topics)
 	if !ok || strings.HasPrefix(filter, "$") {
 		return VirtualTopic{}, fmt.Errorf(`invalid topic pattern %q: use a form such as "orders.>" or ">"`, topics)

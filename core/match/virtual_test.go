@@ -10,7 +10,7 @@ func TestVirtualTopicFilter(t *testing.T) {
 		{">", "V.*.", "V.a.", ""},
 		{">", "V.*.", "V..orders", ""},
 		{">", "V.*.", "W.a.orders", ""},
-		{">", "V.*.", "V.a.%24temp.>", ""},
+		{">", "V.*.", "V.a.$temp.>", ""},
 		{"orders.>", "V.*.*.", "V.a.b.orders.eu", "orders/eu"},
 		{"orders.>", "V.", "V.prices", ""},
 		{"orders.>", "V.", "V.*.eu", "orders/eu"},

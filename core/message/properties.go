@@ -112,11 +112,11 @@ func (s *Stored) Normalize(a *Attribute) {
 	}
 }
 
-// parseTopicDestination converts a destination such as "/topic/a.b" to a topic such as "a/b". In the destination, the
-// levels are percent-encoded and separated by dots or slashes.
+// parseTopicDestination converts a destination such as "/topic/a.b" to a topic such as "a/b". It returns false for a
+// list of destinations.
 func parseTopicDestination(destination string) (topic string, ok bool) {
 	topic, ok = strings.CutPrefix(destination, "/topic/")
-	if !ok || topic == "" {
+	if topic, _, _ = strings.Cut(topic, "?"); !ok || strings.Contains(topic, ",") {
 		return "", false
 	}
 	topic, wild, ok := match.ParseDotted(topic)

@@ -25,7 +25,8 @@ func TestStandardPropertiesReadStoredNames(t *testing.T) {
 		{OriginMQTT, headers[:2], defaults},
 		{OriginSQS, []Attribute{attr(AttributeUser, "mqtt.qos", "2")}, defaults},
 		{OriginSTOMP, []Attribute{attr(AttributeUser, "reply-to", "/queue/a")}, defaults},
-		{OriginSTOMP, []Attribute{attr(AttributeUser, "reply-to", "/topic/#")}, defaults},
+		{OriginSTOMP, []Attribute{attr(AttributeUser, "reply-to", "/topic/>")}, defaults},
+		{OriginSTOMP, []Attribute{attr(AttributeUser, "reply-to", "/topic/a,b")}, defaults},
 		{OriginMQTT, []Attribute{
 			attr(AttributeProperty, "mqtt.responseTopic", "a/b"), attr(AttributeProperty, "mqtt.correlationData", "7"),
 			attr(AttributeProperty, "mqtt.qos", "2"), attr(AttributeProperty, "mqtt.retain", "true"),

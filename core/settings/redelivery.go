@@ -26,8 +26,7 @@ type Redelivery struct {
 
 	// ClientTarget records that a client, not the operator, chose the dead-letter queue. It holds the name that the
 	// client chose. While DeadLetterQueue has that same name, the broker does not create the dead-letter queue on
-	// demand, because the client may lack permission to create queues. The frontend must check that the chosen queue is
-	// of the right kind.
+	// demand, because the client may lack permission to create queues.
 	ClientTarget string `json:"client_target,omitzero"`
 }
 

@@ -46,7 +46,7 @@ func traceClients() []traceClient {
 				harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", body, pairs(h, "destination", "/queue/"+queue)...)
 			},
 			func(t *testing.T, n *harness.Node, topic, body string, h headers) {
-				harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", body, pairs(h, "destination", "/topic/"+topic, "retain", "true")...)
+				harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", body, pairs(h, "destination", "/topic/"+strings.ReplaceAll(topic, "/", "."), "retain", "true")...)
 			},
 			func(t *testing.T, n *harness.Node, queue string, count int) map[string]headers {
 				return receiveSTOMP(t, n, "/queue/"+queue, count)

@@ -374,10 +374,9 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	policy := func(name string) string {
 		return fmt.Sprintf(`"dead_letter":{"queue":%q,"max_receives":2}`, name)
 	}
-	for _, name := range []string{"none", "dead.fifo"} {
-		n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy(name)+`}}`)
-		n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy(name)+`}`)
-	}
+	n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("none")+`}}`)
+	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("none")+`}`)
+	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead.fifo")+`}`, nil)
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
 	// Delete the dead-letter queue. The queues that refer to it must still accept a repeated create request and an

@@ -38,7 +38,6 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 func TestInvalidMoveRequests(t *testing.T) {
 	n := start(t)
 	n.create("from", "")
-	n.create("to.fifo", "")
 	moves := admin.QueuePath("from", "moves")
 	for _, c := range []struct {
 		status             int
@@ -51,7 +50,6 @@ func TestInvalidMoveRequests(t *testing.T) {
 		{400, "invalid_argument", "POST", moves, `{}`}, // a destination is required, because the source is not a dead-letter queue
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
-		{400, "invalid_argument", "POST", moves, `{"destination":"to.fifo"}`},
 		{400, "invalid_argument", "POST", moves, fmt.Sprintf(`{"rate":%d}`, core.MaxMoveRate+1)},
 		{400, "invalid_argument", "POST", moves, `{"rate":-1}`},
 		{400, "bad_request", "POST", moves, `{"to":"x"}`},

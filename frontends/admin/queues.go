@@ -162,22 +162,17 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, queue, err
 }
 
-// checkDeadLetterQueue checks that the dead-letter queue named in cfg exists and is of a compatible kind.
+// checkDeadLetterQueue checks that the dead-letter queue named in cfg exists.
 func (a *backend) checkDeadLetterQueue(r *http.Request, cfg settings.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
 	if name == "" || strings.Contains(name, settings.QueuePlaceholder) {
 		return nil
 	}
-	dlq, err := a.client.Queue(r.Context(), name)
-	switch {
-	case errors.Is(err, core.ErrNoQueue):
+	_, err := a.client.Queue(r.Context(), name)
+	if errors.Is(err, core.ErrNoQueue) {
 		return fmt.Errorf("%w: queue %s does not exist; create it first", core.ErrDeadLetterQueue, name)
-	case err != nil:
-		return err
-	case (dlq.Config.Kind == settings.KindFIFO) != (cfg.Kind == settings.KindFIFO):
-		return fmt.Errorf("%w: %s and its source must both be FIFO queues, or neither", core.ErrDeadLetterQueue, name)
 	}
-	return nil
+	return err
 }
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,

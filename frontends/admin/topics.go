@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 )
 
 const (
@@ -41,10 +42,13 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	auditResource(r, req.Filter+" -> "+req.Queue)
+	if err := checkFilter(req.Filter); err != nil {
+		return 0, nil, err
+	}
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
-		return 0, nil, withTopicName(withQueueName(err, req.Queue), req.Filter)
+		return 0, nil, withQueueName(err, req.Queue)
 	}
 	return http.StatusCreated, apiBinding(&binding), nil
 }
@@ -90,6 +94,9 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 	if filter == "" {
 		filter = "#"
 	}
+	if err := checkFilter(filter); err != nil {
+		return 0, nil, err
+	}
 	list := RetainedList{Retained: []Retained{}}
 	size, more := 0, false
 	err = a.client.RetainedAfter(r.Context(), filter, after, func(topic string, m *core.Stored) bool {
@@ -102,7 +109,7 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 		return true
 	})
 	if err != nil {
-		return 0, nil, withTopicName(err, filter)
+		return 0, nil, err
 	}
 	if more {
 		list.Next = list.Retained[len(list.Retained)-1].Topic
@@ -122,6 +129,14 @@ func originNames() []string {
 	return []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", core.OriginPlugin: "plugin"}
 }
 
+// checkFilter refuses a topic filter that is invalid or that has the wildcards of another protocol.
+func checkFilter(filter string) error {
+	if err := match.CheckFilterSyntax(filter); err != nil {
+		return fmt.Errorf("%w: %w", core.ErrInvalidTopic, err)
+	}
+	return nil
+}
+
 // withQueueName adds the queue's name to the error text if err is ErrNoQueue.
 func withQueueName(err error, name string) error {
 	if name != "" && errors.Is(err, core.ErrNoQueue) {
@@ -130,7 +145,7 @@ func withQueueName(err error, name string) error {
 	return err
 }
 
-// withTopicName adds the offending topic or filter to the error text if err is ErrInvalidTopic.
+// withTopicName adds the offending topic to the error text if err is ErrInvalidTopic.
 func withTopicName(err error, name string) error {
 	if errors.Is(err, core.ErrInvalidTopic) {
 		return fmt.Errorf("%w: %.100q", err, name)

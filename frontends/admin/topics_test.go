@@ -133,6 +133,8 @@ func TestInvalidTopicRequests(t *testing.T) {
 		body               string
 	}{
 		{400, "invalid_topic", "POST", bindingsPath, `{"filter":"a/#/b","queue":"q"}`},
+		{400, "invalid_topic", "POST", bindingsPath, `{"filter":"/topic/shop.>","queue":"q"}`},
+		{400, "invalid_topic", "GET", retainedPath + "?filter=shop.*", ""},
 		{400, "invalid_topic", "POST", bindingsPath, `{"queue":"q"}`},
 		{404, "no_queue", "POST", bindingsPath, `{"filter":"a","queue":"none"}`},
 		{404, "no_queue", "POST", bindingsPath, `{"filter":"a"}`},

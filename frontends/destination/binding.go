@@ -9,16 +9,18 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/push"
 )
 
-// topicBinding connects a topic subscription's queue to its topic.
+// topicBinding connects a topic subscription's queue to its topics.
 type topicBinding struct {
-	queue, filter string
-	selector      *selector.Selector // selects which of the topic's messages are copied to the queue
-	noLocal       bool               // skip the messages that this client publishes
+	queue    string
+	filters  []string
+	selector *selector.Selector // selects which of the topic's messages are copied to the queue
+	noLocal  bool               // skip the messages that this client publishes
 }
 
 // Removing a subscription deletes its queue only if subscribing created the queue. To record that fact, the broker
@@ -28,13 +30,26 @@ const (
 	createdMark = "created" // retained messages have been copied
 )
 
-func (c *Conn) binding(t topicBinding, data []byte) core.Binding {
-	b := core.Binding{Filter: t.filter, Queue: t.queue, Origin: c.server.options.Origin}
-	b.Options.Data, b.Options.Selector = data, t.selector.Text()
-	if t.noLocal {
-		b.Options.NoLocal = c.publisher
+func (c *Conn) bindings(t topicBinding, data []byte) (all []core.Binding) {
+	for _, filter := range t.filters {
+		b := core.Binding{Filter: filter, Queue: t.queue, Origin: c.server.options.Origin}
+		b.Options.Data, b.Options.Selector = data, t.selector.Text()
+		if t.noLocal {
+			b.Options.NoLocal = c.publisher
+		}
+		all = append(all, b)
 	}
-	return b
+	return all
+}
+
+// bind creates or replaces the subscription's bindings.
+func (c *Conn) bind(client *core.Client, t topicBinding, data []byte) error {
+	for _, b := range c.bindings(t, data) {
+		if err := client.Bind(c.conn.Context(), b); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // bindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
@@ -45,7 +60,7 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) error {
 	if owned {
 		client = c.server.client
 	}
-	if err := client.Bind(c.conn.Context(), c.binding(t, nil)); err != nil {
+	if err := c.bind(client, t, nil); err != nil {
 		return err
 	}
 	return c.replay(client, t)
@@ -77,7 +92,10 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		return err
 	}
 	own := durable && !strings.HasPrefix(t.queue, globalPrefix(c.user))
-	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filter })
+	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filters[0] })
+	if durable && !sameFilters(bindings, t.filters) {
+		i = -1
+	}
 	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.selector.Text())
 	switch {
 	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()):
@@ -85,7 +103,7 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
 		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
 	case i >= 0 && !changed:
-		return c.client.Bind(ctx, c.binding(t, bindings[i].Options.Data))
+		return c.bind(c.client, t, bindings[i].Options.Data)
 	case len(bindings) > 0 && durable:
 		if err := ignoreNoQueue(c.client.Delete(ctx, t.queue)); err != nil {
 			return err
@@ -95,7 +113,12 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		}
 		return c.initStored(t)
 	}
-	return c.client.Bind(ctx, c.binding(t, nil))
+	return c.bind(c.client, t, nil)
+}
+
+// sameFilters reports whether the bindings have exactly the given filters, in any order.
+func sameFilters(bindings []core.Binding, filters []string) bool {
+	return len(bindings) == len(filters) && !slices.ContainsFunc(bindings, func(b core.Binding) bool { return !slices.Contains(filters, b.Filter) })
 }
 
 // sameSelector reports whether two selector texts differ at most in their use of strict mode. A client can then resume
@@ -115,7 +138,7 @@ func (c *Conn) declareBound(t topicBinding, configure ConfigureFunc) (created bo
 	if err != nil {
 		return false, err
 	}
-	return c.declare(t.queue, cfg, c.binding(t, []byte(freshMark)))
+	return c.declare(t.queue, cfg, c.bindings(t, []byte(freshMark))...)
 }
 
 // initStored copies retained messages into a new subscription's stored queue. It then marks the binding, so that the
@@ -124,7 +147,7 @@ func (c *Conn) initStored(t topicBinding) error {
 	if err := c.replay(c.client, t); err != nil {
 		return err
 	}
-	return c.client.Bind(c.conn.Context(), c.binding(t, []byte(createdMark)))
+	return c.bind(c.client, t, []byte(createdMark))
 }
 
 // unbind removes a binding that bindStored added to an ordinary queue. It also deletes the queue if bindStored
@@ -188,8 +211,8 @@ func (c *Conn) ownDurable(name string, shared bool) (string, error) {
 	return queue, c.requireClientID()
 }
 
-// A new subscription receives at most maxReplay retained messages. They are copied into its queue in batches of at most
-// replayBatch messages. A batch also ends when it exceeds budget.SmallBytes.
+// A new subscription receives at most maxReplay retained messages per filter. They are copied into its queue in batches
+// of at most replayBatch messages. A batch also ends when it exceeds budget.SmallBytes.
 const (
 	maxReplay   = 1000
 	replayBatch = 64
@@ -197,6 +220,14 @@ const (
 
 // replay copies the matching retained messages into the subscription's queue.
 func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
+	for i := 0; i < len(t.filters) && err == nil; i++ {
+		err = c.replayFilter(client, t, i)
+	}
+	return err
+}
+
+// replayFilter copies the retained messages that match the filter at index i, and no filter before it.
+func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err error) {
 	ctx, total, reserved := c.conn.Context(), 0, 0
 	var batch []core.Message
 	flush := func() {
@@ -206,7 +237,10 @@ func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
 		c.conn.Account.Add(-reserved)
 		batch, reserved = nil, 0
 	}
-	readErr := client.Retained(ctx, t.filter, func(topic string, m *core.Stored) bool {
+	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool {
+		if slices.ContainsFunc(t.filters[:i], func(filter string) bool { return match.Matches(filter, topic) }) {
+			return true
+		}
 		var selected bool
 		if selected, err = m.Selected(t.selector); !selected {
 			return err == nil

@@ -224,7 +224,7 @@ func topic(text string) destination.Name {
 func TestInvalidNamesAreRefused(t *testing.T) {
 	c := newNode(t).connect("", "")
 	for _, n := range []destination.Name{
-		queue(""), queue("a.*"), queue("dsub/a/b"), queue("temp/jms/ID:1"), queue("a,"), topic("$SYS.a"), topic("a.>.b"),
+		queue(""), queue("a.*"), queue("dsub/a/b"), queue("temp/jms/ID:1"), queue(","), topic("$SYS.a"), topic("a.>.b"),
 		topic(strings.Repeat("a,", destination.MaxParts) + "a"),
 	} {
 		_, err := c.Targets(n)

@@ -14,7 +14,10 @@
 // the method's documentation allows it.
 package destination
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 // The functions of this package return core errors, or errors that wrap one of these. The text of such an error is
 // suitable for the client.
@@ -25,6 +28,8 @@ var (
 	ErrLimit         = errors.New("limit exceeded")
 	ErrClientID      = errors.New("invalid client ID") // the client ID is too long, or is required but missing
 	ErrClientIDInUse = errors.New("client ID in use")
+	// ErrComposite means that this kind of subscription needs a single destination. It wraps ErrInvalid.
+	ErrComposite = fmt.Errorf("%w: only a topic subscription can have a composite name", ErrInvalid)
 	// ErrPatternConflict means that the queue is already bound to the topic filter with a different routing pattern.
 	ErrPatternConflict = errors.New("the queue is bound with another pattern")
 )

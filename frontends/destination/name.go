@@ -47,14 +47,16 @@ type Name struct {
 }
 
 // TopicName returns the name of a core topic or topic filter.
-func TopicName(topic string) Name { return Name{Topic, string(AppendTopic(nil, topic))} }
+func TopicName(topic string) Name { return Name{Topic, string(match.AppendDotted(nil, topic))} }
 
 // Parts splits a composite name into its destinations, without duplicates. For any other name, Parts returns one
-// element. A part has the same kind as n unless it starts with a scheme, such as "topic://".
+// element. A part has the same kind as n unless it starts with a scheme, such as "topic://". As in ActiveMQ, options
+// after a question mark and spaces around a part do not belong to the name.
 func (n Name) Parts() ([]Name, error) {
-	if n.Kind >= TempQueue || !strings.ContainsAny(n.Text, ",:") {
+	if n.Kind >= TempQueue || !strings.ContainsAny(n.Text, ",:? ") {
 		return []Name{n}, nil
 	}
+	n.Text, _, _ = strings.Cut(n.Text, "?")
 	if strings.Count(n.Text, ",") >= MaxParts {
 		return nil, fmt.Errorf("%w: a name can list at most %d destinations", ErrInvalid, MaxParts)
 	}
@@ -67,10 +69,13 @@ func (n Name) Parts() ([]Name, error) {
 				break
 			}
 		}
-		if !slices.Contains(parts, part) {
+		if part.Text != "" && !slices.Contains(parts, part) {
 			part.Text = strings.Clone(part.Text) // a queue must not keep a long list in memory
 			parts = append(parts, part)
 		}
+	}
+	if parts == nil {
+		return nil, fmt.Errorf("%w: the name is empty", ErrInvalid)
 	}
 	return parts, nil
 }
@@ -84,7 +89,7 @@ func (n Name) ReplyTo() string {
 	}
 	switch n.Kind {
 	case Queue:
-		return "/queue/" + strings.ReplaceAll(n.Text, "%", "%25")
+		return "/queue/" + n.Text
 	case Topic:
 		return "/topic/" + n.Text
 	case TempQueue:
@@ -99,13 +104,16 @@ func (n Name) ReplyTo() string {
 // secret token. The kinds TempQueue and TempTopic would not work. An ActiveMQ client sends to those only after they
 // have been announced to all clients, and the announcement would reveal the token.
 func ParseReplyTo(header string) (Name, bool) {
+	if strings.Contains(header, ",") {
+		header = strings.NewReplacer(",/queue/", ",queue://", ", /queue/", ",queue://", ",/topic/", ",topic://", ", /topic/", ",topic://").Replace(header)
+	}
 	if !strings.HasPrefix(header, "/") {
-		return Name{Queue, match.Unescape(header)}, header != ""
+		return Name{Queue, header}, header != ""
 	}
 	kind, rest, _ := strings.Cut(header[1:], "/")
 	switch kind {
 	case "queue":
-		return Name{Queue, match.Unescape(rest)}, rest != ""
+		return Name{Queue, rest}, rest != ""
 	case "topic":
 		return Name{Topic, rest}, rest != ""
 	case "amq":
@@ -170,9 +178,9 @@ func HasQueueWildcards(client *core.Client, name string) bool {
 
 // checkQueueName returns an error unless a client may use the name for an ordinary queue.
 func checkQueueName(client *core.Client, name string) error {
-	switch {
-	case !settings.ValidQueueName(name) || client.ReservedQueue(name):
-		return invalidQueueName(name)
+	switch err := CheckOrdinaryQueue(client, name); {
+	case err != nil:
+		return err
 	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
 		return fmt.Errorf("%w: %.300q needs ActiveMQ's statistics plugin; use the admin API or the metrics", ErrInvalid, name)
 	case HasQueueWildcards(client, name):
@@ -181,15 +189,22 @@ func checkQueueName(client *core.Client, name string) error {
 	return nil
 }
 
-func invalidQueueName(name string) error {
-	return fmt.Errorf("%w: the queue name %.300q is empty, too long or reserved", ErrInvalid, name)
+// CheckOrdinaryQueue returns an error if a queue name is malformed, or is reserved for internal queues.
+func CheckOrdinaryQueue(client *core.Client, name string) error {
+	switch root, _, _ := strings.Cut(name, "/"); {
+	case !settings.ValidQueueName(name):
+		return fmt.Errorf("%w: the queue name %.300q must have 1-%d bytes of UTF-8 without control characters", ErrInvalid, name, settings.MaxQueueNameBytes)
+	case client.ReservedQueue(name):
+		return fmt.Errorf("%w: the queue name %.300q starts with %s/, which is reserved for internal queues", ErrInvalid, name, root)
+	}
+	return nil
 }
 
 // parseTopic converts a topic's name to a core topic filter. As in ActiveMQ, # is an ordinary character.
 func parseTopic(name string) (filter string, wild bool, err error) {
-	filter, wild, ok := match.ParseDotted(strings.ReplaceAll(name, "#", "%23"))
+	filter, wild, ok := match.ParseDotted(name)
 	if !ok || strings.HasPrefix(filter, "$") {
-		return "", false, fmt.Errorf("%w: the topic name %.300q is empty, is too long, starts with $ or continues after the wildcard >", ErrInvalid, name)
+		return "", false, fmt.Errorf("%w: the topic name %.300q is empty, is too long, names a system topic or continues after the wildcard >", ErrInvalid, name)
 	}
 	return filter, wild, nil
 }
@@ -218,37 +233,4 @@ func userScope(user string) string {
 	}
 	sum := sha256.Sum256([]byte(user))
 	return "%%" + hex.EncodeToString(sum[:16]) + "/"
-}
-
-// AppendTopic appends a core topic or filter with dots between its levels. Special characters within a level are
-// percent-encoded, so every core topic has a dotted name that maps back to it.
-func AppendTopic(b []byte, filter string) []byte {
-	for level := range strings.SplitSeq(filter, "/") {
-		switch level {
-		case "+":
-			b = append(b, '*')
-		case "#":
-			b = append(b, '>')
-		case "%23": // a literal "#" must stay escaped, or it would be read as a wildcard
-			b = append(b, level...)
-		default:
-			level = strings.ReplaceAll(strings.ReplaceAll(level, "%2B", "+"), "%23", "#")
-			for i := range len(level) {
-				switch level[i] {
-				case '.':
-					b = append(b, "%2E"...)
-				case '*':
-					b = append(b, "%2A"...)
-				case '>':
-					b = append(b, "%3E"...)
-				case '%':
-					b = append(b, "%25"...)
-				default:
-					b = append(b, level[i])
-				}
-			}
-		}
-		b = append(b, '.')
-	}
-	return b[:len(b)-1]
 }

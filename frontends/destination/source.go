@@ -49,11 +49,13 @@ func (c *Conn) Source(n Name) (Source, error) {
 		if err != nil {
 			return from, err
 		}
-		from.Filters = append(from.Filters, filter)
+		if !slices.Contains(from.Filters, filter) {
+			from.Filters = append(from.Filters, filter)
+		}
 	}
 	return from, nil
 }
 
 func (s Source) compositeError() error {
-	return fmt.Errorf("%w: only a non-durable topic subscription can have a composite name such as %.300q", ErrInvalid, s.Label)
+	return fmt.Errorf("%w, such as %.300q", ErrComposite, s.Label)
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -101,7 +102,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 		o.Check = func(string) error { return nil }
 	}
 	switch stored := o.Durable != "" || o.Queue != ""; {
-	case stored && len(from.Filters) > 1:
+	case (o.Global || o.Queue != "") && len(from.Filters) > 1:
 		err = from.compositeError()
 	case stored && (from.Queue != "" || from.Temporary):
 		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
@@ -179,8 +180,11 @@ func (s *Subscription) openTopics(from Source, o SubscribeOptions) error {
 		if err := s.authorizeTopics(from.Filters); err != nil {
 			return err
 		}
+		for _, filter := range from.Filters {
+			s.conn.conn.WarnFilter(match.CheckDottedSyntax(TopicName(filter).Text))
+		}
 	}
-	t := topicBinding{filter: s.Filter, selector: sel, noLocal: o.NoLocal}
+	t := topicBinding{filters: from.Filters, selector: sel, noLocal: o.NoLocal}
 	switch {
 	case o.Queue != "":
 		err = s.chooseBoundQueue(o)
@@ -218,21 +222,16 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 	if err := c.DeclareMemory(s.Queue, from.Label, o.ConfigureBuffer); err != nil {
 		return err
 	}
-	for _, filter := range from.Filters {
-		t.queue, t.filter = s.Queue, filter
-		if err := c.bindMemory(t, from.Temporary); err != nil {
-			return err
-		}
-	}
-	return nil
+	t.queue = s.Queue
+	return c.bindMemory(t, from.Temporary)
 }
 
 // chooseBoundQueue makes the subscription use the ordinary queue that the client named. That queue has its own ACL
 // rules and can get messages from elsewhere, so the consumer discards nothing and applies the selector too.
 func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
 	s.Type, s.Queue, s.Options.DiscardDenied, s.Options.Selector = BoundSubscription, o.Queue, false, o.Selector
-	if !settings.ValidQueueName(s.Queue) || s.conn.client.ReservedQueue(s.Queue) {
-		return invalidQueueName(s.Queue)
+	if err := CheckOrdinaryQueue(s.conn.client, s.Queue); err != nil {
+		return err
 	}
 	if err := s.conn.client.AuthorizeQueue(access.Read, s.Queue); err != nil {
 		return &RefusedError{Queue: s.Queue, Err: err}

@@ -46,8 +46,8 @@ func defaultConfig() Config {
 func (c *Config) Validate() error {
 	errs := []error{c.Check("mqtt")}
 	for _, filter := range c.DenySubscribe {
-		if match.CheckFilter(filter) != nil {
-			errs = append(errs, fmt.Errorf("mqtt.deny_subscribe: %q is not a topic filter such as internal/# or +/secret", filter))
+		if err := match.CheckFilterSyntax(filter); err != nil {
+			errs = append(errs, fmt.Errorf("mqtt.deny_subscribe: %w", err))
 		}
 	}
 	return errors.Join(errs...)

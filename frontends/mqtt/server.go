@@ -47,7 +47,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	}
 	s.push = push.NewServer(push.Options{
 		Name: "mqtt", Host: host, Config: config.Config, Broker: b, NewHandler: s.newConn,
-		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,
+		Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,
 	})
 	return s
 }

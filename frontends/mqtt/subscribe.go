@@ -112,6 +112,8 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		if r := &requests[i]; r.err != nil && c.Context().Err() == nil {
 			filter := fmt.Sprintf("%.200s", r.Filter)
 			c.server.refusals.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "filter", filter, "reason", r.err)
+		} else if r.err == nil {
+			c.WarnFilter(match.CheckFilterSyntax(r.Filter))
 		}
 		if codes[i] = requests[i].code; c.version != wire.V5 {
 			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code

@@ -79,3 +79,11 @@ func (k *Consumer) discardDenied(batch []core.Delivery) []core.Delivery {
 	}
 	return batch[:len(batch)-len(denied)]
 }
+
+// WarnFilter logs the result of a syntax check on a subscription's filter, unless it is nil. The subscription is not
+// refused, because another protocol's wildcards are also valid in the name of a topic.
+func (c *Conn) WarnFilter(err error) {
+	if err != nil {
+		c.server.foreignFilters.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name, "reason", err)
+	}
+}

@@ -31,7 +31,6 @@ type Options struct {
 	NewHandler func(*Conn) Handler
 
 	Refusal      []byte   // sent to a plaintext client that exceeds the connection limit
-	Paths        []string // URL paths that accept WebSocket upgrades
 	Subprotocols []string // WebSocket subprotocols, in order of preference
 	BinaryOnly   bool     // reject WebSocket text messages
 
@@ -72,7 +71,7 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins *frontends.SampledLogger
+	refusedOrigins, foreignFilters *frontends.SampledLogger
 
 	bytesIn, bytesOut, stalled atomic.Int64
 
@@ -90,6 +89,7 @@ func NewServer(o Options) *Server {
 		conns:   make(map[*Conn]struct{}),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
+		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
 	}
 	s.workers.wake.L, s.workers.seed = &s.workers.mu, maphash.MakeSeed()
 	return s

@@ -57,12 +57,11 @@ func (s *Server) addHandler() bool {
 	return true
 }
 
-// upgrade turns an HTTP request into a WebSocket connection and starts the goroutines that serve the connection.
+// upgrade turns an HTTP request into a WebSocket connection and starts the goroutines that serve the connection. A
+// listener serves only one protocol, so any path is accepted.
 func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 	o := &s.options
 	switch offered := r.Header.Values("Sec-WebSocket-Protocol"); {
-	case !slices.Contains(o.Paths, r.URL.Path):
-		http.Error(w, "WebSocket is served at "+strings.Join(o.Paths, " and ")+".", http.StatusNotFound)
 	case !o.allowsOrigin(r):
 		peer := r.Context().Value(connKey{}).(net.Conn).RemoteAddr()
 		s.refusedOrigins.Warn(peer, "origin", r.Header.Get("Origin"), "setting", o.Name+".ws_origins")

@@ -41,7 +41,7 @@ func serveWebSockets(t *testing.T, timeout time.Duration, serve func(net.Conn)) 
 		t.Fatal(err)
 	}
 	s := NewServer(Options{
-		Name: "test", Host: plugintest.NewHost(), Paths: []string{"/ws"}, Subprotocols: []string{"known", "other"}, loginTimeout: timeout,
+		Name: "test", Host: plugintest.NewHost(), Subprotocols: []string{"known", "other"}, loginTimeout: timeout,
 		NewHandler: func(c *Conn) Handler { return socketHandler{serve: func() { serve(c.Socket) }} },
 	})
 	served := make(chan error, 1)
@@ -64,8 +64,7 @@ func dial(t *testing.T, l net.Listener) net.Conn {
 	return c
 }
 
-// A client sends HTTP headers but never finishes the body. The server must close the connection, whether or not the
-// path is a WebSocket endpoint.
+// A client sends HTTP headers but never finishes the body. The server must close the connection.
 func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 	l := serveWebSockets(t, 50*time.Millisecond, func(s net.Conn) { _ = s.Close() })
 	for _, path := range []string{"/ws", "/"} {

@@ -14,7 +14,7 @@ func (req *request) checkBatch(action string) error {
 	}
 	for i := range p.entries {
 		id := p.entries[i].id
-		if !validEntryID(id) {
+		if !validEntryID(id) && !req.lenientName(id) {
 			return fail(faultInvalidEntryID, "A batch entry id can only contain alphanumeric characters, hyphens and underscores. It can be at most 80 letters long.")
 		}
 		for j := range p.entries[:i] {
@@ -24,6 +24,12 @@ func (req *request) checkBatch(action string) error {
 		}
 	}
 	return nil
+}
+
+// lenientName reports whether to accept a batch entry ID or a message attribute name that AWS refuses. ElasticMQ accepts
+// any text.
+func (req *request) lenientName(name text) bool {
+	return req.server.config.lenient() && len(name) > 0 && len(name) <= maxAttributeName && validText(name)
 }
 
 func validEntryID(id text) bool {

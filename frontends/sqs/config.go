@@ -18,6 +18,7 @@ type Config struct {
 	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
 	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs, such as http://broker:9324. If empty, the scheme and host of each request are used."`
 	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With 'strict', clients must wait 60 seconds before they purge a queue again or recreate a deleted queue, as on AWS. With 'relaxed', there is no wait. Defaults to 'strict', or to 'relaxed' in development mode."`
+	Validation string `yaml:"validation" oneof:"aws|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'elasticmq', the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Importing an ElasticMQ file selects 'elasticmq'."`
 	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With 'messages', a send or a receive creates the queue. With 'always', a request for its URL, attributes or tags also creates it. Defaults to 'never', or to 'messages' in development mode."`
 
 	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. If empty, signatures are not checked and all clients are anonymous."`
@@ -56,6 +57,9 @@ func (c Config) resolve(dev bool) Config {
 	return c
 }
 
+// lenient reports whether to accept the requests that ElasticMQ accepts although AWS does not.
+func (c *Config) lenient() bool { return c.Validation == "elasticmq" }
+
 // Validate reports all invalid settings that the struct tags do not cover.
 func (c *Config) Validate() error {
 	var errs []error
@@ -65,7 +69,7 @@ func (c *Config) Validate() error {
 		}
 	}
 	const badRegion = "invalid region %q: use a name such as us-east-1"
-	check(isAccount(c.Account), "account", "invalid account ID %q: use 12 digits", c.Account)
+	check(isAccount(c.Account) || c.lenient() && validKeyID(c.Account), "account", "invalid account ID %q: use 12 digits", c.Account)
 	check(validRegion(c.Region), "region", badRegion, c.Region)
 	check(c.SigningRegion == "" || validRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
 	check(c.URLBase == "" || validURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)

@@ -109,6 +109,9 @@ func (req *request) dispatchQuery() (string, error) {
 		a, reads = peekAction(a), reads || a.name == peekedAction
 		path = path[len(peekPath):]
 	}
+	if original := req.http.URI().PathOriginal(); bytes.ContainsAny(original, "%.") {
+		path = bytes.TrimPrefix(original, []byte(peekPath)) // queueName decodes it, after it has found the name
+	}
 	if req.mayBeEmbedded() && !reads {
 		return a.name, fail(faultAccessDenied, textCrossSite)
 	}

@@ -32,7 +32,7 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	req.order = req.order[:0]
 	for i := range e.attributes {
 		a := &e.attributes[i]
-		if err := checkAttributeName(a.name); err != nil {
+		if err := checkAttributeName(a.name); err != nil && !req.lenientName(a.name) {
 			return d, err
 		}
 		for j := range e.attributes[:i] { // reject duplicate names

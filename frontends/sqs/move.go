@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
@@ -62,11 +63,11 @@ func (p *moveParams) set(name string, value text) bool {
 // moveQueue looks up the source or destination queue of a move task by its ARN. Errors name the given request
 // parameter, such as SourceArn.
 func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
-	if parts := strings.Split(arn.view(), ":"); len(parts) != 6 || parts[0] != "arn" || parts[2] != "sqs" {
+	if parts := splitARN(arn.view()); (len(parts) != 6 || parts[0] != "arn" || parts[2] != "sqs") && !req.server.config.lenient() {
 		return core.Queue{}, fail(faultInvalidParameter, "You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>", parameter)
 	}
-	name, ok := req.server.parseARN(string(arn))
-	if !ok {
+	name, ok := req.server.config.parseARN(string(arn))
+	if !ok || !req.usable(name) {
 		return core.Queue{}, noResource(parameter)
 	}
 	q, err := req.client.Queue(uncancelable(), name)
@@ -108,7 +109,7 @@ func startMessageMoveTask(req *request) error {
 	if err != nil {
 		return err
 	}
-	if len(sources) == 0 {
+	if len(sources) == 0 && !req.server.config.lenient() {
 		return fail(faultInvalidParameter, "Source queue must be configured as a Dead Letter Queue.")
 	}
 	if p.destination != nil {
@@ -116,7 +117,7 @@ func startMessageMoveTask(req *request) error {
 		if err != nil {
 			return err
 		}
-		if err := checkMove(&source, &destination); err != nil {
+		if err := cmp.Or(req.checkMove(&source, &destination), req.authorizeVirtual(source.Name)); err != nil {
 			return err
 		}
 		o.Destination = destination.Name
@@ -131,12 +132,12 @@ func startMessageMoveTask(req *request) error {
 	return nil
 }
 
-// checkMove validates a move's destination. The core makes the same checks, but does not use AWS's error messages.
-func checkMove(source, destination *core.Queue) error {
+// checkMove validates a move's destination by AWS's rules.
+func (req *request) checkMove(source, destination *core.Queue) error {
 	switch {
 	case source.Name == destination.Name:
 		return fail(faultInvalidParameter, "Source queue arn and destination queue arn cannot be the same.")
-	case (source.Config.Kind == settings.KindFIFO) != (destination.Config.Kind == settings.KindFIFO):
+	case (source.Config.Kind == settings.KindFIFO) != (destination.Config.Kind == settings.KindFIFO) && !req.server.config.lenient():
 		return fail(faultInvalidParameter, "The source queue and destination queue must be of the same queue type.")
 	}
 	return nil
@@ -169,7 +170,7 @@ func parseTaskID(s string) (id core.Seq, ok bool) {
 }
 
 // maxMoveHandle is the maximum size of a TaskHandle in bytes, enough for the longest queue name.
-const maxMoveHandle = 1024
+const maxMoveHandle = 2048
 
 // parseMoveHandle extracts the source ARN and task number from a TaskHandle.
 func parseMoveHandle(handle text) (source text, id core.Seq, err error) {
@@ -298,8 +299,6 @@ func moveFailureCode(f core.MoveFailure) string {
 		return faultNoQueue.info().code
 	case core.MoveFailureNoOrigin:
 		return "CouldNotDetermineMessageSource"
-	case core.MoveFailureKind:
-		return faultUnsupported.info().code
 	case core.MoveFailureFull:
 		return faultOverLimit.info().code
 	case core.MoveFailureTime:

@@ -49,6 +49,9 @@ func peekMessages(req *request) error {
 		return err
 	}
 	q, err := req.client.Queue(uncancelable(), name)
+	if err == nil {
+		err = req.authorizeVirtual(name)
+	}
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ type Plugin struct {
 // New returns the SQS frontend with its default configuration.
 func New() *Plugin {
 	return &Plugin{config: Config{
-		Listen: ":9324", Region: "us-east-1", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto",
+		Listen: ":9324", Region: "us-east-1", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto", Validation: "aws",
 		maxBodyBytes: defaultMaxBodyBytes, maxConnections: defaultMaxConnections,
 	}}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"maps"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -50,6 +51,9 @@ func (req *request) sendQueue() (core.Queue, error) {
 // polling. Because the queue is recreated, the consumer gets ReceiptHandleIsInvalid instead.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
+	if err == nil {
+		err = req.authorizeVirtual(name)
+	}
 	if err == nil && req.server.config.AutoCreate != "never" {
 		// Create a missing queue before the operation, not after the operation has failed with ErrNoQueue. That error
 		// also ends a long poll whose queue is deleted while it waits, and creating the queue in response would undo
@@ -57,6 +61,16 @@ func (req *request) consumeQueue() (string, error) {
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
+}
+
+// authorizeVirtual checks that a client that reads the consumer queue of a virtual topic may subscribe to that topic.
+func (req *request) authorizeVirtual(queue string) error {
+	for _, b := range req.client.VirtualBindings(queue) {
+		if err := req.client.AuthorizeSubscribe(b.Filter); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // queueNamed looks up a queue, creating it if it is missing and the create flag is set.
@@ -177,14 +191,26 @@ func (req *request) requestedKind(name string) (settings.QueueKind, error) {
 		}
 	}
 	switch {
+	case req.existsOutsideRules(name):
 	case isFIFO && (!validQueueName(name) || !strings.HasSuffix(name, fifoSuffix)):
 		return 0, fail(faultInvalidParameter, "The name of a FIFO queue can only include alphanumeric characters, hyphens, or underscores, must end with .fifo suffix and be 1 to 80 in length.")
-	case isFIFO:
-		return settings.KindFIFO, nil
-	case !validQueueName(name) || strings.HasSuffix(name, fifoSuffix):
+	case !isFIFO && (!validQueueName(name) || strings.HasSuffix(name, fifoSuffix)):
 		return 0, fail(faultInvalidParameter, textQueueName)
 	}
+	if isFIFO {
+		return settings.KindFIFO, nil
+	}
 	return settings.KindStandard, nil
+}
+
+// existsOutsideRules reports whether the named queue exists although SQS could not have created it. Many clients call
+// CreateQueue only to get the URL of a queue, so that must work for such a queue too.
+func (req *request) existsOutsideRules(name string) bool {
+	if !req.usable(name) || req.client.CheckQueue(0, name) != nil {
+		return false
+	}
+	q, err := req.client.Queue(uncancelable(), name)
+	return err == nil && (!validQueueName(name) || (q.Config.Kind == settings.KindFIFO) != strings.HasSuffix(name, fifoSuffix))
 }
 
 // compareConfig handles a CreateQueue request for a queue that already exists. It returns QueueAlreadyExists if any
@@ -200,6 +226,9 @@ func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConf
 	w := core.Queue{Name: present.Name, Config: wanted}
 	for _, a := range req.params.attributes {
 		name := a.name.view()
+		if req.server.config.lenient() && !slices.Contains([]string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}, name) {
+			continue // ElasticMQ does not compare the others, so the imported file cannot declare them
+		}
 		asked, _ := req.server.attribute(&w, nil, name)
 		if is, _ := req.server.attribute(present, nil, name); is != asked && !sameDocument(is, asked) {
 			return fail(faultQueueExists, different, "attribute "+name)
@@ -251,7 +280,7 @@ func getQueueURL(req *request) error {
 		return err
 	}
 	name := string(p.queueName)
-	if !validQueueName(name) || !req.matchesAccount(p.owner) {
+	if !req.usable(name) || !req.matchesAccount(p.owner) {
 		return core.ErrNoQueue
 	}
 	if _, err := req.queueNamed(name, req.server.config.AutoCreate == "always"); err != nil {
@@ -336,7 +365,7 @@ func (req *request) attributeNames() ([]string, error) {
 				wanted[i], known = true, true
 			}
 		}
-		if !known {
+		if !known && !req.server.config.lenient() {
 			return nil, unknownAttribute(n.view())
 		}
 	}
@@ -471,7 +500,7 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 		return err
 	}
 	// Fetch one extra name to find out whether there is another page.
-	found, err := listNames(after, limit+1, names)
+	found, err := req.listNames(after, limit+1, names)
 	if err != nil {
 		return err
 	}
@@ -489,7 +518,7 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 		w.beginList(member)
 		base := req.queueURL("")
 		for _, name := range found {
-			w.element("QueueUrl", bytesOf(base+name))
+			w.element("QueueUrl", bytesOf(base+url.PathEscape(name)))
 		}
 		w.endList()
 	} else {
@@ -511,7 +540,7 @@ func (req *request) page() (limit int, after string, err error) {
 	}
 	if len(p.nextToken) > 0 {
 		b, err := base64.RawURLEncoding.DecodeString(p.nextToken.view())
-		if err != nil || !validQueueName(string(b)) {
+		if err != nil || !req.usable(string(b)) {
 			return 0, "", fail(faultInvalidParameter, "Invalid or expired next token.")
 		}
 		after = string(b)
@@ -519,9 +548,9 @@ func (req *request) page() (limit int, after string, err error) {
 	return limit, after, nil
 }
 
-// listNames returns queue names in order, up to the given limit. It skips names that are not valid in SQS. The callback
-// fetches the names one page at a time.
-func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
+// listNames returns queue names in order, up to the given limit. It skips internal queues. The callback fetches the
+// names one page at a time.
+func (req *request) listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
 	var found []string
 	for {
 		page, err := names(uncancelable(), after)
@@ -529,7 +558,7 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 			return nil, err
 		}
 		for _, name := range page {
-			if after = name; validQueueName(name) {
+			if after = name; req.usable(name) {
 				if found = append(found, name); len(found) == limit {
 					return found, nil
 				}
@@ -538,13 +567,12 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Avoid reading names that contain a slash, such as "mqtt/x". Other protocols can create many such queues, but
-		// SQS never lists them.
+		// Avoid reading the names of internal queues, such as "mqtt/x". Other protocols can create many of those.
 		//
 		// If the page ends with "mqtt/x", skip ahead to "mqtt/" plus the byte 0xFF. This key sorts after every name
 		// that starts with "mqtt/", because 0xFF is greater than any UTF-8 byte.
-		if i := strings.IndexByte(after, '/'); i >= 0 {
-			after = after[:i+1] + "\xff"
+		if root := after[:strings.IndexByte(after, '/')+1]; req.client.ReservedQueue(root) {
+			after = root + "\xff"
 		}
 	}
 }
@@ -581,7 +609,7 @@ func untagQueue(req *request) error {
 		return missing("TagKeys")
 	}
 	for _, key := range req.params.tagKeys {
-		if err := checkTagKey(key); err != nil {
+		if err := checkTagKey(key); err != nil && !req.server.config.lenient() {
 			return err
 		}
 	}
@@ -613,7 +641,7 @@ func listQueueTags(req *request) error {
 func (req *request) addTags(cfg *settings.QueueConfig, name string) error {
 	tooMany := req.params.tagCount > maxTags
 	for _, t := range req.params.tags {
-		if err := checkTag(t); err != nil {
+		if err := checkTag(t); err != nil && (!req.server.config.lenient() || !validText(t.name) || !validText(t.value)) {
 			return err
 		}
 		if cfg.Tags == nil {

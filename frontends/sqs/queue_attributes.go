@@ -192,6 +192,9 @@ func (req *request) setAttributes(cfg *settings.QueueConfig, create bool) error 
 	var sse encryption
 	for _, a := range req.params.attributes {
 		name := string(a.name)
+		if req.server.config.lenient() && ignoredByElasticMQ(cfg, name, create) {
+			continue
+		}
 		if err := req.setAttribute(cfg, name, string(a.value), create); err != nil {
 			return err
 		}
@@ -199,6 +202,13 @@ func (req *request) setAttributes(cfg *settings.QueueConfig, create bool) error 
 		cfg.SetExplicit(settingKeys(name)...)
 	}
 	return reconcile(cfg, sse)
+}
+
+// ignoredByElasticMQ reports whether ElasticMQ accepts an attribute that cannot apply to the queue: a FIFO attribute of
+// a standard queue, or an unknown attribute of a new queue.
+func ignoredByElasticMQ(cfg *settings.QueueConfig, name string, create bool) bool {
+	_, isFIFO, fifoOnly := fifoAttribute(cfg, name)
+	return fifoOnly && !isFIFO || create && !slices.Contains(attributeList(), name)
 }
 
 // settingKeys returns the configuration keys that correspond to an SQS queue attribute. For example, DelaySeconds
@@ -247,13 +257,17 @@ func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 }
 
 func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, create bool) error {
+	longestDelay, shortestRetention, longestRetention, region := int64(maxDelay), int64(60), int64(1_209_600), req.server.config.Region
+	if year := int64(settings.MaxDelay / time.Second); req.server.config.lenient() {
+		longestDelay, shortestRetention, longestRetention, region = year, 0, 100*year, ""
+	}
 	switch name {
 	case attrDelay:
-		return setSeconds(&cfg.Delay, name, value, 0, maxDelay)
+		return setSeconds(&cfg.Delay, name, value, 0, longestDelay)
 	case attrVisibility:
 		return setSeconds(&cfg.VisibilityTimeout, name, value, 0, maxVisibility)
 	case attrRetention:
-		return setSeconds(&cfg.Retention, name, value, 60, 1_209_600)
+		return setSeconds(&cfg.Retention, name, value, shortestRetention, longestRetention)
 	case attrWait:
 		return setSeconds(&cfg.ReceiveWait, name, value, 0, maxWaitSeconds)
 	case attrMaxMessageSize:
@@ -270,7 +284,7 @@ func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, 
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:
-		return setRedriveAllow(cfg, value, req.server.config.Region)
+		return setRedriveAllow(cfg, value, region)
 	case attrFIFOQueue, attrContentDedup, attrDedupScope, attrThroughput:
 		return setFIFOAttribute(cfg, name, value, create)
 	case attrPublishTopic:
@@ -375,7 +389,7 @@ func isJSONObject(s string) bool {
 // AllowDeadLetter reports whether the source queue may use dlq as its dead-letter queue, according to dlq's
 // RedriveAllowPolicy. It implements [plugins.QueuePolicy].
 func (p *Plugin) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool {
-	return allowsDeadLetter(dlq, p.config.arn(source))
+	return p.config.allowsDeadLetter(dlq, source)
 }
 
 // SetAttributes implements [plugins.QueuePolicy]. It replaces these SQS-specific attributes in cfg:

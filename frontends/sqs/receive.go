@@ -64,13 +64,9 @@ func receiveMessage(req *request) error {
 
 // receivedFromFIFO reports whether req.deliveries came from a FIFO queue.
 //
-// The ".fifo" suffix does not identify every FIFO queue, because an operator's policy can make a queue FIFO under any
-// name. For other names, receivedFromFIFO looks up the queue's type. It skips the lookup if the first message has no
-// group ID, because every message in a FIFO queue has one.
+// The ".fifo" suffix does not decide that for a queue that was created outside SQS, so receivedFromFIFO looks up the
+// queue's type. It skips the lookup if the first message has no group ID, because every message in a FIFO queue has one.
 func (req *request) receivedFromFIFO(name string) bool {
-	if strings.HasSuffix(name, fifoSuffix) {
-		return true
-	}
 	if len(req.deliveries) == 0 || len(req.deliveries[0].Group) == 0 {
 		return false
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -55,7 +54,7 @@ func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) er
 			return wrong("Redrive policy does not contain mandatory attribute: " + key + ".")
 		}
 	}
-	if len(p) > 2 {
+	if len(p) > 2 && !req.server.config.lenient() {
 		return wrong("Only following attributes are supported: [" + keyMaxReceives + ", " + keyTarget + "].")
 	}
 	count, target := unquoted(p[keyMaxReceives]), unquoted(p[keyTarget])
@@ -63,11 +62,11 @@ func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) er
 	if err != nil || n < minReceiveCount || n > maxReceiveCount {
 		return wrong("Invalid value for maxReceiveCount: " + count + ", valid values are from 1 to 1000 both inclusive.")
 	}
-	name, ok := req.server.parseARN(target)
+	name, ok := req.server.config.parseARN(target)
 	switch {
 	case !ok && isQueueARN(target) && regionOf(target) != req.server.config.Region:
 		return wrong("Dead-letter target must be in same region as the source.")
-	case !ok:
+	case !ok || !req.usable(name):
 		return wrong("Dead letter target does not exist.")
 	}
 	cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = name, n
@@ -86,7 +85,7 @@ func unquoted(v jsontext.Value) string {
 
 // checkDeadLetterQueue checks that the named queue can use the dead-letter queue in cfg:
 //   - The dead-letter queue must exist.
-//   - Both queues must be FIFO, or neither.
+//   - Both queues must be FIFO, or neither. Only AWS has this rule.
 //   - The dead-letter queue's RedriveAllowPolicy must allow the named queue.
 func (req *request) checkDeadLetterQueue(cfg *settings.QueueConfig, name string, value text) error {
 	dlq, err := req.client.Queue(uncancelable(), cfg.Redelivery.DeadLetterQueue)
@@ -95,25 +94,27 @@ func (req *request) checkDeadLetterQueue(cfg *settings.QueueConfig, name string,
 		return invalid(value, attrRedrive, "Dead letter target does not exist.")
 	case err != nil:
 		return err
-	case (dlq.Config.Kind == settings.KindFIFO) != (cfg.Kind == settings.KindFIFO):
+	case (dlq.Config.Kind == settings.KindFIFO) != (cfg.Kind == settings.KindFIFO) && !req.server.config.lenient():
 		return invalid(value, attrRedrive, "Dead-letter queue must be same type of queue as the source.")
 	}
-	if !allowsDeadLetter(&dlq.Config, req.server.config.arn(name)) {
+	if !req.server.config.allowsDeadLetter(&dlq.Config, name) {
 		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, req.server.config.arn(dlq.Name))
 		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy attribute prevents you from completing this request.")
 	}
 	return nil
 }
 
-// allowsDeadLetter reports whether a dead-letter queue's RedriveAllowPolicy accepts the source queue with the given
-// ARN.
-func allowsDeadLetter(deadLetter *settings.QueueConfig, source string) bool {
+// allowsDeadLetter reports whether a dead-letter queue's RedriveAllowPolicy accepts the named source queue.
+func (c *Config) allowsDeadLetter(deadLetter *settings.QueueConfig, source string) bool {
 	allow, err := parseRedriveAllow(deadLetter.Attributes[attrRedriveAllow])
 	switch {
 	case err != nil:
 		return true // not expected: the policy was validated when it was set
 	case allow.Permission == allowByQueue:
-		return slices.Contains(allow.Sources, source)
+		return slices.ContainsFunc(allow.Sources, func(arn string) bool {
+			name, ok := c.parseARN(arn)
+			return ok && name == source
+		})
 	}
 	return allow.Permission != allowNone
 }
@@ -209,9 +210,9 @@ func (p redriveAllow) canonical() string {
 
 // isQueueARN reports whether arn is a well-formed queue ARN in any account.
 func isQueueARN(arn string) bool {
-	parts := strings.Split(arn, ":")
-	return len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs" && isAccount(parts[4]) && validQueueName(parts[5])
+	parts := splitARN(arn)
+	return len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs" && isAccount(parts[4]) && settings.ValidQueueName(parts[5])
 }
 
 // regionOf returns the region of a well-formed queue ARN.
-func regionOf(arn string) string { return strings.Split(arn, ":")[3] }
+func regionOf(arn string) string { return splitARN(arn)[3] }

@@ -2,9 +2,12 @@ package sqs
 
 import (
 	"bytes"
+	"net/url"
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 )
 
@@ -14,7 +17,7 @@ const fifoSuffix = ".fifo"
 // maxQueueName is the maximum length of a queue name, including fifoSuffix.
 const maxQueueName = 80
 
-// validQueueName reports whether name is a valid SQS queue name.
+// validQueueName reports whether AWS allows the name. Only such a queue can be created through SQS.
 func validQueueName(name string) bool {
 	base := strings.TrimSuffix(name, fifoSuffix)
 	if base == "" || len(name) > maxQueueName {
@@ -28,6 +31,12 @@ func validQueueName(name string) bool {
 	return true
 }
 
+// usable reports whether name can be the name of an ordinary queue. SQS clients can use all of those, whichever protocol
+// created them.
+func (req *request) usable(name string) bool {
+	return validQueueName(name) || settings.ValidQueueName(name) && !req.client.ReservedQueue(name)
+}
+
 // isNameByte reports whether c is allowed in queue names and batch entry IDs.
 func isNameByte(c byte) bool {
 	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_'
@@ -38,17 +47,21 @@ func isAccount(s string) bool {
 	return len(s) == 12 && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
 }
 
-// queueName extracts the queue name from the QueueUrl parameter, which holds either a URL or a bare name.
+// queueName extracts the queue name from the QueueUrl parameter, which holds either a URL or a bare name. In a
+// URL, the name is percent-encoded.
 //
 // The host and any path prefix are ignored, because clients may use proxies and aliases. An account ID in the URL must
 // match sqs.account.
 func (req *request) queueName() (string, error) {
-	name, account := splitQueueURL(req.params.queueURL)
-	if !validQueueName(name.view()) || !req.matchesAccount(account) {
+	escaped, account := splitQueueURL(req.params.queueURL)
+	name := string(escaped) // copied because the core may retain it
+	if len(escaped) < len(req.params.queueURL) {
+		name = match.Unescape(name)
+	}
+	if !req.usable(name) || !req.matchesAccount(account) {
 		return "", core.ErrNoQueue
 	}
-	// Copy the name because the core may retain it.
-	return string(name), nil
+	return name, nil
 }
 
 // matchesAccount reports whether the account ID in a request is absent or equals the sqs.account setting.
@@ -57,7 +70,7 @@ func (req *request) queueName() (string, error) {
 // hides the cause, so the first mismatch is logged for the operator.
 func (req *request) matchesAccount(account text) bool {
 	o := &req.server.config
-	if account == nil || account.view() == o.Account {
+	if account == nil || account.view() == o.Account || o.lenient() {
 		return true
 	}
 	req.server.accountWarning.Do(func() {
@@ -79,15 +92,14 @@ func splitQueueURL(u text) (name, account text) {
 	u = bytes.TrimRight(u, "/")
 	i := bytes.LastIndexByte(u, '/')
 	name = u[i+1:]
-	if i <= 0 {
-		return name, nil
+	for i > 0 { // a client that builds its own URL may not encode the slashes in a name
+		start := bytes.LastIndexByte(u[:i], '/')
+		if account = u[start+1 : i]; isAccount(account.view()) {
+			return u[i+1:], account
+		}
+		i = start
 	}
-	u = u[:i]
-	before := u[bytes.LastIndexByte(u, '/')+1:]
-	if isAccount(before.view()) {
-		account = before
-	}
-	return name, account
+	return name, nil
 }
 
 // isQueuePath reports whether path names a queue, that is, whether it ends in /ACCOUNT/NAME.
@@ -98,7 +110,7 @@ func isQueuePath(path []byte) bool {
 
 // queueURL returns a URL at which the requesting client can reach the queue.
 func (req *request) queueURL(name string) string {
-	return req.urlBase() + "/" + req.server.config.Account + "/" + name
+	return req.urlBase() + "/" + req.server.config.Account + "/" + url.PathEscape(name)
 }
 
 func (req *request) urlBase() string {
@@ -121,8 +133,15 @@ func (c *Config) arn(name string) string {
 	return "arn:aws:sqs:" + c.Region + ":" + c.Account + ":" + name
 }
 
-// parseARN returns the queue name in arn and whether the ARN is valid for the configured region and account.
-func (s *server) parseARN(arn string) (name string, ok bool) {
-	parts := strings.Split(arn, ":")
-	return parts[len(parts)-1], isQueueARN(arn) && parts[3] == s.config.Region && parts[4] == s.config.Account
+// splitARN splits an ARN into its six fields. The last one is the queue's name, which may contain colons.
+func splitARN(arn string) []string { return strings.SplitN(arn, ":", 6) }
+
+// parseARN returns the queue name in arn and whether the ARN is valid for the configured region and account. ElasticMQ
+// reads only the name, and does not require the other fields.
+func (c *Config) parseARN(arn string) (name string, ok bool) {
+	parts := splitARN(arn)
+	if name = parts[len(parts)-1]; c.lenient() {
+		return name, true
+	}
+	return name, isQueueARN(arn) && parts[3] == c.Region && parts[4] == c.Account
 }

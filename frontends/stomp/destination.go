@@ -1,6 +1,8 @@
 package stomp
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -31,13 +33,13 @@ type destination struct {
 	topic string // topic or topic filter, with "/" between its levels
 	// pattern is set only for a wildcard name that no topic filter can express, such as a.#.b. A message must then
 	// match this pattern in addition to the filter in the topic field.
-	pattern   string
-	canonical bool            // the client spelled the topic exactly as the broker would
-	wild      bool            // topic has wildcards
-	create    bool            // create the queue if it is missing and auto_create is on
-	parts     []destination   // the individual destinations, if the header is a comma-separated list
-	named     dest.Name       // set for toNamed
-	args      *queueArguments // settings for a newly created queue, or nil
+	pattern string
+	dotted  string          // the topic's dotted name; empty for a temporary topic or an emulated exchange
+	wild    bool            // topic has wildcards
+	create  bool            // create the queue if it is missing and auto_create is on
+	parts   []destination   // the individual destinations, if the header is a comma-separated list
+	named   dest.Name       // set for toNamed
+	args    *queueArguments // settings for a newly created queue, or nil
 }
 
 const (
@@ -83,45 +85,81 @@ const exchangeTopic = "$exchange/"
 
 // parseDestination parses a destination in ActiveMQ or RabbitMQ syntax.
 //
-// A composite destination is a list, such as "/queue/a,/topic/b". Names may contain commas, so only a comma followed by
-// a slash separates two destinations.
+// A composite destination is a list, such as "/queue/a,/topic/b" or "/queue/a,b".
 func parseDestination(client *core.Client, text string) (destination, *fault) {
-	list := strings.ReplaceAll(text, ", /", ",/")
-	if !strings.HasPrefix(text, "/") || !strings.Contains(list, ",/") {
-		return parseOne(client, text)
-	}
+	list, _ := cutOptions(text) // SUBSCRIBE handles the options
 	d := destination{kind: toMany, text: text}
-	for rest := list; rest != ""; {
+	for rest := strings.ReplaceAll(list, ", /", ",/"); rest != "" || d.parts == nil; {
 		one := rest
 		if i := strings.Index(rest, ",/"); i >= 0 {
 			one, rest = rest[:i], rest[i+1:]
 		} else {
 			rest = ""
 		}
-		part, bad := parseOne(client, one)
-		if bad != nil {
+		if bad := d.addParts(client, strings.Clone(one)); bad != nil { // a queue must not keep a long header in memory
 			return d, bad
 		}
-		if d.parts = append(d.parts, part); len(d.parts) > dest.MaxParts {
-			return d, fail("Invalid destination", "A frame can name at most %d destinations.", dest.MaxParts)
-		}
+	}
+	if len(d.parts) == 1 {
+		d = d.parts[0]
+		d.text = text
 	}
 	return d, nil
 }
 
-func parseOne(client *core.Client, text string) (destination, *fault) {
-	named, _, _ := strings.Cut(text, optionsPrefix)   // strip options such as ?consumer.priority=1; SUBSCRIBE handles them
-	d, bad := parseKind(client, strings.Clone(named)) // a queue must not keep a long header in memory
-	d.text = text
-	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(dest.AppendTopic(nil, d.topic))
-	return d, bad
+// addParts adds the destinations in text, which has at most one prefix, to a composite destination.
+func (d *destination) addParts(client *core.Client, text string) *fault {
+	texts := []string{text}
+	if n, ok := jmsName(text); ok {
+		names, err := n.Parts()
+		if err != nil {
+			return nameFault(err)
+		}
+		texts = texts[:0]
+		for _, name := range names {
+			texts = append(texts, [...]string{queuePrefix, topicPrefix, "/remote-temp-queue/", replyTopicPrefix}[name.Kind]+name.Text)
+		}
+	}
+	for _, one := range texts {
+		part, bad := parseOne(client, one)
+		switch {
+		case bad != nil:
+			return bad
+		case slices.ContainsFunc(d.parts, func(other destination) bool { return other.text == one }):
+		case len(d.parts) == dest.MaxParts:
+			return fail("Invalid destination", "A frame can name at most %d destinations.", dest.MaxParts)
+		default:
+			d.parts = append(d.parts, part)
+		}
+	}
+	return nil
+}
+
+// jmsName returns the name in a destination of ActiveMQ's syntax: /queue/NAME, /topic/NAME, or a bare queue name. Such
+// a name has the same meaning as in OpenWire.
+func jmsName(text string) (dest.Name, bool) {
+	if name, ok := strings.CutPrefix(text, topicPrefix); ok {
+		return dest.Name{Kind: dest.Topic, Text: name}, true
+	}
+	name, ok := strings.CutPrefix(text, queuePrefix)
+	return dest.Name{Kind: dest.Queue, Text: name}, ok || !strings.HasPrefix(text, "/")
+}
+
+// cutOptions splits ActiveMQ's destination options from a destination, as in "/queue/a?consumer.prefetchSize=1". In
+// RabbitMQ's syntax, any other question mark is part of the name.
+func cutOptions(text string) (name, options string) {
+	if _, ok := jmsName(text); !ok && !strings.Contains(text, "?"+consumerOption) {
+		return text, ""
+	}
+	name, options, _ = strings.Cut(text, "?")
+	return name, options
 }
 
 // messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE frame.
 // Only the prefix is normalized: for example, "/exchange/amq.topic/a.b" becomes "/topic/a.b". The name keeps its
 // spelling.
 func messageDestination(text string) string {
-	text, _, _ = strings.Cut(text, optionsPrefix)
+	text, _ = cutOptions(text)
 	if key, ok := strings.CutPrefix(text, "/exchange/amq.topic/"); ok {
 		return topicPrefix + key
 	}
@@ -131,10 +169,8 @@ func messageDestination(text string) string {
 	return text
 }
 
-func parseKind(client *core.Client, text string) (destination, *fault) {
-	if !strings.HasPrefix(text, "/") { // a bare name is a queue
-		return queueDestination(client, text, text)
-	}
+// parseOne parses a single destination that starts with a slash.
+func parseOne(client *core.Client, text string) (destination, *fault) {
 	kind, rest, ok := strings.Cut(text[1:], "/")
 	if !ok {
 		return destination{}, unknownDestination(text)
@@ -151,9 +187,8 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 		return exchangeDestination(text, rest)
 	case "amq":
 		if name, ok := strings.CutPrefix(rest, "queue/"); ok {
-			d, bad := queueDestination(client, text, name)
-			d.create = false
-			return d, bad
+			d := destination{text: text, queue: match.Unescape(name)}
+			return d, nameFault(dest.CheckOrdinaryQueue(client, d.queue))
 		}
 	case "dsub":
 		d := destination{text: text, queue: dest.DurablePrefix + rest}
@@ -193,21 +228,26 @@ func invalidDestination(name, kind string) *fault {
 }
 
 func queueDestination(client *core.Client, text, name string) (destination, *fault) {
-	d := destination{text: text, queue: match.Unescape(name), create: true}
-	if !settings.ValidQueueName(d.queue) || client.ReservedQueue(d.queue) {
-		return d, invalidDestination(name, "queue")
+	d := destination{text: text, queue: name, create: true}
+	return d, cmp.Or(nameFault(dest.CheckOrdinaryQueue(client, name)), rejectForeignSyntax(client, text, name))
+}
+
+// nameFault converts an error about a name, which may be nil, to the contents of an ERROR frame.
+func nameFault(err error) *fault {
+	if err == nil {
+		return nil
 	}
-	return d, rejectForeignSyntax(client, text, name)
+	return fail("Invalid destination", "%s", strings.TrimPrefix(err.Error(), dest.ErrInvalid.Error()+": "))
 }
 
 func topicDestination(text, name string) (destination, *fault) {
-	d := destination{kind: toTopic, text: text}
+	d := destination{kind: toTopic, text: text, dotted: name}
 	var ok bool
 	d.topic, d.pattern, d.wild, ok = match.ParseRoutingPattern(name)
 	if !ok || strings.HasPrefix(d.topic, "$") {
 		bad := invalidDestination(name, "topic")
 		if name != "" {
-			bad.detail += ". The wildcard > must come last. A topic must be UTF-8 text within the length limits and must not start with $."
+			bad.detail += ". The wildcard > must come last. A topic must be UTF-8 text within the length limits and must not be a system topic."
 		}
 		return d, bad
 	}
@@ -236,6 +276,19 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 		return d, fail("not_found", "no exchange '%.200s'. Use amq.topic, amq.fanout or amq.direct.", exchange)
 	}
 	return d, nil
+}
+
+// filters returns the distinct topic filters of a topic or of a list of topics.
+func (d *destination) filters() (all []string) {
+	for _, part := range d.parts {
+		if !slices.Contains(all, part.topic) {
+			all = append(all, part.topic)
+		}
+	}
+	if all == nil {
+		return []string{d.topic}
+	}
+	return all
 }
 
 // authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the internal queue of a durable

@@ -245,21 +245,21 @@ func normalizeConsumerHeaders(f *frame.Frame) {
 	}
 }
 
-// optionsPrefix starts ActiveMQ's destination options, as in "/queue/a?consumer.prefetchSize=1".
-const optionsPrefix = "?consumer."
+// consumerOption starts the destination options that apply to a subscription.
+const consumerOption = "consumer."
 
 // addDestinationOptions converts ActiveMQ's destination options to headers and appends them to f. The options follow
-// the destination's name, as in "/queue/q?consumer.prefetchSize=1".
+// the destination's name, as in "/queue/q?consumer.prefetchSize=1". They are decoded as the Java client decodes them,
+// which skips the options that are not for consumers.
 func addDestinationOptions(f *frame.Frame, text string) {
 	// At most maxOptions options become headers. The text of any further options stays part of the last option's value.
 	const maxOptions = 16
-	_, options, ok := strings.Cut(text, optionsPrefix)
-	if !ok {
-		return
-	}
+	_, options := cutOptions(text)
 	for _, option := range strings.SplitN(options, "&", maxOptions) {
-		name, value, _ := strings.Cut(strings.TrimPrefix(option, "consumer."), "=")
-		f.Headers = append(f.Headers, frame.Header{Name: "activemq." + name, Value: match.Unescape(value)})
+		if option, ok := strings.CutPrefix(option, consumerOption); ok {
+			name, value, _ := strings.Cut(option, "=")
+			f.Headers = append(f.Headers, frame.Header{Name: "activemq." + name, Value: match.Unescape(strings.ReplaceAll(value, "+", " "))})
+		}
 	}
 }
 
@@ -267,12 +267,10 @@ func addDestinationOptions(f *frame.Frame, text string) {
 // would store messages where no consumer expects them.
 func rejectForeignSyntax(client *core.Client, text, name string) *fault {
 	switch {
-	case strings.Contains(name, "queue://"), strings.Contains(name, "topic://"):
-		return fail("Invalid destination", "'%.300s' is a JMS destination URI. Write /queue/NAME or /topic/NAME.", text)
 	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
 		return fail("Invalid destination", "'%.300s' needs ActiveMQ's statistics plugin. Use the admin API or the metrics.", text)
 	case dest.HasQueueWildcards(client, name):
-		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. In a queue name, write %%2A for * and %%3E for >.", text)
+		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. For an existing queue of that name, use /amq/queue/NAME.", text)
 	}
 	return nil
 }

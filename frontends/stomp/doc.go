@@ -15,7 +15,7 @@
 //
 // A topic subscription is a queue with a binding: a memory queue owned by the connection, or a stored queue
 // if the subscription is durable. Topic names map to the core's syntax and back without loss; see
-// dest.AppendTopic and match.ParseDotted.
+// match.AppendDotted and match.ParseDotted.
 //
 // # Invariants
 //

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -98,8 +99,8 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	return b
 }
 
-// appendSentTopic appends a header that names the message's topic. STOMP has several ways to spell the same topic. The
-// header uses the sender's spelling if the sender's destination header was stored with the message.
+// appendSentTopic appends a header that names the message's topic. It uses the sender's destination header if that was
+// stored with the message.
 func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) []byte {
 	sent := ""
 	if d.Style() == message.StyleHeaders {
@@ -114,7 +115,7 @@ func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) [
 		return frame.AppendHeader(b, v, name, sent)
 	}
 	b = append(append(b, name...), ":"+topicPrefix...)
-	return append(frame.AppendValue(b, v, dest.AppendTopic(nil, string(d.Topic))), '\n')
+	return append(frame.AppendValue(b, v, match.AppendDotted(nil, string(d.Topic))), '\n')
 }
 
 // appendQueue appends the STOMP destination for a queue name, such as "/queue/orders", followed by a newline.

@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
-	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -29,7 +29,7 @@ func appendProperties(b []byte, v frame.Version, m *core.Stored) []byte {
 		case message.PropertyRetain:
 			b = frame.AppendHeader(b, v, "retain", a.Value)
 		case message.PropertyReplyTo:
-			b = frame.AppendHeader(b, v, "reply-to", topicPrefix+string(dest.AppendTopic(nil, string(a.Value))))
+			b = frame.AppendHeader(b, v, "reply-to", topicPrefix+string(match.AppendDotted(nil, string(a.Value))))
 		case message.PropertyCorrelationID:
 			b = frame.AppendHeader(b, v, "correlation-id", correlationID(a.Value))
 		case message.PropertyClientID, message.PropertyOriginalExpiration:

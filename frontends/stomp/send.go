@@ -208,12 +208,10 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, c.checkTarget(&o, &d)
 }
 
-// appendSentDestination records how the sender wrote a topic's name, by appending an attribute to attrs.
-//
-// For example, /topic/a/b and /topic/a.b are the same topic. A wildcard subscriber should see the form that the sender
-// used. The broker writes /topic/a.b by default, so that form needs no attribute.
+// appendSentDestination records how the sender named a topic that has no dotted name, such as /exchange/amq.fanout, by
+// appending an attribute to attrs. Subscribers then see that name.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
-	if d.canonical || d.kind != toTopic {
+	if d.dotted != "" || d.kind != toTopic {
 		return attrs
 	}
 	return append(attrs, core.Attribute{Kind: core.AttributeProperty, Name: destinationName, Value: []byte(d.text)})

@@ -31,8 +31,8 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 	s.Server = dest.NewServer(dest.Options{
 		Options: push.Options{
 			Name: p.Name(), Host: p.host, Config: p.config.Config, Broker: b, NewHandler: s.newHandler,
-			Refusal: appendError(nil, frame.V10, fail("Too many connections", "Try again later."), ""),
-			Paths:   []string{"/ws", "/stomp"}, Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"},
+			Refusal:      appendError(nil, frame.V10, fail("Too many connections", "Try again later."), ""),
+			Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"},
 		},
 		Frontend: &p.Frontend, Settings: p.config.destinationConfig, Origin: core.OriginSTOMP,
 		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },

@@ -3,6 +3,7 @@ package stomp
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -75,6 +76,9 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s := &subscription{conn: c, subscribed: messageDestination(text)}
+	if d.kind == toMany && !slices.ContainsFunc(d.parts, func(p destination) bool { return p.dotted == "" || p.pattern != "" }) {
+		d.kind, s.subscribed = toTopic, messageDestination(d.parts[0].text) // a list of topics
+	}
 	addDestinationOptions(f, text)
 	normalizeConsumerHeaders(f)
 	for i, h := range f.Headers {
@@ -124,7 +128,7 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 			s.makePrivate()
 		}
 	case d.kind == toTopic:
-		from.Filters, from.Pattern = []string{d.topic}, d.pattern
+		from.Filters, from.Pattern = d.filters(), d.pattern
 		bad = s.parseTopicOptions(f)
 	case d.kind == toTemp && s.args.configuresQueue():
 		bad = fail("Unsupported header", "A temporary queue cannot have queue arguments.")
@@ -137,7 +141,7 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 		d, bad = s.conn.sendTarget(d)
 		s.destination, from.Filters, from.Temporary = d.text, []string{d.topic}, true
 	case d.kind == toMany:
-		bad = fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
+		bad = fail("Invalid destination", "SUBSCRIBE requires a single destination or a list of topics in which # comes only last, but got '%.200s'.", d.text)
 	default:
 		bad = fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
@@ -167,6 +171,8 @@ func (s *subscription) subscribeFault(err error, destination string) *fault {
 		return missingClientID()
 	case errors.Is(err, dest.ErrPatternConflict):
 		return fail("Invalid destination", "The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.", s.request.Queue)
+	case errors.Is(err, dest.ErrComposite):
+		return fail("Invalid destination", "'durable' and 'x-queue-name' require a single topic, but got '%.200s'.", destination)
 	case errors.Is(err, dest.ErrInvalid) && s.request.Queue != "":
 		return invalidHeader("x-queue-name", s.request.Queue, "a valid queue name")
 	case errors.Is(err, dest.ErrInvalid): // the durable subscription's name is not valid text

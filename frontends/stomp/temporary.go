@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -46,6 +47,9 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 func (c *conn) sendTarget(d destination) (destination, *fault) {
 	switch d.kind {
 	case toTopic:
+		if d.wild { // as in ActiveMQ and RabbitMQ, # is an ordinary character for a sender
+			d.topic, d.wild, _ = match.ParseDotted(d.dotted)
+		}
 		if d.wild {
 			return d, fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only in subscriptions.", d.text)
 		}

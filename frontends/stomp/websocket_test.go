@@ -139,13 +139,15 @@ func TestWebSocket(t *testing.T) {
 	// Leave this connection open, so that the test's cleanup shuts the server down with a client connected.
 }
 
-func TestWebSocketChecksPathAndOrigin(t *testing.T) {
+func TestWebSocketChecksOriginOnAnyPath(t *testing.T) {
 	address := serveWebSocket(t, newPlugin(t, func(p *Plugin) { p.config.WSOrigins = []string{"*.example.org"} }))
 	for _, c := range []struct {
 		path, origin, host string
 		status             int
 	}{
-		{"/", "", "", http.StatusNotFound},
+		{"/", "", "", http.StatusUpgradeRequired},
+		{"/any/path", "", "", http.StatusUpgradeRequired},
+		{"/any/path", "http://evil.example.com", "", http.StatusForbidden},
 		{"/ws", "", "", http.StatusUpgradeRequired},
 		{"/ws", "http://evil.example.com", "", http.StatusForbidden},
 		{"/ws", "http://evil.org/.example.org", "", http.StatusForbidden},

@@ -323,10 +323,10 @@ func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
 func TestDelayedTopicMessageReachesANewNonDurableSubscriber(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c, start := n.login("app"), time.Now()
-		c.Must(t, "SEND", "x", "destination", "/topic/orders/eu", "AMQ_SCHEDULED_DELAY", "3000")
+		c.Must(t, "SEND", "x", "destination", "/topic/orders.eu", "AMQ_SCHEDULED_DELAY", "3000")
 		c.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/orders.*")
-		if h := c.Next(t).Headers; h["destination"] != "/topic/orders/eu" || time.Since(start).Round(time.Second) != 3*time.Second {
-			t.Errorf("got a message with headers %v after %v, want destination /topic/orders/eu after 3s", h, time.Since(start))
+		if h := c.Next(t).Headers; h["destination"] != "/topic/orders.eu" || time.Since(start).Round(time.Second) != 3*time.Second {
+			t.Errorf("got a message with headers %v after %v, want destination /topic/orders.eu after 3s", h, time.Since(start))
 		}
 	})
 }

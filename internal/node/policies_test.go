@@ -195,7 +195,7 @@ func TestQueueMadeFIFOByPolicyGetsFIFODeadLetterQueue(t *testing.T) {
 func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	for _, policy := range []string{
-		"delay: 1s", "match: a*", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
+		"delay: 1s", "match: a*.>", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
 		"match: a, dead_letter: {queue: d}", "match: a, apply_to: [topics], fifo: true",
 		"match: /queue/a", "match: 'topic://a'", "match: ^a.*", "match: 'a,b'", "match: a, apply_to: [temporary], delivery_records: sync",
 		"match: a, apply_to: [topics], content_dedup: true", "match: a, dead_letter: {queue: /queue/d, max_receives: 1}",
@@ -322,4 +322,23 @@ func TestPolicyWithEmptyDeadLetterQueueIsRejected(t *testing.T) {
 	err = internal.Check(loaded, nil)
 	wantError(t, err, "broker.yaml:3: policies[0].dead_letter.queue")
 	wantError(t, err, "narrow match or apply_to")
+}
+
+func TestForeignWildcardsAreRefused(t *testing.T) {
+	acl := filepath.Join(t.TempDir(), "acl")
+	noError(t, os.WriteFile(acl, []byte("queue deny secret.>"), 0o600))
+	for _, c := range [][3]string{
+		{"topics.bindings", `[{filter: "shop.*", queue: q}]`, "as in shop/+"},
+		{"topics.virtual", `[{match: "shop/#", prefix: "C.*."}]`, "as in shop.>"},
+		{"mqtt.deny_subscribe", "shop.>", "as in shop/#"},
+		{"jsonschema.rules", `[{topic: "shop.>", schema_file: f}]`, "as in shop/#"},
+		{"jsonschema.rules", `[{queue: "shop.>", schema_file: f}]`, "as in shop.*"},
+		{"policies", `[{match: "shop/eu.#"}]`, "> instead of #"},
+		{"acl_file", acl, "as in secret.*"},
+	} {
+		n, err := broker.Run(t.Context(), broker.WithFrontends("mqtt"), broker.Set("queues", "{q: {}}"), broker.Set(c[0], c[1]))
+		if wantError(t, err, c[2]); err == nil {
+			noError(t, n.Close())
+		}
+	}
 }

@@ -131,8 +131,8 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		}
 	}
 	for _, b := range c.Topics.Bindings {
-		if b.Filter != "" && match.CheckFilter(b.Filter) != nil {
-			errs = append(errs, fmt.Errorf("topics.bindings: invalid filter %q: use a form such as devices/+/up or sensors/#", b.Filter))
+		if err := match.CheckFilterSyntax(b.Filter); b.Filter != "" && err != nil {
+			errs = append(errs, fmt.Errorf("topics.bindings: %w", err))
 		}
 		if _, err := selector.Parse(b.Selector); err != nil {
 			errs = append(errs, fmt.Errorf("topics.bindings: invalid selector for queue %s: %w", b.Queue, err))

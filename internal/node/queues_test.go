@@ -191,10 +191,10 @@ func TestManyQueuesAreCreated(t *testing.T) {
 
 func TestInvalidQueuesFailStartup(t *testing.T) {
 	node, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) {
-		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "b.fifo", MaxReceives: new(1)}}}
+		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "a", MaxReceives: new(1)}}}
 	}))
 	if err == nil {
-		t.Error(errors.Join(errors.New("Run accepted a standard queue with a FIFO dead-letter queue"), node.Close()))
+		t.Error(errors.Join(errors.New("Run accepted a queue that is its own dead-letter queue"), node.Close()))
 	}
 }
 

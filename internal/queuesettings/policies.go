@@ -245,7 +245,7 @@ func (s *policySet) markDeclared(name string, c *settings.QueueConfig) {
 }
 
 // fifoDeadLetterQueue returns the dead-letter queue that a FIFO queue inherits from a policy that names the given one.
-// A policy can match queues of both kinds, but a FIFO queue needs a FIFO dead-letter queue.
+// A policy can match queues of both kinds, but only a FIFO dead-letter queue keeps the order of a FIFO queue.
 func fifoDeadLetterQueue(name string) string {
 	if name == "" || strings.Contains(name, settings.QueuePlaceholder) {
 		return name

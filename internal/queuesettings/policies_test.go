@@ -34,7 +34,7 @@ func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 
 func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 	var list []configs.Policy
-	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/*", "a/>", ">", "a.*.c", "ab.>", "/>", "/a/*", "a//>", "a/", "a.>", "a.b.c"} {
+	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/*", "a/>", ">", "a.*.c", "ab.>", "/>", "/a/*", "a//>", "a/", "a.>", "a.b.c", "a*", "a.b*", "a/x*", "*c"} {
 		list = append(list, configs.Policy{Match: pattern})
 	}
 	policies, err := CompilePolicies(list, nil, nil)

@@ -40,11 +40,18 @@ func (c *Config) Validate() error {
 	for i, r := range c.Rules {
 		if (r.Queue == "") == (r.Topic == "") {
 			errs = append(errs, fmt.Errorf("jsonschema.rules: rule %d must set exactly one of queue and topic", i+1))
-		} else if r.Topic != "" && match.CheckFilter(r.Topic) != nil {
-			errs = append(errs, fmt.Errorf("jsonschema.rules: rule %d has an invalid topic filter %q", i+1, r.Topic))
+		} else if err := r.checkPattern(); err != nil {
+			errs = append(errs, fmt.Errorf("jsonschema.rules: rule %d: %w", i+1, err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+func (r *Rule) checkPattern() error {
+	if r.Queue != "" {
+		return match.CheckGlobSyntax(r.Queue)
+	}
+	return match.CheckFilterSyntax(r.Topic)
 }
 
 func (r *Rule) matches(to *core.Target) bool {

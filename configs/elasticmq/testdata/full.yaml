@@ -2,7 +2,6 @@
 # testdata/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, but can be imported separately; all queues are stored in node.data
 # testdata/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in node.data
 # testdata/full.conf:56:10: defaults: no equivalent setting; ignored
-# testdata/full.conf:44:12: auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as queue1-dead-letters
 frontends: [sqs]
 sqs:
   listen: "127.0.0.1:9999"
@@ -10,6 +9,7 @@ sqs:
   account: "000000000042"
   url_base: "https://queues.example.org:8443/mq"
   limits: relaxed
+  validation: elasticmq
   auto_create: always
 admin:
   listen: "localhost:9998"

@@ -2,6 +2,7 @@ frontends: [sqs]
 sqs:
   region: elasticmq
   limits: relaxed
+  validation: elasticmq
   auto_create: never
 queues:
   from-the-include:

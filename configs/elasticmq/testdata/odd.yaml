@@ -21,22 +21,24 @@
 # testdata/odd.conf:11:9: queues.plain.contentBasedDeduplication: only FIFO queues deduplicate; ignored
 # testdata/odd.conf:12:16: queues.named.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
 # testdata/odd.conf:13:17: queues.called.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
-# testdata/odd.conf:13:17: queues.called.fifo.deadLettersQueue: plain is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely
 # testdata/odd.conf:14:8: queues.self.deadLettersQueue: refers to the queue itself; ignored
 # testdata/odd.conf:17:10: queues.lonely.deadLettersQueue: gone is not declared in queues and will be created
 # testdata/odd.conf:9:47: auto-create-queues.template.deadLettersQueue: none is not declared in queues and will be created
-# testdata/odd.conf:9:47: auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as none
 frontends: [sqs]
 sqs:
   region: elasticmq
   limits: relaxed
+  validation: elasticmq
   auto_create: always
 queues:
   plain:
     visibility_timeout: 0s
     delay: 1s
   named.fifo: {}
-  called.fifo: {}
+  called.fifo:
+    dead_letter:
+      queue: plain
+      max_receives: 3
   self: {}
   twice.fifo:
     fifo: true

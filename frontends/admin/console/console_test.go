@@ -174,8 +174,8 @@ func TestExamplesEscapeQueueNames(t *testing.T) {
 		const node = { listeners: { sqs: 'h:1', stomp: 'h:2', mqtt: 'h:3', openwire: 'h:4' }, sqs: {} };
 		for (const name of process.argv.slice(1)) console.log(examples(node, name, true).map((e) => e.text).join('\n') + '\0');`
 	cases := []struct{ name, want, omitted string }{
-		{"a b\nsendfile /queue/x F", "send /queue/a%20b%0Asendfile%20%2Fqueue%2Fx%20F hello", "sqs "},
-		{"a,/queue/b?x", "send /queue/a%2C%2Fqueue%2Fb%3Fx hello", "createQueue"},
+		{"a b\nsendfile /queue/x F", "send /amq/queue/a%20b%0Asendfile%20%2Fqueue%2Fx%20F hello", "sqs "},
+		{"a,/queue/b?x", "send /amq/queue/a%2C%2Fqueue%2Fb%3Fx hello", "createQueue"},
 		{`a\'; "b`, `broker pub 'a'\\''\''; "b' hello`, "sqs "},
 		{`a\'; "b`, `createQueue("a\\'; \"b")`, "sqs "},
 		{"topic://t/#", "broker pub 'topic://t/#'", "mosquitto"},

@@ -96,8 +96,9 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 		}
 	}
-	if strings.Contains(m.Destination.Name, ".fifo") {
-		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body.
+	if m.GroupID != "" && m.Destination.Kind == wire.Queue || strings.Contains(m.Destination.Name, ".fifo") {
+		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
+		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
 		id, _ := properties.Get("_AMQ_DUPL_ID").(string)
 		out.DedupID = cmp.Or(id, string(e.MessageID))
 	}

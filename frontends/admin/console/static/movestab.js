@@ -7,7 +7,7 @@ import { age, cli, count } from './format.js';
 
 const columns = ['Started', 'Destination', 'State', 'Progress', '#Moved', ''];
 const failures = {
-  no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue', other_kind: 'cannot move between FIFO and non-FIFO queues',
+  no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue',
   destination_full: 'the destination queue is full', unreadable: 'a message cannot be read', time_over: 'timed out after 36 hours',
 };
 

@@ -14,7 +14,7 @@ export const snippets = (node, queue, create = false) => el('div', { class: 'sni
 export function examples(node, queue, create) {
   const at = node.listeners ?? {};
   const all = [{ name: 'Command line', text: broker(queue, create) }];
-  if (at.sqs && /^[\w-]{1,80}(\.fifo)?$/.test(queue)) all.push({ name: 'SQS', text: sqs(node, queue, create) });
+  if (at.sqs && (!create || /^[\w-]{1,80}(\.fifo)?$/.test(queue))) all.push({ name: 'SQS', text: sqs(node, queue, create) });
   if (at.stomp) all.push({ name: 'STOMP', text: stomp(node, queue) });
   if (at.mqtt && !/[+#]/.test(queue)) all.push({ name: 'MQTT', text: mqtt(node, queue) });
   // ActiveMQ's client trims a name, and reads lists, options, wildcards and other kinds of destination from it.
@@ -34,7 +34,7 @@ const broker = (queue, create) => [
 function sqs(node, queue, create) {
   const { url_base: base, account, region, signed } = node.sqs;
   const endpoint = base || `http://${clientAddress(node.listeners.sqs)}`;
-  const url = `${endpoint}/${account}/${encodeURIComponent(queue)}`;
+  const url = shell(`${endpoint}/${account}/${encodeURIComponent(queue)}`);
   const key = signed ? 'KEY' : 'x';
   const fifo = queue.endsWith('.fifo');
   return [
@@ -49,8 +49,9 @@ function sqs(node, queue, create) {
 function stomp(node, queue) {
   const [host, port] = parts(node.listeners.stomp);
   const user = node.users ? ' -U USER -W PASSWORD' : '';
-  // stomp.py splits its input at spaces and line breaks. The broker decodes percent escapes in a destination.
-  return `echo ${shell(`send /queue/${encodeURIComponent(queue)} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
+  // stomp.py splits its input at spaces and line breaks. The broker decodes percent escapes after /amq/queue/.
+  const escaped = encodeURIComponent(queue);
+  return `echo ${shell(`send ${escaped === queue && !queue.includes('*') ? '' : '/amq'}/queue/${escaped} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
 }
 
 // MQTT clients can publish only to topics, so the example first binds the queue to a topic.
