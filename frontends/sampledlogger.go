@@ -14,6 +14,9 @@ const (
 	maxLoggedNameBytes = 64 // longer names are truncated
 )
 
+// LogTooLarge is the log message with which every frontend reports an oversized message.
+const LogTooLarge = "message refused because it is too large"
+
 // SampledLogger logs warnings that clients can trigger, such as protocol errors. It writes at most ten entries every
 // ten seconds, so that a faulty client is visible but cannot fill the disk. After warnings have been dropped, the next
 // entry reports how many.

@@ -76,7 +76,7 @@ func unavailable(r packets.Code) bool {
 // coreError converts an error from the core into one that can be sent to the client. The text names the failed action
 // but hides internal details.
 func coreError(action string, err error) *wire.Error {
-	if errmatch.Any(err, core.ErrQuota, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+	if errmatch.Any(err, core.ErrQuota, core.ErrTooLarge, core.ErrNoQueue, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 		return wire.Errorf(reasonOf(err), "cannot %s: %v", action, err)
 	}
 	return wire.Errorf(reasonOf(err), "cannot %s", action)

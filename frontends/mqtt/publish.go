@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -94,7 +95,7 @@ func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64
 	}
 	if qos == 1 || !c.session.persistent {
 		if queue != "" {
-			return c.sendReliable(queue, m.Messages, ticket)
+			return c.Client.PublishAsync(queue, m.Messages, func(_ []core.Published, err error) { c.published(ticket, qos, id, nil, err) })
 		}
 		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
 			c.published(ticket, qos, id, results, err)
@@ -122,29 +123,38 @@ func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64
 
 // published is called with the result of committing a client's QoS 1 or 2 message.
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
-	switch {
+	err = queueError(err)
+	switch r := reasonOf(err); {
+	case c.version == wire.V5 && r != packets.ErrUnspecifiedError && !unavailable(r):
+		// Another shard refuses a message through this callback. An MQTT 5 client gets the same response as from this
+		// shard, and stays connected.
+		c.finishPublish(ticket, r, c.refusal(qos, id, err), nil)
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
 		// The message was too large for some of its queues. Report this to an MQTT 5 publisher. MQTT 3 cannot report a
 		// partial failure, so an MQTT 3 publisher gets a normal acknowledgement. Without an acknowledgement, that
 		// publisher would resend the message forever.
+		raw := c.refusal(qos, id, fmt.Errorf("%w: it exceeds the max_message_size of a subscribed queue", core.ErrTooLarge))
 		if qos == 1 || !c.session.persistent {
-			c.finishPublish(ticket, packets.ErrQuotaExceeded, nil)
+			c.finishPublish(ticket, packets.ErrQuotaExceeded, raw, nil)
 			return
 		}
 		// Delete the stored packet ID before reporting the failure, because the client may reuse the ID as soon as it
 		// gets the PUBREC. The deletion needs its own goroutine, because a commit callback like this one must not
 		// block.
 		name := state.WithID(state.In(c.session.key), id)
-		go func() { c.finishPublish(ticket, packets.ErrQuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
+		go func() {
+			c.finishPublish(ticket, packets.ErrQuotaExceeded, raw, dropRecords(c.Context(), c.Client, name))
+		}()
 	case len(results) > 0 && results[0].Matched == 0:
-		c.finishPublish(ticket, packets.CodeNoMatchingSubscribers, err)
+		c.finishPublish(ticket, packets.CodeNoMatchingSubscribers, nil, err)
 	default:
-		c.finishPublish(ticket, packets.CodeSuccess, err)
+		c.finishPublish(ticket, packets.CodeSuccess, nil, err)
 	}
 }
 
-// finishPublish sends the PUBACK or PUBREC. If the commit failed, it closes the connection instead.
-func (c *conn) finishPublish(ticket uint64, reason packets.Code, err error) {
+// finishPublish sends the PUBACK or PUBREC, which is raw unless that is nil. If the commit failed, it closes the
+// connection instead.
+func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err error) {
 	c.Lock()
 	defer c.Unlock()
 	c.addCallbacksLocked(-1)
@@ -152,8 +162,18 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, err error) {
 		c.closeLocked(coreError("store the message", err))
 		return
 	}
-	c.inbound.complete(ticket, reason, nil)
+	c.inbound.complete(ticket, reason, raw)
 	c.flushRepliesLocked()
+}
+
+// refusal returns the MQTT 5 response to a refused PUBLISH, or nil if the reason code says all that the client may know.
+func (c *conn) refusal(qos byte, id uint16, err error) []byte {
+	if errors.Is(err, core.ErrTooLarge) {
+		c.LogTooLarge(err)
+	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard) {
+		return nil
+	}
+	return c.encoder.failure(responseType(qos), id, wire.Errorf(reasonOf(err), "%v", err))
 }
 
 // refusePublish tells the client that its PUBLISH was refused and had no effect.
@@ -174,10 +194,10 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		}
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
-	case errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard):
-		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
-	case fault.Reason == packets.ErrUnspecifiedError:
-		logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
+	default:
+		if raw = c.refusal(p.QoS, p.ID, err); raw == nil && fault.Reason == packets.ErrUnspecifiedError {
+			logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
+		}
 	}
 	c.Lock()
 	defer c.Unlock()

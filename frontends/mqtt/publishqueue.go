@@ -53,20 +53,6 @@ func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
 	return nil
 }
 
-// sendReliable starts a QoS 1 or 2 send to a queue. After a nil return, the client later gets a response.
-func (c *conn) sendReliable(queue string, msgs []core.Message, ticket uint64) error {
-	return c.Client.PublishAsync(queue, msgs, func(_ []core.Published, err error) {
-		// Another shard refuses a message through this callback. An MQTT 5 client gets the same reason code as for a
-		// queue on this shard, and stays connected.
-		err = queueError(err)
-		if r := reasonOf(err); c.version == wire.V5 && r != packets.ErrUnspecifiedError && !unavailable(r) {
-			c.finishPublish(ticket, r, nil)
-			return
-		}
-		c.finishPublish(ticket, packets.CodeSuccess, err)
-	})
-}
-
 // queueError reports a missing queue as an invalid topic, and returns other errors unchanged.
 func queueError(err error) error {
 	if errors.Is(err, core.ErrNoQueue) {

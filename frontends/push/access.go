@@ -37,8 +37,8 @@ func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 func (k *Consumer) reauthorize() {
 	c := k.conn
 	var err error
-	if !c.Client.ReservedQueue(k.queue) {
-		err = c.Client.AuthorizeQueue(access.Read, k.queue)
+	if !k.client.ReservedQueue(k.queue) {
+		err = k.client.AuthorizeQueue(access.Read, k.queue)
 	}
 	if err == nil && k.options.Authorize != nil {
 		err = k.options.Authorize()

@@ -100,14 +100,21 @@ func (c *Conn) finish(err error) {
 	// Remove this connection from the node's list before calling Handler.Finish. Finish frees the client ID, so the
 	// client can then reconnect. If this connection were still listed, both it and the new one would count toward the
 	// user's quota.
+	c.unlist()
+	c.Handler.Finish(err)
+	c.close()
+}
+
+// unlist removes the session from the node's list of connections, and tells observers that it has ended. They must learn
+// that before the client's next login.
+func (c *Conn) unlist() {
 	if c.untrack != nil {
 		c.untrack()
 	}
 	if c.presence != nil {
-		c.presence.Close() // must precede Finish, so that observers see this disconnect before the client's next login
+		c.presence.Close()
 	}
-	c.Handler.Finish(err)
-	c.close()
+	c.untrack, c.presence = nil, nil
 }
 
 func (c *Conn) runHandler() (err error) {
@@ -172,12 +179,14 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	})
 }
 
-// BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
-// once, without holding the connection's lock. On error, the handler must refuse the login.
+// BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it without
+// holding the connection's lock. On error, the handler must refuse the login. To let a client log in again, the handler
+// must first end its consumers and release c.Owner.
 //
 // The client must serve only this connection. If the core interrupts the client, Handler.Close is called with an error
 // for which [ShardLost] is true.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
+	c.unlist()
 	client.OnInterrupt(c.Handler.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
@@ -189,6 +198,15 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	}
 	c.untrack, err = c.server.options.Host.Track(c.Handler)
 	return err
+}
+
+// LogTooLarge logs a rate-limited warning about a message that was refused for its size. It does not block.
+func (c *Conn) LogTooLarge(reason error) {
+	user := ""
+	if c.Client != nil {
+		user = c.Client.Principal().Name
+	}
+	c.server.tooLarge.Warn(c.Socket.RemoteAddr(), "user", user, "reason", reason)
 }
 
 // ResizeReadBuffer counts a read buffer of the given size against the node-wide memory limit for incoming data. It may

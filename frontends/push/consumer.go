@@ -110,6 +110,7 @@ const (
 // therefore ties up only a few messages.
 type Consumer struct {
 	conn       *Conn
+	client     *core.Client // conn.Client, which changes if the client logs in again
 	queue      string
 	sink       Sink
 	attachment *core.Attachment
@@ -159,7 +160,7 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 	if err != nil && o.Ranked {
 		return nil, err
 	}
-	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: attachment}
+	k := &Consumer{conn: c, client: c.Client, queue: queue, sink: sink, options: o, attachment: attachment}
 	k.watch = core.NewWatch(func() {
 		c.Lock()
 		defer c.Unlock()

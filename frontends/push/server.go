@@ -71,7 +71,7 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins, foreignFilters *frontends.SampledLogger
+	refusedOrigins, foreignFilters, tooLarge *frontends.SampledLogger
 
 	bytesIn, bytesOut, stalled atomic.Int64
 
@@ -90,6 +90,7 @@ func NewServer(o Options) *Server {
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
+		tooLarge:       frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}
 	s.workers.wake.L, s.workers.seed = &s.workers.mu, maphash.MakeSeed()
 	return s

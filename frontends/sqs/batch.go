@@ -72,6 +72,7 @@ func (req *request) writeBatch(action string, success func(r *result)) {
 		w.beginList("Failed")
 		for i := range req.results {
 			if f := req.results[i].failure; f != nil {
+				req.logTooLarge(f)
 				info := f.fault.info()
 				w.beginItem("BatchResultErrorEntry")
 				w.field("Id", req.params.entries[i].id)

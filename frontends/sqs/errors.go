@@ -191,6 +191,20 @@ func fail(f fault, format string, args ...any) *failure {
 	return &failure{fault: f, message: message}
 }
 
+// failTooLarge is like fail for an oversized message or request, whose refusal is logged.
+func failTooLarge(f fault, format string, args ...any) *failure {
+	refusal := fail(f, format, args...)
+	refusal.cause = core.ErrTooLarge
+	return refusal
+}
+
+// logTooLarge logs a rate-limited warning if f refuses an oversized message or request. f may be nil.
+func (req *request) logTooLarge(f *failure) {
+	if f != nil && errors.Is(f.cause, core.ErrTooLarge) {
+		req.server.tooLarge.Warn(req.http.RemoteAddr(), "request_id", req.id(), "reason", f.message)
+	}
+}
+
 func missing(parameter string) *failure {
 	return fail(faultMissingParameter, "The request must contain the parameter %s.", parameter)
 }
@@ -283,7 +297,7 @@ func asFailure(err error) *failure {
 			continue
 		}
 		message := c.message
-		if message == "" {
+		if message == "" || c.err == core.ErrTooLarge && err != c.err { // a wrapped ErrTooLarge names the limit
 			message = err.Error()
 		}
 		return &failure{fault: c.fault, message: message, retryAfter: c.retryAfter, cause: err}

@@ -170,6 +170,7 @@ func (req *request) fail(f *failure) string {
 	if info.status == fasthttp.StatusInternalServerError && f.cause != nil {
 		req.server.host.Logger.Error("request failed", "frontend", "sqs", "request_id", req.id(), "error", f.cause)
 	}
+	req.logTooLarge(f)
 	req.response.fail(f, req.id())
 	req.http.SetStatusCode(info.status)
 	if !req.response.query() {
@@ -292,5 +293,5 @@ func (req *request) growBody(length int) error {
 }
 
 func (req *request) tooLarge() error {
-	return fail(faultTooLarge, "The request body is larger than %d bytes.", req.server.config.maxBodyBytes)
+	return failTooLarge(faultTooLarge, "The request body is larger than %d bytes.", req.server.config.maxBodyBytes)
 }

@@ -41,7 +41,7 @@ func sendMessage(req *request) error {
 		return missing("MessageGroupId")
 	}
 	if limit := messageLimit(&q); messageBytes(e) > limit {
-		return fail(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
+		return failTooLarge(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 	}
 	d, err := req.addMessage(&q, e)
 	if err != nil {
@@ -158,7 +158,7 @@ func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)
 	}
 	if limit := messageLimit(q); messageBytes(e) > limit {
-		return digests{}, fail(faultInvalidParameter, "One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
+		return digests{}, failTooLarge(faultInvalidParameter, "One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
 	}
 	return req.addMessage(q, e)
 }
@@ -177,7 +177,7 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 		total += messageBytes(e)
 	}
 	if total > maxMessageBytes {
-		return fail(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, total)
+		return failTooLarge(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, total)
 	}
 	return nil
 }

@@ -65,13 +65,14 @@ type server struct {
 	purged, deleted cooldowns
 	buffered        atomic.Int64 // bytes in large responses that are being built or written
 	accountWarning  sync.Once
+	tooLarge        *frontends.SampledLogger
 }
 
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
 		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
 		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
-		bodyDigests: newDigestCache(),
+		bodyDigests: newDigestCache(), tooLarge: frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a
@@ -210,11 +211,11 @@ func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	var small *fasthttp.ErrSmallBuffer
 	switch {
 	case errors.As(err, &small):
-		f = fail(faultHeadersTooLarge, "The request header is larger than %d bytes.", readBufferBytes)
+		f = failTooLarge(faultHeadersTooLarge, "The request header is larger than %d bytes.", readBufferBytes)
 	case isTimeout(err):
 		f = fail(faultTimeout, "Timed out reading the request.")
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
-		f = fail(faultTooLarge, "The request body is too large.")
+		f = failTooLarge(faultTooLarge, "The request body is larger than %d bytes.", s.config.maxBodyBytes)
 	default:
 		f = fail(faultBadHTTP, "The request is not valid HTTP.")
 	}

@@ -23,6 +23,7 @@ type fault struct {
 	http      bool   // send an HTTP response instead of a frame
 	stateless bool   // send without first confirming that this node is still the primary
 	blameless bool   // the session's unacknowledged messages do not count as failed deliveries
+	tooLarge  bool   // log the refusal of an oversized message
 }
 
 // Error returns the message and the detail.
@@ -71,7 +72,7 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrDiskFull):
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
-		message, detail = "Message is too large", "the message exceeds the size limit of the queue or the broker"
+		message, detail = "Message is too large", "the message exceeds a size limit: "+textAfter(err, core.ErrTooLarge)
 	case errors.Is(err, core.ErrFIFODelay):
 		message, detail = "Unsupported header", "a FIFO queue cannot delay individual messages; set the queue's delay instead"
 	case errors.Is(err, core.ErrMissingGroup):
@@ -108,7 +109,7 @@ func coreFault(err error, destination string) *fault {
 	}
 	return &fault{
 		message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary),
-		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
+		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard), tooLarge: errors.Is(err, core.ErrTooLarge),
 	}
 }
 
@@ -128,7 +129,7 @@ func readFault(err error) *fault {
 	case errors.As(err, &f):
 		return f
 	case errors.Is(err, frame.ErrTooLarge):
-		return fail("Frame too large", "%s.", reason(err))
+		return &fault{message: "Frame too large", detail: reason(err) + ".", tooLarge: true}
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
 	case errors.Is(err, budget.ErrExhausted):

@@ -90,7 +90,9 @@ func (c *conn) end(f *fault) {
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless
-		c.server.counters.faults.Add(1)
+		if c.server.counters.faults.Add(1); f.tooLarge {
+			c.LogTooLarge(f)
+		}
 		if b := appendError(c.BufferLocked(), c.version, f, receipt); f.stateless {
 			c.WriteStatelessLocked(b)
 		} else {

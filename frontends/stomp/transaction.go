@@ -14,8 +14,8 @@ import (
 // Limits on a connection's open transactions.
 const (
 	maxTxs     = 64
-	maxTxOps   = core.MaxTxOps // total operations
-	maxTxBytes = 16 << 20      // total message bytes
+	maxTxOps   = 10_000   // total operations
+	maxTxBytes = 16 << 20 // total message bytes
 )
 
 // defaultMaxTxMemory limits the memory of open transactions across all connections, in bytes.
