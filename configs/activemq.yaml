@@ -9,6 +9,9 @@ max_connections: 1000
 openwire:
   listen: ":61616"
 
+advisory:
+  enabled: true   # as in ActiveMQ
+
 users_file: /etc/broker/users        # add users with "broker passwd"
 acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
 
@@ -26,7 +29,8 @@ policies:
 
   - match: ">"
     apply_to: [queues, durable]
-    # Six redeliveries, after 1, 5, 25, 125, 625 and 3,125 seconds.
+    # Six redeliveries, after 1, 5, 25, 125, 625 and 3,125 seconds, as with ActiveMQ's redeliveryPlugin. Each follows a
+    # STOMP NACK, or a JMS client giving up on the message.
     redelivery: { delay: 1s, multiplier: 5, after_timeout: true }
     dead_letter: { queue: ActiveMQ.DLQ, max_receives: 7, expired: false, persistent_only: true }
     # After this time, an empty queue that is not in use is deleted. A durable subscription that has been offline this long

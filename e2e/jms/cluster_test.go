@@ -40,8 +40,9 @@ func (m *member) get(t *testing.T, path string, out any) bool {
 	return err == nil && status == http.StatusOK && json.Unmarshal(body, out) == nil
 }
 
-// startCluster starts two brokers and a witness, and returns the brokers. Clients must log in as clusterUser.
-func startCluster(t *testing.T) []*member {
+// startCluster starts two brokers and a witness, and returns the brokers. Clients must log in as clusterUser. The
+// arguments are added to the brokers' command lines.
+func startCluster(t *testing.T, args ...string) []*member {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte(clusterPassword), bcrypt.MinCost)
 	must(t, err)
@@ -63,6 +64,7 @@ func startCluster(t *testing.T) []*member {
 		} else {
 			m.args = append(m.args, "--frontends", "openwire,stomp", "--openwire-listen", own[2],
 				"--stomp-listen", own[3], "--stomp-ws-listen", "127.0.0.1:0")
+			m.args = append(m.args, args...)
 		}
 		m.start(t)
 		members = append(members, m)

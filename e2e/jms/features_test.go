@@ -92,6 +92,7 @@ func compileFeatures(t *testing.T, client string) javaProgram {
 const featuresConfig = `
 queues: {priority: {priority: true}, fullQueue: {max_messages: 1}}
 policies:
+  - {match: noPrefetch, prefetch: 0}
   - {match: ownDeadLetterQueue, dead_letter: {queue: "DLQ.{queue}", max_receives: 1}}
   - {match: discardIsCounted, dead_letter: {queue: "DLQ.{queue}", max_receives: 1, persistent_only: true}}
 `

@@ -24,7 +24,7 @@ import (
 var (
 	ErrInvalid       = errors.New("invalid destination")
 	ErrNotFound      = errors.New("not found") // a durable subscription or a temporary destination does not exist
-	ErrInUse         = errors.New("in use")    // a durable subscription or a temporary destination is in use
+	ErrInUse         = errors.New("in use")    // a durable subscription or a destination is in use
 	ErrLimit         = errors.New("limit exceeded")
 	ErrClientID      = errors.New("invalid client ID") // the client ID is too long, or is required but missing
 	ErrClientIDInUse = errors.New("client ID in use")

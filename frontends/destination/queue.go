@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -129,6 +131,44 @@ func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
 		_, err = c.declare(name, cfg)
 	}
 	return err
+}
+
+// Destroy deletes an ordinary queue if it exists. As in ActiveMQ, it returns [ErrInUse] for a queue that has a consumer,
+// and for a topic that has a durable subscription. A topic has no state to delete, and a temporary destination is left to
+// [Conn.DeleteTemporary].
+func (c *Conn) Destroy(t Target) error {
+	switch {
+	case t.Temporary:
+		return nil
+	case t.Topic != "":
+		return c.checkUnsubscribed(t.Topic)
+	}
+	switch deleted, err := c.client.DeleteUnused(c.conn.Context(), t.Queue); {
+	case deleted, isNoQueue(err):
+		return nil
+	case err != nil:
+		return fmt.Errorf("delete queue %q: %w", t.Queue, err)
+	}
+	return fmt.Errorf("%w: the queue %q still has an active subscription", ErrInUse, t.Queue)
+}
+
+// checkUnsubscribed returns ErrInUse if a durable subscription or a persistent session receives the topic.
+func (c *Conn) checkUnsubscribed(topic string) error {
+	const pageSize = 1000
+	if err := c.client.AuthorizeTopic(access.Write, topic); err != nil {
+		return err
+	}
+	defer c.conn.Account.TakeTurn(c.conn.Context())() // the search reads all stored bindings
+	for after := ""; ; {
+		page, err := c.server.client.Bindings(c.conn.Context(), "", after, pageSize)
+		if slices.ContainsFunc(page, func(b core.Binding) bool { return c.client.ReservedQueue(b.Queue) && match.Matches(b.Filter, topic) }) {
+			return fmt.Errorf("%w: the topic %.300q still has an active subscription", ErrInUse, TopicName(topic).Text)
+		}
+		if err != nil || len(page) < pageSize {
+			return err
+		}
+		after = page[pageSize-1].After()
+	}
 }
 
 // declare creates a queue together with its bindings, and reports whether the queue is new.

@@ -253,7 +253,12 @@ func (a *attacker) command() wire.Command {
 func (a *attacker) attack(c *openwiretest.Client) error {
 	for range 60 {
 		for range 5 {
-			if err := c.Write(a.command()); err != nil {
+			cmd := a.command()
+			err := c.Write(cmd)
+			if remove, ok := cmd.(*wire.RemoveInfo); ok && remove.ObjectID == a.id && err == nil {
+				err = c.Write(&wire.ConnectionInfo{ConnectionID: a.id, ClientID: string(a.id)})
+			}
+			if err != nil {
 				return err
 			}
 		}

@@ -31,6 +31,3 @@ func defaultConfig() Config {
 func (c *Config) listeners() push.Config {
 	return push.Config{Listen: c.Listen, TLSListen: c.TLSListen, MaxConnections: c.MaxConnections}
 }
-
-// maxFrameBytes returns the size limit of a frame after login. It leaves room for a message's headers and properties.
-func (c *Config) maxFrameBytes() int { return int(c.MaxBody) + 1<<20 }

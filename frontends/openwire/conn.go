@@ -24,6 +24,10 @@ const (
 // shutdownWait bounds the wait for a client to close its socket after ShutdownInfo.
 const shutdownWait = time.Second
 
+// errorWait is the least time between a ConnectionError and closing the socket. A Java client passes the error to its
+// ExceptionListener in two steps, so the EOFException of an immediate close would get there first.
+const errorWait = 100 * time.Millisecond
+
 // localID identifies a consumer or producer within its connection.
 type localID struct{ session, value int64 }
 
@@ -32,7 +36,7 @@ type conn struct {
 	*push.Conn
 	server *server
 
-	// Set during negotiation and login, and constant afterwards.
+	// Set during negotiation and login.
 	version       int // 0 until the client has sent WireFormatInfo
 	id            wire.ConnectionID
 	clientID      string
@@ -43,6 +47,7 @@ type conn struct {
 	// Used only by the goroutine that reads the client's commands.
 	reader     *wire.Reader
 	loggedIn   bool
+	loggedOut  bool                 // see logout
 	producers  map[localID]struct{} // only those that expect a ProducerAck
 	txs        map[int64]*transaction
 	lastTarget cachedTarget
@@ -56,6 +61,7 @@ type conn struct {
 	keptBytes     int64 // size of the messages in all consumers' keptLists; guarded by the lock
 	backlog       push.Backlog
 	keepAlive     keepAlive
+	errorAt       time.Time // when the latest ConnectionError was written
 	// clean is true if the connection was ended on purpose. Its unacknowledged messages then do not count as failed
 	// deliveries.
 	clean bool
@@ -77,7 +83,7 @@ func (c *conn) Serve() error {
 	}
 	for early := 0; c.Wait(c.backlog.HasCapacity) && c.Context().Err() == nil; {
 		cmd, err := c.reader.Read()
-		if err != nil {
+		if cmd == nil {
 			return err
 		}
 		if !c.loggedIn && cmd.Type() != wire.TypeKeepAliveInfo {
@@ -100,17 +106,29 @@ func (c *conn) Serve() error {
 			if c.respond(cmd.Header, err); !c.loggedIn {
 				return nil
 			}
-		case *wire.Message:
-			c.send(cmd)
-		case *wire.MessageAck:
-			c.acknowledge(cmd)
-		case *wire.TransactionInfo:
-			c.transact(cmd)
 		default:
-			c.respond(*cmd.Head(), c.execute(cmd))
+			c.handle(cmd, err)
 		}
 	}
 	return nil
+}
+
+// handle runs a command that needs a login. The error is the reader's if it has skipped the command.
+func (c *conn) handle(cmd wire.Command, skipped error) {
+	if c.loggedOut {
+		c.respond(*cmd.Head(), resultAfterLogout(cmd))
+		return
+	}
+	switch cmd := cmd.(type) {
+	case *wire.Message:
+		c.send(cmd, skipped)
+	case *wire.MessageAck:
+		c.acknowledge(cmd)
+	case *wire.TransactionInfo:
+		c.transact(cmd)
+	default:
+		c.respond(*cmd.Head(), c.execute(cmd))
+	}
 }
 
 // execute runs a command whose result is known as soon as execute returns.
@@ -155,7 +173,7 @@ func (c *conn) remove(cmd *wire.RemoveInfo) error {
 		covers = func(l localID) bool { return l.session == id.Value }
 	case wire.ConnectionID:
 		c.rollbackAll()
-		defer c.awaitCommits() // Connection.close returns only after the asynchronous sends are durable
+		defer c.logout()
 	default:
 		return throw(classJMS, "RemoveInfo names no object")
 	}
@@ -203,9 +221,13 @@ func (c *conn) Finish(err error) {
 	c.clean = c.clean || c.Draining()
 	c.endLocked(err)
 	c.keepAlive.stop()
+	closeAt := c.errorAt.Add(errorWait)
 	c.Unlock()
+	defer func() { time.Sleep(time.Until(closeAt)) }()
 	c.reader.Close()
-	c.WaitConsumers()
+	if c.WaitConsumers(); c.loggedOut {
+		return
+	}
 	if c.Owner != nil {
 		c.rollbackAll()
 		for _, k := range c.consumers {
@@ -230,7 +252,7 @@ func (c *conn) releaseLeases() {
 			failed[all[0].receipt.Key()] = true
 		}
 	}
-	c.consumers = nil
+	clear(c.consumers)
 	c.Unlock()
 	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)

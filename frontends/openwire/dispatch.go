@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // typicalHeaderBytes estimates the size of a MessageDispatch without the message's body.
@@ -154,16 +155,24 @@ func (k *consumer) IdleLocked() {
 	}
 }
 
-// Done is called when the consumer stops delivering messages. If an error stopped it, Done closes the connection.
-// Otherwise the application would keep waiting on a consumer that no longer exists.
+// Done is called when the consumer stops delivering messages. If an error stopped it, the application must not keep
+// waiting, so Done has the client close the consumer. If reconnecting may help or the user has lost access, Done closes
+// the whole connection instead.
 func (k *consumer) Done(err error) {
 	c := k.conn
 	c.Lock()
 	defer c.Unlock()
 	k.done = true
 	c.NotifyLocked()
-	if err != nil {
-		c.clean = true
-		c.endLocked(fmt.Errorf("consume from %.300s: %w", k.destination, err))
+	if err == nil {
+		return
 	}
+	err = fmt.Errorf("consume from %.300s: %w", k.destination, err)
+	if errmatch.Any(err, core.ErrNoQueue, core.ErrOverLimit, core.ErrCrossShard) {
+		c.respondLocked(wire.Header{}, err)
+		c.writeLocked(&wire.ConsumerControl{ConsumerID: k.id, Destination: k.destination, Close: true})
+		return
+	}
+	c.clean = true
+	c.endLocked(err)
 }

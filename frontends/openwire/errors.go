@@ -48,6 +48,14 @@ func unavailable(err error) bool {
 	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
 }
 
+// exceptionOf is like server.exceptionOf, but also logs the refusal of an oversized message.
+func (c *conn) exceptionOf(err error) wire.Exception {
+	if errmatch.Any(err, core.ErrTooLarge, wire.ErrTooLarge) {
+		c.LogTooLarge(err)
+	}
+	return c.server.exceptionOf(err)
+}
+
 // exceptionOf returns the exception that reports err to the client. It logs an unexpected error and hides its text.
 func (s *server) exceptionOf(err error) wire.Exception {
 	var e *exception

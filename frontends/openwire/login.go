@@ -33,7 +33,8 @@ func (c *conn) negotiate() error {
 		return fmt.Errorf("%w: the first command must be WireFormatInfo", wire.ErrMalformed)
 	}
 	config := c.server.config
-	ours := wire.Offer(config.MaxInactivity, config.maxFrameBytes())
+	// Offer no frame limit. Clients would apply it to deliveries, and a message from another protocol can be larger.
+	ours := wire.Offer(config.MaxInactivity, 0)
 	ours.ProviderName, ours.ProviderVersion = "LeaseMQ", c.server.host.Version
 	format, err := wire.Negotiate(ours, theirs)
 	c.Lock()
@@ -56,6 +57,7 @@ func (c *conn) negotiate() error {
 
 // login handles ConnectionInfo.
 func (c *conn) login(info *wire.ConnectionInfo) error {
+	c.loggedIn = c.loggedIn && !c.loggedOut
 	switch {
 	case c.loggedIn && info.ConnectionID == c.id && info.UserName == c.loginName && info.ClientID == c.clientID:
 		return nil // the failover transport can send a command twice
@@ -80,6 +82,8 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 		// send must not overtake them.
 		client.Chain = &core.PublishChain{OnlyUnavailable: true}
 	}
+	c.Account.Add(-len(c.id) - len(c.clientID) - len(c.loginName))
+	c.loggedOut, c.lastTarget = false, cachedTarget{}
 	c.Lock()
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
 	c.Unlock()
@@ -93,10 +97,33 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	if err := c.BeginSession(client); err != nil {
 		return err
 	}
-	c.reader.SetLimits(wire.Limits{FrameBytes: c.server.config.maxFrameBytes()})
+	c.reader.SetLimits(wire.Limits{FrameBytes: c.maxBodyBytes() + core.MaxAttributeBytes, SkipMessages: true})
 	c.loggedIn = true
 	c.Announce()
 	return nil
+}
+
+// logout handles RemoveInfo for the connection, after its consumers have been closed. It frees the client ID and the
+// temporary destinations. A connection pool can keep the socket and log in again, so the socket still counts toward the
+// user's limits.
+func (c *conn) logout() {
+	c.awaitCommits() // Connection.close returns only after the asynchronous sends are durable
+	c.releaseLeases()
+	c.destinations.Release()
+	c.loggedOut = true
+}
+
+// resultAfterLogout refuses a command, unless the logout has already done its work.
+func resultAfterLogout(cmd wire.Command) error {
+	switch cmd := cmd.(type) {
+	case *wire.FlushCommand, *wire.RemoveInfo:
+		return nil
+	case *wire.DestinationInfo:
+		if cmd.Destination.IsTemporary() && cmd.Operation == wire.DestinationRemove {
+			return nil
+		}
+	}
+	return throw(classIllegalState, "the connection has logged out")
 }
 
 // keepAlive holds the state of a connection's inactivity checks. Its settings are constant after negotiation.

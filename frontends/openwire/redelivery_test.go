@@ -79,3 +79,18 @@ func TestRefusedDuplicateIsNotRetried(t *testing.T) {
 	c.do(ack)
 	f.wantMessages("ActiveMQ.DLQ", 1, 0)
 }
+
+func TestPrefetchSettingOfZeroMakesDefaultConsumersPull(t *testing.T) {
+	f := start(t)
+	var config settings.QueueConfig
+	config.SetExplicit("prefetch")
+	c, q := f.connect(), f.declareQueue("q", config)
+	id := c.consume(q, 1000)
+	c.send(q, "a", "b", "c")
+	listener := f.connect()
+	listener.consume(q, 5) // a client that chooses its prefetch may never pull
+	listener.expect("a")
+	c.do(&wire.MessagePull{ConsumerID: id, Destination: q})
+	c.expect("b")
+	f.wantMessages("q", 3, 2)
+}

@@ -2,6 +2,7 @@ package openwire
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -63,10 +64,11 @@ func (c *conn) respondLocked(h wire.Header, err error) {
 		c.StopLocked()
 	case h.ResponseRequired:
 		c.server.counters.exceptions.Add(1)
-		c.writeLocked(&wire.ExceptionResponse{CorrelationID: h.CommandID, Exception: c.server.exceptionOf(err)})
+		c.writeLocked(&wire.ExceptionResponse{CorrelationID: h.CommandID, Exception: c.exceptionOf(err)})
 	default:
 		c.server.counters.exceptions.Add(1)
-		c.writeLocked(&wire.ConnectionError{ConnectionID: c.id, Exception: c.server.exceptionOf(err)})
+		c.errorAt = time.Now()
+		c.writeLocked(&wire.ConnectionError{ConnectionID: c.id, Exception: c.exceptionOf(err)})
 	}
 }
 

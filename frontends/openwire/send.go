@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/leasemq/broker/core"
@@ -101,10 +102,18 @@ type outgoing struct {
 	retain     bool // store as the topic's retained message
 }
 
+// maxBodyBytes returns the size limit of a body, which is lower than Config.MaxBody on a node with little memory.
+func (c *conn) maxBodyBytes() int { return min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()) }
+
 // convert returns the message to publish for m. The result points into m's byte slices. The caller must release
-// c.reserved when it no longer needs the result.
-func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
+// c.reserved when it no longer needs the result. If the reader has skipped the message, skipped is its error.
+func (c *conn) convert(m *wire.Message, skipped error) (o outgoing, err error) {
 	switch {
+	case errors.Is(skipped, wire.ErrTooLarge):
+		return o, fmt.Errorf("%w: it has %d bytes; the limits are %d bytes for the body (openwire.max_body) and %d for the properties",
+			core.ErrTooLarge, c.reader.FrameBytes(), c.maxBodyBytes(), core.MaxAttributeBytes)
+	case skipped != nil:
+		return o, skipped
 	case m.TransactionID.XA:
 		return o, unsupported(featureXA)
 	case m.Kind == wire.TypeBlobMessage:
@@ -125,9 +134,7 @@ func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 	if inTx { // the transaction outlives the read buffer
 		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
 	}
-	options := jms.Options{
-		MaxBodyBytes: min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()), Now: c.server.broker.Now(), Reserve: c.reserve,
-	}
+	options := jms.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.server.broker.Now(), Reserve: c.reserve}
 	if m.Compressed {
 		options.TakeTurn = func() func() { return c.Account.TakeTurn(c.Context()) }
 	}
@@ -171,14 +178,17 @@ func (o *outgoing) takeRetain() error {
 	return nil
 }
 
-// send handles a message: it publishes the message or adds it to a transaction.
-func (c *conn) send(m *wire.Message) {
+// send handles a message: it publishes the message or adds it to a transaction. See convert for skipped.
+func (c *conn) send(m *wire.Message, skipped error) {
 	var windowAck *wire.ProducerAck
 	if _, ok := c.producers[localID{m.ProducerID.SessionID, m.ProducerID.Value}]; ok && !m.ResponseRequired {
 		windowAck = &wire.ProducerAck{ProducerID: m.ProducerID, Size: int32(windowOverhead + len(m.Content) + len(m.Properties))}
+		if skipped != nil { // the exact size is unknown, and too low a size would shrink the window permanently
+			windowAck.Size = int32(min(windowOverhead+c.reader.FrameBytes(), math.MaxInt32))
+		}
 	}
 	inTx := !m.TransactionID.IsZero()
-	o, err := c.convert(m)
+	o, err := c.convert(m, skipped)
 	defer func() {
 		c.Account.Add(-c.reserved)
 		c.reserved = 0

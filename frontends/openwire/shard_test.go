@@ -206,3 +206,12 @@ func TestFailoverClientStoresNothingAfterAnUnavailableSend(t *testing.T) {
 		t.Errorf("the queue holds %d messages, want only the last", n)
 	}
 }
+
+func TestDestinationInUseOnAnotherShardIsNotDestroyed(t *testing.T) {
+	user, shards := startOnShard(t)
+	shards.Fill("q", []int{0})
+	p := conformanceSuite().New()
+	plugintest.Init(t, p)
+	addresses, _ := frontendtest.Serve(t, p, shards.Shard(2).Engine)
+	testDestroyInUse(t, user, &fixture{t: t, core: shards.Client(0), address: addresses["openwire"]})
+}

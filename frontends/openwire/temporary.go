@@ -1,10 +1,6 @@
 package openwire
 
 import (
-	"errors"
-	"fmt"
-
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -33,11 +29,8 @@ func (c *conn) changeDestination(cmd *wire.DestinationInfo) error {
 		return c.ensureQueues(targets)
 	}
 	for _, t := range targets {
-		if t.Queue == "" || t.Temporary {
-			continue // a topic has no state to delete, and a temporary queue belongs to another connection
-		}
-		if err := c.Client.Delete(c.Context(), t.Queue); err != nil && !errors.Is(err, core.ErrNoQueue) {
-			return fmt.Errorf("delete queue %q: %w", t.Queue, err)
+		if err := c.destinations.Destroy(t); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -18,6 +18,7 @@ const (
 	maxTxBytes  = 32 << 20  // size of one transaction's messages
 	maxTxMemory = 256 << 20 // memory of all connections' transactions
 	txBytes     = 256       // estimated memory of an empty transaction
+	txAckBytes  = 400       // estimated memory of one acknowledged message during the commit
 )
 
 const featureXA = "XA transactions; use a transacted session"
@@ -30,7 +31,7 @@ type transaction struct {
 	consumers []*consumer
 	ops       int
 	bytes     int          // size of the sends
-	memory    int          // memory of the sends and consumers
+	memory    int          // memory of the operations and consumers
 	share     budget.Share // reserves that memory in server.txMemory
 	// failure is the first error of an operation whose result the client did not wait for. It makes the commit fail.
 	failure error
@@ -89,7 +90,7 @@ func (c *conn) rolledBack(cause error) error {
 	if unavailable(cause) {
 		return cause
 	}
-	return throw(classRolledBack, "the transaction was rolled back: %s", c.server.exceptionOf(cause).Message)
+	return throw(classRolledBack, "the transaction was rolled back: %s", c.exceptionOf(cause).Message)
 }
 
 func (c *conn) begin(id int64) error {
@@ -261,6 +262,8 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 	for d := range k.unacked.covered(cover) {
 		d.tx = t
 	}
+	t.memory += count * txAckBytes
+	c.Account.Add(count * txAckBytes)
 	t.addConsumer(k)
 	return nil
 }

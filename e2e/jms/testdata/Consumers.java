@@ -220,6 +220,47 @@ public class Consumers extends Suite {
         check(cause != null && cause.contains("RedeliveryPolicy"), "unexpected cause: " + cause);
     }
 
+    public void destinationInUseIsNotDestroyed() throws Exception {
+        Session session = session(Session.CLIENT_ACKNOWLEDGE, "jms.clientID=" + name);
+        MessageConsumer consumer = session.createConsumer(queue);
+        session.createDurableSubscriber(topic, name).close();
+        send(session, queue, "kept");
+        expect(consumer, "kept");
+        for (Destination destination : new Destination[] {queue, topic}) {
+            fails(JMSException.class, "active subscription", () -> connect().destroyDestination((org.apache.activemq.command.ActiveMQDestination) destination));
+        }
+        session.close();
+        expectRemaining("kept");
+    }
+
+    /** ActiveMQ's resource adapter does this when a connection with a client ID returns to the pool. */
+    public void loginAgainAfterCleanup() throws Exception {
+        var connection = open();
+        for (String text : numbers(3)) {
+            connection.setClientID(name);
+            connection.start();
+            Session session = session(connection, Session.AUTO_ACKNOWLEDGE);
+            Queue temporary = session.createTemporaryQueue();
+            send(session, temporary, text);
+            expect(session.createConsumer(temporary), text);
+            connection.doCleanup(true);
+        }
+    }
+
+    public void largeTransactions() throws Exception {
+        Session session = session(Session.SESSION_TRANSACTED, "jms.clientID=" + name);
+        String[] texts = numbers(12_000);
+        MessageConsumer consumer = session.createConsumer(queue), subscriber = session.createDurableSubscriber(topic, name);
+        send(session, queue, texts);
+        send(session, topic, texts);
+        session.commit();
+        expect(consumer, texts);
+        expect(subscriber, texts);
+        session.commit();
+        session.close();
+        expectRemaining();
+    }
+
     public void poisonAfterRollbacks() throws Exception {
         Session producer = session();
         send(producer, queue, text(producer, "poison", "test", name));

@@ -27,6 +27,14 @@ public class Policies extends Suite {
         eventually("the discard metric", () -> admin("/metrics").lines().anyMatch(l -> l.matches("broker_messages_discarded_total.* 1")));
     }
 
+    public void noPrefetch() throws Exception {
+        Session session = session();
+        MessageConsumer idle = session.createConsumer(queue);
+        send(session, queue, "a", "b", "c");
+        expect(session().createConsumer(queue), "a", "b");
+        expect(idle, "c");
+    }
+
     public void deadLetteredCopiesAreNotDuplicates() throws Exception {
         ActiveMQConnection connection = connect("jms.clientID=" + name, "jms.redeliveryPolicy.maximumRedeliveries=0");
         Session session = session(connection, Session.SESSION_TRANSACTED);

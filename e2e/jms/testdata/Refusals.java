@@ -75,6 +75,33 @@ public class Refusals extends Suite {
         expect(session.createConsumer(other), "end");
     }
 
+    public void oversizedMessageOnFailoverConnection() throws Exception {
+        url = "failover:(" + url + ")";
+        Session session = session(), transacted = session(Session.SESSION_TRANSACTED);
+        BytesMessage large = session.createBytesMessage();
+        large.writeBytes(new byte[18 << 20]);
+        refused(session, "openwire.max_body", () -> send(session, queue, large));
+        send(transacted, queue, "rolled back");
+        send(transacted, queue, large);
+        refused(session, "openwire.max_body", transacted::commit);
+    }
+
+    public void deletedQueueClosesOnlyItsConsumer() throws Exception {
+        Connection connection = connect();
+        CompletableFuture<JMSException> reported = new CompletableFuture<>();
+        connection.setExceptionListener(reported::complete);
+        Session session = session(connection, Session.AUTO_ACKNOWLEDGE);
+        MessageConsumer consumer = session.createConsumer(queue);
+        var request = (java.net.HttpURLConnection) new URL("http://" + System.getProperty("admin") + "/api/v1/queues/" + name).openConnection();
+        request.setRequestMethod("DELETE");
+        equal(204, request.getResponseCode());
+        check(reported.get(TIMEOUT, TimeUnit.MILLISECONDS) instanceof InvalidDestinationException, "got " + reported.get());
+        refused(session, "closed", () -> {
+            consumer.receive(TIMEOUT); // returns null if the consumer is closed while it waits
+            consumer.receiveNoWait();
+        });
+    }
+
     public void malformedInputClosesOnlyItsConnection() throws Exception {
         Session session = session();
         URI broker = URI.create(url);

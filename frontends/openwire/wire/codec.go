@@ -49,6 +49,21 @@ func decode(frame []byte, version int, cache *stringCache) (Command, error) {
 	return cmd, nil
 }
 
+// decodeHead decodes the start of a frame that was refused. It returns a *Message with only its leading fields, or nil if
+// the frame is not a message or even those fields are invalid.
+func decodeHead(frame []byte, version int) Command {
+	m, ok := newCommand(Type(frame[0])).(*Message)
+	if !ok {
+		return nil
+	}
+	c := codec{decoding: true, buf: frame[1:], version: version}
+	c.header(&m.Header)
+	if c.messageHead(m); c.err != nil {
+		return nil
+	}
+	return m
+}
+
 // codec transfers fields in one direction: it either decodes them from buf or appends them to buf. The field order of
 // each command is therefore written only once. When decoding, each field must start as its zero value.
 //

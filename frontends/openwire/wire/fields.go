@@ -265,12 +265,17 @@ func (c *codec) messageAck(v *MessageAck) {
 	c.exception(&v.PoisonCause)
 }
 
-func (c *codec) message(v *Message) {
+// messageHead transfers the leading fields of a message, which identify it.
+func (c *codec) messageHead(v *Message) {
 	c.producerID(&v.ProducerID)
 	c.destination(&v.Destination)
 	c.transactionID(&v.TransactionID)
 	c.destination(&v.OriginalDestination)
 	c.messageID(&v.MessageID)
+}
+
+func (c *codec) message(v *Message) {
+	c.messageHead(v)
 	c.transactionID(new(TransactionID)) // original transaction
 	c.string(&v.GroupID)
 	c.int32(&v.GroupSequence)

@@ -25,8 +25,8 @@ type Format struct {
 	MaxInactivity time.Duration
 }
 
-// Offer returns a WireFormatInfo with the options that this package supports. Recent Java clients refuse to send a
-// frame larger than maxFrameBytes.
+// Offer returns a WireFormatInfo with the options that this package supports. A Java client closes its connection if it
+// receives a frame larger than maxFrameBytes. Zero means no limit.
 func Offer(maxInactivity time.Duration, maxFrameBytes int) *WireFormatInfo {
 	return &WireFormatInfo{
 		Version:                   MaxVersion,

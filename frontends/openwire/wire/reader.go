@@ -15,6 +15,10 @@ const (
 	busyBuffer = 64 << 10
 	// shrinkAfter is the number of consecutive small reads after which the buffer shrinks.
 	shrinkAfter = 16
+	// headBytes is how much of an oversized frame is buffered. It has room for the longest destination name.
+	headBytes = MaxStringBytes + 8<<10
+	// maxSkipBytes is the size above which a frame's length is taken to be garbage, and ends the stream.
+	maxSkipBytes = 1 << 30
 )
 
 // Limits bounds the frames that a Reader accepts.
@@ -24,6 +28,8 @@ type Limits struct {
 	// BeforeLogin admits only WireFormatInfo, ConnectionInfo, KeepAliveInfo, ShutdownInfo and ConnectionControl. Any
 	// other command is malformed and is not decoded.
 	BeforeLogin bool
+	// SkipMessages lets the stream continue after a message that is too large or malformed; see [Reader.Read].
+	SkipMessages bool
 }
 
 // Reader reads commands from a stream.
@@ -39,6 +45,7 @@ type Reader struct {
 	start, end int // buf[start:end] is unconsumed input
 	smallReads int // number of consecutive reads that filled at most 1/16 of the buffer
 	frameBytes int // size of the last frame, with its length prefix
+	skip       int // bytes of an oversized frame that remain to be discarded
 }
 
 // NewReader returns a Reader for MaxVersion. WireFormatInfo has the same encoding in every version.
@@ -77,26 +84,42 @@ func (r *Reader) FrameBytes() int { return r.frameBytes }
 //   - io.ErrUnexpectedEOF, if it ends within a frame
 //   - an error that wraps ErrMalformed or ErrTooLarge
 //   - an error from the underlying reader, after which Read may be called again
+//
+// With Limits.SkipMessages, an ErrMalformed or ErrTooLarge can come with a *Message that has only the fields up to its
+// MessageID. The next Read then discards the rest of that frame without buffering it.
 func (r *Reader) Read() (Command, error) {
 	for {
+		if r.skip > 0 {
+			n := min(r.skip, r.buffered())
+			r.start, r.skip = r.start+n, r.skip-n
+		}
 		size, err := r.nextSize()
+		needed := size
 		if err != nil {
-			return nil, err
+			if needed = min(size, headBytes); size == 0 || size > maxSkipBytes || !r.limits.SkipMessages {
+				return nil, err
+			}
 		}
-		if size > 0 && size <= r.buffered() {
-			frame := r.buf[r.start+prefixBytes : r.start+size]
-			r.start += size
-			r.frameBytes = size
-			return decode(frame, r.version, &r.cache)
+		if needed > 0 && needed <= r.buffered() {
+			frame := r.buf[r.start+prefixBytes : r.start+needed]
+			r.start, r.skip, r.frameBytes = r.start+needed, size-needed, size
+			var cmd Command
+			if err == nil {
+				cmd, err = decode(frame, r.version, &r.cache)
+			}
+			if err != nil && r.limits.SkipMessages {
+				cmd = decodeHead(frame, r.version)
+			}
+			return cmd, err
 		}
-		if err := r.fill(size); err != nil {
+		if err := r.fill(needed); err != nil {
 			return nil, err
 		}
 	}
 }
 
 // nextSize checks the start of the next frame against the limits. It returns the size of the frame with its length
-// prefix, or 0 if the prefix is incomplete.
+// prefix, or 0 if the prefix is incomplete. ErrTooLarge comes with the size.
 func (r *Reader) nextSize() (int, error) {
 	b := r.buf[r.start:r.end]
 	if len(b) < prefixBytes {
@@ -107,7 +130,7 @@ func (r *Reader) nextSize() (int, error) {
 	case n <= 0:
 		return 0, fmt.Errorf("%w: a frame has length %d", ErrMalformed, n)
 	case n > r.limits.FrameBytes:
-		return 0, fmt.Errorf("%w: a frame has %d bytes; the limit is %d", ErrTooLarge, n, r.limits.FrameBytes)
+		return prefixBytes + n, fmt.Errorf("%w: a frame has %d bytes; the limit is %d", ErrTooLarge, n, r.limits.FrameBytes)
 	case r.limits.BeforeLogin && len(b) > prefixBytes:
 		switch t := Type(b[prefixBytes]); t {
 		case TypeWireFormatInfo, TypeConnectionInfo, TypeKeepAliveInfo, TypeShutdownInfo, TypeConnectionControl:
