@@ -261,11 +261,8 @@ func TestPoisonPrefersConfiguredQueue(t *testing.T) {
 
 func TestPoisonIsKeptWhileFallbackIsUnusable(t *testing.T) {
 	forEachSettleCase(t, settings.QueueConfig{}, func(c *settleCase) {
-		fallback, wrongKind := c.named("fallback"), settings.KindFIFO
-		if c.kind == settings.KindFIFO {
-			wrongKind = settings.KindStandard
-		}
-		_, _, err := c.n.client.Declare(c.Context(), fallback, settings.DefaultQueueConfig(wrongKind))
+		fallback := c.named("fallback") // a memory queue cannot hold dead letters
+		_, err := c.n.client.DeclareMemory(fallback, settings.QueueConfig{Kind: settings.KindMemory}, c.n.client.NewOwner(), nil)
 		c.must(err)
 		c.send(text("a"))
 		c.settle("src", c.receive("src", 1), core.SettlePoison)

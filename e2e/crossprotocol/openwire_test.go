@@ -241,7 +241,7 @@ func jmsRedrive(t *testing.T, n *harness.Node) {
 	jms, sqs := dialJMS(t, n), harness.DialSQS(t, n)
 	dead := sqs.CreateQueue(t, "redrive-dead", nil)
 	arn := sqs.Attributes(t, dead)["QueueArn"]
-	sqs.CreateQueue(t, "redrive", map[string]string{"RedrivePolicy": `{"maxReceiveCount":5,"deadLetterTargetArn":"` + arn + `"}`})
+	sqs.CreateQueue(t, "redrive", map[string]string{"RedrivePolicy": `{"maxReceiveCount":1,"deadLetterTargetArn":"` + arn + `"}`})
 	m := jms.Text(openwiretest.Queue("redrive"), "again")
 	jms.send(m, nil)
 	jms.subscribe(m.Destination, "")

@@ -198,8 +198,7 @@ func TestActiveMQExampleBacksOffForJMSConsumersAcrossRestarts(t *testing.T) {
 			rejected = time.Now()
 		}
 		must(c.Close())
-		n.expect(0, "ActiveMQ.DLQ", 2)
-		n.expect(0, "ActiveMQ.DLQ.fifo", 1)
+		n.expect(0, "ActiveMQ.DLQ", 3)
 		n.expect(0, "orders", 0)
 	})
 }

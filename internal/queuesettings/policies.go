@@ -64,10 +64,8 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 		check(i, "", p.values.Forwarding.Check(""))
 		check(i, ".apply_to", p.checkScope())
 		set.list = append(set.list, p)
-		for _, name := range []string{p.DeadLetter.Queue, fifoDeadLetterQueue(p.DeadLetter.Queue)} {
-			if name != "" && !slices.Contains(set.deadLetters, name) {
-				set.deadLetters = append(set.deadLetters, name)
-			}
+		if name := p.DeadLetter.Queue; name != "" && !slices.Contains(set.deadLetters, name) {
+			set.deadLetters = append(set.deadLetters, name)
 		}
 	}
 	for i, p := range set.list {
@@ -244,15 +242,6 @@ func (s *policySet) markDeclared(name string, c *settings.QueueConfig) {
 	}
 }
 
-// fifoDeadLetterQueue returns the dead-letter queue that a FIFO queue inherits from a policy that names the given one.
-// A policy can match queues of both kinds, but only a FIFO dead-letter queue keeps the order of a FIFO queue.
-func fifoDeadLetterQueue(name string) string {
-	if name == "" || strings.Contains(name, settings.QueuePlaceholder) {
-		return name
-	}
-	return strings.TrimSuffix(name, ".fifo") + ".fifo"
-}
-
 func isDeadLetterKey(key string) bool { return strings.HasPrefix(key, "dead_letter.") }
 
 // supply copies the policy's value for one setting to c. If the setting does not apply to the queue, such as
@@ -286,10 +275,6 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 			c.Attributes = merged
 		}
 		return suits
-	case "dead_letter.queue":
-		if suits = stored && !q.NoDeadLetter; c.Kind == settings.KindFIFO {
-			value = reflect.ValueOf(fifoDeadLetterQueue(value.String()))
-		}
 	default:
 		suits = !isDeadLetterKey(f.key) || stored && !q.NoDeadLetter
 	}
