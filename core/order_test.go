@@ -62,6 +62,9 @@ func TestOrderAndPrecedenceInEveryCombination(t *testing.T) {
 					}
 					n.open()
 					defer func() { n.close() }()
+					if seed%7 == 1 {
+						core.SetMaxReturned(n.engine, 1)
+					}
 					m := &orderModel{t: t, n: n, rng: rand.New(rand.NewPCG(seed, 1)), kind: kind, holders: map[string]*orderSubscriber{}}
 					m.run(seed)
 				})
@@ -303,15 +306,74 @@ func TestNewGroupGoesToSubscriberWithFewestGroups(t *testing.T) {
 	})
 }
 
+func withPriorityQueue(t *testing.T, do func(g *groupFixture)) {
+	withGroups(t, func(g *groupFixture) {
+		err := g.n.client.Delete(g.t.Context(), "q")
+		if err == nil {
+			_, _, err = g.n.client.Declare(g.t.Context(), "q", settings.DefaultQueueConfig(settings.KindPriority))
+		}
+		if err != nil {
+			g.t.Fatal(err)
+		}
+		do(g)
+		time.Sleep(time.Minute) // see orderModel.run
+	})
+}
+
+// receive takes messages for m without waiting, or fails the test.
+func (g *groupFixture) receive(m *member, text string, o core.ReceiveOptions) []core.Delivery {
+	g.t.Helper()
+	o.Owner, o.Consumer = m.owner, m.StickyConsumer
+	o.Selector, _ = selector.Parse(text)
+	got, err := g.n.client.Receive(g.t.Context(), "q", o, nil)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	return got
+}
+
+func TestConsumerIsWokenWhenItsMessageComesWithinTheLookahead(t *testing.T) {
+	withPriorityQueue(t, func(g *groupFixture) {
+		const onlyA = "JMSXGroupID = 'a'"
+		holder, other, woken := g.member(), g.member(), false
+		g.send(append(slices.Repeat([]string{"a 1"}, 1100), "last")...)
+		g.expect(g.receive(holder, onlyA, core.ReceiveOptions{}), "a 1")
+		watch := core.NewWatch(func() { woken = true })
+		defer watch.Cancel()
+		g.expect(g.receive(other, "", core.ReceiveOptions{Watch: watch}), "")
+		if g.receive(holder, onlyA, core.ReceiveOptions{Max: 200}); !woken {
+			g.t.Fatal("the other consumer was not woken")
+		}
+	})
+}
+
+func TestMatchesThatOthersHaveTakenDoNotFillTheLookahead(t *testing.T) {
+	withPriorityQueue(t, func(g *groupFixture) {
+		slow, fast, selective := g.member(), g.member(), g.member()
+		g.send("a 1", "a 2", "b 1")
+		g.expect(g.take(slow, 1), "a 1")
+		g.expect(g.take(fast, 1), "b 1")
+		g.expect(g.receive(selective, "TRUE", core.ReceiveOptions{}), "")
+		for range 30 {
+			g.send(slices.Repeat([]string{"b 2"}, 50)...)
+			g.settle(g.take(fast, 50), core.SettleDelete)
+		}
+		g.send("last")
+		g.expect(g.receive(selective, "TRUE", core.ReceiveOptions{}), "last")
+	})
+}
+
+func TestReceiveThatCannotWaitDoesNotYield(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
+		g.subscriber(core.AttachOptions{Priority: 1})
+		g.send("1")
+		g.expect(g.receive(g.member(), "", core.ReceiveOptions{Attachment: g.subscriber(core.AttachOptions{}).Attachment}), "1")
+	})
+}
+
 // In a priority queue, all groups share the lane of their priority.
 func TestWaitingMessageDoesNotStallOtherGroupsOfItsPriority(t *testing.T) {
-	withGroups(t, func(g *groupFixture) {
-		if err := g.n.client.Delete(g.t.Context(), "q"); err != nil {
-			g.t.Fatal(err)
-		}
-		if _, _, err := g.n.client.Declare(g.t.Context(), "q", settings.DefaultQueueConfig(settings.KindPriority)); err != nil {
-			g.t.Fatal(err)
-		}
+	withPriorityQueue(t, func(g *groupFixture) {
 		slow, fast := g.member(), g.member()
 		g.send("a 1", "a 2")
 		g.expect(g.take(slow, 1), "a 1")
@@ -325,6 +387,5 @@ func TestWaitingMessageDoesNotStallOtherGroupsOfItsPriority(t *testing.T) {
 			g.settle(got, core.SettleDelete)
 		}
 		g.expect(g.take(slow, 10), "a 2")
-		time.Sleep(time.Minute) // see orderModel.run
 	})
 }

@@ -61,7 +61,7 @@ type ReceiveOptions struct {
 	// Without it, a standard queue serves its groups round-robin, unless the receive has a selector.
 	Consumer *StickyConsumer
 	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while another
-	// subscriber has precedence. Use it together with Watch.
+	// subscriber has precedence. Without a Watch, only an exclusive subscriber has.
 	Attachment *Attachment
 
 	client *Client         // set by Receive, so that a long poll can check the ACL again
@@ -378,7 +378,9 @@ func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, s *lanes.Search, 
 		if limit == 0 {
 			limit = q.dispatch.FairShare(o.Max, o.Wait == 0 && o.Watch == nil, w)
 		}
-		*s = lanes.Search{Holder: q.stickyConsumerLocked(o), Subscriber: o.Attachment.ranked(), Ordered: o.Consumer != nil, Now: q.engine.clock.Now()}
+		*s = lanes.Search{
+			Holder: q.stickyConsumerLocked(o), Subscriber: o.Attachment.ranked(), Ordered: o.Consumer != nil, Waits: w != nil, Now: q.engine.clock.Now(),
+		}
 		q.dispatch.Begin(s, v, limit)
 		picks, dead, need, page := q.chooseLocked(o, s, deadLetters, picks)
 		if o.Owner != nil {
@@ -512,7 +514,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, s *lanes.Search, deadLetters boo
 			return picks, dead, f, c
 		}
 		if c.Index < 0 && !q.lanes.AdmitLease() {
-			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || selective
+			q.dispatch.Selectors.Limited = q.dispatch.Selectors.Limited || selective || s.Holder != nil
 			break
 		}
 		if f = q.dispatch.Admit(s, &c); f == lanes.Yield {

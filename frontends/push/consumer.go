@@ -291,8 +291,12 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	c := k.conn
 	defer c.recoverPanic(&err)
 	for {
+		watch := k.watch
 		if k.polled.Swap(false) {
-			k.watch.Cancel() // a receive must not reuse a watch that has not fired
+			// A poll starts with a receive that has no watch. With one, it could wait for another consumer's turn, and the
+			// client would be told that the queue is empty.
+			k.watch.Cancel()
+			watch = nil
 		}
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
@@ -322,11 +326,11 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			wait.For(c.ctx.Done(), deadPeerPause)
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
-				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
+				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant,
 				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
 				MoreCredit: messages == MaxBatch,
 			}, (*scratch)[:0])
-			empty = err == nil && len(*scratch) == 0
+			empty = err == nil && len(*scratch) == 0 && watch != nil
 			k.offer(*scratch)
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies

@@ -13,7 +13,10 @@ type Search struct {
 	// Ordered asks for the messages in send order, instead of serving the groups round-robin. A receive with a selector or
 	// an exclusive subscriber, and any receive from a priority queue, is always ordered.
 	Ordered bool
-	Now     int64 // Unix milliseconds
+	// Waits means that the receive can wait for its turn. Otherwise it yields only to an exclusive subscriber, because its
+	// caller would conclude that the queue is empty.
+	Waits bool
+	Now   int64 // Unix milliseconds
 
 	cursor      *SelectorCursor
 	strict      bool  // no message may overtake a poison message

@@ -28,6 +28,8 @@ type Dispatcher struct {
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See Dispatcher.Next.
 	skipPoison bool
+	// stalled is set when a search has reached the lookahead. Taking any message may let that search succeed.
+	stalled bool
 	// Returning counts the consumers that are between two receives and have credit for more messages. They count as
 	// ready although they are not waiting; see core.Watch.
 	Returning atomic.Int32
@@ -146,6 +148,12 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 // Take removes c, the message chosen for delivery, from the ready messages.
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
+	if dp.stalled {
+		dp.stalled, dp.Waiters.Wakeups.Skipped = false, true
+		for _, v := range dp.Selectors.Cursors {
+			v.Waiters.Skipped = true
+		}
+	}
 	switch {
 	case c.cl != nil && !dp.lanes.FIFO():
 		dp.Selectors.take(c)

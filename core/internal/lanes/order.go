@@ -151,7 +151,9 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 		if f != FoundNone && (byRank || c.tag.group != 0 && !dp.accepts(s, &c)) {
 			c, f = dp.scanMatches(s, c.cl)
 		}
-	case f == FoundOne && (byRank || !ls.readTag(&c) || !dp.accepts(s, &c)):
+	case f == FoundOne && !ls.readTag(&c):
+		c.inner, f = true, NeedPage
+	case f == FoundOne && (byRank || !dp.accepts(s, &c)):
 		c, f = dp.scanLane(s, l)
 	}
 	if l != nil && l.Place.Kind == change.PlaceGroup {
@@ -197,15 +199,17 @@ func (dp *Dispatcher) accepts(s *Search, c *Candidate) bool {
 func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	ls := dp.lanes
 	// If storage holds further messages, they start at the position next.
-	returned, w, stored, next := ls.Due.Returned, &ls.Due.Window, ls.Due.Unread, Position{ls.Due.Due, ls.Due.Seq}
+	returned, w, stored, next := &ls.Due.Returned, &ls.Due.Window, ls.Due.Unread, Position{ls.Due.Due, ls.Due.Seq}
 	if l != nil {
-		returned, w, stored, next = l.Returned, &l.Window, l.unread(ls.DurableTail), Position{Seq: l.Next}
+		returned, w, stored, next = &l.Returned, &l.Window, l.unread(ls.DurableTail), Position{Seq: l.Next}
+		if l.Spill != 0 {
+			stored, next.Seq = true, l.Spill
+		}
 	}
 	w.compact()
 	byRank := l == nil && ls.Config.Kind == settings.KindPriority
-	spilled := l != nil && l.Spill != 0
-	unread := stored && !spilled && w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*ls.Budget.pageBytes()
-	if unread && byRank {
+	room := w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*ls.Budget.pageBytes()
+	if stored && room && byRank {
 		return Candidate{}, NeedPage
 	}
 	var best Candidate
@@ -216,23 +220,30 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 		if found == FoundOne && byRank && c.tag.rank != best.tag.rank {
 			better = c.tag.rank < best.tag.rank
 		}
-		if better && dp.accepts(s, &c) {
+		// An older message of the same group may be among those that are not cached.
+		if better && (!stored || byRank || at.before(next)) && dp.accepts(s, &c) {
 			best, bestAt, found = c, at, FoundOne
 		}
 	}
-	for _, seq := range returned {
-		if i, le := ls.Leases.Find(seq); le != nil && le.Status == LeaseReturned {
-			c := Candidate{Lane: l, Index: i, inner: true}
-			if !ls.readTag(&c) {
-				return c, NeedPage
-			}
+	slices.Sort(*returned) // a sorted slice is also a heap
+	n := 0
+	for ; n < min(len(*returned), lookahead); n++ {
+		i, le := ls.Leases.Find((*returned)[n])
+		if le == nil || le.Status != LeaseReturned {
+			*returned = slices.Delete(*returned, n, n+1)
+			n--
+		} else if c := (Candidate{Lane: l, Index: i, inner: true}); ls.readTag(&c) {
 			consider(c, PositionOf(le))
+		} else {
+			return c, NeedPage
 		}
 	}
-	for i, n := w.Head, 0; i < len(w.Buf) && n < lookahead && !spilled; i++ {
+	// Newer messages may be considered only if no requeued one has been left out.
+	full := n < len(*returned)
+	for i, n := w.Head, 0; i < len(w.Buf) && n < lookahead; i++ {
 		e := &w.Buf[i]
 		at := Position{e.Due, e.Seq}
-		if l != nil && e.Seq > ls.DurableTail || found == FoundOne && !byRank && bestAt.before(at) {
+		if l != nil && e.Seq > ls.DurableTail || found == FoundOne && !byRank && bestAt.before(at) || full && e.Seq > (*returned)[lookahead] {
 			break
 		}
 		if e.Record != nil {
@@ -240,13 +251,10 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 			consider(Candidate{Lane: l, Index: -1, Entry: *e, tag: tagOf(e.Record), inner: true}, at)
 		}
 	}
-	// A requeued message can be newer than the cache. An older message of its group may then still be in storage.
-	if found == FoundOne && stored && !byRank && !bestAt.before(next) {
-		found = foundHeld
-	}
-	if found == foundHeld && unread {
+	if found == foundHeld && stored && room && !full {
 		return Candidate{Lane: l}, NeedPage
 	}
+	dp.stalled = dp.stalled || found == foundHeld && (stored || full || w.Len()-w.Holes > lookahead)
 	return best, found
 }
 
@@ -269,18 +277,19 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 			unread = true
 			break
 		}
-		if found != foundHeld && m.rank >= best.tag.rank || !dp.accepts(s, &Candidate{Index: -1, tag: m.tag}) {
+		if found != foundHeld && m.rank >= best.tag.rank {
 			continue
 		}
-		if c, f := dp.Selectors.candidate(cl, m); f != FoundNone {
-			best, found = c, f
-		} else {
+		if c, f := dp.Selectors.candidate(cl, m); f == FoundNone {
 			cl.remove(i)
 			i--
+		} else if dp.accepts(s, &c) {
+			best, found = c, f
 		}
 	}
 	if found == foundHeld && (unread || cl.Behind && len(cl.Ready) < lookahead) {
 		return more, NeedPage
 	}
+	dp.stalled = dp.stalled || found == foundHeld && len(cl.Ready) >= lookahead
 	return best, found
 }

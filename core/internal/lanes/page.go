@@ -97,6 +97,8 @@ func (pg *Pager) readTags(l *Lane) {
 			le.tagged, room = true, room-max(len(rec), pageBytes/pageEntries)
 		}
 	}
+	pg.Paged.L.Unlock() // let other goroutines have the queue between two pages
+	pg.Paged.L.Lock()
 }
 
 // ReadAhead lets one receive return messages from several lanes.

@@ -129,7 +129,10 @@ type rivals struct {
 // ready subscriber with the highest priority that can take it. Among equals, a new group goes to the one with the fewest.
 func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	r := &dp.Ranking
-	if s.rival = nil; s.Subscriber == nil || r.Len() == 1 || r.exclusive != nil {
+	if s.rival = nil; s.Subscriber != nil && r.exclusive != nil {
+		s.rival = r.exclusive // may have attached while this receive was reading from storage
+		return s.rival != s.Subscriber
+	} else if s.Subscriber == nil || r.Len() == 1 || !s.Waits {
 		return false
 	}
 	if r.Preferential > 0 && !s.knowsHigher {
@@ -161,6 +164,9 @@ func (dp *Dispatcher) findHigher(s *Search) {
 			other := Search{Now: s.Now, cursor: o.cursor}
 			if o.holder != nil && o.holder.Joined() {
 				other.Holder = o.holder
+			}
+			if o.cursor != nil && !o.cursor.available(other.Holder) {
+				continue
 			}
 			c, f := dp.nextOrdered(&other)
 			if wants = dp.lanes.keyOf(&c, f); f == FoundNone {

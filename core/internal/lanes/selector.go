@@ -57,7 +57,7 @@ type selectorSet struct {
 	Scans   int                              // number of storage scans in progress
 	// Deleted holds the messages deleted during those scans. A scan may still find them in storage.
 	Deleted map[change.Seq]struct{}
-	Limited bool // a receive with a selector hit the MaxInFlight or MaxLeases limit
+	Limited bool // a receive with a selector or a sticky consumer hit a limit on leases
 	steps   int  // work that selectors may still do under the lock, until the next commit or receive
 }
 
@@ -690,12 +690,13 @@ func (ss *selectorSet) drop(v *SelectorCursor) {
 	}
 }
 
-// LiftLimit resumes the selector receives that were paused because the queue had too many leases.
+// LiftLimit resumes the receives that were paused because the queue had too many leases; see Limited.
 func (ss *selectorSet) LiftLimit() {
 	if !ss.Limited {
 		return
 	}
 	ss.Limited = false
+	ss.waiters.signalSticky(1)
 	for _, v := range ss.Cursors {
 		ss.waiters.signal(1, &v.Waiters, nil)
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock.
+// maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock. It
+// also limits the groups with a poison message that a search passes over.
 const maxHeads = 256
 
 // mayMatch reports whether a ready message may match the cursor's selector.

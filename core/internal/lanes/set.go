@@ -166,7 +166,7 @@ func (ls *Set) Ready(l *Lane) bool {
 // head returns the sequence number of the lane's next message. If the message is not in memory, the result is the
 // number at which the next storage read starts. The boolean is false if the lane has nothing to deliver.
 func (ls *Set) head(l *Lane) (change.Seq, bool) {
-	if le := ls.Leases.firstReturned(l); le != nil {
+	if le := ls.Leases.firstReturned(l); le != nil && (l.Spill == 0 || le.Seq < l.Spill) {
 		return le.Seq, true
 	}
 	if l.Spill != 0 {
@@ -226,7 +226,7 @@ func (ls *Set) estimateReady() int {
 func (ls *Set) NextInLane(l *Lane) (Candidate, FindResult) {
 	le := ls.Leases.firstReturned(l)
 	switch {
-	case le == nil && l.Spill != 0:
+	case l.Spill != 0 && (le == nil || le.Seq > l.Spill):
 		return Candidate{Lane: l}, NeedPage
 	case le == nil:
 		return ls.NextInWindow(l)
