@@ -262,6 +262,11 @@ func (c *Client) checkSubscribe(filter string) error {
 	return c.CheckTopic(access.Read, filter)
 }
 
+// MayRead reports whether the ACL lets c read the target's queue, or else every topic that its filter matches.
+func (c *Client) MayRead(t Target) bool {
+	return t.Queue == "" && c.mayRead(t.Topic) || t.Queue != "" && c.CheckQueue(access.Read, t.Queue) == nil
+}
+
 // mayRead reports whether c may read a topic. A message without a topic is not subject to topic rules.
 func (c *Client) mayRead(topic string) bool {
 	r := c.rights()

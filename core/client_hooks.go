@@ -379,10 +379,10 @@ func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 // frontend need not call [Client.Connected].
 func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
 
-// Connected assigns peer.ID and emits event.Connected. A frontend calls it after it has accepted a login, and must
-// close the returned Presence when the connection ends.
+// Connected emits event.Connected, and assigns a missing peer.ID. A frontend calls it after it has accepted a login,
+// and must close the returned Presence when the connection ends.
 func (c *Client) Connected(peer event.Peer) *Presence {
-	peer.ID, peer.ClientID = NewMessageID().String(), eventName(peer.ClientID)
+	peer.ID, peer.ClientID = cmp.Or(peer.ID, NewMessageID().String()), eventName(peer.ClientID)
 	p := &Presence{client: c, peer: &peer}
 	p.emit(event.Event{Kind: event.Connected})
 	return p

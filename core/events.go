@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -64,6 +65,9 @@ func (e *Engine) recordEvent(batch *commitBatch, kind, queue string, rec []byte)
 	ev := event.Event{Kind: kind, Queue: queue, User: batch.user, ID: message.RecordID(rec), At: e.clock.Now()}
 	if kind != event.Published && kind != event.Deleted {
 		ev.Topic = eventName(topic)
+	}
+	if kind == event.DeadLettered || kind == event.Expired || kind == event.NoConsumer {
+		ev.Headers = message.RecordHeaders(rec)
 	}
 	batch.events = append(batch.events, ev)
 }
@@ -163,7 +167,7 @@ func (s *eventSource) reportUnrouted(f *fanout) {
 	}
 	for i := range f.msgs {
 		if m := &f.msgs[i]; !m.Internal && m.Delay <= 0 {
-			s.Emit(event.Event{Kind: event.NoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at})
+			s.Emit(event.Event{Kind: event.NoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at, Headers: message.RecordHeaders(f.base[i].rec)})
 		}
 	}
 }
@@ -172,21 +176,21 @@ func (s *eventSource) reportUnrouted(f *fanout) {
 type Presence struct {
 	client    *Client
 	peer      *event.Peer
-	consumers map[Target][]string // consumer IDs by queue or topic filter
-	started   int                 // number of consumer IDs assigned so far
+	consumers map[event.Consumer][]string // the IDs of equal consumers
+	started   int                         // number of consumer IDs assigned so far
 }
 
 // SetSubscriptions replaces the connection's list of subscriptions, and emits an event for each one added or removed.
-// If several subscriptions have the same queue or topic filter, list that target once for each.
-func (p *Presence) SetSubscriptions(targets []Target) {
-	current := make(map[Target][]string, len(targets))
-	for _, t := range targets {
+// A consumer without an ID gets one. If several such consumers are equal, list each of them.
+func (p *Presence) SetSubscriptions(consumers []event.Consumer) {
+	current := make(map[event.Consumer][]string, len(consumers))
+	for _, t := range consumers {
 		var id string
 		if ids := p.consumers[t]; len(ids) > 0 {
 			id, p.consumers[t] = ids[0], ids[1:]
 		} else {
 			p.started++
-			id = p.peer.ID + ":" + strconv.Itoa(p.started)
+			id = cmp.Or(t.ID, p.peer.ID+":-1:"+strconv.Itoa(p.started))
 			p.count(event.ConsumerStarted, t, id, 1)
 		}
 		current[t] = append(current[t], id)
@@ -205,11 +209,12 @@ func (p *Presence) Close() {
 	p.emit(event.Event{Kind: event.Disconnected})
 }
 
-func (p *Presence) count(kind string, t Target, id string, delta int) {
+func (p *Presence) count(kind string, t event.Consumer, id string, delta int) {
 	if e := p.client.engine; !e.reservedTopic(t.Topic) {
 		elsewhere := e.subscribersElsewhere(t.Queue)
-		e.events.consumers.add(t, delta, func(total int) {
-			p.emit(event.Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total + elsewhere})
+		e.events.consumers.add(Target{Queue: t.Queue, Topic: t.Topic}, delta, func(total int) {
+			t.ID, t.Queue, t.Topic = id, eventName(t.Queue), eventName(t.Topic)
+			p.emit(event.Event{Kind: kind, Queue: t.Queue, Topic: t.Topic, Consumer: &t, Consumers: total + elsewhere})
 		})
 	}
 }

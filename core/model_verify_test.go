@@ -132,7 +132,7 @@ func (r *modelRun) checkStats() {
 		if err != nil {
 			r.failf("stats of %s: %v", q.name, err)
 		}
-		want := core.QueueStats{OldestAt: st.OldestAt, Enqueued: st.Enqueued}
+		want := core.QueueStats{OldestAt: st.OldestAt, Enqueued: st.Enqueued, Expired: st.Expired}
 		least, loose := int64(0), false
 		for _, m := range q.msgs {
 			switch {

@@ -16,14 +16,16 @@ import (
 // QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
 // being committed.
 type QueueStats struct {
-	Messages int64
-	Bytes    int64 // total size of bodies and attributes
-	Ready    int64
-	InFlight int64
-	Delayed  int64
-	OldestAt int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
-	Waiters  int
-	Enqueued uint64 // messages enqueued since creation; not reset by a purge
+	Messages  int64
+	Bytes     int64 // total size of bodies and attributes
+	Ready     int64
+	InFlight  int64
+	Delayed   int64
+	OldestAt  int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
+	Waiters   int
+	Enqueued  uint64 // messages enqueued since creation; not reset by a purge
+	Expired   uint64 // see Counters
+	Consumers int    // see Attachment
 }
 
 // Add adds the counters of another partition of the same queue.
@@ -34,7 +36,8 @@ func (s *QueueStats) Add(p QueueStats) {
 	s.InFlight += p.InFlight
 	s.Delayed += p.Delayed
 	s.Enqueued += p.Enqueued
-	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
+	s.Expired += p.Expired
+	s.Waiters, s.Consumers = max(s.Waiters, p.Waiters), max(s.Consumers, p.Consumers) // a receiver uses all partitions at once
 	s.OldestAt = clock.Earliest(s.OldestAt, p.OldestAt)
 }
 
@@ -49,6 +52,7 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 			Messages: q.journal.state.Messages, Bytes: q.journal.state.Bytes,
 			InFlight: q.leases.Held(), Delayed: delayed,
 			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.state.Ordinal,
+			Expired: q.meter.Expired.Load(), Consumers: int(q.use.consumers),
 		}
 		st.Ready = max(st.Messages-st.InFlight-st.Delayed, 0)
 		return nil

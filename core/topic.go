@@ -33,6 +33,8 @@ type TopicPublish struct {
 	// requester is connected, publishing to its reply topic needs no permission. After it disconnects, the ACL applies
 	// again and may forbid the publish. With Reply set, the messages are then dropped without an error.
 	Reply bool
+	// About names the queue or topic filter that the messages describe, if any. Only its readers get them.
+	About Target
 
 	by        *Client // the publisher; see Tx.PublishTopicAs
 	ownerOnly bool    // see Client.authorizePublish

@@ -586,6 +586,9 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if b.users == nil {
 		return true
 	}
+	if p.About != (Target{}) && !slices.ContainsFunc(b.users, func(u access.User) bool { return e.actAs(u).MayRead(p.About) }) {
+		return false
+	}
 	a := b.currentAccess(e)
 	if a.all {
 		return true

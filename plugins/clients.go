@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 )
 
 // These errors are passed to [Conn.Close] as the reason for a disconnect. The first two are also returned by
@@ -32,6 +33,7 @@ type Conn interface {
 type ConnInfo struct {
 	Principal        core.Principal // must not change while the connection is tracked
 	ClientID, Remote string
+	ID               string // identifies the connection in advisories; generated if empty
 	Subscriptions    []Subscription
 	Unacked          int // messages that were delivered but not yet acknowledged
 }
@@ -44,6 +46,8 @@ type Subscription struct {
 	// Unacked counts the subscription's unacknowledged messages. Several subscriptions may share one stream of
 	// deliveries, as in an MQTT session. In that case, the first subscription reports the count for all of them.
 	Unacked int
+	// Description holds the ID and the options that advisories show. It is optional, and its Queue and Topic are ignored.
+	Description event.Consumer
 }
 
 // ErrNoSession is returned by [SessionManager.DeleteSession] for an unknown ID.

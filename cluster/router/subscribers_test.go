@@ -278,7 +278,7 @@ func TestEventsCountSubscribersOfOtherShards(t *testing.T) {
 	f.declare("unread", standard(2))
 	for via, log := range logs {
 		s := f.subscribe(via, "q", core.AttachOptions{})
-		s.client.Connected(event.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
+		s.client.Connected(event.Peer{}).SetSubscriptions([]event.Consumer{{Queue: "q"}})
 		if e := <-log; e.Consumers != via+1 {
 			t.Errorf("shard %d reported %d consumers, want %d", via, e.Consumers, via+1)
 		}

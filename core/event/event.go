@@ -31,14 +31,27 @@ type Event struct {
 	// Topic is the message's topic or the consumer's topic filter, if any. To avoid an allocation per message, it is
 	// not set for Published, Delivered and Deleted.
 	Topic     string
-	Peer      *Peer  // set for connection and consumer events
-	Consumer  string // unique ID of the consumer that started or stopped
-	Consumers int    // number of consumers of the queue or topic filter after that change
+	Peer      *Peer     // set for connection and consumer events
+	Consumer  *Consumer // the consumer that started or stopped
+	Consumers int       // number of consumers of the queue or topic filter after that change
+	// Headers is set for DeadLettered, Expired and NoConsumer. It is a result of [message.RecordHeaders].
+	Headers []byte
+}
+
+// Consumer describes a subscription of a connected client. Observers must not modify it.
+type Consumer struct {
+	Queue, Topic string // the queue or the topic filter; exactly one is set
+	ID           string // has the form CONNECTION:SESSION:NUMBER, where CONNECTION is Peer.ID
+
+	// The options that the client asked for, as far as its protocol has them.
+	Selector, Durable                string
+	Prefetch, PendingLimit, Priority int
+	Exclusive, NoLocal, Browser      bool
 }
 
 // Peer identifies the connection that an [Event] concerns. Observers must not modify it.
 type Peer struct {
-	ID                         string // unique across restarts and nodes
+	ID                         string // chosen by an OpenWire client; otherwise unique across restarts and nodes
 	Protocol, ClientID, Remote string
 }
 

@@ -26,6 +26,10 @@ const TypeBoolean = "String.Boolean"
 // sender cannot choose the name of a system attribute.
 const EncodedProperty = "jms.property"
 
+// SubjectAttribute names the system attribute in which an advisory carries the message that it is about, as a result of
+// [RecordHeaders].
+const SubjectAttribute = "jms.subject"
+
 // JMSRole says how a JMS consumer receives an attribute.
 type JMSRole uint8
 
@@ -91,14 +95,17 @@ const envelopeIDBytes = 8
 type Envelope struct {
 	MessageID []byte // the JMSMessageID that the sender assigned
 	Timestamp int64  // the JMSTimestamp, in Unix milliseconds
-	Private   []byte // further fields, which only the OpenWire frontend interprets
+	// Transaction numbers the transaction in which the message was sent, within the connection that MessageID names. It
+	// is 0 outside a transaction.
+	Transaction int64
+	Private     []byte // further fields, which only the OpenWire frontend interprets
 }
 
 // Attribute encodes e for the message with the given ID.
 func (e *Envelope) Attribute(id ID) Attribute {
-	b := make([]byte, 0, envelopeIDBytes+8+binary.MaxVarintLen32+len(e.MessageID)+len(e.Private))
+	b := make([]byte, 0, envelopeIDBytes+8+binary.MaxVarintLen64+len(e.MessageID)+len(e.Private))
 	b = binary.BigEndian.AppendUint64(append(b, id[:envelopeIDBytes]...), uint64(e.Timestamp))
-	b = append(change.AppendBytes(b, e.MessageID), e.Private...)
+	b = append(binary.AppendUvarint(change.AppendBytes(b, e.MessageID), uint64(e.Transaction)), e.Private...)
 	return Attribute{Kind: AttributeSystem, Name: envelopeAttribute, Type: "Binary", Value: b}
 }
 
@@ -117,7 +124,7 @@ func (s *Stored) Envelope() (Envelope, bool) {
 		}
 		r := change.Reader{Rest: a.Value}
 		id := r.Take(envelopeIDBytes)
-		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes()}
+		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes(), Transaction: int64(r.Uvarint())}
 		if e.Private = r.Rest; len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
 			e.MessageID = nil
 		}

@@ -32,6 +32,9 @@ func TestStrictSelectors(t *testing.T) {
 		{OriginOpenWire, "JMSMessageID = 'ID:c:1:2:3' AND JMSTimestamp = 77 AND JMSDeliveryMode = 'PERSISTENT'", true},
 		{OriginOpenWire, "priority IS NULL AND jms IS NULL AND JMSCorrelationID IS NULL", true},
 		{OriginOpenWire, `"user-id" IS NULL`, true},
+		{OriginOpenWire, "REGEX('^o.n$', type) AND NOT REGEX('x', type) AND NOT REGEX('', missing) AND regex('(?i)RDE', JMSType)", true},
+		{OriginOpenWire, "JMSReplyTo IS NULL AND JMSXProducerTXID IS NULL AND JMSDestination IS NULL AND JMSExpiration = 0", true},
+		{OriginOpenWire, "JMSRedelivered OR JMSXDeliveryCount <> 1 OR JMSActiveMQBrokerInTime <> 1000 OR JMSXGroupFirstForConsumer", false},
 		{OriginSQS, generated + " AND JMSTimestamp = 1000 AND JMSXUserID IS NULL AND JMSType IS NULL", true},
 	} {
 		strict, err := selector.ParseStrict(c.text)
@@ -47,7 +50,7 @@ func TestStrictSelectors(t *testing.T) {
 		if err := Decode(AppendRecord(nil, &m, id, m.CountedBytes(), 1000, 0), &s); err != nil {
 			t.Fatal(err)
 		}
-		got, err := s.Selected(stored)
+		got, err := s.Selected(stored, 0)
 		if got != c.want || err != nil {
 			t.Errorf("origin %d: %s = %v, %v; want %v", c.origin, c.text, got, err, c.want)
 		}

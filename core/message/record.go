@@ -253,6 +253,26 @@ func EncodeWithBody(s Stored) []byte {
 	return Reencode(&s, len(s.Body)+len(s.attributes))
 }
 
+// maxHeaderBytes limits the attributes in a result of RecordHeaders.
+const maxHeaderBytes = 1 << 10
+
+// RecordHeaders returns a small copy of a record, without the body, the topic and the attributes that do not fit into 1
+// KiB. It returns nil if rec is not a valid record.
+func RecordHeaders(rec []byte) []byte {
+	var s Stored
+	if rec == nil || Decode(rec, &s) != nil {
+		return nil
+	}
+	kept := s
+	kept.Body, kept.ref, kept.Topic, kept.attributes, kept.attributeCount = nil, nil, nil, nil, 0
+	for a := range s.attributeViews {
+		if len(kept.attributes)+len(a.Name)+len(a.Type)+len(a.Value) <= maxHeaderBytes {
+			kept.attributes, kept.attributeCount = appendAttribute(kept.attributes, &a), kept.attributeCount+1
+		}
+	}
+	return Reencode(&kept, len(kept.attributes))
+}
+
 // MaxTime is the latest time a record can hold, in the year 10889. Later times are clamped to it.
 const MaxTime = 1<<(8*recordTimeBytes) - 1
 

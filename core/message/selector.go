@@ -17,6 +17,7 @@ import (
 //   - JMSPriority, JMSTimestamp, JMSMessageID, JMSXGroupID, priority and content-type are message fields.
 //   - JMSCorrelationID, JMSType and JMSDeliveryMode use the attribute of that name, falling back to the STOMP
 //     headers correlation-id, type and persistent.
+//   - JMSDestination, JMSReplyTo and the other headers that ActiveMQ adds to the language have ActiveMQ's values.
 //   - Any other identifier is the first attribute of that name: a number for the SQS type Number, unknown for
 //     Binary, and a string otherwise.
 //
@@ -29,9 +30,12 @@ type SelectorEnv struct {
 	// run out of steps.
 	Steps int
 
-	s   Stored
-	id  []byte
-	get func(name string) (selector.Value, bool)
+	s Stored
+	// receives is the number of earlier deliveries. It stays 0 for a consumer's selector, which tests a message only once.
+	receives uint32
+	id       []byte
+	uris     [2][]byte // buffers for JMSDestination and JMSReplyTo, which one condition can compare
+	get      func(name string) (selector.Value, bool)
 }
 
 // NewSelectorEnv returns an environment with no message loaded.
@@ -83,11 +87,17 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	if name, ok := strings.CutPrefix(name, selector.JMSName); ok {
 		return x.jmsValue(name)
 	}
+	if uri, ok := strings.CutPrefix(name, selector.Destination); ok {
+		return x.destination(uri)
+	}
 	if pattern, ok := strings.CutPrefix(name, selector.TopicOutside); ok {
 		topic := unsafe.String(unsafe.SliceData(x.s.Topic), len(x.s.Topic)) // avoids a copy for each message
 		// Matching can read the topic once for each level of the pattern.
 		x.Steps -= (len(pattern) + len(topic)*(1+strings.Count(pattern, "/"))) / 32
 		return selector.Bool(true), x.Steps >= 0 && !match.MatchesRoutingPattern(pattern, topic)
+	}
+	if v, ok := x.extension(name); ok {
+		return v, v != selector.Value{}
 	}
 	if v, ok := x.attribute(name); ok {
 		return v, true
@@ -174,6 +184,9 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 			return selector.Bytes(x.s.ContentType), true
 		}
 	}
+	if v, ok := x.extension(name); ok {
+		return v, v != selector.Value{}
+	}
 	for a := range x.s.attributeViews {
 		if role == JMSProperty && a.Name != name {
 			continue
@@ -201,13 +214,14 @@ func typedValue(a *Attribute, role JMSRole) (selector.Value, bool) {
 	return selector.Bytes(a.Value), true
 }
 
-// Selected reports whether sel matches the message. It returns ErrSelectorWork if that takes too much work to find out.
-func (m *Stored) Selected(sel *selector.Selector) (bool, error) {
+// Selected reports whether sel matches the message, which has been delivered the given number of times. It returns
+// ErrSelectorWork if that takes too much work to find out.
+func (m *Stored) Selected(sel *selector.Selector, receives uint32) (bool, error) {
 	if sel == nil {
 		return true, nil
 	}
 	x := NewSelectorEnv()
-	x.s = *m
+	x.s, x.receives = *m, receives
 	x.Steps = sel.Cost() + x.ExtraSteps()
 	if ok := x.Match(sel); x.Steps >= 0 {
 		return ok, nil

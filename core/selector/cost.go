@@ -37,6 +37,9 @@ func (s *Selector) measure(n *node) {
 	switch n.op {
 	case opName:
 		s.cost += lookupSteps
+	case opRegex:
+		s.cost += n.regex.size * typicalValueBytes
+		s.bytes += n.regex.bytes
 	case opLike:
 		s.cost += n.like.steps(typicalValueBytes)
 		for _, one := range n.like.segments {

@@ -1,7 +1,7 @@
 // Package selector parses and evaluates message selectors, the subset of SQL-92 conditions defined by JMS 1.1
 // (section 3.8.1) and JMS 2.0.
 //
-// A [Selector] is immutable and safe for concurrent use. [Selector.Match] does not allocate.
+// A [Selector] is immutable and safe for concurrent use. [Selector.Match] does not allocate, except for REGEX.
 //
 // # Syntax
 //
@@ -13,8 +13,8 @@
 //   - Extensions to JMS: numbers in IN lists, and two ActiveMQ prefixes. "hyphenated_props:" allows hyphens in
 //     identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always in effect,
 //     except with [ParseStrict].
-//   - JMSDestination, JMSReplyTo, JMSExpiration and JMSRedelivered are rejected, as JMS requires. So is
-//     JMSXDeliveryCount, because a selector's result for a message must never change.
+//   - ActiveMQ's function REGEX('pattern', value) is true if the pattern occurs in a string. The pattern has the syntax
+//     of package regexp, whose work is linear in the length of the string.
 //
 // # Values
 //

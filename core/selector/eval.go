@@ -36,6 +36,8 @@ func (n *node) eval(e *evaluation) Value {
 		return n.applyNot(n.evalIn(n.a.eval(e)))
 	case opLike:
 		return n.applyNot(n.evalLike(e, n.a.eval(e)))
+	case opRegex:
+		return n.evalRegex(e, n.a.eval(e))
 	case opIsNull:
 		return n.applyNot(Bool(n.a.eval(e).unknown()))
 	case opNegate, opPlus:

@@ -1,6 +1,9 @@
 package selector
 
-import "unicode/utf8"
+import (
+	"strings"
+	"unicode/utf8"
+)
 
 // op is the operator of a syntax tree node.
 type op uint8
@@ -20,6 +23,7 @@ const (
 	opBetween // a BETWEEN b AND c
 	opIn
 	opLike
+	opRegex
 	opIsNull
 	opNegate
 	opPlus // unary plus, which converts its operand to a number
@@ -39,6 +43,7 @@ type node struct {
 	name    string
 	list    []Value
 	like    pattern
+	regex   *regex
 }
 
 // exprType is the static type of an expression.
@@ -76,6 +81,9 @@ type parser struct {
 	depth   int
 	jms     bool // the text contains jmsMarker
 	convert bool // the text starts with prefixConvert
+
+	destinations []*node // the uses of JMSDestination
+	marker *node // the name that starts with destinationMarker, if any
 }
 
 func (p *parser) parse() (*node, error) {
@@ -468,11 +476,7 @@ func (p *parser) primary() (*node, error) {
 	case tokenString:
 		return &node{op: opLiteral, value: String(t.text)}, p.advance()
 	case tokenName:
-		if err := checkName(&t); err != nil {
-			return nil, err
-		}
-		p.jms = p.jms || t.text == jmsMarker
-		return &node{op: opName, name: t.text}, p.advance()
+		return p.name(t)
 	}
 	switch {
 	case p.is("TRUE") || p.is("FALSE"):
@@ -494,12 +498,20 @@ func (p *parser) primary() (*node, error) {
 	return n, p.expect(")")
 }
 
-// checkName rejects the four headers that JMS forbids in selectors. It also rejects JMSXDeliveryCount: a selector must
-// always give the same result for a message, but the count changes with each delivery.
-func checkName(t *token) error {
-	switch t.text {
-	case "JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSXDeliveryCount":
-		return syntaxError(t.at, "%s cannot be used in a selector", t.text)
+// name parses an identifier or a function call.
+func (p *parser) name(t token) (*node, error) {
+	if err := p.advance(); err != nil {
+		return nil, err
 	}
-	return nil
+	if p.is("(") {
+		return p.call(t)
+	}
+	n := &node{op: opName, name: t.text}
+	p.jms = p.jms || t.text == jmsMarker
+	if strings.HasPrefix(t.text, destinationMarker) {
+		p.marker = n
+	} else if t.text == "JMSDestination" {
+		p.destinations = append(p.destinations, n)
+	}
+	return n, nil
 }

@@ -52,6 +52,23 @@ func (s *Selector) WithTopicPattern(pattern string) (*Selector, error) {
 	return s.andIsNull(TopicOutside + pattern)
 }
 
+// Destination is the prefix of the name under which a selector looks up JMSDestination. The rest of the name is the URI
+// from [Selector.WithDestination], if any.
+const Destination = "\x00destination:"
+
+// destinationMarker starts a pseudo-header whose name stores that URI in a selector's text. Its value is always NULL.
+const destinationMarker = "$destination:"
+
+// WithDestination returns a selector for the destination with the given URI, such as "queue://orders". A stored message
+// does not name the queue that it is in, so JMSDestination needs the URI. If s does not use that header, or
+// the URI is empty, the result is s.
+func (s *Selector) WithDestination(uri string) (*Selector, error) {
+	if uri == "" || !strings.Contains(s.Text(), "JMSDestination") {
+		return s, nil
+	}
+	return s.andIsNull(destinationMarker + uri)
+}
+
 // SameTopicPattern reports whether two selector texts have the same topic pattern (see [Selector.WithTopicPattern]). It
 // also returns true if neither has a pattern.
 func SameTopicPattern(a, b string) bool {
@@ -81,8 +98,15 @@ func Parse(text string) (*Selector, error) {
 	if err != nil {
 		return nil, err
 	}
+	name := Destination
+	if p.marker != nil {
+		name, *p.marker = name+p.marker.name[len(destinationMarker):], node{op: opLiteral}
+	}
 	if p.jms {
 		root.applyJMSRules(!p.convert)
+	}
+	for _, n := range p.destinations {
+		n.name = name
 	}
 	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
 	if s.measure(root); s.cost > MaxCost {

@@ -85,7 +85,7 @@ func TestSmoke(t *testing.T) {
 func compileFeatures(t *testing.T, client string) javaProgram {
 	t.Helper()
 	return compile(t, client, "Suite.java", "Messages.java", "Consumers.java", "Topics.java", "Failover.java",
-		"Refusals.java", "Policies.java", "Secured.java", "Interop.java")
+		"Refusals.java", "Policies.java", "Secured.java", "Tools.java", "Interop.java")
 }
 
 // featuresConfig configures the queues of the Java tests that have the same names.
@@ -111,6 +111,7 @@ func TestFeatures(t *testing.T) {
 					n.RequireAlive()
 				})
 			}
+			t.Run("Tools", func(t *testing.T) { p.runSuite(t, "Suite", "Tools", brokerURL(startBroker(t, "--advisory-enabled"))) })
 			t.Run("Secured", func(t *testing.T) { testSecurity(t, p) })
 			t.Run("Interop", func(t *testing.T) { testOtherProtocols(t, p) })
 		})
@@ -121,7 +122,7 @@ func TestFeatures(t *testing.T) {
 func TestFeaturesOnActiveMQ(t *testing.T) {
 	conformanceOnly(t)
 	p, url := compileFeatures(t, "client5"), startReference(t)
-	for _, suite := range []string{"Messages", "Consumers", "Topics", "Failover"} {
+	for _, suite := range []string{"Messages", "Consumers", "Topics", "Failover", "Tools"} {
 		t.Run(suite, func(t *testing.T) {
 			t.Parallel()
 			p.runSuite(t, "Suite", suite, url)

@@ -85,8 +85,8 @@ func importRules() []importRule {
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
 			"frontends/destination",
-			[]string{"core/...", "plugins", "frontends", "frontends/push"},
-			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "frontends/openwire/...", "plugins/plugintest", "plugins/advisory", "cluster/router/..."},
+			[]string{"core/...", "plugins", "plugins/advisory", "frontends", "frontends/push"},
+			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "frontends/openwire/...", "plugins/plugintest", "cluster/router/..."},
 		},
 		{
 			"frontends/*",

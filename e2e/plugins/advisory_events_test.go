@@ -126,7 +126,7 @@ func TestSlowConsumerAdvisories(t *testing.T) {
 		f.expect("SlowConsumer/Topic/t/2")
 
 		f.declare("q", settings.QueueConfig{})
-		f.client.Connected(event.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
+		f.client.Connected(event.Peer{}).SetSubscriptions([]event.Consumer{{Queue: "q"}})
 		f.check(f.send("q"))
 		time.Sleep(10 * time.Second)
 		f.check(f.send("q"))
@@ -144,7 +144,7 @@ func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
 		f.declare("sub/secret", settings.QueueConfig{})
 		f.check(errors.Join(f.send("sub/secret"), f.publish("$temp/secret")))
 		c := f.client.Connected(event.Peer{})
-		c.SetSubscriptions([]core.Target{{Queue: "sub/secret"}, {Topic: "$temp/secret"}, {Topic: "a/#"}})
+		c.SetSubscriptions([]event.Consumer{{Queue: "sub/secret"}, {Topic: "$temp/secret"}, {Topic: "a/#"}})
 		c.Close()
 		f.expect("Topic", "Consumer/Topic/a/>", "Topic", "Consumer/Topic/a/>")
 	})

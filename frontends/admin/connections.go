@@ -102,7 +102,7 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 	}
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
-			out.Consumers = append(out.Consumers, Consumer(s))
+			out.Consumers = append(out.Consumers, Consumer{Topic: s.Topic, Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked})
 			out.Subscriptions++
 			out.Unacked += s.Unacked
 		}

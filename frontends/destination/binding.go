@@ -69,8 +69,8 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) error {
 // bindStored creates and binds a subscription's stored queue, if necessary. An ordinary queue is created only with
 // Config.AutoCreate.
 //
-// If a client reuses a durable subscription's name with a different topic or selector, the queue is deleted and created
-// again, as JMS requires.
+// If a client reuses a durable subscription's name with a different topic, selector or noLocal option, the queue is
+// deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
 func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	ctx, durable := c.conn.Context(), strings.HasPrefix(t.queue, DurablePrefix)
 	if durable || c.server.options.Settings.AutoCreate {
@@ -96,7 +96,7 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if durable && !sameFilters(bindings, t.filters) {
 		i = -1
 	}
-	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.selector.Text())
+	changed := i >= 0 && own && (!sameSelector(bindings[i].Options.Selector, t.selector.Text()) || t.noLocal != (bindings[i].Options.NoLocal != ""))
 	switch {
 	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()):
 		return ErrPatternConflict
@@ -104,6 +104,8 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
 	case i >= 0 && !changed:
 		return c.bind(c.client, t, bindings[i].Options.Data)
+	case len(bindings) > 0 && own && c.subscribesTo(t.queue):
+		return fmt.Errorf("%w: the durable subscription has an active consumer with another topic, selector or noLocal option", ErrInUse)
 	case len(bindings) > 0 && durable:
 		if err := ignoreNoQueue(c.client.Delete(ctx, t.queue)); err != nil {
 			return err
@@ -226,7 +228,8 @@ func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
 	return err
 }
 
-// replayFilter copies the retained messages that match the filter at index i, and no filter before it.
+// replayFilter copies the retained messages that match the filter at index i, and no filter before it. For an
+// advisory topic, it adds the advisories about what already exists.
 func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err error) {
 	ctx, total, reserved := c.conn.Context(), 0, 0
 	var batch []core.Message
@@ -237,12 +240,12 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err err
 		c.conn.Account.Add(-reserved)
 		batch, reserved = nil, 0
 	}
-	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool {
+	visit := func(topic string, m *core.Stored) bool {
 		if slices.ContainsFunc(t.filters[:i], func(filter string) bool { return match.Matches(filter, topic) }) {
 			return true
 		}
 		var selected bool
-		if selected, err = m.Selected(t.selector); !selected {
+		if selected, err = m.Selected(t.selector, 0); !selected {
 			return err == nil
 		}
 		size := push.CopyBytes(m)
@@ -253,8 +256,12 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err err
 		if len(batch) == replayBatch || reserved > budget.SmallBytes {
 			flush()
 		}
-		return err == nil && total < maxReplay
-	})
+		return err == nil
+	}
+	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool { return visit(topic, m) && total < maxReplay })
+	if err == nil && readErr == nil {
+		readErr = c.visitExisting(t.filters[i], func(topic string, m *core.Stored) error { visit(topic, m); return err })
+	}
 	err = cmp.Or(err, readErr)
 	flush()
 	return err

@@ -55,7 +55,8 @@ type Conn struct {
 	clientKey string // the client ID with the user's scope; see userScope
 	publisher string
 
-	idOptional atomic.Bool // the client ID's claim is optional, and may be missing
+	described  atomic.Uint64 // number of consumer IDs that have been generated
+	idOptional atomic.Bool   // the client ID's claim is optional, and may be missing
 
 	mu            sync.Mutex     // may be taken under the connection's lock
 	durables      map[string]int // number of consumers, by the durable subscription's queue

@@ -367,7 +367,7 @@ func TestUsersHaveSeparateDurableSubscriptionsAndDedupIDs(t *testing.T) {
 	n := newNode(t)
 	ann, bob := n.connect("ann", "id"), n.connect("bob", "id")
 	for _, global := range []bool{false, true} {
-		o := destination.SubscribeOptions{Durable: "s", Global: global, NoLocal: true}
+		o := destination.SubscribeOptions{Durable: "s", Global: global, NoLocal: !global}
 		own, other := ann.subscribe(topic("news.x"), o), bob.subscribe(topic("news.x"), o)
 		if own.Queue == other.Queue {
 			t.Errorf("both users have the queue %s", own.Queue)

@@ -23,8 +23,9 @@ import (
 // suitable for the client.
 var (
 	ErrInvalid       = errors.New("invalid destination")
-	ErrNotFound      = errors.New("not found") // a durable subscription or a temporary destination does not exist
-	ErrInUse         = errors.New("in use")    // a durable subscription or a destination is in use
+	ErrNotFound      = errors.New("not found")     // a durable subscription or a temporary destination does not exist
+	ErrInUse         = errors.New("in use")        // a durable subscription or a destination is in use
+	ErrUnsupported   = errors.New("not supported") // an option or a header cannot take effect for the destination
 	ErrLimit         = errors.New("limit exceeded")
 	ErrClientID      = errors.New("invalid client ID") // the client ID is too long, or is required but missing
 	ErrClientIDInUse = errors.New("client ID in use")

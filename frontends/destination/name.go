@@ -181,8 +181,8 @@ func checkQueueName(client *core.Client, name string) error {
 	switch err := CheckOrdinaryQueue(client, name); {
 	case err != nil:
 		return err
-	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
-		return fmt.Errorf("%w: %.300q needs ActiveMQ's statistics plugin; use the admin API or the metrics", ErrInvalid, name)
+	case strings.HasPrefix(name, StatisticsPrefix):
+		return fmt.Errorf("%w: %.300q only accepts requests for statistics", ErrInvalid, name)
 	case HasQueueWildcards(client, name):
 		return fmt.Errorf("%w: %.300q contains wildcards, which are supported only for topics", ErrInvalid, name)
 	}

@@ -80,6 +80,43 @@ func (c *Conn) AuthorizeSend(t Target) error {
 	return c.client.AuthorizeQueue(access.Write, t.Queue)
 }
 
+// CheckSend returns [ErrUnsupported] if the message m, or its retention, asks for something that the targets cannot do.
+// The core checks what depends on a queue's settings, such as a delay in a FIFO queue.
+//
+// If m has a deduplication ID, CheckSend may call ensure(i) to create the missing queue of targets[i]. A policy can make
+// the new queue a FIFO queue, so its kind is not known before.
+func (c *Conn) CheckSend(targets []Target, m *core.Message, retain bool, ensure func(i int) error) error {
+	for _, t := range targets {
+		switch {
+		case retain && (t.Topic == "" || t.Temporary):
+			return fmt.Errorf("%w: only topics that are not temporary retain messages", ErrUnsupported)
+		case m.Delay > 0 && t.Temporary && t.Queue != "":
+			return fmt.Errorf("%w: a message to a temporary queue cannot be delayed", ErrUnsupported)
+		}
+	}
+	if m.DedupID == "" {
+		return nil
+	}
+	var refusal error // stays nil for a topic, which may be bound to a FIFO queue
+	for i, t := range targets {
+		if strings.HasSuffix(t.Queue, ".fifo") {
+			return nil
+		}
+		if t.Queue != "" && !t.Temporary {
+			if err := ensure(i); err != nil {
+				return err
+			}
+			if q, err := c.client.Queue(c.conn.Context(), t.Queue); err != nil || q.Config.Kind == settings.KindFIFO {
+				return nil // the publish reports the error
+			}
+		}
+		if t.Queue != "" || t.Temporary {
+			refusal = fmt.Errorf("%w: _AMQ_DUPL_ID, because only FIFO queues deduplicate messages", ErrUnsupported)
+		}
+	}
+	return refusal
+}
+
 // DedupID returns the value for core.Message.DedupID, given the ID that the client chose. It scopes the ID to the user,
 // so that a FIFO queue never takes one user's message for a duplicate of another user's. An anonymous client's ID is
 // unchanged, unless it looks like a scoped one.

@@ -44,6 +44,7 @@ type Options struct {
 // registry lists the node's running servers.
 type registry struct {
 	temporaries quota.Ledger // counts each user's temporary destinations as quota.Queues, and their creation as publishes
+	surveys     quota.Ledger // counts the entries that are listed for each user as publishes; see surveyRate
 
 	mu      sync.Mutex
 	servers map[string]*Server
@@ -55,6 +56,8 @@ func newRegistry(memory *budget.Pool) *registry {
 		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
 	}
 	r.temporaries.Source = func() *quota.Policy { return shares }
+	surveys := &quota.Policy{Default: quota.Limits{quota.PublishRate: surveyRate}}
+	r.surveys.Source = func() *quota.Policy { return surveys }
 	return r
 }
 
@@ -108,6 +111,7 @@ func (s *Server) sweep(ctx context.Context) {
 		select {
 		case <-tick:
 			s.shared.temporaries.Sweep()
+			s.shared.surveys.Sweep()
 			now := s.options.Broker.Now()
 			for _, c := range s.Conns() {
 				s.options.Sweep(c.Handler, now)

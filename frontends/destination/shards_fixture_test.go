@@ -38,7 +38,7 @@ type shardNode struct {
 	stop                          func()
 }
 
-func newShards(t *testing.T, n int) *shards {
+func newShards(t *testing.T, n int, tune ...func(*core.Options)) *shards {
 	t.Parallel()
 	s := &shards{t: t, nodes: map[int]*shardNode{}}
 	s.Cluster = routertest.New(t, n, func(o *core.Options) {
@@ -51,6 +51,9 @@ func newShards(t *testing.T, n int) *shards {
 			must(t, p.Init(host))
 		}
 		frontendtest.WithPlugins(node.stomp, node.openwire, node.advisory)(o)
+		for _, f := range tune {
+			f(o)
+		}
 		s.nodes[o.Shard] = node
 	})
 	for shard := range n {
@@ -196,7 +199,7 @@ func (c *jms) next() *wire.MessageDispatch {
 	if d == nil {
 		c.t.Fatalf("no dispatch arrived: %v", err)
 	}
-	if change := d.Message.DataStructure; change != nil {
+	if change, ok := d.Message.DataStructure.(*wire.DestinationInfo); ok {
 		c.announced[change.Destination] = change.Operation == wire.DestinationAdd
 		return nil
 	}

@@ -59,3 +59,17 @@ func (c *Conn) Source(n Name) (Source, error) {
 func (s Source) compositeError() error {
 	return fmt.Errorf("%w, such as %.300q", ErrComposite, s.Label)
 }
+
+// uri returns the value of JMSDestination for the messages that were sent directly to the source. It is empty for an
+// ordinary topic, whose messages name it themselves.
+func (s Source) uri() string {
+	switch {
+	case s.named.Kind == TempQueue:
+		return "temp-queue://" + s.named.Text
+	case s.named.Kind == TempTopic:
+		return "temp-topic://" + s.named.Text
+	case s.Queue != "":
+		return "queue://" + s.Queue
+	}
+	return ""
+}

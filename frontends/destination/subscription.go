@@ -8,6 +8,8 @@ import (
 	"strconv"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
@@ -18,7 +20,9 @@ import (
 // SubscribeOptions configures a [Subscription].
 type SubscribeOptions struct {
 	Selector *selector.Selector
-	NoLocal  bool // skip the messages that this client publishes; ignored for a queue
+	NoLocal  bool // skip the messages that this client publishes; requires a subscription that no other client shares
+	// Description gives advisories and statistics the consumer's ID, the selector's text and the limits. All are optional.
+	Description event.Consumer
 	// Browse, Exclusive and Priority have the same meaning as in [push.ConsumeOptions]. Browse requires a queue.
 	Browse, Exclusive bool
 	Priority          int
@@ -66,14 +70,16 @@ type Subscription struct {
 	Queue  string // the core queue to consume from
 	Filter string // the first topic filter; empty if the destination is a queue
 	// Options holds the options for the consumer. The frontend may change them before calling Consume.
-	Options push.ConsumeOptions
+	Options     push.ConsumeOptions
+	Description event.Consumer // for plugins.Subscription
 
 	conn       *Conn
 	consumer   *push.Consumer
-	temporary  Name // the temporary destination that the subscription consumes, if any
-	charged    bool // counted toward the user's quota
-	subscriber bool // counted by addSubscriber
-	private    bool // see SubscribeOptions.Private
+	temporary  Name      // the temporary destination that the subscription consumes, if any
+	listed     claim.Key // the subscription's entry in consumerSpace, if any
+	charged    bool      // counted toward the user's quota
+	subscriber bool      // counted by addSubscriber
+	private    bool      // see SubscribeOptions.Private
 }
 
 // RefusedError is an error of [Conn.Subscribe] that does not concern the subscription's source. Either the user has
@@ -101,11 +107,16 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	if o.Check == nil {
 		o.Check = func(string) error { return nil }
 	}
+	if o.Selector, err = o.Selector.WithDestination(from.uri()); err != nil {
+		return nil, err
+	}
 	switch stored := o.Durable != "" || o.Queue != ""; {
 	case (o.Global || o.Queue != "") && len(from.Filters) > 1:
 		err = from.compositeError()
 	case stored && (from.Queue != "" || from.Temporary):
 		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
+	case o.NoLocal && (from.Queue != "" || o.Queue != "" || o.Global):
+		err = fmt.Errorf("%w: noLocal, because a queue or a shared subscription delivers a client's own messages too", ErrUnsupported)
 	case from.Queue != "":
 		err = s.openQueue(from, o)
 	case o.Browse:
@@ -123,6 +134,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 			s.Options.Sticky = c.client.NewStickyConsumer()
 		}
 	}
+	s.describe(from, o)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.subscriptions == nil {
@@ -361,6 +373,7 @@ func (s *Subscription) end() error {
 // and no other consumer remains, it deletes an auto-delete queue.
 func (s *Subscription) release(autoDelete bool) {
 	s.ReleaseQuota()
+	s.unlist()
 	if s.subscriber {
 		s.conn.removeSubscriber(s.Queue)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sort"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -159,6 +160,9 @@ func advisedKinds(n destination.Name) map[destination.Kind]string {
 // addAdvisoryConsumer starts announcing temporary destinations to a consumer. It ignores the prefetch limit, because an
 // announcement must reach the client before any request that names the destination for its reply.
 func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destination.Kind]string) error {
+	if info.Selector != "" || info.SubscriptionName != "" || info.Browser {
+		return unsupported("selectors, durable subscriptions and browsers for the advisories about temporary destinations")
+	}
 	if len(c.advisories) >= maxAdvisoryConsumers {
 		return throw(classResourceAllocation, "a connection can have at most %d consumers of temporary destination advisories", maxAdvisoryConsumers)
 	}
@@ -234,7 +238,10 @@ func (c *conn) appendAdvisoryLocked(b []byte, a *advisoryConsumer, change *tempo
 	if topic.Name == "" {
 		return b
 	}
-	info := &wire.DestinationInfo{Destination: wire.Destination{Kind: wire.Queue + wire.DestinationKind(n.Kind), Name: n.Text}}
+	info := &wire.DestinationInfo{
+		ConnectionID: wire.ConnectionID(n.Text[:strings.LastIndexByte(n.Text, ':')]), // see destination.Conn.CreateTemporary
+		Destination:  wire.Destination{Kind: wire.Queue + wire.DestinationKind(n.Kind), Name: n.Text},
+	}
 	if !change.exists {
 		info.Operation = wire.DestinationRemove
 	}

@@ -263,9 +263,9 @@ func (c *conn) releaseLeases() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: string(c.id), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
 	for _, k := range c.consumers {
-		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch}
+		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Description: k.subscription.Description}
 		if k.leased {
 			s.Unacked = len(k.unacked.all)
 		}

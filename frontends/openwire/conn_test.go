@@ -58,7 +58,7 @@ func TestTemporaryQueueIsAnnouncedAndPrivate(t *testing.T) {
 	temp := wire.Destination{Kind: wire.TempQueue, Name: string(owner.Producer.ConnectionID) + ":1"}
 	announced := func(op wire.DestinationOperation) {
 		t.Helper()
-		if got := other.next().Message.DataStructure; got == nil || got.Destination != temp || got.Operation != op {
+		if got, _ := other.next().Message.DataStructure.(*wire.DestinationInfo); got == nil || got.Destination != temp || got.Operation != op {
 			t.Fatalf("the advisory holds %+v, want operation %d on %v", got, op, temp)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
@@ -105,6 +106,7 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 	k.subscription, err = k.conn.destinations.Subscribe(from, destination.SubscribeOptions{
 		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
 		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
+		Description: event.Consumer{ID: k.id.String(), Selector: info.Selector, Prefetch: int(info.PrefetchSize), PendingLimit: pendingLimit},
 		ConfigureBuffer: func(cfg *settings.QueueConfig) error {
 			// As in ActiveMQ, the limit excludes prefetched messages.
 			if n := int64(pendingLimit + prefetch); pendingLimit > 0 && n <= cfg.MaxMessages {

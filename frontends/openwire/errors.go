@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -73,12 +74,14 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
 		destination.ErrLimit, destination.ErrSlowConsumer, budget.ErrExhausted, plugins.ErrBudgetExhausted):
 		class = classResourceAllocation
+	case errors.Is(err, selector.ErrSyntax):
+		class = classInvalidSelector
 	case errors.Is(err, core.ErrMissingGroup):
 		return wire.Exception{Class: classMessageFormat, Message: "a FIFO queue needs JMSXGroupID on every message"}
 	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrForward, core.ErrInvalidArgument):
 		class = classMessageFormat
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
-		jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
+		destination.ErrUnsupported, jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
 	case errmatch.Any(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:
 		s.LogError("command failed", err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
@@ -32,7 +33,7 @@ func (c *conn) addProducer(info *wire.ProducerInfo) error {
 		c.WriteLocked(c.appendAdvisoryForLocked(c.BufferLocked(), d))
 		c.backlog.Responded(c.BufferedLocked() - before)
 		c.Unlock()
-	} else if !d.IsZero() {
+	} else if !d.IsZero() && !isStatistics(d) {
 		targets, err := c.targets(d)
 		if err != nil {
 			return err
@@ -145,8 +146,15 @@ func (c *conn) convert(m *wire.Message, skipped error) (o outgoing, err error) {
 	if o.msg, err = jms.ToCore(m, options); err != nil {
 		return o, err
 	}
+	if err = o.takeRetain(); err == nil {
+		err = c.destinations.CheckSend(o.targets, &o.msg, o.retain, func(i int) error { return c.destinations.EnsureQueue(o.targets[i].Queue) })
+	}
+	if o.msg.DedupID == "" && (o.msg.Group != "" && m.Destination.Kind == wire.Queue || strings.Contains(m.Destination.Name, ".fifo")) {
+		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
+		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
+		o.msg.DedupID = m.MessageID.String()
+	}
 	o.msg.DedupID = c.destinations.DedupID(o.msg.DedupID)
-	err = o.takeRetain()
 	return o, err
 }
 
@@ -167,12 +175,8 @@ func (o *outgoing) takeRetain() error {
 		return nil
 	}
 	value := o.msg.Attributes[i].Value
-	o.retain = bytes.EqualFold(value, []byte("true"))
-	switch {
-	case !o.retain && !bytes.EqualFold(value, []byte("false")):
+	if o.retain = bytes.EqualFold(value, []byte("true")); !o.retain && !bytes.EqualFold(value, []byte("false")) {
 		return throw(classJMS, "the property ActiveMQ.Retain must be true or false")
-	case o.retain && slices.ContainsFunc(o.targets, func(t destination.Target) bool { return t.Topic == "" || t.Temporary }):
-		return unsupported("ActiveMQ.Retain on a queue or a temporary topic")
 	}
 	o.msg.Attributes = slices.Delete(o.msg.Attributes, i, i+1)
 	return nil
@@ -186,6 +190,15 @@ func (c *conn) send(m *wire.Message, skipped error) {
 		if skipped != nil { // the exact size is unknown, and too low a size would shrink the window permanently
 			windowAck.Size = int32(min(windowOverhead+c.reader.FrameBytes(), math.MaxInt32))
 		}
+	}
+	if isStatistics(m.Destination) {
+		c.respond(m.Header, c.replyStatistics(m))
+		if windowAck != nil {
+			c.Lock()
+			defer c.Unlock()
+			c.writeLocked(windowAck)
+		}
+		return
 	}
 	inTx := !m.TransactionID.IsZero()
 	o, err := c.convert(m, skipped)

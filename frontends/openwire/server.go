@@ -29,7 +29,7 @@ type server struct {
 	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from
 	// before a failover is lower than those of its new deliveries.
 	sequence atomic.Int64
-	// advisories numbers the messages that announce temporary destinations.
+	// advisories numbers the messages that announce temporary destinations, and the replies with statistics.
 	advisories atomic.Int64
 }
 

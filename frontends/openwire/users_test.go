@@ -136,7 +136,7 @@ func TestAdvisoriesArePacedAndFollowPermissions(t *testing.T) {
 	advisories := openwiretest.Topic("ActiveMQ.Advisory.TempTopic")
 	expect := func(c client, d wire.Destination, op wire.DestinationOperation) {
 		t.Helper()
-		if got := c.next().Message.DataStructure; got == nil || got.Destination != d || got.Operation != op {
+		if got, _ := c.next().Message.DataStructure.(*wire.DestinationInfo); got == nil || got.Destination != d || got.Operation != op {
 			t.Fatalf("received %+v, want operation %d on %v", got, op, d)
 		}
 	}
@@ -166,7 +166,7 @@ func TestAdvisoriesArePacedAndFollowPermissions(t *testing.T) {
 			t.Fatalf("after %d advisories: %v", len(seen), err)
 		}
 		if d, ok := cmd.(*wire.MessageDispatch); ok {
-			seen[d.Message.DataStructure.Destination] = true
+			seen[d.Message.DataStructure.(*wire.DestinationInfo).Destination] = true
 		}
 	}
 	if most > budget.SmallBytes {

@@ -1,51 +1,146 @@
 package push
 
 import (
+	"cmp"
+	"container/heap"
 	"errors"
+	"math"
+	"unsafe"
 
 	"github.com/leasemq/broker/core"
 )
 
+// maxBrowsedLanes is how many lanes a browser merges at a time. It shows the messages of further lanes afterward.
+const maxBrowsedLanes = 64 << 10
+
 // browseCursor is the position of a consumer that reads a queue without consuming it; see ConsumeOptions.Browse.
+//
+// Peek lists one lane after another, that is, one message group or priority, or the delayed messages. To show the order
+// of delivery, the browser first finds the head of each lane, and then always continues with the earliest head.
 type browseCursor struct {
-	pos core.PeekPos
-	// pageSize is the number of messages to request in each call to Peek. Peek cannot limit a page by its size in
-	// bytes, so Consumer.browse lowers pageSize when the messages are large.
+	heads    laneHeads
+	nextLane core.PeekPos // where the search for lanes continues
+	merging  bool         // the search has ended, or has found maxBrowsedLanes
+	complete bool         // the search has ended
+	// pageSize is the number of messages to request in each call to Peek. It shrinks when the messages are large, or
+	// when the lanes are interleaved.
 	pageSize int
 }
 
-// browse passes the queue's next messages to the Sink, up to the given limit, without leasing them. It returns true if
+// laneHead is the first message of a lane that the browser has not shown.
+type laneHead struct {
+	pos      core.PeekPos
+	priority uint8
+}
+
+func headOf(p *core.Peeked) laneHead {
+	return laneHead{core.PeekPos{Shard: p.Receipt.Shard, Place: p.Place, Seq: p.Seq}, p.Priority}
+}
+
+// before reports whether consumers get h before o. Partitions have no common order, and are shown one after another.
+func (h laneHead) before(o laneHead) bool {
+	rank := 0
+	if h.pos.Place.Kind == core.PlacePriority || o.pos.Place.Kind == core.PlacePriority {
+		rank = cmp.Compare(o.priority, h.priority)
+	}
+	return cmp.Or(cmp.Compare(h.pos.Shard, o.pos.Shard), rank, cmp.Compare(h.pos.Seq, o.pos.Seq)) < 0
+}
+
+func (h laneHead) sameLane(o laneHead) bool {
+	a, b := h.pos.Place, o.pos.Place
+	return h.pos.Shard == o.pos.Shard && a.Kind == b.Kind && (a.N == b.N || a.Kind == core.PlaceDelayed)
+}
+
+// laneHeads implements [heap.Interface].
+type laneHeads []laneHead
+
+func (h laneHeads) Len() int           { return len(h) }
+func (h laneHeads) Less(i, j int) bool { return h[i].before(h[j]) }
+func (h laneHeads) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *laneHeads) Push(x any)        { *h = append(*h, x.(laneHead)) }
+
+func (h *laneHeads) Pop() (last any) {
+	last, *h = (*h)[len(*h)-1], (*h)[:len(*h)-1]
+	return last
+}
+
+// memoryBytes returns the memory that the cursor has been charged for. The cursor may be nil.
+func (b *browseCursor) memoryBytes() int {
+	if b == nil {
+		return 0
+	}
+	return cap(b.heads) * int(unsafe.Sizeof(laneHead{}))
+}
+
+// browse reads from the queue once, and passes up to limit messages to the Sink without leasing them. It returns true if
 // it reached the end of the queue or the queue was deleted.
 func (k *Consumer) browse(limit int) (end bool, err error) {
 	defer k.memory.release(k.conn.Account)
+	b := k.cursor
+	if b.merging = b.merging && len(b.heads) > 0; b.complete && !b.merging {
+		return true, nil
+	}
 	if !k.admit(HighWater) {
 		return false, nil
 	}
-	cursor := k.cursor
-	page, next, err := k.conn.Client.Peek(k.conn.ctx, k.queue, cursor.pos, min(limit, cursor.pageSize))
-	if errors.Is(err, core.ErrNoQueue) {
-		page, next, err = nil, cursor.pos, nil
-	}
 	var batch []core.Delivery
-	size := 0
-	for i := range page {
-		p := &page[i]
-		size += len(p.Body)
-		var selected bool
-		if selected, err = p.Selected(k.options.Selector); err != nil || k.conn.ctx.Err() != nil {
-			break
-		}
-		if selected && !p.Expired {
-			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
-		}
+	if b.merging {
+		batch, err = k.browseLane(min(limit, b.pageSize))
+	} else {
+		err = k.findLane()
 	}
 	k.offer(batch)
-	switch {
-	case size > HighWater:
-		cursor.pageSize = max(cursor.pageSize/4, 1)
-	case size < HighWater/4:
-		cursor.pageSize = min(cursor.pageSize*4, MaxBatch)
+	if errors.Is(err, core.ErrNoQueue) {
+		b.heads, b.complete, err = b.heads[:0], true, nil
 	}
-	end, cursor.pos = err == nil && next == cursor.pos, next
-	return end, err
+	return err == nil && b.complete && len(b.heads) == 0, err
+}
+
+// findLane adds the head of the next lane to the cursor.
+func (k *Consumer) findLane() error {
+	b := k.cursor
+	page, _, err := k.conn.Client.Peek(k.conn.ctx, k.queue, b.nextLane, 1)
+	if len(page) == 0 {
+		b.merging, b.complete = true, true
+		return err
+	}
+	head, charged := headOf(&page[0]), b.memoryBytes()
+	heap.Push(&b.heads, head)
+	k.conn.Account.Add(b.memoryBytes() - charged)
+	b.nextLane, b.merging = core.PeekPos{Shard: head.pos.Shard, Place: head.pos.Place, Seq: math.MaxInt64}, len(b.heads) == maxBrowsedLanes
+	if head.pos.Place.Kind == core.PlaceDelayed { // the last lane of its partition
+		b.nextLane = core.PeekPos{Shard: head.pos.Shard + 1}
+	}
+	return nil
+}
+
+// browseLane reads up to limit messages of the earliest lane, and returns those that precede all other lanes. It omits
+// the messages that have expired, are not due or do not match the selector.
+func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
+	b, now := k.cursor, k.conn.server.options.Broker.Now()
+	lane := heap.Pop(&b.heads).(laneHead)
+	// The message after the last one shown becomes the lane's head.
+	page, _, err := k.conn.Client.Peek(k.conn.ctx, k.queue, lane.pos, limit+1)
+	size := 0
+	for i := 0; i < len(page) && err == nil && k.conn.ctx.Err() == nil; i++ {
+		p, head := &page[i], headOf(&page[i])
+		if !head.sameLane(lane) || p.Place.Kind == core.PlaceDelayed && int64(p.Place.N) > now {
+			break
+		}
+		if i == limit || i > 0 && size >= HighWater || len(b.heads) > 0 && b.heads[0].before(head) && head != lane {
+			heap.Push(&b.heads, head)
+			b.pageSize = min(max(2*i, 1), MaxBatch)
+			break
+		}
+		size += len(p.Body)
+		var selected bool
+		if selected, err = p.Selected(k.options.Selector, p.State.Receives); selected && !p.Expired {
+			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
+		}
+		if i == len(page)-1 { // the page may have ended because of its size
+			head.pos.Seq++
+			heap.Push(&b.heads, head)
+		}
+	}
+	return batch, err
 }

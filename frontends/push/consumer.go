@@ -73,7 +73,7 @@ type ConsumeOptions struct {
 	// acquisition per message.
 	Reserve bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
-	// other consumers can still receive them. Do not combine Browse with Shared.
+	// other consumers can still receive them. Browse requires Options.Broker. Do not combine it with Shared.
 	Browse bool
 
 	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
@@ -474,7 +474,7 @@ func (k *Consumer) finish(err error) {
 	}
 	k.held = nil
 	k.memory.release(c.Account)
-	c.Account.Add(-k.memoryBytes())
+	c.Account.Add(-k.memoryBytes() - k.cursor.memoryBytes())
 	switch {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil

@@ -1,7 +1,6 @@
 package push
 
 import (
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
 )
 
@@ -14,18 +13,20 @@ func (c *Conn) Announce() {
 	}
 	info := c.Handler.Info()
 	if c.presence == nil {
-		c.presence = c.Client.Connected(event.Peer{Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
+		c.presence = c.Client.Connected(event.Peer{ID: info.ID, Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
 	}
-	targets := make([]core.Target, 0, len(info.Subscriptions))
+	consumers := make([]event.Consumer, 0, len(info.Subscriptions))
 	for _, s := range info.Subscriptions {
-		if s.Topic != "" {
-			targets = append(targets, core.Target{Topic: s.Topic})
+		k := s.Description
+		if k.Queue, k.Topic = "", s.Topic; s.Topic != "" {
+			consumers = append(consumers, k)
 		}
 		// Report the client as a consumer of the queue if it subscribed to a queue. Do the same for a topic
 		// subscription that reads from an ordinary queue rather than an internal one.
 		if s.Topic == "" || s.Queue != "" && !c.Client.ReservedQueue(s.Queue) {
-			targets = append(targets, core.Target{Queue: s.Queue})
+			k.Queue, k.Topic = s.Queue, ""
+			consumers = append(consumers, k)
 		}
 	}
-	c.presence.SetSubscriptions(targets)
+	c.presence.SetSubscriptions(consumers)
 }

@@ -40,7 +40,7 @@ func withServer(t *testing.T, test func(*testing.T, *fixture)) {
 			t.Fatal(err)
 		}
 		f.Server = NewServer(Options{
-			Name: "test", Host: plugintest.NewHost(), Config: Config{MaxConnections: 3}, Refusal: []byte("full"),
+			Name: "test", Host: plugintest.NewHost(), Config: Config{MaxConnections: 3}, Refusal: []byte("full"), Broker: f.engine,
 			NewHandler: func(c *Conn) Handler { return &testHandler{Conn: c, fixture: f} },
 		})
 		ctx, cancel := context.WithCancel(t.Context())

@@ -187,7 +187,7 @@ func TestOriginPatterns(t *testing.T) {
 	host := plugintest.NewHost()
 	host.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	s := NewServer(Options{
-		Name: "test", Host: host, Paths: []string{"/"},
+		Name: "test", Host: host,
 		Config: Config{WSOrigins: []string{"localhost", "*.example.org", "app:3000", "[::1]"}},
 	})
 	conn, _ := net.Pipe()

@@ -22,15 +22,15 @@ func unsupportedHeader(name, why string) *fault {
 
 // checkSendHeader rejects a SEND header if this sender may not use it, or if the broker cannot honor it for the
 // destination d.
-func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) *fault {
+func (c *conn) checkSendHeader(h *frame.Header, d *destination) *fault {
 	const noRepeats = "messages cannot be scheduled to repeat"
 	switch h.Name {
 	case message.HeaderUserID:
 		if h.Value != c.sender {
 			return fail("Access refused", "'%s' is '%.100s', but the user is '%.100s'.", h.Name, h.Value, c.sender)
 		}
-	case "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_PERIOD":
-		if h.Value != "0" && f.Get("AMQ_SCHEDULED_REPEAT") != "0" {
+	case "AMQ_SCHEDULED_REPEAT": // without it, AMQ_SCHEDULED_PERIOD asks for nothing
+		if h.Value != "0" {
 			return unsupportedHeader(h.Name, noRepeats)
 		}
 	case "AMQ_SCHEDULED_CRON":
@@ -78,8 +78,7 @@ func checkRoutingType(h *frame.Header, d *destination) *fault {
 	return nil
 }
 
-// checkTarget fails if the message's headers request a feature that the destination d does not support. For example, a
-// message to a temporary queue cannot be delayed.
+// checkTarget fails if the message has queue arguments that do not suit the destination d.
 func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	for i := range d.parts {
 		if bad := c.checkTarget(o, &d.parts[i]); bad != nil {
@@ -90,16 +89,6 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	case d.kind == toMany:
 	case args != nil && (args.configuresQueue() || args.expires > 0) && !o.to.hasQueue():
 		return fail("Unsupported header", "A SEND to a topic or temporary queue cannot have queue arguments. To make a message expire, use 'expiration'.")
-	case d.kind == toTopic:
-	case o.retain:
-		return unsupportedHeader("retain", "only topics retain messages")
-	case d.kind == toReply && o.msg.Delay > 0:
-		return fail("Unsupported header", "A message to a temporary queue cannot be delayed.")
-	case o.msg.DedupID != "" && !strings.HasSuffix(d.queue, ".fifo"):
-		if bad := c.checkDeduplicates(o.to); bad != nil {
-			return bad
-		}
-		return c.checkArguments(d.queue, args)
 	case d.kind == toQueue:
 		return c.checkArguments(d.queue, args)
 	}
@@ -111,29 +100,14 @@ func (d destination) hasQueue() bool {
 	return d.kind == toQueue || slices.ContainsFunc(d.parts, destination.hasQueue)
 }
 
-// checkDeduplicates rejects a deduplication ID that would have no effect. Only FIFO queues deduplicate, so at least one
-// of the message's destinations must be a FIFO queue.
-//
-// If a destination queue does not exist yet, checkDeduplicates creates it first. The queue's type is not known before
-// then, because a policy may make the new queue FIFO.
-func (c *conn) checkDeduplicates(to destination) *fault {
-	targets := to.parts
-	if to.kind != toMany {
-		targets = []destination{to}
+// checkFeatures rejects retention, a delay or a deduplication ID that would have no effect.
+func (c *conn) checkFeatures(o *outgoing) *fault {
+	parts := o.parts()
+	targets := make([]dest.Target, len(parts))
+	for i := range parts {
+		targets[i] = parts[i].to.target()
 	}
-	for _, d := range targets {
-		if d.kind == toTopic {
-			continue
-		}
-		d.args = to.args
-		if err := c.ensureQueue(d); err != nil {
-			return coreFault(err, d.text)
-		}
-		if q, err := c.Client.Queue(c.Context(), d.queue); err != nil || q.Config.Kind == settings.KindFIFO {
-			return nil
-		}
-	}
-	return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
+	return coreFault(c.dest.CheckSend(targets, &o.msg, o.retain, func(i int) error { return c.ensureQueue(parts[i].to) }), o.to.text)
 }
 
 // configuresQueue reports whether any argument changes how a queue treats its messages, as x-message-ttl does. It also
@@ -201,12 +175,13 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 		return checkTransformation(h)
 	case "subscription-type":
 		return checkRoutingType(h, d)
-	case "durable", "persistent", "auto-delete", "activemq.retroactive", "activemq.dispatchAsync":
-		return parseBool(new(bool), h.Name, h.Value)
-	case "activemq.noLocal", "no-local":
-		if !topic && isTrue(h.Value) {
-			return unsupportedHeader(h.Name, "a queue delivers a client's own messages too")
+	case "durable", "persistent":
+		if (d.kind == toTemp || d.kind == toTempTopic) && isTrue(h.Value) {
+			return unsupportedHeader(h.Name, "a temporary destination ends with its connection")
 		}
+		return parseBool(new(bool), h.Name, h.Value)
+	case "auto-delete", "activemq.retroactive", "activemq.dispatchAsync":
+		return parseBool(new(bool), h.Name, h.Value)
 	case "x-queue-name":
 		if d.kind != toTopic && h.Value != d.queue {
 			return unsupportedHeader(h.Name, "it applies only to topics")
@@ -215,7 +190,7 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 		if !topic {
 			return unsupportedHeader(h.Name, "it applies only to topics")
 		}
-	case "activemq.prefetchSize", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
+	case "activemq.prefetchSize", "activemq.noLocal", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
 	default:
 		if strings.HasPrefix(h.Name, "x-stream-") {
 			return unsupportedHeader(h.Name, "there are no streams")
@@ -267,8 +242,8 @@ func addDestinationOptions(f *frame.Frame, text string) {
 // would store messages where no consumer expects them.
 func rejectForeignSyntax(client *core.Client, text, name string) *fault {
 	switch {
-	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
-		return fail("Invalid destination", "'%.300s' needs ActiveMQ's statistics plugin. Use the admin API or the metrics.", text)
+	case strings.HasPrefix(name, dest.StatisticsPrefix):
+		return fail("Invalid destination", "'%.300s' only accepts requests for statistics.", text)
 	case dest.HasQueueWildcards(client, name):
 		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. For an existing queue of that name, use /amq/queue/NAME.", text)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/internal/printable"
@@ -73,6 +74,12 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
 		message, detail = "Message is too large", "the message exceeds a size limit: "+textAfter(err, core.ErrTooLarge)
+	case errors.Is(err, dest.ErrUnsupported):
+		message, detail = "Unsupported header", err.Error()
+	case errors.Is(err, dest.ErrInUse):
+		message, detail = "Durable consumer is in use", err.Error()
+	case errors.Is(err, dest.ErrLimit):
+		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrFIFODelay):
 		message, detail = "Unsupported header", "a FIFO queue cannot delay individual messages; set the queue's delay instead"
 	case errors.Is(err, core.ErrMissingGroup):

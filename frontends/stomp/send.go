@@ -21,6 +21,11 @@ func (c *conn) send(f *frame.Frame) *fault {
 	if !ok {
 		return fail("Missing destination", "SEND must have the header 'destination'.")
 	}
+	if strings.Contains(text, dest.StatisticsPrefix) {
+		if n, _ := dest.ParseReplyTo(text); n.IsStatistics() {
+			return c.replyStatistics(f, n)
+		}
+	}
 	d, bad := c.resolve(text)
 	if bad == nil {
 		d, bad = c.sendTarget(d)
@@ -66,10 +71,15 @@ func (d *destination) isReplyTopic() bool {
 	return temporary && dest.IsToken(token)
 }
 
+// target converts a single destination that sendTarget has returned.
+func (d *destination) target() dest.Target {
+	return dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic()}
+}
+
 // authorizeSend checks that the client may send to d, or to all of its parts.
 func (c *conn) authorizeSend(d *destination) (err error) {
 	if d.kind != toMany {
-		return c.dest.AuthorizeSend(dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic()})
+		return c.dest.AuthorizeSend(d.target())
 	}
 	for i := 0; i < len(d.parts) && err == nil; i++ {
 		err = c.authorizeSend(&d.parts[i])
@@ -183,7 +193,7 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 		if f.Repeats(i) {
 			continue // if a header is repeated, only its first value is used
 		}
-		if bad := c.checkSendHeader(f, h, &d); bad != nil {
+		if bad := c.checkSendHeader(h, &d); bad != nil {
 			return o, bad
 		}
 		kind, bad := c.applyHeader(&o, h)
@@ -205,7 +215,10 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
 	}
 	o.msg.Attributes = c.attrs
-	return o, c.checkTarget(&o, &d)
+	if bad := c.checkTarget(&o, &d); bad != nil || !o.retain && o.msg.Delay <= 0 && o.msg.DedupID == "" {
+		return o, bad
+	}
+	return o, c.checkFeatures(&o)
 }
 
 // appendSentDestination records how the sender named a topic that has no dotted name, such as /exchange/amq.fanout, by

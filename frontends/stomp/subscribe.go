@@ -208,6 +208,7 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 // addSubscription opens the subscription, and starts it once the receipt has been sent.
 func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string) *fault {
 	var err error
+	s.request.Description.Prefetch = cmp.Or(s.maxMessages, c.server.config.Prefetch)
 	if s.Subscription, err = c.dest.Subscribe(from, s.request); err != nil {
 		return s.subscribeFault(err, from.Label)
 	}
@@ -249,11 +250,11 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		return invalidHeader("ack", mode, "auto, client or client-individual")
 	}
 	if text, ok := f.Lookup("selector"); ok {
-		sel, err := s.conn.ParseSelector(selector.Parse, text)
+		sel, err := s.conn.ParseSelector(selector.Parse, strings.TrimSpace(text))
 		if err != nil {
 			return fail("Invalid selector", "%v.", err)
 		}
-		s.request.Selector = sel
+		s.request.Selector, s.request.Description.Selector = sel, text
 	}
 	for i, h := range f.Headers {
 		if f.Repeats(i) {

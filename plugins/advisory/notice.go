@@ -10,13 +10,18 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/printable"
 )
 
 const (
-	advisoryPrefix = "ActiveMQ/Advisory/"
+	// TopicPrefix starts the advisory topics.
+	TopicPrefix = "ActiveMQ/Advisory/"
+	// BrokerName is the same on every node, because clients see a cluster as one broker.
+	BrokerName = "leasemq"
+
 	presencePrefix = "$SYS/brokers/"
-	brokerName     = "leasemq" // the same on every node, because clients see a cluster as one broker
 )
 
 type fields map[string]any
@@ -25,8 +30,22 @@ type fields map[string]any
 type notice struct {
 	name    string // the value in Config.Events that enables this notice
 	topic   string
-	command string // optional ActiveMQ command name; the JSON body nests the fields under this key
-	fields  fields // the data that is encoded in the JSON body
+	command string      // optional ActiveMQ command name; the JSON body nests the fields under this key
+	fields  fields      // the data that is encoded in the JSON body
+	about   core.Target // only the readers of this destination, if any, get the notice
+	subject []byte      // see event.Event.Headers
+}
+
+// Existing returns the advisory that tells a new subscriber of the topic filter about an existing queue, topic or consumer.
+// The event is a QueueCreated, which may name a topic instead, or a ConsumerStarted. The result is false if the filter
+// does not match that advisory.
+func Existing(client *core.Client, e *event.Event, filter string) (core.TopicPublish, bool) {
+	all := noticesFor(client, e)
+	if len(all) == 0 || !match.Matches(filter, all[len(all)-1].topic) {
+		return core.TopicPublish{}, false
+	}
+	p, err := all[len(all)-1].encode()
+	return p, err == nil
 }
 
 // noticesFor returns the messages that describe an event.
@@ -43,7 +62,7 @@ func noticesFor(client *core.Client, e *event.Event) []notice {
 		if e.ID != (core.MessageID{}) {
 			f["orignalMessageId"] = e.ID.String()
 		}
-		return []notice{{name: name, topic: d.topic(level), fields: f}}
+		return []notice{{name: name, topic: d.topic(level), fields: f, about: d.target, subject: e.Headers}}
 	}
 	switch e.Kind {
 	case event.ConsumerStarted, event.ConsumerStopped:
@@ -70,7 +89,7 @@ func peerFields(e *event.Event) fields {
 }
 
 func connectionNotices(e *event.Event) []notice {
-	n := notice{"connection", advisoryPrefix + "Connection", "ConnectionInfo", peerFields(e)}
+	n := notice{name: "connection", topic: TopicPrefix + "Connection", command: "ConnectionInfo", fields: peerFields(e)}
 	if e.Kind == event.Disconnected {
 		n.command = "RemoveInfo"
 	}
@@ -81,17 +100,23 @@ func connectionNotices(e *event.Event) []notice {
 	address, _, _ := net.SplitHostPort(e.Peer.Remote) // empty if the client's address is not an IP address and port
 	return []notice{n, {
 		name:   "presence",
-		topic:  presencePrefix + brokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
+		topic:  presencePrefix + BrokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
 		fields: fields{"clientid": e.Peer.ClientID, "username": e.User, "ipaddress": address, "ts": e.At, e.Kind + "_at": e.At},
 	}}
 }
 
 func consumerNotices(e *event.Event, d destination) []notice {
-	n := notice{"consumer", d.topic("Consumer"), "RemoveInfo", peerFields(e)}
-	maps.Copy(n.fields, fields{"consumerId": e.Consumer, "consumerCount": e.Consumers, "orignalDestination": d.uri()})
+	n := notice{name: "consumer", topic: d.topic("Consumer"), command: "RemoveInfo", fields: peerFields(e), about: d.target}
+	maps.Copy(n.fields, fields{"consumerId": e.Consumer.ID, "consumerCount": e.Consumers, "orignalDestination": d.uri()})
 	started := e.Kind == event.ConsumerStarted
-	if started {
+	if k := e.Consumer; started {
 		n.command = "ConsumerInfo"
+		options := fields{
+			"selector": k.Selector, "subscriptionName": k.Durable, "prefetchSize": k.Prefetch, "maximumPendingMessageLimit": k.PendingLimit,
+			"consumerPriority": k.Priority, "exclusive": k.Exclusive, "noLocal": k.NoLocal, "isBrowser": k.Browser,
+		}
+		maps.DeleteFunc(options, func(_ string, v any) bool { return v == "" || v == 0 || v == false })
+		maps.Copy(n.fields, options)
 	}
 	// ActiveMQ reports when a topic is created or deleted. This broker never creates or deletes topics, so it
 	// approximates those events. It reports a topic as created when the topic gets its first subscriber, and as deleted
@@ -106,6 +131,7 @@ func consumerNotices(e *event.Event, d destination) []notice {
 type destination struct {
 	kind   string // "Queue" or "Topic"
 	levels []string
+	target core.Target
 }
 
 // destinationOf returns the queue or topic that an event is about. If the event is about the internal queue of a topic
@@ -115,9 +141,9 @@ type destination struct {
 // client that knows the name of a reply destination may send to it.
 func destinationOf(client *core.Client, e *event.Event) (d destination, public bool) {
 	if e.Queue != "" && !client.ReservedQueue(e.Queue) {
-		return destination{"Queue", strings.Split(e.Queue, ".")}, true
+		return destination{"Queue", strings.Split(e.Queue, "."), core.Target{Queue: e.Queue}}, true
 	}
-	d = destination{"Topic", strings.Split(e.Topic, "/")}
+	d = destination{"Topic", strings.Split(e.Topic, "/"), core.Target{Topic: e.Topic}}
 	for i, level := range d.levels {
 		switch level {
 		case "+":
@@ -130,12 +156,15 @@ func destinationOf(client *core.Client, e *event.Event) (d destination, public b
 }
 
 func (d destination) uri() string {
-	return strings.ToLower(d.kind) + "://" + strings.Join(d.levels, ".")
+	if d.target.Queue != "" {
+		return "queue://" + d.target.Queue
+	}
+	return string(match.AppendDotted([]byte("topic://"), d.target.Topic))
 }
 
 // topic returns the topic on which advisories of the given type are published for this destination.
 func (d destination) topic(advisory string) string {
-	levels := []string{advisoryPrefix + advisory, d.kind}
+	levels := []string{TopicPrefix + advisory, d.kind}
 	for _, level := range d.levels {
 		levels = append(levels, escape(level))
 	}
@@ -148,7 +177,10 @@ func (d destination) notice(added bool) notice {
 	if added {
 		operation = 0
 	}
-	return notice{"destination", advisoryPrefix + d.kind, "DestinationInfo", fields{"orignalDestination": d.uri(), "operationType": operation}}
+	return notice{
+		name: "destination", topic: TopicPrefix + d.kind, command: "DestinationInfo", about: d.target,
+		fields: fields{"orignalDestination": d.uri(), "operationType": operation},
+	}
 }
 
 // escape percent-encodes a name for use as one topic level. Otherwise a name that contains "/" could produce a topic
@@ -170,9 +202,9 @@ func escape(name string) string {
 // encode converts the notice to a publish request. Advisories are non-persistent, as in ActiveMQ. Presence messages use
 // QoS 1, so that they are queued for subscribers that are offline.
 func (n *notice) encode() (p core.TopicPublish, err error) {
-	p = core.TopicPublish{Topic: n.topic, SkipFull: true, Unreliable: n.name != "presence"}
+	p = core.TopicPublish{Topic: n.topic, SkipFull: true, Unreliable: n.name != "presence", About: n.about}
 	m := core.Message{Origin: core.OriginPlugin, Internal: true, ContentType: "application/json"}
-	body, headers := n.fields, fields{"type": "Advisory", "originBrokerName": brokerName}
+	body, headers := n.fields, fields{"type": "Advisory", "originBrokerName": BrokerName}
 	if n.command != "" {
 		body, headers["command"] = fields{n.command: n.fields}, n.command
 	}
@@ -181,11 +213,25 @@ func (n *notice) encode() (p core.TopicPublish, err error) {
 		maps.Copy(headers, n.fields)
 		for _, name := range slices.Sorted(maps.Keys(headers)) {
 			if value := fmt.Append(nil, headers[name]); len(value) > 0 {
-				m.Attributes = append(m.Attributes, core.Attribute{Name: name, Value: value})
+				m.Attributes = append(m.Attributes, core.Attribute{Name: name, Type: attributeType(headers[name]), Value: value})
 			}
 		}
+	}
+	if n.subject != nil {
+		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: message.SubjectAttribute, Type: "Binary", Value: n.subject})
 	}
 	m.Body, err = json.Marshal(body)
 	p.Messages = []core.Message{m}
 	return p, err
+}
+
+// attributeType returns the type that gives JMS consumers a number or a boolean. It is empty for text.
+func attributeType(value any) string {
+	switch value.(type) {
+	case int:
+		return "Number.int"
+	case bool:
+		return message.TypeBoolean
+	}
+	return ""
 }

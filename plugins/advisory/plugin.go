@@ -87,7 +87,7 @@ func (p *Plugin) Config() any { return &p.config }
 func (p *Plugin) Enabled() bool { return p.config.Enabled }
 
 // ReservedTopicPrefixes implements [plugins.TopicReserver].
-func (*Plugin) ReservedTopicPrefixes() []string { return []string{advisoryPrefix, presencePrefix} }
+func (*Plugin) ReservedTopicPrefixes() []string { return []string{TopicPrefix, presencePrefix} }
 
 // EventKinds implements [event.SelectiveObserver].
 func (p *Plugin) EventKinds() (kinds []string) {

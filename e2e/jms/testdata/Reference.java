@@ -1,6 +1,8 @@
+import org.apache.activemq.broker.BrokerPlugin;
 import org.apache.activemq.broker.BrokerService;
 import org.apache.activemq.broker.region.policy.PolicyEntry;
 import org.apache.activemq.broker.region.policy.PolicyMap;
+import org.apache.activemq.plugin.StatisticsBrokerPlugin;
 
 /** Runs ActiveMQ in memory and prints its URL. Running the tests against ActiveMQ shows that they expect its behavior. */
 public class Reference {
@@ -16,6 +18,7 @@ public class Reference {
         PolicyMap policies = new PolicyMap();
         policies.setPolicyEntries(java.util.List.of(policy));
         broker.setDestinationPolicy(policies);
+        broker.setPlugins(new BrokerPlugin[] {new StatisticsBrokerPlugin()});
         var connector = broker.addConnector("tcp://127.0.0.1:0");
         broker.start();
         System.out.println("tcp://127.0.0.1:" + connector.getConnectUri().getPort());

@@ -30,7 +30,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 		p, native = decodePrivate(e.Private)
 	}
 	if e.MessageID == nil {
-		e.MessageID = d.ID.AppendJMS(nil)
+		e.MessageID, e.Transaction = d.ID.AppendJMS(nil), 0
 	}
 	id := parseMessageID(string(e.MessageID))
 	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
@@ -39,6 +39,9 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 		Timestamp: e.Timestamp, Expiration: expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
 		Persistent: d.QoS() > 0, Priority: int8(d.Priority), GroupID: string(d.Group), GroupFirstForConsumer: d.FirstOfGroup,
 		RedeliveryCounter: int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
+	}
+	if e.Transaction != 0 { // clients derive JMSXProducerTXID from it
+		m.TransactionID = wire.TransactionID{ConnectionID: id.ProducerID.ConnectionID, Value: e.Transaction}
 	}
 	if d.DeadLetter.Reason != core.DeadLetterNone {
 		distinguishCopy(d, &m.MessageID)
@@ -67,7 +70,9 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	default:
 		m.Content = d.Body
 	}
-	setAttributes(d, m, native, added)
+	if setAttributes(d, m, native, added); isAdvisory(d) {
+		setAdvisory(d, m)
+	}
 }
 
 // distinguishCopy gives a dead letter its own producer ID, which is the same in every delivery.

@@ -143,13 +143,6 @@ func TestDelayAndExpiryUseTheBrokerClock(t *testing.T) {
 	}
 }
 
-func TestFIFOQueuesDeduplicateByMessageID(t *testing.T) {
-	m := wire.Message{Destination: wire.Destination{Kind: wire.Queue, Name: "q.fifo"}, MessageID: parseMessageID("ID:c:1:2:3")}
-	if got := send(t, m, Options{}).DedupID; string(got) != "ID:c:1:2:3" {
-		t.Errorf("the deduplication ID is %q, want the JMSMessageID", got)
-	}
-}
-
 func TestRedriveChangesTheMessageID(t *testing.T) {
 	d := send(t, wire.Message{Kind: wire.TypeMapMessage, MessageID: parseMessageID("ID:c:1:2:3")}, Options{})
 	d.ID = core.NewMessageID()

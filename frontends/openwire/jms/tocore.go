@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -81,7 +80,8 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	p := private{kind: cmp.Or(m.Kind, wire.TypeMessage), nullBody: body == nil, expiration: m.Expiration, replyTo: m.ReplyTo}
 	var idBuffer, privateBuffer [96]byte
 	e := message.Envelope{
-		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Private: p.append(privateBuffer[:0]),
+		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Transaction: m.TransactionID.Value,
+		Private: p.append(privateBuffer[:0]),
 	}
 	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
@@ -95,12 +95,6 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		if len(out.Attributes) > core.MaxAttributes {
 			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 		}
-	}
-	if m.GroupID != "" && m.Destination.Kind == wire.Queue || strings.Contains(m.Destination.Name, ".fifo") {
-		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
-		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
-		id, _ := properties.Get("_AMQ_DUPL_ID").(string)
-		out.DedupID = cmp.Or(id, string(e.MessageID))
 	}
 	return out, nil
 }
@@ -139,6 +133,8 @@ func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) er
 		return nil
 	case "AMQ_SCHEDULER_ACTION":
 		return fmt.Errorf("%s is %w: scheduled messages cannot be managed over OpenWire", p.Name, ErrUnsupported)
+	case "_AMQ_LVQ_NAME":
+		return fmt.Errorf("%s is %w: there are no last-value queues; use ActiveMQ.Retain with a topic", p.Name, ErrUnsupported)
 	case message.HeaderContentType:
 		if text, _ := p.Value.(string); text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
 			out.ContentType = text
@@ -150,6 +146,15 @@ func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) er
 		return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
 	}
 	out.Attributes = append(out.Attributes, a)
+	switch { // Artemis's properties, which STOMP senders can use too
+	case a.Name != "_AMQ_DUPL_ID" && a.Name != "_AMQ_GROUP_ID":
+	case len(a.Value) > core.MaxGroupBytes:
+		return fmt.Errorf("%w: %s is longer than %d bytes", core.ErrInvalidArgument, a.Name, core.MaxGroupBytes)
+	case a.Name == "_AMQ_DUPL_ID":
+		out.DedupID = string(a.Value)
+	case out.Group == "":
+		out.Group = string(a.Value)
+	}
 	return nil
 }
 

@@ -69,12 +69,13 @@ func decodeHead(frame []byte, version int) Command {
 //
 // The first error is kept in err. After an error, decoding yields zero values.
 type codec struct {
-	decoding bool
-	version  int
-	buf      []byte // the remaining input, or the output so far
-	err      error
-	cache    *stringCache
-	values   int // number of map and list elements decoded so far
+	inSubject bool // within Message.DataStructure
+	decoding  bool
+	version   int
+	buf       []byte // the remaining input, or the output so far
+	err       error
+	cache     *stringCache
+	values    int // number of map and list elements decoded so far
 }
 
 func (c *codec) fail(kind error, format string, args ...any) {

@@ -376,9 +376,9 @@ type Message struct {
 	ReplyTo               Destination
 	Timestamp             int64 // Unix milliseconds
 	JMSType               string
-	Content               []byte           // nil for a null body; see [DecodeText] for TypeTextMessage
-	Properties            []byte           // nil or an encoded Map; see [DecodeMap]
-	DataStructure         *DestinationInfo // the subject of an advisory; every other type is rejected as malformed
+	Content               []byte  // nil for a null body; see [DecodeText] for TypeTextMessage
+	Properties            []byte  // nil or an encoded Map; see [DecodeMap]
+	DataStructure         Command // the subject of an advisory; see codec.dataStructure for the types
 	TargetConsumerID      ConsumerID
 	Compressed            bool // Content is compressed with zlib
 	RedeliveryCounter     int32

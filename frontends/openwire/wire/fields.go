@@ -288,13 +288,7 @@ func (c *codec) message(v *Message) {
 	c.string(&v.JMSType)
 	c.bytes(&v.Content)
 	c.bytes(&v.Properties)
-	if c.object(v.DataStructure != nil, TypeDestinationInfo) {
-		if c.decoding {
-			v.DataStructure = new(DestinationInfo)
-		}
-		c.header(&v.DataStructure.Header)
-		c.destinationInfo(v.DataStructure)
-	}
+	c.dataStructure(&v.DataStructure)
 	c.consumerID(&v.TargetConsumerID)
 	c.bool(&v.Compressed)
 	c.int32(&v.RedeliveryCounter)
@@ -313,5 +307,26 @@ func (c *codec) message(v *Message) {
 		c.string(new(string)) // URL
 		c.string(new(string)) // MIME type
 		c.bool(new(bool))     // deleted by the broker
+	}
+}
+
+// dataStructure transfers the subject of an advisory: a ConnectionInfo, ConsumerInfo, DestinationInfo or RemoveInfo, or a
+// Message that has no subject itself. Anything else is malformed.
+func (c *codec) dataStructure(v *Command) {
+	var t Type
+	if *v != nil {
+		t = (*v).Type()
+	}
+	switch t = c.objectIn(t, TypeConnectionInfo, TypeBlobMessage); {
+	case t == 0:
+	case c.inSubject || !isMessage(t) && t != TypeConnectionInfo && t != TypeConsumerInfo && t != TypeDestinationInfo && t != TypeRemoveInfo:
+		c.fail(ErrMalformed, "a message contains an object of the unexpected type %d", t)
+	default:
+		if c.decoding {
+			*v = newCommand(t)
+		}
+		c.inSubject = true
+		c.command(*v)
+		c.inSubject = false
 	}
 }

@@ -121,3 +121,11 @@ type Exception struct {
 	Class   string
 	Message string // truncated when written, if it is very long
 }
+
+// String returns e as Java prints an exception: the class, followed by the message if there is one.
+func (e Exception) String() string {
+	if e.Class == "" || e.Message == "" {
+		return e.Class + e.Message
+	}
+	return e.Class + ": " + e.Message
+}

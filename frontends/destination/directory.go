@@ -1,0 +1,222 @@
+package destination
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins/advisory"
+)
+
+// consumerSpace holds one claim for each consumer of an ordinary queue or topic, so that every shard can list the
+// consumers of the cluster. A claim's name is a listing in JSON.
+const consumerSpace = "destination/consumers"
+
+const (
+	maxListedBytes  = 1024 // longer selectors and names are truncated in a listing
+	listingOverhead = 256  // estimated memory of a claim or a listed topic, not counting its name
+	listPage        = 256  // names that are read from the core at a time
+	// surveyRate limits how many queues, bindings and consumers one user can have listed per second. Further requests wait.
+	surveyRate = 20_000
+)
+
+// listing describes a connected consumer.
+type listing struct {
+	Session, User string
+	Queue         string // the core queue that the consumer reads
+	Peer          event.Peer
+	Consumer      event.Consumer
+}
+
+// ID returns the connection ID that advisories and statistics show. The caller may hold the connection's lock.
+func (c *Conn) ID() string { return cmp.Or(c.options.ResumeID, c.session) }
+
+// describe fills in s.Description, and adds the subscription to the cluster's list of consumers.
+func (s *Subscription) describe(from Source, o SubscribeOptions) {
+	c, d := s.conn, o.Description
+	clip := func(text string) string {
+		return strings.Clone(strings.ToValidUTF8(text[:min(len(text), maxListedBytes)], ""))
+	}
+	d.ID = cmp.Or(d.ID, c.ID()+":-1:"+strconv.FormatUint(c.described.Add(1), 10))
+	d.Queue, d.Topic, d.Selector, d.Durable = from.Queue, clip(s.Filter), clip(d.Selector), clip(o.Durable)
+	d.Priority, d.Exclusive, d.NoLocal, d.Browser = o.Priority, o.Exclusive, o.NoLocal, o.Browse
+	if s.Description = d; !c.public(core.Target{Queue: d.Queue, Topic: d.Topic}) {
+		return
+	}
+	peer := event.Peer{ID: c.ID(), Protocol: c.server.options.Name, ClientID: c.clientID, Remote: c.conn.Socket.RemoteAddr().String()}
+	name, _ := json.Marshal(listing{c.session, c.user, s.Queue, peer, d}) // never fails
+	// A consumer must work while the home shard is down. It is then missing from the list.
+	if key := (claim.Key{Space: consumerSpace, Name: string(name)}); c.claims.Acquire(c.conn.Context(), claim.Claim{Key: key, Optional: true}) == nil {
+		s.listed = key
+		c.conn.Account.Add(listingOverhead + 2*len(name))
+	}
+}
+
+// unlist removes the subscription from the cluster's list of consumers.
+func (s *Subscription) unlist() {
+	if key := s.listed; key.Name != "" {
+		s.conn.claims.Release(key)
+		s.conn.conn.Account.Add(-listingOverhead - 2*len(key.Name))
+	}
+}
+
+// public reports whether a queue or topic filter belongs in lists. Temporary and internal ones do not.
+func (c *Conn) public(t core.Target) bool {
+	if t.Queue != "" {
+		return !c.client.ReservedQueue(t.Queue)
+	}
+	return t.Topic != "" && t.Topic[0] != '$' && !strings.HasPrefix(t.Topic, advisory.TopicPrefix)
+}
+
+func (c *Conn) sees(t core.Target) bool { return c.public(t) && c.client.MayRead(t) }
+
+// pace waits until the user may have n more entries listed.
+func (c *Conn) pace(n int) error {
+	ctx := c.conn.Context()
+	for c.server.shared.surveys.Publish(c.user, n) != nil && wait.For(ctx.Done(), 10*time.Millisecond) {
+		// The user has exceeded surveyRate.
+	}
+	return ctx.Err()
+}
+
+// visitQueues visits the queues with the given prefix that the client may read.
+func (c *Conn) visitQueues(prefix string, visit func(name string) error) error {
+	for after := ""; ; {
+		names, err := c.server.client.Queues(c.conn.Context(), prefix, after, listPage)
+		err = cmp.Or(err, c.pace(1+len(names)))
+		for _, after = range names {
+			if err == nil && c.sees(core.Target{Queue: after}) {
+				err = visit(after)
+			}
+		}
+		if err != nil || len(names) < listPage {
+			return err
+		}
+	}
+}
+
+// visitConsumers visits the STOMP and OpenWire consumers of the destinations that the client may read.
+func (c *Conn) visitConsumers(visit func(*listing) error) error {
+	// Take the user's turn first, so that concurrent requests cannot all get a long list before any has paid for it.
+	if err := c.pace(listPage); err != nil {
+		return err
+	}
+	names, err := c.client.Claims().List(c.conn.Context(), consumerSpace)
+	size := 0
+	for _, name := range names {
+		size += len(name)
+	}
+	if err = cmp.Or(err, c.pace(size/listingOverhead)); err == nil {
+		err = c.conn.Account.Reserve(c.conn.Context(), size)
+	}
+	if err != nil {
+		return err
+	}
+	defer c.conn.Account.Add(-size)
+	for i := 0; i < len(names) && err == nil; i++ {
+		var l listing
+		if err = json.Unmarshal([]byte(names[i]), &l); err == nil && c.sees(core.Target{Queue: l.Consumer.Queue, Topic: l.Consumer.Topic}) {
+			err = visit(&l)
+		}
+	}
+	return err
+}
+
+// topicUse describes the subscriptions of one topic filter.
+type topicUse struct {
+	queues    map[string]bool
+	consumers int
+}
+
+// visitTopics visits the topic filters that the client may read and that have a consumer or a stored binding. The broker
+// keeps no state for any other topic.
+func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error {
+	ctx, topics, size := c.conn.Context(), map[string]topicUse{}, 0
+	defer func() { c.conn.Account.Add(-size) }()
+	add := func(filter, queue string, consumers int) error {
+		if !c.sees(core.Target{Topic: filter}) {
+			return nil
+		}
+		n, use := listingOverhead+len(filter)+len(queue), topics[filter]
+		if err := c.conn.Account.Reserve(ctx, n); err != nil {
+			return err
+		}
+		if size += n; use.queues == nil {
+			use.queues = map[string]bool{}
+		}
+		use.queues[queue], use.consumers = true, use.consumers+consumers
+		topics[filter] = use
+		return nil
+	}
+	err := c.visitConsumers(func(l *listing) error { return add(l.Consumer.Topic, l.Queue, 1) })
+	for after, more := "", true; more && err == nil; {
+		var page []core.Binding
+		page, err = c.server.client.Bindings(ctx, "", after, listPage)
+		err, more = cmp.Or(err, c.pace(len(page))), len(page) == listPage
+		for i := 0; i < len(page) && err == nil; i++ {
+			after, err = page[i].After(), add(page[i].Filter, page[i].Queue, 0)
+		}
+	}
+	for _, filter := range slices.Sorted(maps.Keys(topics)) {
+		if err == nil {
+			err = visit(filter, topics[filter])
+		}
+	}
+	return err
+}
+
+// visitExisting visits the advisories with which a subscription to filter starts. As in ActiveMQ, they describe the
+// existing queues, topics or consumers. A filter that is not one of those advisory topics has none.
+func (c *Conn) visitExisting(filter string, visit func(topic string, m *core.Stored) error) error {
+	left := c.server.options.Settings.TopicMessages
+	report := func(e event.Event) error {
+		p, ok := advisory.Existing(c.client, &e, filter)
+		if !ok || !c.client.MayRead(core.Target{Topic: p.Topic}) {
+			return nil
+		}
+		if left--; left < 0 {
+			return fmt.Errorf("%w: the existing destinations or consumers exceed %s.topic_messages", ErrLimit, c.server.options.Name)
+		}
+		var s core.Stored
+		m := &p.Messages[0]
+		if err := message.Decode(message.AppendRecord(nil, m, m.ID, m.CountedBytes(), c.server.options.Broker.Now(), 0), &s); err != nil {
+			return err
+		}
+		return visit(p.Topic, &s)
+	}
+	switch name, ok := strings.CutPrefix(filter, advisory.TopicPrefix); {
+	case !ok:
+	case name == "Queue":
+		return c.visitQueues("", func(name string) error { return report(event.Event{Kind: event.QueueCreated, Queue: name}) })
+	case name == "Topic":
+		return c.visitTopics(func(filter string, _ topicUse) error {
+			return report(event.Event{Kind: event.QueueCreated, Topic: filter})
+		})
+	case strings.HasPrefix(name, "Consumer/"):
+		counts := map[core.Target]int{}
+		return c.visitConsumers(func(l *listing) error {
+			t := core.Target{Queue: l.Consumer.Queue, Topic: l.Consumer.Topic}
+			counts[t]++
+			return report(l.started(counts[t]))
+		})
+	}
+	return nil
+}
+
+// started returns the event for the start of the consumer, as the given one of its destination's consumers.
+func (l *listing) started(number int) event.Event {
+	return event.Event{
+		Kind: event.ConsumerStarted, Queue: l.Consumer.Queue, Topic: l.Consumer.Topic, User: l.User, Peer: &l.Peer,
+		Consumer: &l.Consumer, Consumers: number,
+	}
+}
