@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/match"
 )
 
 func TestFloodNeitherSuppressesNorDelaysOthers(t *testing.T) {
@@ -46,5 +47,14 @@ func TestFloodNeitherSuppressesNorDelaysOthers(t *testing.T) {
 func TestControlCharactersInTopicLevelsAreEncoded(t *testing.T) {
 	if got, want := escape("ö/\n\x7f\u202e"), "ö%2F%0A%7F%E2%80%AE"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAdvisoryTopicEndsWithTheDottedName(t *testing.T) {
+	for _, name := range []string{"a.b", "a/b.100%", "$a.c#.+", "a%2Fb"} {
+		want, _, _ := match.ParseDotted("ActiveMQ.Advisory.Consumer.Topic." + name)
+		if got := (destination{kind: "Topic", name: name}).topic("Consumer"); got != want {
+			t.Errorf("the advisory topic of %s is %s, want %s", name, got, want)
+		}
 	}
 }

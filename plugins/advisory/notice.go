@@ -130,7 +130,7 @@ func consumerNotices(e *event.Event, d destination) []notice {
 // destination is a queue, topic or topic filter as ActiveMQ would name it.
 type destination struct {
 	kind   string // "Queue" or "Topic"
-	levels []string
+	name   string // with dots between its levels
 	target core.Target
 }
 
@@ -141,32 +141,24 @@ type destination struct {
 // client that knows the name of a reply destination may send to it.
 func destinationOf(client *core.Client, e *event.Event) (d destination, public bool) {
 	if e.Queue != "" && !client.ReservedQueue(e.Queue) {
-		return destination{"Queue", strings.Split(e.Queue, "."), core.Target{Queue: e.Queue}}, true
+		return destination{"Queue", e.Queue, core.Target{Queue: e.Queue}}, true
 	}
-	d = destination{"Topic", strings.Split(e.Topic, "/"), core.Target{Topic: e.Topic}}
-	for i, level := range d.levels {
-		switch level {
-		case "+":
-			d.levels[i] = "*"
-		case "#":
-			d.levels[i] = ">"
-		}
-	}
+	d = destination{"Topic", string(match.AppendDotted(nil, e.Topic)), core.Target{Topic: e.Topic}}
 	return d, e.Topic != "" && e.Topic[0] != '$'
 }
 
-func (d destination) uri() string {
-	if d.target.Queue != "" {
-		return "queue://" + d.target.Queue
-	}
-	return string(match.AppendDotted([]byte("topic://"), d.target.Topic))
-}
+func (d destination) uri() string { return strings.ToLower(d.kind) + "://" + d.name }
 
-// topic returns the topic on which advisories of the given type are published for this destination.
+// topic returns the topic on which advisories of the given type are published for this destination. Its dotted
+// name ends with the destination's name, which is where an ActiveMQ client subscribes.
 func (d destination) topic(advisory string) string {
 	levels := []string{TopicPrefix + advisory, d.kind}
-	for _, level := range d.levels {
-		levels = append(levels, escape(level))
+	for level := range strings.SplitSeq(d.name, ".") {
+		// The leading dot keeps a level that starts with $ from being read as the start of a name.
+		if filter, wild, ok := match.ParseDotted("." + level); ok && !wild {
+			level = filter[1:]
+		}
+		levels = append(levels, level)
 	}
 	return strings.Join(levels, "/")
 }
