@@ -191,11 +191,11 @@ func TestStatisticsCoverReadableDestinations(t *testing.T) {
 
 func TestBrowserShowsTheOrderOfDelivery(t *testing.T) {
 	s := newShards(t, 1)
-	for kind, want := range map[string]string{"standard": "0 1 2 3 5 6 7", "fifo": "0 1 2 3 5 6 7", "priority": "2 6 0 3 5 7 1"} {
+	for kind, want := range map[string]string{"standard": "0 1 2 3 5 6 7", "fifo": "0 1 2 3 5 6 7", "temp-queue": "0 1 2 3 5 6 7", "priority": "2 6 0 3 5 7 1"} {
 		c := s.jms(0, wire.ConnectionInfo{})
 		queue, _ := s.open(c, kind, kind)
 		for i, headers := range []string{"a", "b priority:1", "c priority:9", "a", "a AMQ_SCHEDULED_DELAY:3600000", "a", "b priority:9", "c"} {
-			if kind != "fifo" || i != 4 {
+			if kind != "fifo" && kind != "temp-queue" || i != 4 {
 				must(t, c.Request(c.message(queue, fmt.Sprint(i), strings.Fields("JMSXGroupID:"+headers)...)))
 			}
 		}
