@@ -141,7 +141,7 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 		if c, f = ls.NextInLane(l); f == FoundOne && ls.blocked(l, &c, s.Now) {
 			return c, FoundNone
 		} else if f == FoundOne && s.fresh && l == ls.Tail && ls.isPoison(&c) {
-			c, f = ls.NextInWindow(l)
+			mixed = true // another requeued message comes before the new ones
 		}
 	}
 	switch {
