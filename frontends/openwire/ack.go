@@ -59,6 +59,10 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	c.Lock()
 	k.activeAt = now
 	batch := k.takeLocked(ack)
+	rejects := ack.AckType == wire.AckPoison && len(batch) > 0 && k.leased
+	if rejects {
+		k.rejecting++
+	}
 	k.source.WakeLocked()
 	c.Unlock()
 	if len(batch) == 0 || !k.leased {
@@ -68,6 +72,15 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	c.server.counters.settled(ack.AckType, len(batch))
 	c.beginCommit(0)
 	done := func(errs []error, err error) { c.endSettle(h, errs, err) }
+	if rejects {
+		done = func(errs []error, err error) {
+			c.endSettle(h, errs, err)
+			c.Lock()
+			defer c.Unlock()
+			k.rejecting--
+			k.source.WakeLocked()
+		}
+	}
 	if err := c.SettleAsync(queue, batch, done); err != nil {
 		done(nil, err)
 	}

@@ -49,6 +49,9 @@ type consumer struct {
 	pull     *pull // the client's unanswered request for one message, or nil
 	browsed  bool  // the browser has reached the end of the queue
 	done     bool  // the source has finished
+	// rejecting counts the poison acknowledgements that the core has not applied yet. Delivery waits for them, because a
+	// later message would otherwise overtake a message that is about to be requeued.
+	rejecting int
 }
 
 // addConsumer handles ConsumerInfo.

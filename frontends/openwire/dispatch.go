@@ -24,7 +24,7 @@ const typicalHeaderBytes = 512
 // prefetch count, so a consumer of large messages would stall. The write buffer bounds the broker's memory instead.
 func (k *consumer) CreditLocked() (messages int, bytes int64) {
 	switch {
-	case k.browsed:
+	case k.browsed, k.rejecting > 0:
 	case k.pull != nil:
 		messages = 1
 	default:
