@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"sync"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/claim"
@@ -80,6 +81,8 @@ type Subscription struct {
 	charged    bool      // counted toward the user's quota
 	subscriber bool      // counted by addSubscriber
 	private    bool      // see SubscribeOptions.Private
+	keepsRank  bool      // stays the exclusive consumer until HandOver
+	unranked   sync.Once
 }
 
 // RefusedError is an error of [Conn.Subscribe] that does not concern the subscription's source. Either the user has
@@ -315,13 +318,15 @@ func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
 // keeps a durable subscription. Further calls do nothing.
 func (s *Subscription) Close() error {
 	s.closeGroups()
-	return s.Detach()
+	return s.Detach(false)
 }
 
 // Detach is like Close, but keeps the subscription's message groups. Use it if the client can still acknowledge
-// messages. The caller must close Options.Sticky, if that is set, once those messages are settled or requeued.
-func (s *Subscription) Detach() error {
+// messages. If the client holds some, the subscription also keeps its exclusive access, so that no other consumer
+// overtakes them. The caller must call HandOver once those messages are settled or requeued.
+func (s *Subscription) Detach(holdsMessages bool) error {
 	c := s.conn
+	s.keepsRank = holdsMessages && s.Options.Exclusive
 	c.mu.Lock()
 	_, open := c.subscriptions[s]
 	delete(c.subscriptions, s)
@@ -330,6 +335,13 @@ func (s *Subscription) Detach() error {
 		return nil
 	}
 	return s.end()
+}
+
+// HandOver gives up what Detach keeps. It may be called concurrently with the other methods, and more than once.
+func (s *Subscription) HandOver() {
+	if s.closeGroups(); s.Options.Exclusive {
+		s.unrank(s.private || !s.conn.conn.Draining())
+	}
 }
 
 // Delete removes what Close keeps: a durable subscription with its messages, or a bound subscription's binding. It also
@@ -377,9 +389,17 @@ func (s *Subscription) release(autoDelete bool) {
 	if s.subscriber {
 		s.conn.removeSubscriber(s.Queue)
 	}
-	if s.consumer != nil && s.consumer.Unrank() && autoDelete {
-		s.conn.server.deleteIfAutoDelete(s.Queue)
+	if !s.keepsRank {
+		s.unrank(autoDelete)
 	}
+}
+
+func (s *Subscription) unrank(autoDelete bool) {
+	s.unranked.Do(func() {
+		if s.consumer != nil && s.consumer.Unrank() && autoDelete {
+			s.conn.server.deleteIfAutoDelete(s.Queue)
+		}
+	})
 }
 
 func (c *Conn) openSubscriptions() []*Subscription {

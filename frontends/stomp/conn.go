@@ -29,7 +29,7 @@ type conn struct {
 	*push.Conn
 	server *server
 	// background tracks the goroutines that clean up after an ended subscription. They make the subscription's sticky
-	// message groups available to other consumers.
+	// message groups and exclusive access available to other consumers.
 	background sync.WaitGroup
 
 	// failed is set as soon as a frame has failed, although its ERROR may still be waiting behind earlier replies. Later
@@ -204,9 +204,7 @@ func (c *conn) release() {
 	// Let other consumers take over this connection's message groups, including those of detached subscriptions. This
 	// must come after the unacknowledged messages are requeued, or those consumers could get newer messages first.
 	for _, s := range all {
-		if s.Options.Sticky != nil {
-			s.Options.Sticky.Close()
-		}
+		s.HandOver()
 	}
 }
 

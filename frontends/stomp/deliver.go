@@ -42,7 +42,11 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 		size := int64(len(d.Body))
 		s.usedMessages++
 		s.usedBytes += size
-		s.unacked.add(delivery{seq: s.lastSeq, id: d.ID, receipt: d.Receipt, size: size, at: s.batchTime, failed: d.State.Failures, end: offset + int64(len(b))})
+		s.hasGroups = s.hasGroups || d.FirstOfGroup
+		s.unacked.add(delivery{
+			seq: s.lastSeq, id: d.ID, receipt: d.Receipt, size: size, at: s.batchTime, failed: d.State.Failures, end: offset + int64(len(b)),
+			ordered: s.Options.Exclusive || s.hasGroups && len(d.Group) > 0,
+		})
 		if s.mode == ackAuto {
 			c.autoPending++
 		}
@@ -164,7 +168,7 @@ func (s *subscription) settleLocked(d *delivery) {
 }
 
 // pruneLocked removes each subscription that has ended and has no unacknowledged messages left. The subscription's
-// sticky message groups become available to other consumers.
+// sticky message groups and its exclusive access become available to other consumers.
 //
 // On a closing connection, pruneLocked does nothing, because conn.release cleans up the subscriptions.
 func (c *conn) pruneLocked() {
@@ -175,9 +179,7 @@ func (c *conn) pruneLocked() {
 		if s.unsubscribed && s.done && s.unacked.len() == 0 {
 			delete(c.byNumber, n)
 			c.Account.Add(-s.frameBytes)
-			if s.Options.Sticky != nil {
-				c.background.Go(s.Options.Sticky.Close) // Close calls the core, so it must run without the lock
-			}
+			c.background.Go(s.HandOver) // calls the core, so it must run without the lock
 		}
 	}
 }

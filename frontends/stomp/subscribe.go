@@ -58,6 +58,7 @@ type subscription struct {
 	// Guarded by the connection's lock.
 	unsubscribed bool
 	done         bool  // the consumer has finished
+	hasGroups    bool  // a sticky group has been assigned to the subscription, which never happens in a FIFO queue
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
 	lastSeq      uint64 // number of the latest delivery; each subscription counts its own deliveries from 1
@@ -400,9 +401,10 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}
 	s.stopLocked()
+	holdsMessages := s.mode != ackAuto && s.unacked.len() > 0
 	c.Unlock()
 	c.Announce()
-	err := s.Detach()
+	err := s.Detach(holdsMessages)
 	// Delete a durable subscription only if the frame asks for that, by naming it or with RabbitMQ's durable headers.
 	if err == nil && (name != "" || wantsDurable(f)) {
 		err = s.Delete()

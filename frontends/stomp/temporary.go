@@ -151,7 +151,7 @@ func (c *conn) dropImplicit(queue string) {
 		if s.Queue == queue && s.request.Implicit {
 			s.stopLocked()
 			c.Unlock()
-			_ = s.Detach() // can fail only for a topic subscription
+			_ = s.Detach(false) // can fail only for a topic subscription
 			return
 		}
 	}

@@ -30,6 +30,7 @@ type transaction struct {
 	memory    int                    // bytes of memory held by the transaction's SEND frames
 	share     budget.Share           // reserves that memory in server.txMemory, the node-wide limit
 	queues    map[string]destination // destination queues, by name
+	withheld  []func()               // see withholdCreditLocked
 }
 
 // txAck is an ACK or NACK within a transaction.
@@ -67,8 +68,16 @@ func (c *conn) transact(f *frame.Frame) *fault {
 	c.Lock()
 	tx.abortLocked(c.server.broker.Now())
 	c.Unlock()
+	tx.freeCredit()
 	c.sendReceipt(f)
 	return nil
+}
+
+// freeCredit gives back the prefetch capacity that the transaction's NACKs have withheld. Call it without the lock.
+func (tx *transaction) freeCredit() {
+	for _, free := range tx.withheld {
+		free()
+	}
 }
 
 // freeTx returns a finished transaction's memory to the server-wide budget.
@@ -175,7 +184,8 @@ func (c *conn) checkTxLimitsLocked(n, size int) *fault {
 // reserveLocked adds an ACK or NACK to the transaction.
 //
 // The messages stop counting against the prefetch limit right away. If they counted until COMMIT, a client with a
-// prefetch of 10 could never receive and acknowledge 11 messages in one transaction.
+// prefetch of 10 could never receive and acknowledge 11 messages in one transaction. The exception is a NACKed message
+// that must not be overtaken.
 func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.SettleAction) *fault {
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })
@@ -189,6 +199,9 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		d.state = deliveryReserved
 		s.usedMessages--
 		s.usedBytes -= d.size
+		if action == core.SettleReject && d.ordered {
+			tx.withheld = append(tx.withheld, s.withholdCreditLocked(1, d.size))
+		}
 		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
 	s.consumer.WakeLocked()
@@ -231,7 +244,10 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	n := c.replies.add(reply{receipt: f.Get("receipt"), size: t.bytes})
 	c.Unlock()
 	if err == nil {
-		err = c.commitAsync(tx, func(err error) { c.completeReply(n, coreFault(err, "")) })
+		err = c.commitAsync(tx, func(err error) {
+			c.completeReply(n, coreFault(err, ""))
+			t.freeCredit()
+		})
 	}
 	if err != nil {
 		c.completeReply(n, coreFault(err, ""))

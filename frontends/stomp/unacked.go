@@ -26,12 +26,13 @@ type delivery struct {
 	failed  uint32 // number of earlier failed deliveries
 	end     int64  // position in the connection's output stream at which the MESSAGE frame ends
 	state   deliveryState
+	ordered bool // no later message may overtake this one, so it gets no default backoff
 }
 
 // settlement builds the request that tells the core what to do with d, such as deleting or rejecting it.
 func (d *delivery) settlement(action core.SettleAction) core.Settlement {
 	s := core.Settlement{Receipt: d.receipt, Action: action}
-	if action == core.SettleReject {
+	if action == core.SettleReject && !d.ordered {
 		s.Delay = nackDelay(d.failed)
 	}
 	return s
