@@ -109,7 +109,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 			-run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
 	done
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -p 1 -timeout 30m -run '^($(CONFORMANCE_ONLY))$$' \
-		-skip 'Celery|CommandLine' ./e2e/clients ./e2e/cluster ./e2e/durability
+		-skip 'Celery|CommandLine' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/durability
 	.ci/stompjs
 	.ci/mqtt
 	.ci/jms

@@ -2,6 +2,7 @@
 //
 //   - clients: unmodified third-party clients, and the console in a browser
 //   - cluster: two brokers and a witness under process, network and disk faults
+//   - combinations: pairs of delivery features on every protocol, compared with a reference model
 //   - crossprotocol: messages sent over one protocol and received over another
 //   - docs: the examples in the documentation
 //   - durability: a standalone broker through crashes, shutdowns and full disks

@@ -31,7 +31,8 @@ func Queue(name string) wire.Destination { return wire.Destination{Kind: wire.Qu
 // Topic returns the destination of the named topic.
 func Topic(name string) wire.Destination { return wire.Destination{Kind: wire.Topic, Name: name} }
 
-// Client is one connection. It starts no goroutine, and only Close may be called concurrently with another method.
+// Client is one connection. It starts no goroutine. Close may be called concurrently with any other method, and Read
+// concurrently with Write and Text.
 type Client struct {
 	// Producer is an anonymous producer in the connection's first session. [Client.Login] creates both.
 	Producer wire.ProducerID

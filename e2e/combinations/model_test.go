@@ -1,0 +1,343 @@
+package combinations
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// model is the reference for one queue. Its rules come from the documentation, mainly "Ordering" in guarantees.md,
+// stomp.md and dead-letters.md. Do not adapt it to the broker without changing those pages.
+//
+// The documentation often allows several outcomes, such as which of two equal consumers gets a message. The model
+// therefore predicts nothing. It checks that each delivery is allowed, and that none is overdue.
+type model struct {
+	features
+	protocol  traits // of the consumers
+	messages  []*stored
+	consumers []*consumer // in the order in which they subscribed
+	owners    map[groupKey]*consumer
+	settling  *consumer // has just made room for a message, which the broker may notice after other effects
+}
+
+// traits are the documented differences between the protocols' consumers.
+type traits struct {
+	ordered bool // receives in send order, and keeps its groups
+	// polls means that the consumer requests each batch, and has no subscription. To return a message, it must reject it.
+	polls bool
+	// pulls means that a consumer with prefetch 0 requests each message. Otherwise, 0 has the effect of 1.
+	pulls bool
+	// strict means that no message overtakes a poison message.
+	strict bool
+	// backsOff means that repeated rejections delay a message even if the queue has no redelivery delay.
+	backsOff bool
+	// noTemporaryRetries means that a message from a temporary queue is dead-lettered at its first rejection.
+	noTemporaryRetries bool
+	// rejectsInTransactions means that a rejection can be part of a transaction.
+	rejectsInTransactions bool
+	// keepsCredit means that the room that an acknowledgement has made in a transaction remains after a rollback.
+	keepsCredit bool
+	// resends means that a durable subscription sends an unacknowledged message again even if it has expired.
+	resends bool
+}
+
+// groupKey identifies a group within a partition.
+type groupKey struct{ partition, group string }
+
+// stored is a message that the broker has accepted.
+type stored struct {
+	message
+	groupKey           groupKey
+	seq                int
+	delayed            bool
+	due, expires       time.Time // expires is zero for never
+	holder             *consumer
+	changedAt          time.Time // of the latest delivery or settlement
+	deliveries, failed int
+	credited           bool // was settled in a transaction, which made room for another message
+	acked, dead        bool
+}
+
+// consumer is a consumer's state.
+type consumer struct {
+	options
+	name      string
+	held      []*stored // unacknowledged messages, oldest delivery first
+	requested int       // size of the open request, if the consumer requests its messages
+}
+
+// slack is how far the broker's timers may be from the exact time.
+const slack = 20 * time.Millisecond
+
+// A moment is a time at which a rule is applied. Near a deadline, it decides who gets the benefit of the doubt.
+type moment struct {
+	time.Time
+	certain bool // a message counts as available only if it certainly is
+}
+
+func (at moment) opposite() moment { return moment{at.Time, !at.certain} }
+
+func (at moment) margin() time.Duration {
+	if at.certain {
+		return slack
+	}
+	return -slack
+}
+
+func (m *stored) gone() bool { return m.acked || m.dead }
+
+func (m *stored) expired(at moment) bool {
+	return !m.expires.IsZero() && m.holder == nil && !at.Add(at.margin()).Before(m.expires)
+}
+
+func (m *stored) ready(at moment) bool {
+	return !m.gone() && m.holder == nil && !m.expired(at) && (!m.delayed || !at.Before(m.due.Add(at.margin())))
+}
+
+// send checks the response to sending messages atomically through a shard, and stores them if they were accepted.
+func (q *model) send(batch []message, shard int, sentAt time.Time, response error) error {
+	accepted, full, tooLarge := len(q.messages), false, false
+	for _, m := range batch {
+		partition := shard
+		if q.has(partitions) && !q.hasRoom(shard, true) {
+			partition = 1 - shard
+		}
+		// Expired messages count toward the limit until the broker gets around to removing them.
+		full = full || !q.hasRoom(partition, response != nil)
+		tooLarge = tooLarge || m.oversized
+		if !m.oversized {
+			q.store(m, partition, sentAt)
+		}
+	}
+	switch {
+	case response != nil || full:
+		q.messages = q.messages[:accepted]
+		if response != nil && !full && !tooLarge {
+			return response
+		} else if response == nil && !q.has(temporary) { // a reply to a full temporary queue is dropped
+			return errors.New("a full queue accepted a message")
+		}
+	case tooLarge && !q.has(durable): // the publish succeeds, without a copy for the subscription
+		return errors.New("an oversized message was accepted")
+	}
+	return nil
+}
+
+func (q *model) hasRoom(partition int, countExpired bool) bool {
+	room := maxMessages
+	if q.has(partitions) {
+		room /= 2
+	}
+	for _, m := range q.messages {
+		if m.groupKey.partition == fmt.Sprint(partition) && !m.gone() && (countExpired || !m.expired(moment{time.Now(), true})) {
+			room--
+		}
+	}
+	return room > 0 || !q.has(sizeLimits)
+}
+
+func (q *model) store(m message, partition int, sentAt time.Time) {
+	s := &stored{message: m, groupKey: groupKey{fmt.Sprint(partition), m.group}, seq: len(q.messages)}
+	if q.has(fifo | partitions) {
+		s.groupKey.partition = m.group // any two groups can be in different partitions
+	}
+	if q.has(queueDelay) {
+		m.delay = cmp.Or(m.delay, defaultDelay)
+	}
+	if q.has(retention) {
+		m.ttl = min(cmp.Or(m.ttl, retentionPeriod), retentionPeriod)
+	}
+	s.delayed, s.due = m.delay > 0, sentAt.Add(m.delay)
+	if m.ttl > 0 {
+		s.expires = sentAt.Add(m.ttl)
+	}
+	if !q.has(durable) || q.features.consumers()[0].color == m.color { // a subscription stores only what it selects
+		q.messages = append(q.messages, s)
+	}
+}
+
+// requests reports whether c gets messages only when it asks for them.
+func (q *model) requests(c *consumer) bool {
+	return q.protocol.polls || q.protocol.pulls && c.prefetch == 0
+}
+
+func (q *model) wantsMore(c *consumer) bool {
+	if q.requests(c) {
+		return c.requested > 0
+	}
+	room := max(c.prefetch, 1)
+	for _, m := range c.held {
+		if !m.credited {
+			room--
+		}
+	}
+	return room > 0
+}
+
+// active returns the exclusive consumer with the highest priority, or the oldest of those. It returns nil if there is none.
+func (q *model) active() (best *consumer) {
+	for _, c := range q.consumers {
+		if c.exclusive && (best == nil || c.priority > best.priority) {
+			best = c
+		}
+	}
+	return best
+}
+
+// obstacle returns why c cannot take m, or "". It ignores which other messages and consumers have precedence.
+func (q *model) obstacle(c *consumer, m *stored, at moment) string {
+	owner, active := q.owners[m.groupKey], q.active()
+	switch {
+	case !m.ready(at):
+		return "it is settled, in flight, delayed or expired"
+	case !q.wantsMore(c):
+		return "the consumer has no room"
+	case c.color != "" && c.color != m.color:
+		return "the selector does not match"
+	case active != nil && active != c:
+		return active.name + " is exclusive"
+	case active == nil && owner != nil && owner != c:
+		return owner.name + " owns its group"
+	}
+	for _, earlier := range q.messages[:m.seq] {
+		blocks := !earlier.gone() && !earlier.expired(at.opposite())
+		if earlier.changedAt.Equal(at.Time) && (earlier.holder == c || earlier.gone()) {
+			blocks = at.certain // it may be part of the same batch, or its deletion may not be durable yet
+		}
+		if q.has(fifo) && earlier.group == m.group && blocks {
+			return earlier.id + " blocks its FIFO group"
+		}
+	}
+	return ""
+}
+
+// precedes reports whether c must get a before b, if it can take both.
+func (q *model) precedes(c *consumer, a, b *stored) bool {
+	sameGroup := a.group == b.group
+	switch {
+	case a.groupKey.partition != b.groupKey.partition:
+		return false
+	case q.poisoned(a) && !q.protocol.strict && !c.exclusive && !(sameGroup && q.keepsPlace(c, a)):
+		return false
+	case a.priority != b.priority:
+		return a.priority > b.priority
+	case !q.protocol.ordered && (!sameGroup || a.delayed || b.delayed): // a fair queue
+		return false
+	case !q.protocol.ordered && a.deliveries > 0 && q.has(deadLetters): // best effort: a new message can follow a poison message
+		return false
+	case q.has(fifo) && !sameGroup && len(q.consumers) > 1 && !c.exclusive: // a batch finishes one group first
+		return false
+	}
+	return a.seq < b.seq && !a.due.After(b.due)
+}
+
+// poisoned reports whether m, or a message of its group that it waits for, is back after four or more deliveries.
+func (q *model) poisoned(m *stored) bool {
+	return slices.ContainsFunc(q.messages[:m.seq+1], func(p *stored) bool {
+		return p.deliveries > 3 && !p.gone() && p.holder == nil && (p == m || m.group != "" && p.group == m.group)
+	})
+}
+
+// keepsPlace reports whether m keeps its place however often it fails, unless the queue has a redelivery delay.
+func (q *model) keepsPlace(c *consumer, m *stored) bool {
+	return c.exclusive || q.protocol.ordered && m.group != "" && !q.has(fifo) // a FIFO group waits for m anyway
+}
+
+// deliver records a delivery to c, or returns why it is wrong.
+func (q *model) deliver(c *consumer, d delivery) error {
+	i := slices.IndexFunc(q.messages, func(m *stored) bool { return m.id == d.id })
+	if i < 0 {
+		return errors.New("the queue should not have it")
+	}
+	m, certain := q.messages[i], moment{d.at, true}
+	if why := q.obstacle(c, m, certain.opposite()); why != "" {
+		return errors.New(why)
+	}
+	for _, other := range q.messages {
+		if q.precedes(c, other, m) && q.obstacle(c, other, certain) == "" {
+			return errors.New("it overtook " + other.id)
+		}
+	}
+	for _, rival := range q.consumers {
+		if rival.priority > c.priority && rival != q.settling && q.obstacle(rival, m, certain) == "" {
+			return errors.New(rival.name + " has a higher priority")
+		}
+	}
+	if d.count != 0 && d.count != m.deliveries+1 {
+		return fmt.Errorf("its delivery count is %d, want %d", d.count, m.deliveries+1)
+	}
+	m.holder, m.changedAt, m.credited = c, d.at, false
+	m.deliveries++
+	c.held = append(c.held, m)
+	c.requested--
+	if m.group != "" && q.protocol.ordered && !q.has(fifo) {
+		q.owners[m.groupKey] = c
+	}
+	return nil
+}
+
+// checkIdle returns an error if a consumer is waiting for a message that it could have.
+func (q *model) checkIdle() error {
+	for _, c := range q.consumers {
+		for _, m := range q.messages {
+			if q.obstacle(c, m, moment{time.Now(), true}) == "" {
+				return fmt.Errorf("%s did not get %s", c.name, m.id)
+			}
+		}
+	}
+	return nil
+}
+
+// settle records that a consumer has acknowledged or rejected m.
+func (q *model) settle(m *stored, ack bool) {
+	c := m.holder
+	c.held = slices.DeleteFunc(c.held, func(held *stored) bool { return held == m })
+	m.holder, m.acked, m.changedAt, q.settling = nil, ack, time.Now(), c
+	if ack {
+		return
+	}
+	switch m.failed++; {
+	case q.has(deadLetters) && m.failed == maxReceives, q.has(temporary) && q.protocol.noTemporaryRetries:
+		m.dead = true
+	case q.has(redelivery):
+		m.delayed, m.due = true, time.Now().Add(redeliveryDelay<<(m.failed-1))
+	case q.protocol.backsOff && m.failed > 3 && !q.keepsPlace(c, m):
+		m.delayed, m.due = true, time.Now().Add(time.Second<<(m.failed-4))
+	}
+}
+
+// leave records that c has ended. Its messages return to their positions, and its groups are free.
+func (q *model) leave(c *consumer) {
+	q.consumers = slices.DeleteFunc(q.consumers, func(other *consumer) bool { return other == c })
+	for _, m := range c.held {
+		m.holder = nil
+		if q.protocol.resends && q.has(durable) {
+			m.expires = time.Time{}
+		}
+	}
+	for group, owner := range q.owners {
+		if owner == c {
+			delete(q.owners, group)
+		}
+	}
+}
+
+// busy reports whether a message is in flight or delayed.
+func (q *model) busy() bool {
+	return slices.ContainsFunc(q.messages, func(m *stored) bool {
+		return m.holder != nil || m.delayed && !m.gone() && time.Since(m.due) < slack
+	})
+}
+
+// deadLetters returns the sorted IDs of the messages that must have reached the dead-letter queue.
+func (q *model) deadLetters() (ids []string) {
+	for _, m := range q.messages {
+		if m.dead || q.has(deadLetters) && !m.acked && m.expired(moment{time.Now(), false}) {
+			ids = append(ids, m.id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
