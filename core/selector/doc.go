@@ -10,9 +10,9 @@
 //   - Literals: 'text' (double a quote to escape it), 57, 0x1F, 017, 7L, 7., -95.7, .5, 7E3, TRUE and FALSE.
 //   - Identifiers are case-sensitive and consist of letters, _, $ and non-leading digits. A double-quoted
 //     identifier, such as "content-type", may contain any character.
-//   - Extensions to JMS: numbers in IN lists, and two ActiveMQ prefixes. "hyphenated_props:" allows hyphens in
-//     identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always in effect,
-//     except with [ParseStrict].
+//   - Extensions to JMS: numbers in IN lists, the remainder operator %, and two ActiveMQ prefixes. "hyphenated_props:"
+//     allows hyphens in identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always
+//     in effect, except with [ParseStrict].
 //   - ActiveMQ's function REGEX('pattern', value) is true if the pattern occurs in a string. The pattern has the syntax
 //     of package regexp, whose work is linear in the length of the string.
 //

@@ -1,5 +1,7 @@
 package selector
 
+import "math"
+
 // evaluation holds the arguments of Selector.Match.
 type evaluation struct {
 	get   func(name string) (Value, bool)
@@ -42,7 +44,7 @@ func (n *node) eval(e *evaluation) Value {
 		return n.applyNot(Bool(n.a.eval(e).unknown()))
 	case opNegate, opPlus:
 		return n.evalSign(n.a.eval(e))
-	case opAdd, opSubtract, opMultiply, opDivide:
+	case opAdd, opSubtract, opMultiply, opDivide, opRemainder:
 		return calculate(n.op, n.a.eval(e), n.b.eval(e))
 	}
 	return compare(n.op, n.a.eval(e), n.b.eval(e))
@@ -220,6 +222,8 @@ func calculate(o op, a, b Value) Value {
 			return Int(x * y)
 		case y == 0:
 			return Value{}
+		case o == opRemainder:
+			return Int(x % y)
 		}
 		return Int(x / y)
 	}
@@ -231,6 +235,8 @@ func calculate(o op, a, b Value) Value {
 		return Float(x - y)
 	case opMultiply:
 		return Float(x * y)
+	case opRemainder:
+		return Float(math.Mod(x, y))
 	}
 	return Float(x / y)
 }

@@ -76,7 +76,7 @@ func (l *lexer) next() (token, error) {
 	case startsName(r):
 		return l.word(t), nil
 	}
-	for _, sign := range [...]string{"<>", "<=", ">=", "<", ">", "=", "(", ")", ",", "+", "-", "*", "/"} {
+	for _, sign := range [...]string{"<>", "<=", ">=", "<", ">", "=", "(", ")", ",", "+", "-", "*", "/", "%"} {
 		if strings.HasPrefix(rest, sign) {
 			t.kind, t.text = tokenSymbol, sign
 			l.at += len(sign)

@@ -31,6 +31,7 @@ const (
 	opSubtract
 	opMultiply
 	opDivide
+	opRemainder
 )
 
 // node is a syntax tree node. Its op determines which fields are used.
@@ -68,7 +69,7 @@ func (n *node) exprType() exprType {
 			return typeString
 		}
 		return typeNumber
-	case opNegate, opPlus, opAdd, opSubtract, opMultiply, opDivide:
+	case opNegate, opPlus, opAdd, opSubtract, opMultiply, opDivide, opRemainder:
 		return typeNumber
 	}
 	return typeBool
@@ -426,7 +427,7 @@ func (p *parser) sum() (*node, error) {
 }
 
 func (p *parser) product() (*node, error) {
-	return p.chain(p.signed, map[string]op{"*": opMultiply, "/": opDivide}, p.wantNumber)
+	return p.chain(p.signed, map[string]op{"*": opMultiply, "/": opDivide, "%": opRemainder}, p.wantNumber)
 }
 
 func (p *parser) signed() (*node, error) {
