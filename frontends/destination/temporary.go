@@ -19,9 +19,9 @@ import (
 // MaxTemporaries is the maximum number of temporary destinations per connection.
 const MaxTemporaries = 1000
 
-// namedPrefix starts the queue name of a temporary queue whose name was chosen by a client. The ACL uses the same form
-// of name for temporary topics, so one rule covers both kinds.
-const namedPrefix = TemporaryPrefix + "jms/"
+// NamedTemporaryPrefix starts the queue name of a temporary queue whose name was chosen by a client. The ACL uses the
+// same form of name for temporary topics, so one rule covers both kinds.
+const NamedTemporaryPrefix = TemporaryPrefix + "jms/"
 
 // temporaryOverhead estimates the memory for one temporary destination, in bytes, not counting its name.
 const temporaryOverhead = 1024
@@ -66,7 +66,7 @@ func (n Name) claimKey() claim.Key {
 // ValidTemporaryName reports whether a client may give this name to a temporary destination. ActiveMQ clients use the
 // form CONNECTION:NUMBER. The colon is required, because it distinguishes such a name from a token.
 func ValidTemporaryName(text string) bool {
-	return strings.Contains(text, ":") && settings.ValidQueueName(namedPrefix+text)
+	return strings.Contains(text, ":") && settings.ValidQueueName(NamedTemporaryPrefix+text)
 }
 
 // CreateTemporary creates a destination of the kind TempQueue or TempTopic, which exists until it is deleted or the
@@ -139,7 +139,7 @@ func (c *Conn) declareTemporary(n Name) (Target, error) {
 		claim.Value = TemporaryTopicPrefix + NewToken()
 		return Target{Topic: claim.Value, Temporary: true}, c.claims.Acquire(c.conn.Context(), claim)
 	}
-	claim.Value = namedPrefix + n.Text
+	claim.Value = NamedTemporaryPrefix + n.Text
 	err := c.DeclareMemory(claim.Value, n.Text, nil)
 	if err == nil {
 		if err = c.claims.Acquire(c.conn.Context(), claim); err != nil {
@@ -228,7 +228,7 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 	}
 	claim, err := c.findTemporary(n)
 	if err == nil && (c.user == "" || c.user != claim.User) {
-		err = c.client.AuthorizeQueue(access.Write, namedPrefix+n.Text)
+		err = c.client.AuthorizeQueue(access.Write, NamedTemporaryPrefix+n.Text)
 	}
 	switch {
 	case err != nil:
@@ -242,7 +242,7 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 // SeesTemporary reports whether the client should be told about a temporary destination that the named user created.
 // The caller may hold the connection's lock.
 func (c *Conn) SeesTemporary(n Name, creator string) bool {
-	return c.user == creator || c.client.CheckQueue(access.Write, namedPrefix+n.Text) == nil
+	return c.user == creator || c.client.CheckQueue(access.Write, NamedTemporaryPrefix+n.Text) == nil
 }
 
 // WatchTemporaries calls notify for each existing temporary destination that a client has named. It then calls notify

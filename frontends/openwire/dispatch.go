@@ -68,6 +68,10 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		d := &batch[i]
 		sequence++
 		k.fill(&m, d)
+		k.trackGroup(&m, batch, i)
+		if d.DeadLetter.Source != "" {
+			c.nameSource(&m, d.DeadLetter.Source)
+		}
 		m.MessageID.BrokerSequenceID, dispatch.RedeliveryCounter = sequence, m.RedeliveryCounter
 		if m.ReplyTo.IsTemporary() {
 			b = c.appendAdvisoryForLocked(b, m.ReplyTo)
@@ -86,9 +90,6 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		if k.nonDurable() {
 			k.keepLocked(dispatched, int64(len(b)-start))
 		}
-		if m.GroupSequence < 0 && len(d.Group) > 0 {
-			k.endedGroups = append(k.endedGroups, i)
-		}
 	}
 	c.WriteLocked(b)
 	if sent > 0 {
@@ -98,6 +99,31 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		s.counters.delivered.Add(int64(sent))
 	}
 	return len(batch)
+}
+
+// trackGroup notes whether m, the message batch[i], closes its group or reopens a group that the batch has closed. As in
+// ActiveMQ, a negative JMSXGroupSeq closes a group, and only a queue's consumers are told that a group is new to them.
+func (k *consumer) trackGroup(m *wire.Message, batch []core.Delivery, i int) {
+	if m.GroupID == "" {
+		return
+	}
+	if at := slices.IndexFunc(k.endedGroups, func(j int) bool { return bytes.Equal(batch[j].Group, batch[i].Group) }); at >= 0 {
+		k.endedGroups, m.GroupFirstForConsumer = slices.Delete(k.endedGroups, at, at+1), true
+	}
+	if m.GroupSequence < 0 {
+		k.endedGroups = append(k.endedGroups, i)
+	}
+	m.GroupFirstForConsumer = m.GroupFirstForConsumer && k.subscription.Filter == "" && !k.subscription.Options.Browse
+}
+
+// nameSource sets a dead letter's original destination to the queue that it came from, if JMS has a name for that queue.
+// That includes a virtual topic's queue, because sending the message to the topic again would reach all its queues.
+func (c *conn) nameSource(m *wire.Message, queue string) {
+	if name, ok := strings.CutPrefix(queue, destination.NamedTemporaryPrefix); ok {
+		m.OriginalDestination = wire.Destination{Kind: wire.TempQueue, Name: name}
+	} else if !c.Client.ReservedQueue(queue) {
+		m.OriginalDestination = wire.Destination{Kind: wire.Queue, Name: queue}
+	}
 }
 
 // fill sets m to the message that the consumer receives for d.
@@ -122,15 +148,12 @@ func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
 	jms.FromCore(d, m, wire.Property{Name: "redeliveryDelay", Value: delay.Milliseconds()})
 }
 
-// AfterDeliver settles the messages that the broker cannot keep. It also releases each sticky group whose last message
-// is in the batch. As in ActiveMQ, a negative JMSXGroupSeq marks that message.
+// AfterDeliver settles the messages that the broker cannot keep. It also releases the groups that the batch has closed.
 func (k *consumer) AfterDeliver(batch []core.Delivery) {
 	options, settled := &k.subscription.Options, k.unsendable
 	for _, i := range k.endedGroups {
-		d := &batch[i]
-		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
-		if options.Sticky != nil && !reopened {
-			options.Sticky.CloseGroup(d.Receipt, string(d.Group))
+		if options.Sticky != nil {
+			options.Sticky.CloseGroup(batch[i].Receipt, string(batch[i].Group))
 		}
 	}
 	k.endedGroups, k.unsendable = nil, nil

@@ -67,3 +67,63 @@ func TestDeadLetteredCopiesAreNotDuplicates(t *testing.T) {
 	}
 	f.wantMessages("ActiveMQ.DLQ", 0, 0)
 }
+
+func TestDeadLetterNamesItsQueue(t *testing.T) {
+	c := start(t).connect()
+	temp := wire.Destination{Kind: wire.TempQueue, Name: string(c.Producer.ConnectionID) + ":1"}
+	c.do(&wire.DestinationInfo{Destination: temp})
+	c.consume(openwiretest.Queue("ActiveMQ.DLQ"), 10)
+	for from, to := range map[wire.Destination]wire.Destination{
+		openwiretest.Queue("Consumer.A.VirtualTopic.v"): openwiretest.Topic("VirtualTopic.v"),
+		openwiretest.Topic("t"):                         openwiretest.Topic("t"),
+		temp:                                            temp,
+	} {
+		c.consume(from, 1)
+		c.send(to, "poison")
+		c.do(openwiretest.NewAck(c.expect("poison")[0], wire.AckPoison))
+		if got := c.expect("poison")[0].Message.OriginalDestination; got != from {
+			t.Errorf("the original destination is %v, want %v", got, from)
+		}
+	}
+}
+
+func TestGroupFirstForConsumer(t *testing.T) {
+	c, q, topic := start(t).connectAs(wire.ConnectionInfo{ClientID: "app"}), openwiretest.Queue("q"), openwiretest.Topic("t")
+	check := func(to wire.Destination, subscribe func(), want ...bool) {
+		t.Helper()
+		for _, sequence := range []int32{0, -1, 0, 0} {
+			m := c.Text(to, "m")
+			m.GroupID, m.GroupSequence = "g", sequence
+			c.do(m)
+		}
+		subscribe()
+		for i, d := range c.expect("m", "m", "m", "m") {
+			if d.Message.GroupFirstForConsumer != want[i] {
+				t.Errorf("message %d to %v: JMSXGroupFirstForConsumer is %v", i, to, !want[i])
+			}
+		}
+	}
+	check(q, func() { c.consume(q, 10) }, true, false, true, false)
+	durable := wire.ConsumerInfo{Destination: topic, PrefetchSize: 10, SubscriptionName: "s"}
+	c.do(&wire.RemoveInfo{ObjectID: c.subscribe(durable)})
+	check(topic, func() { c.subscribe(durable) }, false, false, false, false)
+}
+
+func TestBrowserCountsOnlyEarlierDeliveries(t *testing.T) {
+	c, q := start(t).connect(), openwiretest.Queue("q")
+	c.send(q, "m")
+	browse := func(want int32) {
+		t.Helper()
+		c.subscribe(wire.ConsumerInfo{Destination: q, PrefetchSize: 10, Browser: true})
+		if got := c.expect("m", "")[0].RedeliveryCounter; got != want {
+			t.Errorf("the browser sees the redelivery counter %d, want %d", got, want)
+		}
+	}
+	for failures := range int32(3) {
+		browse(failures)
+		id := c.consume(q, 1)
+		c.expect("m")
+		browse(failures)
+		c.do(&wire.RemoveInfo{ObjectID: id, LastDeliveredSequenceID: -2})
+	}
+}

@@ -133,9 +133,13 @@ func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
 			break
 		}
 		size += len(p.Body)
+		// Show the count that the message's consumer sees, or that its next consumer will see.
+		if !p.InFlight || p.State.Receives == 0 {
+			p.State.Receives++
+		}
 		var selected bool
-		if selected, err = p.Selected(k.options.Selector, p.State.Receives); selected && !p.Expired {
-			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
+		if selected, err = p.Selected(k.options.Selector, p.State.Receives-1); selected && !p.Expired {
+			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 1})
 		}
 		if i == len(page)-1 { // the page may have ended because of its size
 			head.pos.Seq++
