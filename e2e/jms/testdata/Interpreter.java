@@ -1,0 +1,339 @@
+import java.io.IOException;
+import java.util.*;
+import java.util.concurrent.*;
+import javax.jms.*;
+import org.apache.activemq.ActiveMQConnection;
+import org.apache.activemq.ActiveMQConnectionFactory;
+import org.apache.activemq.ActiveMQMessageConsumer;
+import org.apache.activemq.broker.BrokerService;
+import org.apache.activemq.command.ActiveMQDestination;
+import org.apache.activemq.command.ActiveMQMessage;
+import org.apache.activemq.command.ActiveMQTempDestination;
+import org.apache.activemq.command.ConsumerId;
+import org.apache.activemq.command.FlushCommand;
+import org.apache.activemq.command.MessageDispatch;
+import org.apache.activemq.transport.DefaultTransportListener;
+
+/**
+ * Runs one program against one broker. The second word of a step names the object that the step creates or uses:
+ *
+ * <pre>
+ * connect k [id=CLIENT_ID] [redeliveries=N] [compress=true]
+ * session s k auto|client|individual|dups-ok|transacted
+ * temporary d s queue|topic
+ * consume c s DESTINATION [prefetch=N] [priority=N] [exclusive=true] [durable=NAME] [noLocal=true] [where SELECTOR]
+ * send m s DESTINATION [body=KIND] [priority=N] [persistent=false] [ttl=MS] [replyTo=DESTINATION] [PROPERTY=TYPE:VALUE...]
+ * receive c [all|TIMEOUT_MS]
+ * await c (until a message is in the consumer's buffer)
+ * ack c [oldest]
+ * browse s DESTINATION [where SELECTOR]
+ * commit s, rollback s, recover s, unsubscribe s NAME, close k|s|c, delete d, destroy k DESTINATION, sleep MS
+ * </pre>
+ *
+ * A destination is queue://NAME, topic://NAME or the name of a temporary destination. "@" stands for the program's name
+ * and a dot, which keeps concurrent programs apart. Every message has the properties "name" and "program".
+ */
+class Interpreter implements AutoCloseable {
+    /** Timeout in milliseconds for an expected event. It only guards against hangs. */
+    private static final long TIMEOUT = 10_000;
+    private static final List<String> MODES = List.of("transacted", "auto", "client", "dups-ok", "individual");
+
+    /** The result of a step, and the messages that reached the client's consumers during the step, with their count. */
+    record Outcome(String result, String dispatches, int count) {}
+
+    private record Dispatch(ConsumerId consumer, String message) {}
+
+    private final String prefix;
+    private final String url;
+    private final BrokerService activeMQ; // null if the broker is LeaseMQ
+    private final Map<String, ActiveMQConnection> connections = new LinkedHashMap<>();
+    private final Map<String, Session> sessions = new HashMap<>();
+    private final Map<String, ActiveMQMessageConsumer> consumers = new TreeMap<>();
+    private final Map<String, ActiveMQTempDestination> temporaries = new HashMap<>();
+    private final Set<ActiveMQDestination> destinations = new LinkedHashSet<>();
+    private final Map<String, Map<String, String>> sent = new HashMap<>(); // the fields of each message
+    private final Map<String, Deque<Message>> received = new HashMap<>(); // by consumer
+    private final List<Dispatch> dispatches = new CopyOnWriteArrayList<>();
+    private final List<String> asyncErrors = new CopyOnWriteArrayList<>();
+
+    Interpreter(String program, String url, BrokerService activeMQ) {
+        this.prefix = program + ".";
+        this.url = url;
+        this.activeMQ = activeMQ;
+    }
+
+    /**
+     * Runs a step and waits for its effects, so that no result depends on a race with the next step.
+     *
+     * <p>ActiveMQ runs in this process, so it can be told to finish dispatching. LeaseMQ cannot, so the step waits for the
+     * number of dispatches that ActiveMQ made. An extra dispatch shows up in this step or in a later one.
+     */
+    Outcome run(String step, int expectedDispatches) throws Exception {
+        CompletableFuture<Void> done = new CompletableFuture<>();
+        done.orTimeout(2, TimeUnit.MINUTES).exceptionally(timeout -> {
+            System.err.println(prefix + " hangs on " + (activeMQ == null ? "LeaseMQ" : "ActiveMQ") + " at: " + step);
+            Runtime.getRuntime().halt(1);
+            return null;
+        });
+        String result;
+        try {
+            result = execute(step.replace("@", prefix));
+        } catch (JMSException e) {
+            result = e.getClass().getSimpleName();
+        }
+        roundTrip();
+        if (activeMQ != null) {
+            finishDispatching();
+        }
+        for (long start = now(); describe(dispatches).size() < expectedDispatches && now() < start + TIMEOUT; ) {
+            Thread.sleep(1 + (now() - start) / 10);
+        }
+        roundTrip();
+        List<Dispatch> seen = List.copyOf(dispatches);
+        List<String> names = describe(seen);
+        seen.forEach(dispatches::remove);
+        while (!asyncErrors.isEmpty()) {
+            result += " and " + asyncErrors.remove(0);
+        }
+        done.complete(null);
+        return new Outcome(result.replace(prefix, "@"), String.join(" ", names), names.size());
+    }
+
+    /** Returns after the broker has read all earlier commands, and the client has read what the broker sent before. */
+    private void roundTrip() {
+        for (ActiveMQConnection connection : connections.values()) {
+            try {
+                if (!connection.isClosed() && !connection.isTransportFailed()) {
+                    connection.syncSendPacket(new FlushCommand());
+                }
+            } catch (JMSException e) {
+                asyncErrors.add("a lost connection");
+            }
+        }
+    }
+
+    private void finishDispatching() throws Exception {
+        for (int pass = 0; pass < 2; pass++) { // the first pass may only read messages from the store
+            for (ActiveMQDestination name : destinations) {
+                for (var destination : activeMQ.getRegionBroker().getDestinations(name)) {
+                    destination.iterate();
+                }
+            }
+        }
+    }
+
+    /** Returns "CONSUMER:MESSAGE" for each dispatch, by consumer. Whether a closing consumer still gets any is a race. */
+    private List<String> describe(List<Dispatch> list) {
+        List<String> names = new ArrayList<>();
+        consumers.forEach((name, consumer) -> {
+            for (Dispatch dispatch : list) {
+                if (dispatch.consumer.equals(consumer.getConsumerId()) && isOpen(consumer)) {
+                    names.add(name + ":" + dispatch.message);
+                }
+            }
+        });
+        return names;
+    }
+
+    private static boolean isOpen(MessageConsumer consumer) {
+        try {
+            consumer.getMessageSelector();
+            return true;
+        } catch (JMSException e) {
+            return false;
+        }
+    }
+
+    private String execute(String step) throws Exception {
+        String[] parts = step.split(" where ", 2), words = parts[0].split(" ");
+        String name = words[1], selector = parts.length > 1 ? parts[1] : null, last = words[words.length - 1];
+        Map<String, String> options = new LinkedHashMap<>();
+        for (String word : words) {
+            if (word.matches("[\\w.-]+=.*")) {
+                options.put(word.split("=", 2)[0], word.split("=", 2)[1]);
+            }
+        }
+        switch (words[0]) {
+            case "connect" -> connect(name, options);
+            case "session" -> sessions.put(name, find(connections, words[2]).createSession(last.equals("transacted"), MODES.indexOf(last)));
+            case "temporary" -> {
+                Session session = find(sessions, words[2]);
+                temporaries.put(name, (ActiveMQTempDestination) (last.equals("queue") ? session.createTemporaryQueue() : session.createTemporaryTopic()));
+            }
+            case "consume" -> consume(name, find(sessions, words[2]), destination(words[3]), options, selector);
+            case "send" -> send(name, find(sessions, words[2]), destination(words[3]), options);
+            case "receive" -> {
+                return receive(name, words.length > 2 ? last : "");
+            }
+            case "await" -> {
+                for (long deadline = now() + TIMEOUT; find(consumers, name).getMessageSize() == 0 && now() < deadline; ) {
+                    Thread.sleep(5);
+                }
+            }
+            case "ack" -> {
+                Message message = last.equals("oldest") ? find(received, name).pollFirst() : find(received, name).pollLast();
+                if (message == null) {
+                    return "nothing";
+                }
+                message.acknowledge();
+            }
+            case "browse" -> {
+                return browse(find(sessions, name).createBrowser((javax.jms.Queue) destination(words[2]), selector));
+            }
+            case "commit" -> find(sessions, name).commit();
+            case "rollback" -> find(sessions, name).rollback();
+            case "recover" -> find(sessions, name).recover();
+            case "unsubscribe" -> find(sessions, name).unsubscribe(last);
+            case "close" -> Interpreter.<AutoCloseable>find(connections.containsKey(name) ? connections : sessions.containsKey(name) ? sessions : consumers, name).close();
+            case "delete" -> find(temporaries, name).delete();
+            case "destroy" -> find(connections, name).destroyDestination(destination(last));
+            case "sleep" -> Thread.sleep(Long.parseLong(name));
+            default -> throw new IllegalArgumentException(step);
+        }
+        return "ok";
+    }
+
+    /** Thrown by a step whose object does not exist, because the step that should have created it failed. */
+    private static class Missing extends JMSException {
+        Missing(String name) {
+            super(name);
+        }
+    }
+
+    private static <T> T find(Map<String, ? extends T> objects, String name) throws Missing {
+        return Optional.ofNullable(objects.get(name)).orElseThrow(() -> new Missing(name));
+    }
+
+    private ActiveMQDestination destination(String word) throws JMSException {
+        ActiveMQDestination destination = word.contains("://")
+            ? ActiveMQDestination.createDestination(word, ActiveMQDestination.QUEUE_TYPE) : find(temporaries, word);
+        destinations.add(destination);
+        return destination;
+    }
+
+    private void connect(String name, Map<String, String> options) throws JMSException {
+        ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(url);
+        factory.setAlwaysSyncSend(true);
+        factory.setDispatchAsync(false); // ActiveMQ writes each message to the socket before it continues
+        factory.setAlwaysSessionAsync(false); // the socket's reader puts each message into its consumer's buffer
+        factory.setUseCompression(options.containsKey("compress"));
+        factory.getRedeliveryPolicy().setInitialRedeliveryDelay(0);
+        factory.getRedeliveryPolicy().setRedeliveryDelay(0);
+        factory.getRedeliveryPolicy().setMaximumRedeliveries(Integer.parseInt(options.getOrDefault("redeliveries", "6")));
+        ActiveMQConnection connection = (ActiveMQConnection) factory.createConnection();
+        try {
+            connection.setClientID(prefix + options.getOrDefault("id", name));
+            connection.start();
+        } catch (JMSException e) {
+            connection.close();
+            throw e;
+        }
+        connection.addTransportListener(new DefaultTransportListener() {
+            @Override
+            public void onCommand(Object command) {
+                if (command instanceof MessageDispatch dispatch && dispatch.getMessage() != null) {
+                    try {
+                        dispatches.add(new Dispatch(dispatch.getConsumerId(), String.valueOf(dispatch.getMessage().getProperty("name"))));
+                    } catch (IOException e) {
+                        asyncErrors.add("unreadable properties");
+                    }
+                } else if (command instanceof org.apache.activemq.command.ConnectionError error) {
+                    asyncErrors.add("an asynchronous " + error.getException().getClass().getSimpleName());
+                }
+            }
+        });
+        connections.put(name, connection);
+    }
+
+    private void consume(String name, Session session, ActiveMQDestination from, Map<String, String> options, String selector) throws JMSException {
+        String query = "?consumer.prefetchSize=" + options.getOrDefault("prefetch", "1000")
+            + "&consumer.priority=" + options.getOrDefault("priority", "0") + "&consumer.exclusive=" + options.containsKey("exclusive");
+        from = from.createDestination(from.getPhysicalName() + query);
+        boolean noLocal = options.containsKey("noLocal");
+        consumers.put(name, (ActiveMQMessageConsumer) (options.containsKey("durable")
+            ? session.createDurableSubscriber((Topic) from, options.get("durable"), selector, noLocal)
+            : session.createConsumer(from, selector, noLocal)));
+        received.put(name, new ArrayDeque<>());
+    }
+
+    private void send(String name, Session session, ActiveMQDestination to, Map<String, String> options) throws Exception {
+        Message message = Fields.create(session, options.getOrDefault("body", "text"));
+        message.setStringProperty("name", name);
+        message.setStringProperty("program", prefix);
+        try (MessageProducer producer = session.createProducer(to)) {
+            for (var option : options.entrySet()) {
+                String value = option.getValue();
+                switch (option.getKey()) {
+                    case "body" -> {}
+                    case "priority" -> producer.setPriority(Integer.parseInt(value));
+                    case "persistent" -> producer.setDeliveryMode(DeliveryMode.NON_PERSISTENT);
+                    case "ttl" -> producer.setTimeToLive(Long.parseLong(value));
+                    case "replyTo" -> message.setJMSReplyTo(destination(value));
+                    default -> message.setObjectProperty(option.getKey(), Fields.parse(value));
+                }
+            }
+            long delay = message.propertyExists("AMQ_SCHEDULED_DELAY") ? message.getLongProperty("AMQ_SCHEDULED_DELAY") : 0;
+            long before = enqueued(to);
+            producer.send(message);
+            sent.put(name, Fields.of(((ActiveMQMessage) message).copy()));
+            if (delay > 0 && delay < 1000) { // a short delay ends within the step
+                Thread.sleep(2 * delay);
+                for (long deadline = now() + TIMEOUT; activeMQ != null && enqueued(to) == before && now() < deadline; ) {
+                    Thread.sleep(5);
+                }
+            }
+        }
+    }
+
+    private long enqueued(ActiveMQDestination name) {
+        var destination = activeMQ == null ? null : activeMQ.getRegionBroker().getDestinationMap(name).get(name);
+        return destination == null ? 0 : destination.getDestinationStatistics().getEnqueues().getCount();
+    }
+
+    private String receive(String name, String how) throws Exception {
+        MessageConsumer consumer = find(consumers, name);
+        List<String> messages = new ArrayList<>();
+        do {
+            Message message = how.matches("\\d+") ? consumer.receive(Long.parseLong(how)) : consumer.receiveNoWait();
+            if (message == null) {
+                break;
+            }
+            received.get(name).add(message);
+            messages.add(describe(message));
+        } while (how.equals("all"));
+        return messages.isEmpty() ? "nothing" : String.join(", ", messages);
+    }
+
+    private String browse(QueueBrowser browser) throws Exception {
+        List<String> messages = new ArrayList<>();
+        try (browser) {
+            for (var all = browser.getEnumeration(); all.hasMoreElements(); ) {
+                messages.add(describe((Message) all.nextElement()));
+            }
+        }
+        return messages.isEmpty() ? "nothing" : String.join(", ", messages);
+    }
+
+    /** Returns the name of a message, followed by every field that differs from what was sent. */
+    private String describe(Message message) throws Exception {
+        String name = message.getStringProperty("name");
+        String text = name + Fields.changes(sent.getOrDefault(name, Map.of()), Fields.of(message));
+        for (var temporary : temporaries.entrySet()) {
+            text = text.replaceAll(java.util.regex.Pattern.quote(temporary.getValue().getPhysicalName()) + "\\b", temporary.getKey());
+        }
+        return text;
+    }
+
+    private static long now() {
+        return System.nanoTime() / 1_000_000;
+    }
+
+    @Override
+    public void close() throws JMSException {
+        for (ActiveMQConnection connection : connections.values()) {
+            if (!connection.isTransportFailed()) {
+                connection.close();
+            }
+        }
+    }
+}
