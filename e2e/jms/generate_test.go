@@ -129,7 +129,7 @@ func (g *generator) openSessionOn(k *connection) {
 func (g *generator) selector() string {
 	return g.sometimes(3, "where color = 'red'", "where color <> 'red'", "where color IS NULL OR n > 1", "where n BETWEEN 1 AND 2",
 		"where color IN ('red', 'blue') AND NOT (n = 2)", "where color LIKE '%e_'", "where JMSPriority >= 4", "where n * 2 + 1 > 4.5",
-		"where JMSType = 'order' OR JMSCorrelationID IS NULL", "where JMSDeliveryMode = 'PERSISTENT'", "where JMSXGroupID <> 'A'")
+		"where JMSType = 'order' OR JMSCorrelationID IS NULL", "where JMSDeliveryMode = 'PERSISTENT'", "where JMSXGroupID <> '@A'")
 }
 
 func (g *generator) consume() {
@@ -194,8 +194,8 @@ func (g *generator) send() {
 	if p.nonPersistent || p.topic && !p.durableOnly {
 		words = append(words, "program=none")
 	}
-	if g.groups {
-		words = append(words, pick(g, "JMSXGroupID=A", "JMSXGroupID=A", "JMSXGroupID=B", "JMSXGroupID=B JMSXGroupSeq=int:2", "JMSXGroupID=A JMSXGroupSeq=int:-1", ""))
+	if g.groups { // named after the program, because all programs share the dead-letter queue
+		words = append(words, pick(g, "JMSXGroupID=@A", "JMSXGroupID=@A", "JMSXGroupID=@B", "JMSXGroupID=@B JMSXGroupSeq=int:2", "JMSXGroupID=@A JMSXGroupSeq=int:-1", ""))
 	}
 	// A broker may start dispatching a transaction's messages before it has seen their highest priority.
 	if prioritized := strings.HasSuffix(p.to, "priority"); prioritized && s.mode != "transacted" || !prioritized && g.oneIn(4) {

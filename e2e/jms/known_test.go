@@ -134,7 +134,7 @@ func countedMoreAfter(mode, option string) func(*program, int) bool {
 // groupStayedOpen reports whether the step is about group A, after a consumer was given that group by a message that
 // also closes it. No other group is ever closed.
 func groupStayedOpen(p *program, step int) bool {
-	inGroup := func(message string) bool { return option(p.definition(message), "JMSXGroupID") == "A" }
+	inGroup := func(message string) bool { return option(p.definition(message), "JMSXGroupID") == "@A" }
 	outcomes := p.activeMQ[step].String() + " " + p.leaseMQ[step].String()
 	if !slices.ContainsFunc(regexp.MustCompile(`\bm\d+`).FindAllString(outcomes, -1), inGroup) {
 		return false

@@ -2,9 +2,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.*;
 import java.util.concurrent.*;
-import org.apache.activemq.broker.*;
-import org.apache.activemq.broker.region.MessageReference;
-import org.apache.activemq.broker.region.Subscription;
+import org.apache.activemq.broker.BrokerService;
 import org.apache.activemq.broker.region.policy.PolicyEntry;
 import org.apache.activemq.broker.region.policy.PolicyMap;
 import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
@@ -88,13 +86,6 @@ public class Differential {
         policies.setPolicyEntries(List.of(priority));
         policies.setDefaultEntry(others);
         broker.setDestinationPolicy(policies);
-        // ActiveMQ can hold back a stored message until a concurrent send to the same queue ends, which may be a step later.
-        broker.setPlugins(new BrokerPlugin[] {next -> new BrokerFilter(next) {
-            @Override
-            public synchronized boolean sendToDeadLetterQueue(ConnectionContext context, MessageReference message, Subscription from, Throwable cause) {
-                return super.sendToDeadLetterQueue(context, message, from, cause);
-            }
-        }});
         broker.addConnector("tcp://127.0.0.1:0");
         broker.start();
         return broker;
