@@ -75,8 +75,18 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 
 // CheckQueue returns ErrForbidden unless the client has every permission in v on the queue. Unlike AuthorizeQueue, it
 // does not record a denial in the audit log. Use it where a denial does not fail the client's request.
+//
+// To read the consumer queue of a virtual topic, the client must also be allowed to subscribe to that topic.
 func (c *Client) CheckQueue(v access.Verb, name string) error {
-	if r := c.rights(); r != nil && !r.Queue(v, name) {
+	r := c.rights()
+	if r != nil && v&access.Read != 0 {
+		for _, b := range c.VirtualBindings(name) {
+			if err := c.checkSubscribe(b.Filter); err != nil {
+				return err
+			}
+		}
+	}
+	if r != nil && !r.Queue(v, name) {
 		return &denial{user: c.principal.Name, kind: "queue", verb: v, resource: name}
 	}
 	return nil

@@ -142,11 +142,11 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
 }
 
-// DeleteUnused is like Delete, but returns false and keeps the queue if it has a subscriber or a long poll. With several
-// shards, the check is not atomic with the deletion, and it misses the long polls on other shards.
+// DeleteUnused is like Delete, but returns false and keeps the queue if it has a subscriber, a long poll or a message in
+// flight. With several shards, only subscribers count, and the check is not atomic with the deletion.
 func (c *Client) DeleteUnused(ctx context.Context, name string) (deleted bool, err error) {
 	if e := c.engine; c.router() == nil {
-		err = e.delete(ctx, c, name, func(q *queue) bool { return q.use.consumers+q.longPolls.Load() == 0 })
+		err = e.delete(ctx, c, name, func(q *queue) bool { return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0 })
 	} else if err = c.authorize(access.Manage, name); err == nil && e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
 		err = errInUse
 	} else if err == nil {

@@ -248,6 +248,30 @@ func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
 	})
 }
 
+func TestSharedSubscriptionGetsOnlyAdvisoriesThatAllItsUsersMayRead(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("bob", "session/shared", settings.QueueConfig{}, core.Binding{Filter: "news/x"}))
+		advise := func() {
+			_, err := n.as("bob").PublishTopic(t.Context(), core.TopicPublish{Topic: "news/x", Messages: []core.Message{{}}, About: core.Target{Queue: "b-q"}}, nil)
+			n.ok(err)
+			n.holds("session/shared", 1)
+		}
+		advise()
+		n.ok(n.as("ann").Bind(t.Context(), core.Binding{Filter: "news/x", Queue: "session/shared"}))
+		advise()
+	})
+}
+
+func TestQueueWithMessageInFlightIsInUse(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
+		g.send("1")
+		g.take(nil, 1)
+		if deleted, err := g.n.client.DeleteUnused(g.t.Context(), "q"); deleted || err != nil {
+			g.t.Errorf("DeleteUnused returned %v, %v", deleted, err)
+		}
+	})
+}
+
 func TestBodyLimitAppliesToEveryPublish(t *testing.T) {
 	withUsers(t, func(o *core.Options) { o.BodyBytes = 1 << 20 }, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-q", settings.QueueConfig{}))

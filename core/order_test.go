@@ -43,6 +43,7 @@ type orderSubscriber struct {
 	core.AttachOptions
 	color    string // selects all colors if empty
 	prefetch int
+	plain    bool // like an SQS or MQTT consumer, it ignores groups and other subscribers, and is promised no order
 	options  core.ReceiveOptions
 	held     []*orderMessage
 	woken    chan struct{}
@@ -157,6 +158,10 @@ func (m *orderModel) attach(seed uint64) {
 	if s.color != "" {
 		s.options.Selector, _ = selector.Parse("color = '" + s.color + "'")
 	}
+	if s.plain = seed%3 == 1 && !s.Exclusive && s.color == "" && m.rng.IntN(2) == 0; s.plain {
+		s.options.Attachment.Close()
+		s.options.Attachment, s.options.Consumer = nil, nil
+	}
 	if m.subscribers = append(m.subscribers, s); m.exclusive() != leader {
 		clear(m.holders)
 	}
@@ -177,7 +182,9 @@ func (s *orderSubscriber) wake() {
 func (m *orderModel) detach(s *orderSubscriber) {
 	s.options.Watch.Cancel()
 	m.must(m.n.client.ReleaseOwner(s.options.Owner, nil))
-	s.options.Consumer.Close()
+	if !s.plain {
+		s.options.Consumer.Close()
+	}
 	s.options.Attachment.Close()
 	for _, o := range s.held {
 		o.with = nil
@@ -237,16 +244,16 @@ func (m *orderModel) receive(s *orderSubscriber) {
 		next := m.eligible(s, batch)
 		i := slices.IndexFunc(next, func(o *orderMessage) bool { return fmt.Sprint(o.number) == string(d.Body) })
 		// With several subscribers, a batch from a FIFO queue finishes one group before it starts the next.
-		if i < 0 || i > 0 && !(m.kind == settings.KindFIFO && len(m.subscribers) > 1 && len(batch) > 0 && batch[len(batch)-1].group == next[i].group) {
+		if i < 0 || i > 0 && !s.plain && !(m.kind == settings.KindFIFO && len(m.subscribers) > 1 && len(batch) > 0 && batch[len(batch)-1].group == next[i].group) {
 			m.t.Fatalf("%v got message %s, want %+v", s, d.Body, append(next, nil)[0])
 		}
 		o := next[i]
 		for _, other := range m.subscribers {
-			if other.Priority > s.Priority && !other.paused && slices.Contains(m.eligible(other, nil), o) {
+			if !s.plain && !other.plain && other.Priority > s.Priority && !other.paused && slices.Contains(m.eligible(other, nil), o) {
 				m.t.Fatalf("%+v got %+v, which %+v was ready to take", s, o, other)
 			}
 		}
-		if o.group != "" && m.kind != settings.KindFIFO {
+		if o.group != "" && m.kind != settings.KindFIFO && !s.plain {
 			if d.FirstOfGroup != (m.holders[o.group] == nil) {
 				m.t.Fatalf("FirstOfGroup is %v for %+v", d.FirstOfGroup, o)
 			}
@@ -272,7 +279,7 @@ func (m *orderModel) eligible(s *orderSubscriber, batch []*orderMessage) (all []
 	blocked := map[string]bool{} // FIFO groups
 	for _, o := range m.messages {
 		holder := cmp.Or(m.exclusive(), m.holders[o.group], s)
-		if o.with == nil && o.due <= m.now && holder == s && cmp.Or(s.color, o.color) == o.color && !blocked[o.group] {
+		if o.with == nil && o.due <= m.now && (holder == s || s.plain) && cmp.Or(s.color, o.color) == o.color && !blocked[o.group] {
 			all = append(all, o)
 		}
 		blocked[o.group] = blocked[o.group] || m.kind == settings.KindFIFO && !slices.Contains(batch, o)
@@ -360,6 +367,21 @@ func TestMatchesThatOthersHaveTakenDoNotFillTheLookahead(t *testing.T) {
 		}
 		g.send("last")
 		g.expect(g.receive(selective, "TRUE", core.ReceiveOptions{}), "last")
+	})
+}
+
+func TestReceiveThatIgnoresGroupsIsWokenForAnAssignedGroup(t *testing.T) {
+	withPriorityQueue(t, func(g *groupFixture) {
+		holder, other, plain := g.member(), g.member(), g.subscriber(core.AttachOptions{})
+		g.send("a 1")
+		g.expect(g.take(holder, 1), "a 1")
+		o := core.ReceiveOptions{Watch: core.NewWatch(func() {})}
+		defer o.Watch.Cancel()
+		g.expect(g.receive(other, "", o), "")
+		plain.expect(false, "")
+		g.send("a 2")
+		g.expect(g.receive(other, "", o), "")
+		plain.expect(true, "a 2")
 	})
 }
 

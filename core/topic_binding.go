@@ -130,18 +130,22 @@ func (b *binding) encode() []byte {
 	return stored.Append(nil)
 }
 
+// storedBinding returns the public form of a binding record.
+func storedBinding(s *record.Binding) Binding {
+	return Binding{s.Filter, s.Queue, s.Origin, BindingOptions{NoLocal: s.NoLocal, Accept: Accept(s.Accept), Selector: s.Selector, QoS: s.QoS, Data: s.Data}}
+}
+
 // decodeBinding decodes a binding from its record name and value, and parses its selector.
 func decodeBinding(name string, v []byte) (*binding, error) {
 	s, err := record.DecodeBinding(name, v)
 	if err != nil {
 		return nil, err
 	}
-	o := BindingOptions{NoLocal: s.NoLocal, Accept: Accept(s.Accept), Selector: s.Selector, QoS: s.QoS, Data: s.Data}
-	sel, err := selector.Parse(o.Selector)
-	if err != nil || o.Accept > AcceptUnreliable || match.CheckFilter(s.Filter) != nil {
+	sel, err := selector.Parse(s.Selector)
+	if err != nil || Accept(s.Accept) > AcceptUnreliable || match.CheckFilter(s.Filter) != nil {
 		return nil, fmt.Errorf("binding record %q has invalid options: %w", name, ErrCorrupt)
 	}
-	b := &binding{Binding: Binding{s.Filter, s.Queue, s.Origin, o}, id: s.QueueID, sel: sel, operator: s.Users == nil}
+	b := &binding{Binding: storedBinding(&s), id: s.QueueID, sel: sel, operator: s.Users == nil}
 	return b.setUsers(s.Users), nil
 }
 
@@ -499,9 +503,9 @@ func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error
 func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, err error) {
 	var bad error
 	err = e.store.Records(prefix, after, func(name string, value []byte) bool {
-		var b *binding
-		if b, bad = decodeBinding(name, value); bad == nil {
-			out = append(out, b.Binding)
+		var b record.Binding
+		if b, bad = record.DecodeBinding(name, value); bad == nil {
+			out = append(out, storedBinding(&b))
 		}
 		return bad == nil && len(out) < limit
 	})
@@ -583,11 +587,14 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) {
 		return b.ownsReplyTopic(p.Topic)
 	}
+	// Deliveries are not checked against p.About, so every user of the binding must pass. A shared subscription with more
+	// than maxBindingUsers users lists none.
+	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !e.actAs(u).MayRead(p.About) }) ||
+		b.users == nil && b.session == nil && e.acl() != nil && e.reservedQueue(b.Queue)) {
+		return false
+	}
 	if b.users == nil {
 		return true
-	}
-	if p.About != (Target{}) && !slices.ContainsFunc(b.users, func(u access.User) bool { return e.actAs(u).MayRead(p.About) }) {
-		return false
 	}
 	a := b.currentAccess(e)
 	if a.all {

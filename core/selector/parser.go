@@ -80,11 +80,12 @@ type parser struct {
 	lexer
 	token   token
 	depth   int
+	classes int  // Unicode classes in the patterns so far
 	jms     bool // the text contains jmsMarker
 	convert bool // the text starts with prefixConvert
 
 	destinations []*node // the uses of JMSDestination
-	marker *node // the name that starts with destinationMarker, if any
+	marker       *node   // the name that starts with destinationMarker, if any
 }
 
 func (p *parser) parse() (*node, error) {

@@ -9,6 +9,9 @@ import (
 // maxRegexSize is the largest result of regexSize that a selector can pay for.
 const maxRegexSize = MaxCost / typicalValueBytes
 
+// maxUnicodeClasses limits the uses of \p and \P in one selector. Each takes as long to compile as a large pattern.
+const maxUnicodeClasses = 8
+
 // regex is the compiled pattern of a call of REGEX.
 type regex struct {
 	*regexp.Regexp
@@ -27,6 +30,9 @@ func (p *parser) call(name token) (_ *node, err error) {
 	n := &node{op: opRegex}
 	if p.token.kind != tokenString {
 		return nil, p.unexpected("a pattern in quotes")
+	}
+	if p.classes += strings.Count(strings.ToLower(p.token.text), `\p`); p.classes > maxUnicodeClasses {
+		return nil, syntaxError(p.token.at, "too many Unicode classes, limit %d", maxUnicodeClasses)
 	}
 	if n.regex, err = newRegex(p.token); err == nil {
 		err = p.advance()

@@ -91,6 +91,9 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if err != nil {
 		return err
 	}
+	if durable { // the operator may have added bindings, which do not define the subscription
+		bindings = slices.DeleteFunc(bindings, func(b core.Binding) bool { return b.Origin == core.OriginAdmin || b.Origin == core.OriginCore })
+	}
 	own := durable && !strings.HasPrefix(t.queue, globalPrefix(c.user))
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filters[0] })
 	if durable && !sameFilters(bindings, t.filters) {

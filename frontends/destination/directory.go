@@ -108,7 +108,7 @@ func (c *Conn) visitQueues(prefix string, visit func(name string) error) error {
 // visitConsumers visits the STOMP and OpenWire consumers of the destinations that the client may read.
 func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	// Take the user's turn first, so that concurrent requests cannot all get a long list before any has paid for it.
-	if err := c.pace(listPage); err != nil {
+	if err := cmp.Or(c.pace(listPage), c.conn.Account.Throttle(c.conn.Context())); err != nil {
 		return err
 	}
 	names, err := c.client.Claims().List(c.conn.Context(), consumerSpace)
@@ -116,13 +116,9 @@ func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	for _, name := range names {
 		size += len(name)
 	}
-	if err = cmp.Or(err, c.pace(size/listingOverhead)); err == nil {
-		err = c.conn.Account.Reserve(c.conn.Context(), size)
-	}
-	if err != nil {
-		return err
-	}
+	c.conn.Account.Add(size)
 	defer c.conn.Account.Add(-size)
+	err = cmp.Or(err, c.pace(size/listingOverhead))
 	for i := 0; i < len(names) && err == nil; i++ {
 		var l listing
 		if err = json.Unmarshal([]byte(names[i]), &l); err == nil && c.sees(core.Target{Queue: l.Consumer.Queue, Topic: l.Consumer.Topic}) {

@@ -255,3 +255,20 @@ func TestChangedOptionReplacesDurableSubscription(t *testing.T) {
 		}
 	}
 }
+
+func TestOperatorsBindingDoesNotReplaceDurableSubscription(t *testing.T) {
+	s := newShards(t, 1)
+	owner, operator := s.jms(0, wire.ConnectionInfo{ClientID: "c"}), s.Shard(0).Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}})
+	info := wire.ConsumerInfo{Destination: openwiretest.Topic("t"), SubscriptionName: "s", PrefetchSize: 10}
+	id, err := owner.Subscribe(info)
+	must(t, err)
+	must(t, owner.Request(&wire.RemoveInfo{ObjectID: id}))
+	must(t, owner.Send(info.Destination, "old"))
+	bindings, err := operator.Bindings(t.Context(), "", "", 1)
+	must(t, err)
+	must(t, operator.Bind(t.Context(), core.Binding{Queue: bindings[0].Queue, Filter: "other", Origin: core.OriginAdmin}))
+	_, err = owner.Subscribe(info)
+	must(t, err)
+	must(t, owner.Send(info.Destination, "new"))
+	owner.expect("old")
+}

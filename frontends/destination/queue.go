@@ -319,17 +319,6 @@ func (e *SlowConsumerError) Error() string {
 // Unwrap returns [ErrSlowConsumer].
 func (*SlowConsumerError) Unwrap() error { return ErrSlowConsumer }
 
-// authorizeConsume checks that the client may consume from a queue. If the queue consumes a virtual topic, the client
-// must also be allowed to subscribe to that topic.
-func (c *Conn) authorizeConsume(queue string) error {
-	for _, b := range c.client.VirtualBindings(queue) {
-		if err := c.client.AuthorizeSubscribe(b.Filter); err != nil {
-			return err
-		}
-	}
-	return c.client.AuthorizeQueue(access.Read, queue)
-}
-
 // bindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
 // the topic VirtualTopic.Orders. It ignores queues whose names match no rule in core.Options.VirtualTopics.
 func (c *Conn) bindVirtual(queue string) error {

@@ -167,7 +167,7 @@ func (s *Subscription) openQueue(from Source, o SubscribeOptions) error {
 		s.Type = TempQueueSubscription
 		return nil
 	}
-	s.Options.Authorize = func() error { return c.authorizeConsume(s.Queue) }
+	s.Options.Authorize = func() error { return c.client.AuthorizeQueue(access.Read, s.Queue) }
 	if err := s.Options.Authorize(); err != nil {
 		return err
 	}

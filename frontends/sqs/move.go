@@ -1,7 +1,6 @@
 package sqs
 
 import (
-	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
@@ -117,7 +116,7 @@ func startMessageMoveTask(req *request) error {
 		if err != nil {
 			return err
 		}
-		if err := cmp.Or(req.checkMove(&source, &destination), req.authorizeVirtual(source.Name)); err != nil {
+		if err := req.checkMove(&source, &destination); err != nil {
 			return err
 		}
 		o.Destination = destination.Name

@@ -49,9 +49,6 @@ func peekMessages(req *request) error {
 		return err
 	}
 	q, err := req.client.Queue(uncancelable(), name)
-	if err == nil {
-		err = req.authorizeVirtual(name)
-	}
 	if err != nil {
 		return err
 	}

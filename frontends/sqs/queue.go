@@ -51,9 +51,6 @@ func (req *request) sendQueue() (core.Queue, error) {
 // polling. Because the queue is recreated, the consumer gets ReceiptHandleIsInvalid instead.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
-	if err == nil {
-		err = req.authorizeVirtual(name)
-	}
 	if err == nil && req.server.config.AutoCreate != "never" {
 		// Create a missing queue before the operation, not after the operation has failed with ErrNoQueue. That error
 		// also ends a long poll whose queue is deleted while it waits, and creating the queue in response would undo
@@ -61,16 +58,6 @@ func (req *request) consumeQueue() (string, error) {
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
-}
-
-// authorizeVirtual checks that a client that reads the consumer queue of a virtual topic may subscribe to that topic.
-func (req *request) authorizeVirtual(queue string) error {
-	for _, b := range req.client.VirtualBindings(queue) {
-		if err := req.client.AuthorizeSubscribe(b.Filter); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // queueNamed looks up a queue, creating it if it is missing and the create flag is set.

@@ -28,8 +28,11 @@ type wakeups struct {
 	expected int
 	// Skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
 	// another waiter. The skipped waiter is woken if messages remain after all woken waiters have run.
-	Skipped     bool
-	virtualTime uint64 // counter used to share messages fairly among waiter lists; see waitQueue.assign
+	Skipped bool
+	// plainSkipped is set if a sticky consumer was woken in place of a waiter that ignores groups. The message may belong to
+	// another consumer's group, and then only the latter waiter can take it.
+	plainSkipped bool
+	virtualTime  uint64 // counter used to share messages fairly among waiter lists; see waitQueue.assign
 
 	// A waiter with a selector may match only a few messages. To keep other waiters from taking those messages first,
 	// waiters without a selector are woken only after every woken waiter with a selector has run.
@@ -300,6 +303,11 @@ func (dp *Dispatcher) wakeList(list *waiterList, n int) {
 // WakeSkipped gives a second chance to waiters that were passed over when messages were assigned. It wakes those
 // waiters if messages remain after every previously woken waiter has run.
 func (dp *Dispatcher) WakeSkipped() {
+	if c := &dp.Waiters.Wakeups; c.plainSkipped && c.Waiters == 0 {
+		if c.plainSkipped = false; dp.lanes.Available() {
+			dp.Waiters.signal(dp.unreserved(), &dp.Waiters.Plain, nil)
+		}
+	}
 	if !dp.Waiters.Wakeups.Skipped || dp.Waiters.Wakeups.Waiters > 0 {
 		return
 	}
@@ -333,7 +341,7 @@ func (dp *Dispatcher) WakeNext(sel *selector.Selector, to *GroupHolder, w *Waite
 		to = new(GroupHolder) // no other waiter could take the messages of this consumer's groups
 	}
 	list, available := dp.WaitersOf(sel, to)
-	if available && list != nil && list.Len > 0 {
+	if available && list != nil && (list.Len > 0 || list == &dp.Waiters.Plain && dp.Waiters.Sticky.Len > 0) {
 		if dp.unreserved() > 0 {
 			dp.wakeList(list, 1)
 		} else {
@@ -414,6 +422,9 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 func (dp *Dispatcher) FairShare(limit int, poll bool, w *Waiter) int {
 	own := dp.consumeWakeup(w)
 	c := &dp.Waiters.Wakeups
+	if own > 0 && w.Demand.Holder != nil && dp.Waiters.Plain.Len > 0 && !dp.lanes.FIFO() {
+		c.plainSkipped = true
+	}
 	sharing := max(c.Waiters+1, c.expected)
 	if own == 0 && c.expected > 0 {
 		c.expected--
