@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -366,7 +367,7 @@ func TestExampleFilesAreValid(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no example files: %v", err)
 	}
-	all := append(sections(), passwd.New())
+	all := append(sections(), passwd.New(), advisory.New())
 	for _, file := range files {
 		l, err := configs.Load(configs.Sources{File: withSecretFiles(t, file)}, all...)
 		if err == nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -58,7 +59,7 @@ func loadAndCheck(t *testing.T, text string) error {
 
 // The schema and the loader must accept and reject the same files.
 func TestSchemaAgreesWithLoader(t *testing.T) {
-	validate := compileSchema(t, append(sections(), passwd.New())...)
+	validate := compileSchema(t, append(sections(), passwd.New(), advisory.New())...)
 	examples, err := filepath.Glob("*.yaml")
 	if err != nil || len(examples) == 0 {
 		t.Fatalf("found %d example files (error: %v), want at least one", len(examples), err)

@@ -143,11 +143,14 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 }
 
 // DeleteUnused is like Delete, but returns false and keeps the queue if it has a subscriber, a long poll or a message in
-// flight. With several shards, only subscribers count, and the check is not atomic with the deletion.
+// flight. With several shards, all partitions must respond, and the check is not atomic with the deletion.
 func (c *Client) DeleteUnused(ctx context.Context, name string) (deleted bool, err error) {
+	var st QueueStats
 	if e := c.engine; c.router() == nil {
 		err = e.delete(ctx, c, name, func(q *queue) bool { return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0 })
-	} else if err = c.authorize(access.Manage, name); err == nil && e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
+	} else if err = c.authorize(access.Manage, name); err != nil {
+		return false, err
+	} else if st, err = c.Stats(ctx, name); err == nil && int(st.InFlight)+st.Waiters+e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
 		err = errInUse
 	} else if err == nil {
 		err = c.Delete(ctx, name)

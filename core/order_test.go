@@ -152,19 +152,17 @@ func (m *orderModel) attach(seed uint64) {
 	if seed%4 < 2 {
 		s.Priority = m.rng.IntN(3)
 	}
-	c, leader := m.n.client, m.exclusive()
+	c := m.n.client
 	s.options = core.ReceiveOptions{Owner: c.NewOwner(), Consumer: c.NewStickyConsumer(), Attachment: m.n.attach("q", s.AttachOptions)}
 	s.options.Watch = core.NewWatch(s.wake)
 	if s.color != "" {
 		s.options.Selector, _ = selector.Parse("color = '" + s.color + "'")
 	}
-	if s.plain = seed%3 == 1 && !s.Exclusive && s.color == "" && m.rng.IntN(2) == 0; s.plain {
+	if s.plain = seed%3 == 1 && seed%5 != 0 && s.color == "" && m.rng.IntN(2) == 0; s.plain {
 		s.options.Attachment.Close()
 		s.options.Attachment, s.options.Consumer = nil, nil
 	}
-	if m.subscribers = append(m.subscribers, s); m.exclusive() != leader {
-		clear(m.holders)
-	}
+	m.subscribers = append(m.subscribers, s)
 	s.wake()
 }
 
@@ -211,6 +209,12 @@ func (m *orderModel) settle(s *orderSubscriber, requeue bool) {
 
 // settleDown runs the woken subscribers in random order until all are waiting.
 func (m *orderModel) settleDown() {
+	for group, holder := range m.holders {
+		inFlight := slices.ContainsFunc(m.messages, func(o *orderMessage) bool { return o.group == group && o.with != nil && !o.with.plain })
+		if leader := m.exclusive(); leader != nil && leader != holder && !inFlight {
+			delete(m.holders, group)
+		}
+	}
 	for receives := 0; ; receives++ {
 		synctest.Wait()
 		woken := slices.DeleteFunc(slices.Clone(m.subscribers), func(s *orderSubscriber) bool { return len(s.woken) == 0 })
@@ -278,8 +282,8 @@ func (m *orderModel) exclusive() (leader *orderSubscriber) {
 func (m *orderModel) eligible(s *orderSubscriber, batch []*orderMessage) (all []*orderMessage) {
 	blocked := map[string]bool{} // FIFO groups
 	for _, o := range m.messages {
-		holder := cmp.Or(m.exclusive(), m.holders[o.group], s)
-		if o.with == nil && o.due <= m.now && (holder == s || s.plain) && cmp.Or(s.color, o.color) == o.color && !blocked[o.group] {
+		mine := cmp.Or(m.exclusive(), s) == s && cmp.Or(m.holders[o.group], s) == s
+		if o.with == nil && o.due <= m.now && (mine || s.plain) && cmp.Or(s.color, o.color) == o.color && !blocked[o.group] {
 			all = append(all, o)
 		}
 		blocked[o.group] = blocked[o.group] || m.kind == settings.KindFIFO && !slices.Contains(batch, o)

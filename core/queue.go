@@ -339,8 +339,7 @@ func (q *queue) returnLeaseLocked(i int32) {
 	//   - The lane's cursor has passed the message. Otherwise the message would be read back as new.
 	if l != nil && q.memory == nil && int64(l.NumReturned) >= q.lanes.Budget.ReturnedMax.Load() && !l.Paging &&
 		le.Seq < l.Pos && le.Recorded && le.Batch <= q.engine.seq.durableBatch() {
-		l.SpillAt(le.Seq)
-		q.dispatch.Selectors.OnSpilled(le)
+		q.dispatch.Spilled(le)
 		q.leases.Remove(i)
 	} else {
 		q.dispatch.Requeue(le)

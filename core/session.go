@@ -161,8 +161,8 @@ func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 type AttachOptions struct {
 	// Ranked enables the other options. A ranked subscriber competes only with the queue's other ranked subscribers.
 	Ranked bool
-	// Exclusive asks for all of the queue's messages, including all message groups. If a queue has exclusive subscribers,
-	// only the one with the highest priority receives, or the oldest of those.
+	// Exclusive asks for all of the queue's messages. If a queue has exclusive subscribers, only the one with the highest
+	// priority receives, or the oldest of those. It gets another consumer's group once none of its messages is in flight.
 	Exclusive bool
 	// Priority decides which subscribers are served first. A subscriber gets no message that one with a higher priority
 	// is ready to take (see [Attachment.Pause]), unless the message's group is assigned to it.

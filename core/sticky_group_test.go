@@ -268,8 +268,9 @@ func TestReleasedGroupWakesConsumers(t *testing.T) {
 	for name, leave := range map[string]func(n *node, one *member, r core.Receipt){
 		"closed": func(_ *node, one *member, r core.Receipt) { one.CloseGroup(r, "a") },
 		"gone":   func(_ *node, one *member, _ core.Receipt) { one.Close() },
-		"exclusive": func(n *node, _ *member, _ core.Receipt) {
+		"exclusive": func(n *node, _ *member, r core.Receipt) {
 			n.attach("q", core.AttachOptions{Ranked: true, Exclusive: true})
+			_, _ = n.client.Settle(context.Background(), "q", []core.Settlement{{Receipt: r, Action: core.SettleDelete}}, nil)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

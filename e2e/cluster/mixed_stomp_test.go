@@ -288,13 +288,14 @@ func (s *mixedSTOMP) addSubscription(queue, mode, color string, headers ...strin
 // whose selectors each match one value of the "color" attribute.
 func (s *mixedSTOMP) consume(r *rand.Rand, queue string) error {
 	err := s.open()
-	colors := []string{""}
+	selectors := []string{""}
 	if !isFIFO(queue) && chance(r, 50) {
-		colors = []string{colorOf(0), colorOf(1), colorOf(2)}
+		// Divide the messages by sender. A message would wait forever if its group's consumer did not select it.
+		selectors = []string{mixedName + " LIKE 'sqs%'", mixedName + " LIKE 'stomp%'", mixedName + " NOT LIKE 's%'"}
 	}
-	for _, color := range colors {
+	for _, selector := range selectors {
 		if err == nil {
-			err = s.addSubscription(queue, "client-individual", color, "prefetch-count", strconv.Itoa(1+r.IntN(5)))
+			err = s.addSubscription(queue, "client-individual", "", "selector", selector, "prefetch-count", strconv.Itoa(1+r.IntN(5)))
 		}
 	}
 	for err == nil && !s.done.Load() {

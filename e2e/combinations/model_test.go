@@ -198,7 +198,7 @@ func (q *model) obstacle(c *consumer, m *stored, at moment) string {
 		return "the selector does not match"
 	case active != nil && active != c:
 		return active.name + " is exclusive"
-	case active == nil && owner != nil && owner != c:
+	case owner != nil && owner != c && (active == nil || slices.ContainsFunc(owner.held, func(o *stored) bool { return o.groupKey == m.groupKey })):
 		return owner.name + " owns its group"
 	}
 	for _, earlier := range q.messages[:m.seq] {

@@ -332,3 +332,18 @@ func TestClientsWorkOnTheirShardWhileHomeIsDown(t *testing.T) {
 	generated.awaitAdvisory(replies, false)
 	generated.awaitAdvisory(newGenerated.temporary(wire.TempQueue, "1"), true)
 }
+
+func TestQueueOnUnreachableShardIsNotDestroyed(t *testing.T) {
+	s := newShards(t, 2)
+	s.Fill("q", []int{1}, "a")
+	s.Stop(1)
+	s.AwaitLink(0, 1, false)
+	if _, err := s.Client(0).DeleteUnused(t.Context(), "q"); err == nil {
+		t.Error("DeleteUnused succeeded without asking the queue's shard")
+	}
+	s.Start(1)
+	s.AwaitLink(0, 1, true)
+	if st, err := s.Client(0).Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
+		t.Errorf("the queue has %d messages (error %v), want 1", st.Messages, err)
+	}
+}

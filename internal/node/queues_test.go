@@ -214,13 +214,10 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 		}
 		want := settings.DefaultQueueConfig(settings.KindStandard)
 		if name == "new.fifo" {
-			// The default settings name a standard queue as the dead-letter queue. A FIFO queue cannot use a standard
-			// one, so new.fifo is created without a dead-letter queue.
 			want = settings.DefaultQueueConfig(settings.KindFIFO)
 			want.DedupScope = settings.DedupGroup
-		} else {
-			want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 2}
 		}
+		want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 2}
 		want.VisibilityTimeout, want.Tags = 5*time.Minute, map[string]string{"env": "dev"}
 		if diff := cmp.Diff(want, config(t, node, name)); diff != "" {
 			t.Errorf("settings of queue %s differ (-want +got):\n%s", name, diff)

@@ -52,6 +52,7 @@ func (dp *Dispatcher) Reset(st *record.QueueState) {
 		for c := range dp.Sticky.Consumers {
 			clear(c.Held)
 		}
+		dp.handOver() // no message is in flight any more
 	}
 }
 
@@ -168,6 +169,7 @@ func (dp *Dispatcher) Take(c *Candidate) {
 func (dp *Dispatcher) Requeue(le *Lease) {
 	le.Status = LeaseReturned
 	defer dp.Selectors.onReturned(le)
+	defer dp.settled(le.Seq)
 	dp.lanes.Timer.ScheduleExpiryNowLocked() // the message may have expired while leased
 	if le.Lane == nil {
 		dp.lanes.Leases.pushReturned(&dp.lanes.Due.Returned, le.Seq, dp.lanes.Due.NumReturned)
@@ -181,6 +183,13 @@ func (dp *Dispatcher) Requeue(le *Lease) {
 	}
 }
 
+// Spilled is called instead of Requeue if the message's lease is dropped from memory.
+func (dp *Dispatcher) Spilled(le *Lease) {
+	le.Lane.SpillAt(le.Seq)
+	dp.Selectors.onSpilled(le)
+	dp.settled(le.Seq)
+}
+
 // Forget removes the lease of a durably deleted message. It reports whether the message had a lease.
 func (dp *Dispatcher) Forget(s change.Seq) bool {
 	i, le := dp.lanes.Leases.Find(s)
@@ -190,6 +199,7 @@ func (dp *Dispatcher) Forget(s change.Seq) bool {
 	l := le.Lane
 	dp.lanes.Leases.Remove(i)
 	dp.Selectors.forget(s)
+	dp.settled(s)
 	switch {
 	case l == nil && dp.lanes.Due.Paging:
 		dp.lanes.Due.deleted = append(dp.lanes.Due.deleted, s)

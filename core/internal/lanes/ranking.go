@@ -43,7 +43,7 @@ func (dp *Dispatcher) Attach(s *Subscriber) {
 	}
 	if s.Exclusive && (r.exclusive == nil || s.Priority > r.exclusive.Priority) {
 		r.exclusive = s
-		dp.DismissHolders() // the exclusive subscriber gets all groups
+		dp.handOver()
 	}
 }
 
@@ -60,8 +60,8 @@ func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
 				r.exclusive = o
 			}
 		}
+		dp.handOver()
 		if s.blocks = r.exclusive == nil; !s.blocks {
-			dp.DismissHolders()
 			dp.wakeSubscriber(r.exclusive)
 		}
 	}

@@ -468,12 +468,12 @@ func (ss *selectorSet) onReturned(le *Lease) {
 	}
 }
 
-// OnSpilled is called when a message's lease is dropped from memory. To save more memory, OnSpilled also forgets which
+// onSpilled is called when a message's lease is dropped from memory. To save more memory, onSpilled also forgets which
 // selectors matched the message.
 //
-// Receives with those selectors must still be able to get the message, so OnSpilled moves each selector's cursor back.
+// Receives with those selectors must still be able to get the message, so onSpilled moves each selector's cursor back.
 // The cursor then finds the message again in storage.
-func (ss *selectorSet) OnSpilled(le *Lease) {
+func (ss *selectorSet) onSpilled(le *Lease) {
 	for _, v := range ss.Matches[le.Seq] {
 		cl := v.laneOf(le.Lane)
 		if p := PositionOf(le); !cl.Behind || p.before(cl.pos) {

@@ -29,6 +29,10 @@ type stickyGroups struct {
 	Consumers map[*GroupHolder]struct{}
 	Idle      map[uint64]*list.Element // assigned groups without a lane, by hash; the values are elements of Order
 	Order     list.List                // an *idleGroup for each entry in Idle, least recently used first
+
+	// These fields describe the groups that an exclusive subscriber has yet to take over; see Dispatcher.handOver.
+	unsettled map[change.Seq]uint64 // the group of each message that another consumer holds
+	waitsFor  map[uint64]int        // the number of those messages, by group
 }
 
 type idleGroup struct {
@@ -82,12 +86,56 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 	}
 }
 
-// DismissHolders unregisters every consumer of sticky message groups.
-func (dp *Dispatcher) DismissHolders() {
-	if g := dp.Sticky; g != nil {
-		for c := range g.Consumers {
-			dp.LeaveGroups(c)
+// handOver is called when exclusive access passes to a subscriber, or ends. It unassigns the other consumers' groups. To
+// keep a group in order, that waits until its consumer has settled the messages that it holds; see settled.
+func (dp *Dispatcher) handOver() {
+	g, to := dp.Sticky, dp.Ranking.exclusive
+	if g == nil {
+		return
+	} else if g.unsettled, g.waitsFor = nil, nil; to == nil {
+		return
+	}
+	g.unsettled, g.waitsFor = make(map[change.Seq]uint64), make(map[uint64]int)
+	for s, i := range dp.lanes.Leases.BySeq.Each() {
+		le := &dp.lanes.Leases.Slab[i]
+		group := le.group
+		if le.Place.Kind == change.PlaceGroup {
+			group = le.Place.N
 		}
+		if c := dp.holderOf(group); le.Session != nil && le.Status == LeaseInFlight && c != nil && c != to.holder {
+			g.unsettled[s] = group
+			g.waitsFor[group]++
+		}
+	}
+	for k := g.Order.Front(); k != nil; {
+		group := k.Value.(*idleGroup)
+		if k = k.Next(); group.by != to.holder && g.waitsFor[group.group] == 0 {
+			dp.Unassign(group.by, group.group)
+		}
+	}
+	for c := range g.Consumers {
+		for l := range c.Held {
+			if c != to.holder && g.waitsFor[l.Place.N] == 0 {
+				dp.Unassign(c, l.Place.N)
+			}
+		}
+	}
+}
+
+// settled is called when message s is deleted or requeued. It completes the work of handOver.
+func (dp *Dispatcher) settled(s change.Seq) {
+	g := dp.Sticky
+	if g == nil || g.unsettled[s] == 0 {
+		return
+	}
+	group := g.unsettled[s]
+	delete(g.unsettled, s)
+	if g.waitsFor[group]--; g.waitsFor[group] > 0 {
+		return
+	}
+	delete(g.waitsFor, group)
+	if c := dp.holderOf(group); c != nil && c != dp.Ranking.exclusive.holder {
+		dp.Unassign(c, group)
 	}
 }
 
