@@ -38,6 +38,7 @@ type connection struct{ name, id string }
 type session struct {
 	name, mode string
 	connection *connection
+	sent       bool // the open transaction has messages
 }
 
 type consumer struct {
@@ -121,7 +122,8 @@ func (g *generator) connect(id string) {
 func (g *generator) openSession() { g.openSessionOn(pick(g, g.connections...)) }
 
 func (g *generator) openSessionOn(k *connection) {
-	s := &session{g.name("s"), pick(g, "transacted", "transacted", "transacted", "client", "client", "auto", "individual", "dups-ok"), k}
+	s := &session{name: g.name("s"), connection: k}
+	s.mode = pick(g, "transacted", "transacted", "transacted", "client", "client", "auto", "individual", "dups-ok")
 	g.sessions = append(g.sessions, s)
 	g.add("session", s.name, k.name, s.mode)
 }
@@ -217,6 +219,7 @@ func (g *generator) send() {
 		words = []string{"sleep 10"}
 	}
 	g.add(words...)
+	s.sent = true
 	if p.topic && p.owner == nil && s.mode == "transacted" { // see the program "durable-redelivered"
 		g.endTransaction(s, pick(g, "commit", "commit", "rollback"))
 	}
@@ -254,8 +257,16 @@ func (g *generator) settle() {
 }
 
 func (g *generator) endTransaction(s *session, how string) {
+	if s.sent && g.defersClose(s) { // the new messages would race with those that the consumer returns
+		how = "rollback"
+	}
 	g.add(how, s.name)
+	s.sent = false
 	g.consumers = slices.DeleteFunc(g.consumers, func(c *consumer) bool { return c.session == s && c.closing })
+}
+
+func (g *generator) defersClose(s *session) bool {
+	return slices.ContainsFunc(g.consumers, func(c *consumer) bool { return c.session == s && c.closing })
 }
 
 func (g *generator) closeConsumer() {
@@ -265,6 +276,9 @@ func (g *generator) closeConsumer() {
 }
 
 func (g *generator) close(c *consumer) {
+	if g.defersClose(c.session) { // two consumers must not return their messages in one step
+		g.endTransaction(c.session, pick(g, "commit", "rollback"))
+	}
 	g.add("close", c.name)
 	if c.closing = true; c.session.mode != "transacted" {
 		g.consumers = slices.DeleteFunc(g.consumers, func(o *consumer) bool { return o == c })

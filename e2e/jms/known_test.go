@@ -19,6 +19,7 @@ var knownDifferences = []struct {
 	{name: "delay", translate: replace(" scheduledJobId=new", "")},
 	{name: "deleted-temporary", translate: replace("DestinationDoesNotExistException", "InvalidDestinationException")},
 	{name: "acknowledged-twice", translate: dropAcknowledgementError},
+	{name: "poison-without-expiry", translate: dropZeroExpiration},
 	{name: "group-first", translate: dropStaleGroupFirst},
 	{name: "returned-order", explains: returnedMessageOvertook},
 	{name: "prefetch-after-recover", explains: prefetchDiffersAfter("recover")},
@@ -51,6 +52,14 @@ func dropStaleGroupFirst(p *program, step int, theirs, ours string) string {
 	message, _, _ := strings.Cut(theirs, " ")
 	if !strings.Contains(ours, groupFirst) && (strings.HasPrefix(p.steps[step], "browse") || len(p.receivers(message, step+1)) > 1) {
 		return strings.Replace(theirs, groupFirst, "", 1)
+	}
+	return theirs
+}
+
+// dropZeroExpiration removes originalExpiration from a dead letter that was sent without a time to live.
+func dropZeroExpiration(p *program, _ int, theirs, _ string) string {
+	if message, _, _ := strings.Cut(theirs, " "); option(p.definition(message), "ttl") == "" {
+		return strings.Replace(theirs, " originalExpiration=new", "", 1)
 	}
 	return theirs
 }

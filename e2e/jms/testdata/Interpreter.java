@@ -23,7 +23,7 @@ import org.apache.activemq.transport.DefaultTransportListener;
  * temporary d s queue|topic
  * consume c s DESTINATION [prefetch=N] [priority=N] [exclusive=true] [durable=NAME] [noLocal=true] [where SELECTOR]
  * send m s DESTINATION [body=KIND] [priority=N] [persistent=false] [ttl=MS] [replyTo=DESTINATION] [PROPERTY=TYPE:VALUE...]
- * receive c [all|TIMEOUT_MS]
+ * receive c [all|TIMEOUT_MS|error] ("error" also waits for an asynchronous exception)
  * await c (until a message is in the consumer's buffer)
  * ack c [oldest]
  * browse s DESTINATION [where SELECTOR]
@@ -50,6 +50,7 @@ class Interpreter implements AutoCloseable {
     private final Map<String, Session> sessions = new HashMap<>();
     private final Map<String, ActiveMQMessageConsumer> consumers = new TreeMap<>();
     private final Map<String, ActiveMQTempDestination> temporaries = new HashMap<>();
+    private final Set<ActiveMQTempDestination> deleted = new HashSet<>();
     private final Set<ActiveMQDestination> destinations = new LinkedHashSet<>();
     private final Map<String, Map<String, String>> sent = new HashMap<>(); // the fields of each message
     private final Map<String, Deque<Message>> received = new HashMap<>(); // by consumer
@@ -85,7 +86,7 @@ class Interpreter implements AutoCloseable {
         if (activeMQ != null) {
             finishDispatching();
         }
-        for (long start = now(); describe(dispatches).size() < expectedDispatches && now() < start + TIMEOUT; ) {
+        for (long start = now(); (describe(dispatches).size() < expectedDispatches || advisoriesPending()) && now() < start + TIMEOUT; ) {
             Thread.sleep(1 + (now() - start) / 10);
         }
         roundTrip();
@@ -110,6 +111,14 @@ class Interpreter implements AutoCloseable {
                 asyncErrors.add("a lost connection");
             }
         }
+    }
+
+    /** Reports whether a client has yet to learn that a temporary destination was created or deleted. */
+    private boolean advisoriesPending() {
+        return temporaries.values().stream().anyMatch(temporary -> {
+            boolean gone = deleted.contains(temporary) || temporary.getConnection().isClosed();
+            return connections.values().stream().anyMatch(connection -> !connection.isClosed() && connection.isDeleted(temporary) != gone);
+        });
     }
 
     private void finishDispatching() throws Exception {
@@ -185,7 +194,10 @@ class Interpreter implements AutoCloseable {
             case "recover" -> find(sessions, name).recover();
             case "unsubscribe" -> find(sessions, name).unsubscribe(last);
             case "close" -> Interpreter.<AutoCloseable>find(connections.containsKey(name) ? connections : sessions.containsKey(name) ? sessions : consumers, name).close();
-            case "delete" -> find(temporaries, name).delete();
+            case "delete" -> {
+                find(temporaries, name).delete();
+                deleted.add(temporaries.get(name));
+            }
             case "destroy" -> find(connections, name).destroyDestination(destination(last));
             case "sleep" -> Thread.sleep(Long.parseLong(name));
             default -> throw new IllegalArgumentException(step);
@@ -233,7 +245,8 @@ class Interpreter implements AutoCloseable {
             public void onCommand(Object command) {
                 if (command instanceof MessageDispatch dispatch && dispatch.getMessage() != null) {
                     try {
-                        dispatches.add(new Dispatch(dispatch.getConsumerId(), String.valueOf(dispatch.getMessage().getProperty("name"))));
+                        // Reading the original's properties would make the client hide originalExpiration.
+                        dispatches.add(new Dispatch(dispatch.getConsumerId(), String.valueOf(dispatch.getMessage().copy().getProperty("name"))));
                     } catch (IOException e) {
                         asyncErrors.add("unreadable properties");
                     }
@@ -273,21 +286,29 @@ class Interpreter implements AutoCloseable {
                 }
             }
             long delay = message.propertyExists("AMQ_SCHEDULED_DELAY") ? message.getLongProperty("AMQ_SCHEDULED_DELAY") : 0;
-            long before = enqueued(to);
             producer.send(message);
             sent.put(name, Fields.of(((ActiveMQMessage) message).copy()));
             if (delay > 0 && delay < 1000) { // a short delay ends within the step
                 Thread.sleep(2 * delay);
-                for (long deadline = now() + TIMEOUT; activeMQ != null && enqueued(to) == before && now() < deadline; ) {
-                    Thread.sleep(5);
+                if (activeMQ != null) {
+                    awaitScheduler(session, delay);
                 }
             }
         }
     }
 
-    private long enqueued(ActiveMQDestination name) {
-        var destination = activeMQ == null ? null : activeMQ.getRegionBroker().getDestinationMap(name).get(name);
-        return destination == null ? 0 : destination.getDestinationStatistics().getEnqueues().getCount();
+    /** Waits until ActiveMQ has sent a delayed message. Its scheduler has one thread, which sends a marker afterward. */
+    private void awaitScheduler(Session session, long delay) throws Exception {
+        ActiveMQDestination markers = destination("queue://" + prefix + "markers");
+        try (MessageProducer producer = session.createProducer(markers)) {
+            var enqueued = activeMQ.getDestination(markers).getDestinationStatistics().getEnqueues();
+            long before = enqueued.getCount();
+            Message marker = session.createMessage();
+            marker.setLongProperty("AMQ_SCHEDULED_DELAY", delay + 1); // ActiveMQ rounds the start of every delay up
+            for (producer.send(marker); enqueued.getCount() == before; ) {
+                Thread.sleep(5);
+            }
+        }
     }
 
     private String receive(String name, String how) throws Exception {
@@ -301,6 +322,9 @@ class Interpreter implements AutoCloseable {
             received.get(name).add(message);
             messages.add(describe(message));
         } while (how.equals("all"));
+        for (long deadline = now() + TIMEOUT; how.equals("error") && asyncErrors.isEmpty() && now() < deadline; ) {
+            Thread.sleep(5);
+        }
         return messages.isEmpty() ? "nothing" : String.join(", ", messages);
     }
 
