@@ -42,7 +42,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
 // returns ErrQueueExists if the name is taken.
 //
-// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is
+// The queue delivers in publish order and ignores delays and priorities. It holds 16 MiB by default. If cfg.Overflow is
 // settings.OverflowClose, the first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {

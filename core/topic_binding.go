@@ -24,7 +24,7 @@ import (
 const (
 	// MaxQueueBindings limits the bindings of one queue, so that a single Change can delete them all with the queue.
 	MaxQueueBindings      = 10_000
-	MaxBindingOptionBytes = 64 << 10 // combined size of NoLocal and Data
+	maxBindingOptionBytes = 64 << 10 // combined size of NoLocal and Data
 )
 
 // Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if several of
@@ -39,7 +39,7 @@ type Binding struct {
 	Options BindingOptions
 }
 
-// BindingOptions holds additional filters and frontend data for a binding.
+// BindingOptions holds additional filters and frontend data for a binding. NoLocal and Data can have 64 KiB together.
 type BindingOptions struct {
 	// NoLocal keeps a publisher from receiving its own messages. The binding skips any message whose publisher ID
 	// (TopicPublish.From) equals NoLocal.
@@ -303,7 +303,7 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 		if match.CheckFilter(b.Filter) != nil {
 			return nil, ErrInvalidTopic
 		}
-		if len(b.Options.NoLocal)+len(b.Options.Data) > MaxBindingOptionBytes || b.Options.Accept > AcceptUnreliable {
+		if len(b.Options.NoLocal)+len(b.Options.Data) > maxBindingOptionBytes || b.Options.Accept > AcceptUnreliable {
 			return nil, ErrInvalidArgument
 		}
 		endTurn := func() {}
