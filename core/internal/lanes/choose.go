@@ -87,7 +87,9 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 // On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
 // therefore alternates between the delayed lane and the other lanes.
 func (dp *Dispatcher) NextInOrder(s *Search) (Candidate, FindResult) {
-	if s.Ordered || dp.lanes.Config.Kind == settings.KindPriority {
+	if ls := dp.lanes; ls.Config.Kind == settings.KindStandard && !ls.MultiLane() && !ls.Due.available() {
+		return ls.NextInLane(ls.Tail) // the common case: there is only one order
+	} else if s.Ordered || ls.Config.Kind == settings.KindPriority {
 		return dp.nextOrdered(s)
 	}
 	if dp.lanes.MultiLane() {
