@@ -281,7 +281,9 @@ func (p *sentMessage) sameAs(s *core.Stored) error {
 			a.Type != m.Attributes[i].Type || !bytes.Equal(a.Value, m.Attributes[i].Value)
 		i++
 	}
-	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority.Level() ||
+	// A message without a group that moves to a FIFO queue gets a group and a deduplication ID.
+	sameGroup := string(s.Group) == m.Group || m.Group == "" && len(s.DedupID) > 0
+	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || !sameGroup || s.Priority != m.Priority.Level() ||
 		s.Origin != m.Origin || string(s.ContentType) != m.ContentType {
 		return fmt.Errorf("message %v differs from the one sent", s.ID)
 	}

@@ -115,6 +115,15 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 			ready = append(ready, n)
 		}
 	}
+	if q.cfg().Kind == settings.KindPriority {
+		// Priority comes first, even among delayed messages and redeliveries.
+		for _, n := range ready {
+			if n.priority > m.priority || n.priority == m.priority && n.lane() == m.lane() && n.before(m) {
+				r.failf("queue %s delivered %s (priority %d) before %s (priority %d)", q.name, m.body, m.priority, n.body, n.priority)
+			}
+		}
+		return
+	}
 	for _, n := range ready {
 		if n.lane() != m.lane() {
 			continue
@@ -137,18 +146,17 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 			r.failf("%s delivered %s before %s of the same group", q.name, m.body, n.body)
 		}
 	}
-	if !q.lanes && q.cfg().Kind == settings.KindStandard {
-		r.checkRank(q, sel, m, ready, delivered, now)
-	}
-	if q.cfg().Kind == settings.KindPriority && m.due == 0 {
+	switch {
+	case q.cfg().Kind != settings.KindStandard:
+	case sel != nil && m.due == 0 && !slices.ContainsFunc(q.msgs, func(n *mMessage) bool { return n.state.Receives > 3 }):
+		// A receive with a selector follows the send order across all groups.
 		for _, n := range ready {
-			if n.due == 0 && n.priority > m.priority {
-				r.failf("queue %s delivered %s (priority %d) before %s (priority %d)", q.name, m.body, m.priority, n.body, n.priority)
-			}
-			if n.due != 0 {
-				r.failf("queue %s delivered %s before the delayed message %s, which was already due", q.name, m.body, n.body)
+			if n.due == 0 && n.seq < m.seq {
+				r.failf("queue %s delivered message %s before the earlier message %s", q.name, m.body, n.body)
 			}
 		}
+	case sel == nil && !q.lanes:
+		r.checkRank(q, m, ready, delivered, now)
 	}
 }
 
@@ -183,12 +191,12 @@ func (m *mMessage) rank() int {
 }
 
 // checkRank checks that m did not overtake a message with higher precedence in another lane.
-func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, delivered []*mMessage, now int64) {
+func (r *modelRun) checkRank(q *mQueue, m *mMessage, ready, delivered []*mMessage, now int64) {
 	for _, n := range ready {
 		if n.rank() >= m.rank() || n.lane() == m.lane() {
 			continue
 		}
-		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
+		if n.picked && n.due == 0 {
 			// Allow m to overtake n. Message n awaits redelivery and would normally go first. With selectors, however,
 			// n may have to wait behind new messages in its lane. A delayed message that is due goes before those new
 			// messages, and therefore before n too.
