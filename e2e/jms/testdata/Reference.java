@@ -15,8 +15,12 @@ public class Reference {
         PolicyEntry policy = new PolicyEntry();
         policy.setQueue("priority");
         policy.setPrioritizedMessages(true);
+        // With the default page size, ActiveMQ takes many minutes to dispatch a long backlog within one transaction.
+        PolicyEntry large = new PolicyEntry();
+        large.setQueue("largeTransactions");
+        large.setMaxPageSize(20_000);
         PolicyMap policies = new PolicyMap();
-        policies.setPolicyEntries(java.util.List.of(policy));
+        policies.setPolicyEntries(java.util.List.of(policy, large));
         broker.setDestinationPolicy(policies);
         broker.setPlugins(new BrokerPlugin[] {new StatisticsBrokerPlugin()});
         var connector = broker.addConnector("tcp://127.0.0.1:0");
