@@ -71,7 +71,8 @@ type consumer struct {
 // slack is how far the broker's timers may be from the exact time.
 const slack = 20 * time.Millisecond
 
-// A moment is a time at which a rule is applied. Near a deadline, it decides who gets the benefit of the doubt.
+// A moment is a time at which the model applies a rule. Within slack of a deadline, the broker may or may not have acted
+// on that deadline yet, and certain selects which of the two the rule assumes.
 type moment struct {
 	time.Time
 	certain bool // a message counts as available only if it certainly is

@@ -26,7 +26,8 @@ const (
 	maxListedBytes  = 1024 // longer selectors and names are truncated in a listing
 	listingOverhead = 256  // estimated memory of a claim or a listed topic, not counting its name
 	listPage        = 256  // names that are read from the core at a time
-	// surveyRate limits how many queues, bindings and consumers one user can have listed per second. Further requests wait.
+	// surveyRate limits the queues, bindings and consumers that the broker reads per second for one user's statistics
+	// requests and advisory subscriptions. Requests beyond that rate wait.
 	surveyRate = 20_000
 )
 
@@ -80,7 +81,7 @@ func (c *Conn) public(t core.Target) bool {
 
 func (c *Conn) sees(t core.Target) bool { return c.public(t) && c.client.MayRead(t) }
 
-// pace waits until the user may have n more entries listed.
+// pace counts n queues, bindings or consumers toward the user's surveyRate, and waits if they exceed it.
 func (c *Conn) pace(n int) error {
 	ctx := c.conn.Context()
 	for c.server.shared.surveys.Publish(c.user, n) != nil && wait.For(ctx.Done(), 10*time.Millisecond) {

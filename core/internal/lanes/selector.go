@@ -257,7 +257,8 @@ func (cl *cursorLane) available() bool {
 	return cl != nil && (cl.Behind || len(cl.Ready)+len(cl.Poison) > 0)
 }
 
-// available reports whether the cursor may have a match for consumer c, which may be nil.
+// available reports whether the cursor may have a match that consumer c can take. If c is nil, the groups of all
+// consumers count.
 func (v *SelectorCursor) available(c *GroupHolder) bool {
 	return !v.Started || v.full || len(v.heads) > 0 || v.order.first(c) != nil || v.Due.available() || v.Lanes[v.set.lanes.Tail].available()
 }
