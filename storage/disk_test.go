@@ -493,7 +493,7 @@ func TestWholeStoreIsCompactedInSteps(t *testing.T) {
 	spans := slices.Collect(maps.Values(r.take().spans))
 	for seq := range change.Seq(3) {
 		key := appendMessageKey(nil, ref(1, seq+1))
-		covers := func(s keySpan) bool { return bytes.Compare(s.first, key) <= 0 && bytes.Compare(key, s.last) <= 0 }
+		covers := func(s *keySpan) bool { return bytes.Compare(s.first, key) <= 0 && bytes.Compare(key, s.last) <= 0 }
 		if len(spans) < 2 || !slices.ContainsFunc(spans, covers) {
 			t.Errorf("the key ranges to compact are %x, want at least two ranges, one of which contains the key %x", spans, key)
 		}

@@ -21,6 +21,7 @@ type reclaimer struct {
 
 	mu      sync.Mutex
 	dropped keySpans
+	key     []byte // buffer for record
 
 	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
@@ -36,7 +37,7 @@ type reclaimer struct {
 // maxReclaimSpans ranges, those with neighboring IDs are merged.
 type keySpans struct {
 	shift uint // queue or segment IDs with the same value of ID>>shift share one key range
-	spans map[spanID]keySpan
+	spans map[spanID]*keySpan
 }
 
 // spanID identifies one key range in keySpans. Its number is a queue or segment ID, shifted right by keySpans.shift.
@@ -49,19 +50,16 @@ type spanID struct {
 // keySpan is an inclusive key range.
 type keySpan struct{ first, last []byte }
 
-// record remembers the keys that c deletes, so that they can be compacted later. It does this only while the disk is
-// full or the store is at its size limit.
+// record remembers the keys that c deletes, so that they can be compacted if space runs short. It does so even while
+// there is space, because the watcher may not have noticed yet that another process has filled the disk.
 func (r *reclaimer) record(c *change.Change) {
-	if !r.db.watch.needsSpace() {
-		return
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range c.Edits {
 		switch e := &c.Edits[i]; e.Kind {
 		case change.EditDropMessage:
-			key := appendMessageKey(nil, e.Ref)
-			r.dropped.add(uint64(e.QID), keySpan{key, key})
+			r.key = appendMessageKey(r.key[:0], e.Ref)
+			r.dropped.add(uint64(e.QID), keySpan{r.key, r.key})
 		case change.EditReapQueue:
 			for _, space := range [...]byte{spaceMessage, spaceDelayed} {
 				r.dropped.add(uint64(e.QID), wholeSpan(space, e.QID, e.QID))
@@ -87,7 +85,7 @@ func (r *reclaimer) recordAll() {
 	defer r.mu.Unlock()
 	first, number := []byte{0}, uint64(0)
 	for step := range slices.Chunk(tables, 1+len(tables)/compactAllSteps) {
-		last := slices.Clip(bytes.Clone(step[len(step)-1].Largest.UserKey))
+		last := step[len(step)-1].Largest.UserKey
 		r.dropped.add(number, keySpan{first, last})
 		first, number = last, number+1
 	}
@@ -100,28 +98,31 @@ func wholeSpan(space byte, from, to change.QID) keySpan {
 
 func (s *keySpans) add(number uint64, span keySpan) {
 	if s.spans == nil {
-		s.spans = make(map[spanID]keySpan)
+		s.spans = make(map[spanID]*keySpan)
 	}
 	s.join(spanID{span.first[0], number >> s.shift}, span)
 	for len(s.spans) > maxReclaimSpans {
 		narrow := s.spans
-		s.shift, s.spans = s.shift+1, make(map[spanID]keySpan)
+		s.shift, s.spans = s.shift+1, make(map[spanID]*keySpan)
 		for id, span := range narrow {
-			s.join(spanID{id.space, id.number >> 1}, span)
+			s.join(spanID{id.space, id.number >> 1}, *span)
 		}
 	}
 }
 
+// join extends the range with the given ID so that it covers span. It copies the keys.
 func (s *keySpans) join(id spanID, span keySpan) {
-	if has, ok := s.spans[id]; ok {
-		if bytes.Compare(has.first, span.first) < 0 {
-			span.first = has.first
-		}
-		if bytes.Compare(has.last, span.last) > 0 {
-			span.last = has.last
-		}
+	has := s.spans[id]
+	if has == nil {
+		s.spans[id] = &keySpan{bytes.Clone(span.first), bytes.Clone(span.last)}
+		return
 	}
-	s.spans[id] = span
+	if bytes.Compare(span.first, has.first) < 0 {
+		has.first = append(has.first[:0], span.first...)
+	}
+	if bytes.Compare(span.last, has.last) > 0 {
+		has.last = append(has.last[:0], span.last...)
+	}
 }
 
 // take returns the ranges of deleted keys recorded so far, and starts a new set.
@@ -143,14 +144,14 @@ func (r *reclaimer) maybeStart() {
 			return
 		}
 	}
-	full, now := r.db.watch.needsSpace(), time.Since(r.db.openedAt)
-	if full && now-r.collectedAt < reclaimDelay {
+	now := time.Since(r.db.openedAt)
+	if now-r.collectedAt < reclaimDelay {
 		return
 	}
 	due := r.ready
 	r.ready, r.collectedAt = r.take(), now
-	if !full || len(due.spans) == 0 {
-		return
+	if !r.db.watch.needsSpace() || len(due.spans) == 0 {
+		return // with enough space, Pebble's own compactions remove the deleted keys
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	r.done, r.cancel = make(chan struct{}), cancel
@@ -170,7 +171,7 @@ func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 			continue
 		}
 		r.mu.Lock()
-		r.dropped.add(id.number<<due.shift, span)
+		r.dropped.add(id.number<<due.shift, *span)
 		r.mu.Unlock()
 	}
 }

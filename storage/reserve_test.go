@@ -278,24 +278,32 @@ func TestSuddenlyFullDiskOpensAfterCrash(t *testing.T) {
 	})
 }
 
+// Deletions free space whether they are committed before or after the store notices that the disk is full.
 func TestSuddenlyFullDiskFreesDeletedMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const messages, total = 300, 128 << 20
-		disk := newSmallDisk(t, vfs.NewMem(), total)
-		o := withReserve(disk)
-		d, _ := mustOpen(t, o)
-		sendIncompressible(t, d, messages)
-		time.Sleep(time.Minute)
-		disk.fill()
-		for s := range change.Seq(messages) {
-			mustCommit(t, d, drop(ref(1, s+1)))
-		}
-		time.Sleep(time.Minute)
-		if _, released, _ := o.Reserve.sizes(total); disk.free() < released+messages*(64<<10)/2 {
-			t.Errorf("%d bytes are free after all messages were deleted, want their space back", disk.free())
-		}
-		noError(t, d.Close())
-	})
+	const messages, total = 300, 128 << 20
+	for name, fillAt := range map[string]change.Seq{"before the first deletion": 1, "before the last deletion": messages} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := newSmallDisk(t, vfs.NewMem(), total)
+				o := withReserve(disk)
+				d, _ := mustOpen(t, o)
+				sendIncompressible(t, d, messages)
+				time.Sleep(time.Minute)
+				for s := change.Seq(1); s <= messages; s++ {
+					if s == fillAt {
+						time.Sleep(watchDelay) // the next commit makes the store check the disk
+						disk.fill()
+					}
+					mustCommit(t, d, drop(ref(1, s)))
+				}
+				time.Sleep(time.Minute)
+				if _, released, _ := o.Reserve.sizes(total); disk.free() < released+messages*(64<<10)/2 {
+					t.Errorf("%d bytes are free after all messages were deleted, want their space back", disk.free())
+				}
+				noError(t, d.Close())
+			})
+		})
+	}
 }
 
 func TestReserveFollowsFreeSpace(t *testing.T) {
