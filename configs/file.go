@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"reflect"
+	"regexp"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -15,6 +16,9 @@ import (
 
 // maxFileBytes is the size limit of a configuration file.
 const maxFileBytes = 1 << 20
+
+// elasticMQSyntax matches a line that is common in an ElasticMQ file and cannot be part of a YAML configuration.
+var elasticMQSyntax = regexp.MustCompile(`(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`)
 
 // file loads the YAML file at path.
 func (b *builder) file(path string) {
@@ -28,8 +32,13 @@ func (b *builder) file(path string) {
 		return
 	}
 	d := decoder{builder: b, source: path, isFile: true, mode: permissions(info)}
+	before := len(b.errs)
 	if n := d.parse(string(data)); n != nil {
 		d.mapping(b.fields, "", "", n, d.setting)
+	}
+	if len(b.errs) > before && elasticMQSyntax.Match(data) {
+		b.errs = b.errs[:before]
+		b.fail("%s looks like an ElasticMQ configuration, not YAML; use --import instead of --config", path)
 	}
 }
 

@@ -178,6 +178,12 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 	if res.StatusCode == http.StatusUnauthorized && res.Request.Header.Get("Authorization") == "" {
 		e.Error.Message += "; " + credentialsHint
 	}
+	switch e.Error.Code {
+	case "missing_group":
+		e.Error.Message += " on a FIFO queue; use --group"
+	case "missing_dedup_id":
+		e.Error.Message += " on this FIFO queue; use --dedup-id, or run 'broker queue set NAME --content-dedup'"
+	}
 	return failf(exitCodeOf(res.StatusCode, e.Error.Code), "%s", e.Error.Message)
 }
 

@@ -19,7 +19,7 @@ const connectionsPath = "/api/v1/connections"
 
 func newConnectionCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "connection", Aliases: []string{"connections"}, Short: "List and disconnect clients",
+		Use: "connection", Short: "List and disconnect clients",
 		Args: onlyCommands, RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
@@ -151,7 +151,7 @@ func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 
 func newSessionCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "session", Aliases: []string{"sessions"}, Short: "List and delete persistent sessions and durable subscriptions",
+		Use: "session", Short: "List and delete persistent sessions and durable subscriptions",
 		Args: onlyCommands, RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)

@@ -45,7 +45,22 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newConnectionCommand(std), newSessionCommand(std))
 	group("Other commands", newVersionCommand(std))
 	root.SetCompletionCommandGroupID("Other commands")
+	addAliases(root)
 	return root
+}
+
+// addAliases gives the commands below cmd the names that other tools use for them.
+func addAliases(cmd *cobra.Command) {
+	aliases := map[string][]string{
+		"ls": {"list"}, "rm": {"delete", "remove"}, "show": {"describe", "get", "info"}, "set": {"update"},
+		"pub": {"publish", "send"}, "sub": {"subscribe", "receive"}, "rm-message": {"delete-message"},
+		"queue": {"queues"}, "topic": {"topics"}, "connection": {"connections"}, "session": {"sessions"},
+		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"},
+	}
+	for _, sub := range cmd.Commands() {
+		sub.Aliases = append(sub.Aliases, aliases[sub.Name()]...)
+		addAliases(sub)
+	}
 }
 
 // onlyCommands validates the arguments of a command that only groups subcommands, such as "queue". It reports any
@@ -78,7 +93,10 @@ func commandNames(cmd *cobra.Command) []string {
 	return names
 }
 
-// suggestFlag adds the most similar flag name to cobra's unknown-flag error.
+// maxListedFlags limits the number of flags that one error message names.
+const maxListedFlags = 12
+
+// suggestFlag adds the likely alternatives to cobra's unknown-flag error.
 func suggestFlag(cmd *cobra.Command, err error) error {
 	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
 	if found == nil {
@@ -90,10 +108,25 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 			names = append(names, f.Name)
 		}
 	})
+	if slices.Contains([]string{"port", "host", "bind", "address"}, found[1]) {
+		if slices.Contains(names, "sqs-listen") {
+			return fmt.Errorf("%w; each protocol has its own address: use, for example, --sqs-listen 127.0.0.1:9000", err)
+		}
+		if slices.Contains(names, "admin") {
+			return fmt.Errorf("%w; use --admin with the broker's address, such as http://127.0.0.1:9325", err)
+		}
+	}
 	if near := configs.Nearest(found[1], names); near != "" {
 		return fmt.Errorf("%w; did you mean --%s?", err, near)
 	}
-	return fmt.Errorf("%w; available flags: --%s", err, strings.Join(names, ", --"))
+	if len(names) <= maxListedFlags {
+		return fmt.Errorf("%w; available flags: --%s", err, strings.Join(names, ", --"))
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, found[1]) })
+	if len(names) == 0 || len(names) > maxListedFlags {
+		return err // the caller adds a reference to --help
+	}
+	return fmt.Errorf("%w; similar flags: --%s", err, strings.Join(names, ", --"))
 }
 
 // helpWidth is the column at which flag descriptions wrap.

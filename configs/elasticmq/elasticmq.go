@@ -170,7 +170,7 @@ func (m *importer) section(key string, v *hocon.Value) {
 	case "messages-storage":
 		m.storage(v, key, "uri", "the database%s is not read; messages are kept in node.data")
 	default:
-		m.warn(v, "%s: no equivalent setting; ignored", key)
+		m.ignore(v, "", key)
 	}
 }
 
@@ -209,9 +209,23 @@ func (m *importer) each(v *hocon.Value, parent string, read func(name string, v 
 	}
 	for _, name := range v.Keys() {
 		if child := v.Get(name); child.Kind() != hocon.Null && !read(name, child) {
-			m.warn(child, "%s.%s: no equivalent setting; ignored", parent, name)
+			m.ignore(child, parent+".", name)
 		}
 	}
+}
+
+// ignore warns about the unsupported key prefix+name. If the key resembles one that users often misspell, the warning
+// suggests that one.
+func (m *importer) ignore(v *hocon.Value, prefix, name string) {
+	near := configs.Nearest(name, []string{
+		"queues", "node-address", "rest-sqs", "rest-stats", "auto-create-queues", "bind-port", "bind-hostname", "sqs-limits",
+		"defaultVisibilityTimeout", "receiveMessageWait", "contentBasedDeduplication", "deadLettersQueue", "maxReceiveCount",
+	})
+	if near == "" || near == name {
+		m.warn(v, "%s%s: no equivalent setting; ignored", prefix, name)
+		return
+	}
+	m.warn(v, "%s%s: unknown setting; ignored, as in ElasticMQ; did you mean %s?", prefix, name, near)
 }
 
 // check records err, if any, and reports whether it was nil.
