@@ -244,6 +244,48 @@ func TestHelmChartKeepsInternalPortsPrivate(t *testing.T) {
 	}
 }
 
+func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
+	digest := "sha256:" + strings.Repeat("ab", 32)
+	for _, c := range []struct{ template, values, path, want string }{
+		{"service", "fullnameOverride=bus", "$.metadata.name", "bus"},
+		{"service", "service.labels.team=shop", "$.metadata.labels.team", "shop"},
+		{"service", "service.sessionAffinity=ClientIP", "$.spec.sessionAffinity", "ClientIP"},
+		{"service", "service.type=NodePort,service.externalTrafficPolicy=Local", "$.spec.externalTrafficPolicy", "Local"},
+		{"service", "service.type=NodePort,service.nodePorts.mqtt=31883", "$.spec.ports[0].nodePort", "31883"},
+		{"service", "service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}", "$.spec.loadBalancerSourceRanges", "[10.0.0.0/8]"},
+		{"service-admin", "service.type=LoadBalancer", "$.spec.type", "ClusterIP"},
+		{"service-admin", "adminService.type=LoadBalancer", "$.spec.type", "LoadBalancer"},
+		{"service-admin", "cluster.enabled=true", "$.spec.sessionAffinity", "ClientIP"},
+		{"serviceaccount", "serviceAccount.create=true,serviceAccount.annotations.role=x", "$.metadata.annotations.role", "x"},
+		{"statefulset", "serviceAccount.create=true", "$.spec.template.spec.serviceAccountName", "mq-leasemq"},
+		{"statefulset", "image.tag=,image.digest=" + digest, "$.spec.template.spec.containers[0].image", "leasemq@" + digest},
+		{"statefulset", "extraContainers[0].name=proxy", "$.spec.template.spec.containers[*].name", "[broker proxy]"},
+		{"statefulset", "initContainers[0].name=prepare", "$.spec.template.spec.initContainers[*].name", "[prepare]"},
+		{"statefulset", "terminationGracePeriodSeconds=90", "$.spec.template.spec.terminationGracePeriodSeconds", "90"},
+		{"statefulset", "persistence.existingClaim=old", "$.spec.template.spec.volumes[0]", "map[name:data persistentVolumeClaim:map[claimName:old]]"},
+		{
+			"statefulset", "cluster.enabled=true,affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack",
+			"$.spec.template.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[*].topologyKey", "[kubernetes.io/hostname rack]",
+		},
+		{
+			"statefulset", "topologySpreadConstraints[0].maxSkew=1", "$.spec.template.spec.topologySpreadConstraints[0]",
+			"map[labelSelector:map[matchLabels:map[app.kubernetes.io/instance:mq app.kubernetes.io/name:leasemq]] maxSkew:1]",
+		},
+		{
+			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,image.digest=" + digest,
+			"$.spec.jobTemplate.spec.template.spec.containers[0].image", "leasemq@" + digest,
+		},
+	} {
+		text := toolOutput(t, "helm", "template", "mq", chartDir, "--set", chartValues, "--set", c.values, "--show-only", "templates/"+c.template+".yaml")
+		path, err := yaml.PathString(c.path)
+		noError(t, err)
+		var got any
+		if err := path.Read(strings.NewReader(strings.TrimPrefix(text, "---\n")), &got); err != nil || fmt.Sprint(got) != c.want {
+			t.Errorf("--set %s: %s of %s is %v (%v), want %s", c.values, c.path, c.template, got, err, c.want)
+		}
+	}
+}
+
 func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.repository=":                   "image.repository",
@@ -253,6 +295,11 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"replicas=2":                          "replicas",
 		"cluster.antiAffinity=never":          "antiAffinity",
 		"metrics.serviceMonitor.enabled=true": "requires metrics.enabled",
+		"image.digest=latest":                 "digest",
+		"service.externalTrafficPolicy=Local": "service.externalTrafficPolicy requires service.type NodePort or LoadBalancer",
+		"adminService.loadBalancerClass=x":    "adminService.loadBalancerClass requires adminService.type LoadBalancer",
+		"service.type=NodePort,service.nodePorts.admin=30000": `has no port "admin"`,
+		"cluster.enabled=true,persistence.existingClaim=old":  "is for a standalone broker",
 	} {
 		args := []string{"template", root + "/" + chartDir, "--set", chartValues, "--set", values}
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {

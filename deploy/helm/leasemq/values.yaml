@@ -1,9 +1,13 @@
 # docs/kubernetes.md in the LeaseMQ repository explains these values.
 
+# Replaces the name of the StatefulSet and the Service, from which all other names are derived.
+fullnameOverride: ""
+
 image:
   # Required. No image is published: build one from deploy/Dockerfile and push it to your registry.
   repository: ""
   tag: ""
+  digest: "" # such as sha256:...; it replaces the tag
   pullPolicy: IfNotPresent
   pullSecrets: [] # such as [{name: my-registry}]
 
@@ -47,8 +51,27 @@ config:
 # Additional files for /etc/leasemq, such as an ACL. Maps each file name to its text.
 files: {}
 
+# The Service for the protocol listeners.
 service:
   type: ClusterIP
+  annotations: {}
+  labels: {}
+  # These fields are copied to the Service. Empty values leave the defaults of Kubernetes.
+  externalTrafficPolicy: "" # "Local" preserves the addresses of clients outside Kubernetes
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  sessionAffinity: ""
+  nodePorts: {} # by listener, such as {mqtt: 31883}
+
+# The Service for the admin API and the console. It takes the same values as "service".
+adminService:
+  type: ClusterIP
+  # A console login is valid on one broker only.
+  sessionAffinity: ClientIP
+
+serviceAccount:
+  create: false
+  name: "" # empty selects the release's name if "create" is set, and otherwise the namespace's default account
   annotations: {}
 
 # Each list holds NetworkPolicy peers, such as {namespaceSelector: {matchLabels: {team: shop}}}. Only the brokers of this
@@ -65,6 +88,8 @@ networkPolicy:
 persistence:
   size: 20Gi
   storageClass: "" # empty selects the default class
+  # For a standalone broker: a PersistentVolumeClaim to use instead of a new one.
+  existingClaim: ""
 
 backup:
   # A cron schedule, such as "0 3 * * *", on which a job downloads a backup of each shard. Empty turns the job off.
@@ -107,8 +132,15 @@ securityContext:
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+initContainers: []
+extraContainers: []
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# Added to the rule of cluster.antiAffinity.
+affinity: {}
+# A constraint without a labelSelector applies to the brokers of one shard.
+topologySpreadConstraints: []
+terminationGracePeriodSeconds: 30
 priorityClassName: ""

@@ -1,6 +1,17 @@
 {{/* The base name of all resources. It leaves room for the suffixes that Kubernetes adds to a StatefulSet's name. */}}
 {{- define "leasemq.name" -}}
-{{- ternary .Release.Name (printf "%s-leasemq" .Release.Name) (contains "leasemq" .Release.Name) | trunc 52 | trimSuffix "-" -}}
+{{- $default := ternary .Release.Name (printf "%s-leasemq" .Release.Name) (contains "leasemq" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $default | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "leasemq.image" -}}
+{{- $hint := "is required: build an image from deploy/Dockerfile and push it to your registry" -}}
+{{- required (print "image.repository " $hint) .Values.image.repository -}}
+{{- with .Values.image.digest }}@{{ . }}{{ else }}:{{ required (print "image.tag " $hint) .Values.image.tag }}{{ end -}}
+{{- end -}}
+
+{{- define "leasemq.serviceAccountName" -}}
+{{- .Values.serviceAccount.name | default (ternary (include "leasemq.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}
 
 {{- define "leasemq.selector" -}}
@@ -49,6 +60,67 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- range $name, $listener := .Values.listeners }}
 {{ $name }}: {{ ternary $listener.port $listener.tlsPort (empty $.Values.tls.secretName) }}
 {{- end }}
+{{- end -}}
+
+{{/*
+A Service for the brokers. The argument is a list: the root context, the Service's name, the key of its values, and its
+ports by listener name.
+*/}}
+{{- define "leasemq.service" -}}
+{{- $root := index . 0 }}
+{{- $key := index . 2 }}
+{{- $ports := index . 3 }}
+{{- $values := get $root.Values $key }}
+{{- $spec := dict }}
+{{- $all := list "ClusterIP" "NodePort" "LoadBalancer" }}
+{{- range $field, $types := dict "type" $all "sessionAffinity" $all "externalTrafficPolicy" (rest $all) "nodePorts" (rest $all)
+  "loadBalancerClass" (list "LoadBalancer") "loadBalancerSourceRanges" (list "LoadBalancer") }}
+{{- with get $values $field }}
+{{- if not (has $values.type $types) }}
+{{- fail (printf "%s.%s requires %s.type %s" $key $field $key (join " or " $types)) }}
+{{- end }}
+{{- $_ := set $spec $field . }}
+{{- end }}
+{{- end }}
+{{- range $listener, $_ := $spec.nodePorts }}
+{{- if not (hasKey $ports $listener) }}
+{{- fail (printf "%s.nodePorts: the Service has no port %q" $key $listener) }}
+{{- end }}
+{{- end -}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ index . 1 }}
+  namespace: {{ $root.Release.Namespace }}
+  labels:
+    {{- merge (include "leasemq.labels" $root | fromYaml) ($values.labels | default dict) | toYaml | nindent 4 }}
+  {{- with $values.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- omit $spec "nodePorts" | toYaml | nindent 2 }}
+  selector:
+    {{- include "leasemq.selector" $root | nindent 4 }}
+  ports:
+    {{- range $listener, $port := $ports }}
+    - { name: {{ $listener }}, port: {{ $port }}, targetPort: {{ $listener }}{{ with dig "nodePorts" $listener 0 $spec }}, nodePort: {{ . }}{{ end }} }
+    {{- end }}
+{{- end -}}
+
+{{/* The "affinity" value, plus the rule that separates the brokers of one shard. */}}
+{{- define "leasemq.affinity" -}}
+{{- $affinity := deepCopy .Values.affinity }}
+{{- if .Values.cluster.enabled }}
+{{- $term := dict "topologyKey" .Values.cluster.topologyKey "labelSelector" (include "leasemq.shardSelector" . | fromYaml) }}
+{{- if eq .Values.cluster.antiAffinity "preferred" }}
+{{- $term = dict "weight" 100 "podAffinityTerm" $term }}
+{{- end }}
+{{- $key := print .Values.cluster.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
+{{- $rules := $affinity.podAntiAffinity | default dict }}
+{{- $_ := set $affinity "podAntiAffinity" (set $rules $key (prepend (dig $key list $rules) $term)) }}
+{{- end }}
+{{- toJson $affinity }}
 {{- end -}}
 
 {{/* The contents of broker.yaml: the "config" value, plus the chart's own users, access key and admin role. */}}

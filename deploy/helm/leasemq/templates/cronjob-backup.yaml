@@ -24,6 +24,7 @@ spec:
             app.kubernetes.io/instance: {{ .Release.Name | quote }}
         spec:
           restartPolicy: Never
+          serviceAccountName: {{ include "leasemq.serviceAccountName" . }}
           automountServiceAccountToken: false
           enableServiceLinks: false
           securityContext: {{ toJson .Values.podSecurityContext }}
@@ -44,7 +45,7 @@ spec:
           containers:
           {{- end }}
             - name: shard-{{ $shard }}
-              image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+              image: {{ include "leasemq.image" . | quote }}
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               args: [backup, download, /backups/shard-{{ $shard }}.tar, --keep, {{ int .Values.backup.keep | quote }}]
               env:

@@ -8,6 +8,9 @@
 {{- if and (gt (int .Values.shards) 1) (not .Values.cluster.enabled) }}
 {{- fail "more than one shard requires cluster.enabled" }}
 {{- end }}
+{{- if and .Values.persistence.existingClaim .Values.cluster.enabled }}
+{{- fail (printf "persistence.existingClaim is for a standalone broker; a cluster uses existing claims named data-%s-N" $name) }}
+{{- end }}
 {{- range $shard := until (int .Values.shards) }}
 {{- with set (pick $ "Values" "Release" "Chart") "shard" $shard }}
 {{- if $shard }}
@@ -40,6 +43,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
+      serviceAccountName: {{ include "leasemq.serviceAccountName" . }}
       automountServiceAccountToken: false
       # Service links could define variables that the broker would read as settings.
       enableServiceLinks: false
@@ -50,22 +54,19 @@ spec:
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
-      {{- if .Values.cluster.enabled }}
-      {{- $term := dict "topologyKey" .Values.cluster.topologyKey "labelSelector" (include "leasemq.shardSelector" . | fromYaml) }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.cluster.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - {{ toJson $term }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - { weight: 100, podAffinityTerm: {{ toJson $term }} }
-          {{- end }}
+      affinity: {{ include "leasemq.affinity" . }}
+      {{- $selector := dict "labelSelector" (include "leasemq.shardSelector" . | fromYaml) }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ ternary . (merge (deepCopy .) $selector) (hasKey . "labelSelector") | toJson }}
+        {{- end }}
       {{- end }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      initContainers: {{ toJson .Values.initContainers }}
       containers:
         - name: broker
-          {{- $hint := "is required: build an image from deploy/Dockerfile and push it to your registry" }}
-          image: "{{ required (print "image.repository " $hint) .Values.image.repository }}:{{ required (print "image.tag " $hint) .Values.image.tag }}"
+          image: {{ include "leasemq.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [serve]
           env:
@@ -148,7 +149,13 @@ spec:
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
+        {{- with .Values.persistence.existingClaim }}
+        - { name: data, persistentVolumeClaim: { claimName: {{ quote . }} } }
+        {{- end }}
         - { name: config, configMap: { name: {{ $name }} } }
         # Mode 288 is 0440 in octal: the broker reads the secrets through fsGroup.
         - { name: credentials, secret: { secretName: {{ include "leasemq.secretName" . | quote }}, defaultMode: 288 } }
@@ -158,6 +165,7 @@ spec:
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
+  {{- if not .Values.persistence.existingClaim }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
@@ -167,5 +175,6 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ quote .Values.persistence.size }} }
+  {{- end }}
 {{- end }}
 {{- end }}
