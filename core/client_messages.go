@@ -173,13 +173,30 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 // To get the next page, pass the returned position as the "after" argument of the next call. If no messages remain,
 // Peek returns the position that it was given.
 func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
+	page, err := c.Search(ctx, name, SearchOptions{After: after, Limit: limit, Browse: true})
+	return page.Messages, page.Next, err
+}
+
+// Search runs one step of a search, which visits messages in the order of [Client.Peek] and leases none. A step does a
+// bounded amount of work, so it may find nothing although the page says that more messages remain. A message that is in
+// the queue during the whole search is examined exactly once.
+//
+// A user's filtered searches take turns, so that they occupy at most one processor on each shard.
+func (c *Client) Search(ctx context.Context, name string, o SearchOptions) (SearchPage, error) {
 	if err := c.authorize(access.Read, name); err != nil {
-		return nil, after, err
+		return SearchPage{Next: o.After}, err
 	}
 	if r := c.routerFor(name); r != nil {
-		return r.Peek(ctx, c, name, after, limit)
+		return r.Search(ctx, c, name, o)
 	}
-	return c.engine.peek(name, after, limit)
+	if o.Count || !o.Filter.IsZero() {
+		endTurn := c.engine.searches.Take(c.principal.Name, ctx.Done())
+		if endTurn == nil {
+			return SearchPage{Next: o.After}, ctx.Err()
+		}
+		defer endTurn()
+	}
+	return c.engine.search(ctx, name, o)
 }
 
 // AppendHandle encodes a receipt as text and appends it to dst. The text is message.ReceiptHandleBytes long, or three

@@ -182,6 +182,7 @@ type Engine struct {
 	quotas       quota.Ledger
 	queueUsage   queueUsage
 	stored       budget.Counter // see Options.BindingBytes
+	searches     budget.Turns   // of filtered searches
 	space        budget.Space
 	awaitStore   func(int) // Options.AwaitStore
 	bodyBytes    int       // Options.BodyBytes

@@ -1,6 +1,11 @@
 package core
 
 import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 )
@@ -12,10 +17,11 @@ type PeekPos struct {
 	Seq   Seq
 }
 
-// Peeked is a message returned by Peek.
+// Peeked is a message returned by Peek or Search. Its byte slices must not be modified.
 type Peeked struct {
 	Stored
 	State    MessageState // zero if never received
+	Status   inspect.Status
 	Place    Place
 	InFlight bool // leased, or released with a delay that has not elapsed
 	// Receipt lets the caller delete the message without receiving it first. FIFO queues are an exception: they accept
@@ -30,111 +36,277 @@ func (p *Peeked) Next() PeekPos {
 	return PeekPos{Shard: p.Receipt.Shard, Place: p.Place, Seq: p.Seq + 1}
 }
 
-// MaxPeekBytes limits the total size of the message bodies that one Peek returns. The last message may take the total
-// over the limit.
+// MaxPeekBytes limits the total size of the bodies and attributes that one Peek returns. The last message may take the
+// total over the limit.
 const MaxPeekBytes = 4 << 20
 
-// peek implements Client.Peek for this shard's partition.
-func (e *Engine) peek(name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
-	shard, start := uint16(e.shard), after
-	if after.Shard > shard {
-		return nil, after, nil // the position is in a partition that is listed later
+// SearchOptions describes one step of a search; see [Client.Search].
+type SearchOptions struct {
+	Filter inspect.Filter
+	After  PeekPos
+	Limit  int // most messages to return
+	// Count makes the search count its matches instead of returning them. Limit does not apply.
+	Count bool
+	// Browse replaces Filter with one that matches every message, even an expired one. Only Limit and MaxPeekBytes then
+	// end the step.
+	Browse bool
+}
+
+// SearchPage is the result of one step of a search.
+type SearchPage struct {
+	Messages []Peeked
+	Examined int              // messages that were tested, whether or not they match
+	Matched  int              // equals len(Messages) unless SearchOptions.Count is set
+	Failures inspect.Failures // the matches by source and cause; set only with SearchOptions.Count
+	Next     PeekPos          // where the search continues
+	More     bool             // the end of the queue has not been reached
+}
+
+// Limits of a search. Work is measured in bytes of message data, each of which takes about a nanosecond.
+const (
+	maxSearchWork    = 16 << 20 // of one step
+	workPerMessage   = 512      // in addition to its size; also the work of visiting a lane
+	workPerCost      = 10       // per unit of selector cost
+	maxSearchBatch   = 256      // messages annotated each time the queue is locked
+	maxBatchBytes    = 1 << 20  // total size of their headers
+	maxMemoryRecords = 4096     // records of a memory queue collected each time the queue is locked
+)
+
+// search runs one step of a search in this shard's partition. It reads storage without the queue's lock, in batches:
+//  1. read collects the headers of the messages that pass the tests of their content.
+//  2. annotateLocked takes the lock to learn their state.
+//  3. accept tests the state and loads the bodies.
+type search struct {
+	SearchOptions
+	engine  *Engine
+	name    string
+	matcher *inspect.Matcher
+	page    SearchPage
+	work    int
+	bytes   int // of the messages in page
+
+	qid       QID // the queue's incarnation when the batch was read
+	batch     []candidate
+	batchSize int
+	headers   []byte // holds the records of batch, without their bodies
+	err       error
+}
+
+// candidate is a message that may match.
+type candidate struct {
+	Peeked
+	rec      []byte // whole for a memory queue, and otherwise without the body
+	examined int    // SearchPage.Examined up to this message
+	spilled  bool   // the delivery record is only in storage
+	gone     bool
+}
+
+// search implements Client.Search for this shard's partition.
+func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ SearchPage, err error) {
+	if o.Browse {
+		o.Filter = inspect.Filter{States: inspect.States()}
 	}
-	if after.Shard < shard {
+	s := search{SearchOptions: o, engine: e, name: name, page: SearchPage{Next: o.After}, batchSize: min(max(o.Limit, 1), maxSearchBatch)}
+	if s.matcher, err = o.Filter.Compile(e.clock.Now()); err != nil || o.After.Shard > uint16(e.shard) {
+		return s.page, err // a position in a later partition leaves nothing to find here
+	}
+	if o.Count {
+		s.page.Failures, s.batchSize = inspect.Failures{}, maxSearchBatch
+	}
+	for s.page.More = true; err == nil && s.page.More && !s.full() && !s.exhausted(); {
+		if err = ctx.Err(); err == nil {
+			err = s.runBatch()
+		}
+		s.batchSize = min(2*s.batchSize, maxSearchBatch)
+	}
+	if err != nil {
+		return SearchPage{Next: o.After}, err
+	}
+	return s.page, nil
+}
+
+func (s *search) full() bool {
+	return !s.Count && len(s.page.Messages) >= max(s.Limit, 1) || s.bytes >= MaxPeekBytes
+}
+
+func (s *search) exhausted() bool { return !s.Browse && s.work >= maxSearchWork }
+
+func (s *search) runBatch() error {
+	s.batch, s.headers = s.batch[:0], s.headers[:0]
+	if err := s.read(); err != nil || s.err != nil || len(s.batch) == 0 {
+		return cmp.Or(err, s.err)
+	}
+	if err := s.engine.withQueue(s.name, s.annotateLocked); err != nil {
+		return err
+	}
+	for i := range s.batch {
+		c := &s.batch[i]
+		if err := s.accept(c); err != nil {
+			return err
+		}
+		if s.full() {
+			s.page.Examined, s.page.More = c.examined, true
+			s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: c.Place, Seq: c.Seq + 1}
+			break
+		}
+	}
+	return nil
+}
+
+// read fills the batch from s.page.Next on, and sets s.page.More.
+func (s *search) read() error {
+	start := s.page.Next
+	if start.Shard < uint16(s.engine.shard) {
 		start = PeekPos{}
 	}
-	var out []Peeked
-	bytes := 0
-	pos := after
-	// show appends a message and reports whether the page can hold more.
-	show := func(q *queue, p Place, s Seq, rec []byte) bool {
-		n := len(out)
-		if out = q.appendPeekedLocked(out, p, s, rec); len(out) > n {
-			bytes += len(out[n].Body)
-		}
-		return len(out) < limit && bytes < MaxPeekBytes
-	}
-	err := e.withQueue(name, func(q *queue) error {
-		if q.memory != nil {
-			q.memory.Peek(&q.lanes.Tail.Window, start.Seq, q.lanes.DurableTail, func(s Seq, rec []byte) bool {
-				pos = PeekPos{Shard: shard, Seq: s + 1}
-				return show(q, Place{}, s, rec)
-			})
-			return nil
-		}
-		places := []Place{start.Place}
-		for start.Place.Kind != PlaceDelayed && len(places) > 0 {
-			for _, p := range places {
-				from := Seq(0)
-				if p == start.Place {
-					from = start.Seq
-				}
-				if from == 0 && p.Kind == PlaceTail {
-					from = min(q.journal.state.OldState, q.journal.state.Cursor)
-				}
-				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.DurableTail+1, func(s Seq, rec []byte) bool {
-					pos = PeekPos{Shard: shard, Place: p, Seq: s + 1}
-					return show(q, p, s, rec)
-				})
-				if err != nil || len(out) >= limit || bytes >= MaxPeekBytes {
-					return err
-				}
+	var first, last Seq // the bounds of the durable messages; first applies only to the default lane
+	var seqs []Seq
+	var recs [][]byte
+	inMemory := false
+	err := s.engine.withQueue(s.name, func(q *queue) error {
+		s.qid, first, last = q.journal.qid, min(q.journal.state.OldState, q.journal.state.Cursor), q.lanes.DurableTail
+		if inMemory = q.memory != nil; inMemory {
+			most := maxMemoryRecords
+			if s.Browse {
+				most = s.batchSize
 			}
-			var err error
-			if places, err = q.peekLanesLocked(places[len(places)-1], limit); err != nil {
+			q.memory.Peek(&q.lanes.Tail.Window, start.Seq, last, func(seq Seq, rec []byte) bool {
+				seqs, recs = append(seqs, seq), append(recs, rec)
+				return len(seqs) < most
+			})
+		}
+		return nil
+	})
+	if s.page.More = len(seqs) > 0; err != nil {
+		return err
+	}
+	if !inMemory {
+		return s.readStore(start, first, last)
+	}
+	for i := 0; i < len(seqs) && s.test(Place{}, seqs[i], recs[i], true); {
+		i++
+	}
+	return nil
+}
+
+// readStore tests the stored messages from start on: one lane after another, and then the delayed messages.
+func (s *search) readStore(start PeekPos, first, last Seq) error {
+	store := s.engine.store
+	for places := []Place{start.Place}; start.Place.Kind != PlaceDelayed && len(places) > 0; {
+		for _, p := range places {
+			from := Seq(0)
+			if p == start.Place {
+				from = start.Seq
+			}
+			if p.Kind == PlaceTail {
+				from = max(from, first)
+			}
+			s.work += workPerMessage
+			err := store.Messages(s.qid, p, from, last+1, func(seq Seq, rec []byte) bool { return s.test(p, seq, rec, false) })
+			if err != nil || s.page.More {
 				return err
 			}
 		}
-		due, seq := uint64(0), Seq(0)
-		if start.Place.Kind == PlaceDelayed {
-			due, seq = start.Place.N, start.Seq
-		}
-		return q.engine.store.Delayed(q.journal.qid, due, seq, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
-			if s > q.lanes.DurableTail {
-				return true
-			}
-			pos = PeekPos{Shard: shard, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
-			return show(q, pos.Place, s, rec)
+		after := places[len(places)-1]
+		places = places[:0]
+		err := store.Lanes(s.qid, after, func(p Place, _ []byte) bool {
+			places = append(places, p)
+			return len(places) < s.batchSize
 		})
-	})
-	if err != nil {
-		return nil, after, err
-	}
-	return out, pos, nil
-}
-
-// peekLanesLocked returns up to limit lanes after p, in storage order.
-func (q *queue) peekLanesLocked(p Place, limit int) (places []Place, err error) {
-	err = q.engine.store.Lanes(q.journal.qid, p, func(p Place, _ []byte) bool {
-		places = append(places, p)
-		return len(places) < limit
-	})
-	return places, err
-}
-
-func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {
-	v := Peeked{Place: p}
-	v.Seq = s
-	if message.Decode(append([]byte(nil), rec...), &v.Stored) != nil {
-		return out
-	}
-	if found, err := q.engine.readBody(&v.Stored); err != nil || !found {
-		return out // deleted concurrently
-	}
-	v.Expired = q.config().Expired(rec, q.engine.clock.Now())
-	if _, le := q.leases.Find(s); le != nil {
-		if le.Status == lanes.LeaseDeleting {
-			return out
-		}
-		v.State, v.InFlight = le.State(), le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden
-	} else if l := q.lanes.Get(p); l != nil && l.Spill != 0 && s >= l.Spill && s < l.Pos {
-		if st, ok, err := q.engine.store.State(Ref{QID: q.journal.qid, Place: p, Seq: s}); err == nil && ok {
-			v.State = st
+		if err != nil {
+			return err
 		}
 	}
-	if q.memory == nil {
-		v.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: q.journal.qid, Place: p, Seq: s}, Receives: v.State.Receives, Nonce: v.State.Nonce}
-		v.Receipt.Shard = uint16(q.engine.shard)
+	if start.Place.Kind != PlaceDelayed {
+		start = PeekPos{}
 	}
-	return append(out, v)
+	return store.Delayed(s.qid, start.Place.N, start.Seq, lanes.MaxDueTime, func(due uint64, seq Seq, rec []byte) bool {
+		return seq > last || s.test(Place{Kind: PlaceDelayed, N: due}, seq, rec, false)
+	})
+}
+
+// test adds a message to the batch if its content matches. It returns false, and sets s.page.More, if the batch must
+// end. The record is valid only during the call, unless it belongs to a memory queue.
+func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
+	s.page.Examined++
+	s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: seq + 1}
+	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
+	var m Stored
+	ok := false
+	if err := message.Decode(rec, &m); err == nil {
+		ok, s.err = s.matcher.Headers(&m)
+	} else if !s.Browse { // consumers are not shown a damaged message, but a search must not hide it
+		s.err = fmt.Errorf("message %d: %w", seq, err)
+	}
+	if m.BodyRef() == nil {
+		ok = ok && s.matcher.Body(m.Body)
+	} else if ok && s.matcher.NeedsBody() {
+		s.work += int(message.CountedBytes(rec)) // accept reads the shared body
+	}
+	if ok {
+		if !inMemory {
+			from := len(s.headers)
+			s.headers = append(s.headers, rec[:len(rec)-len(m.Body)]...)
+			rec = s.headers[from:]
+		}
+		s.batch = append(s.batch, candidate{Peeked: Peeked{Place: p}, rec: rec, examined: s.page.Examined})
+		c := &s.batch[len(s.batch)-1]
+		c.Seq = seq
+		s.err = message.Decode(rec, &c.Stored)
+	}
+	stop := s.err != nil || len(s.batch) >= s.batchSize || len(s.headers) >= maxBatchBytes || s.exhausted()
+	s.page.More = s.page.More || stop
+	return !stop
+}
+
+// annotateLocked records the delivery state of the batch's messages.
+func (s *search) annotateLocked(q *queue) error {
+	now := s.engine.clock.Now()
+	for i := range s.batch {
+		c := &s.batch[i]
+		c.Expired = q.config().Expired(c.rec, now)
+		if c.gone = q.journal.qid != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
+			continue
+		}
+		c.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: s.qid, Place: c.Place, Seq: c.Seq}, Shard: uint16(s.engine.shard)}
+		l := q.lanes.Get(c.Place)
+		c.spilled = l != nil && l.Spill != 0 && c.Seq >= l.Spill && c.Seq < l.Pos && !q.leases.Has(c.Seq)
+	}
+	return nil
+}
+
+// accept adds c to the page if it matches.
+func (s *search) accept(c *candidate) (err error) {
+	store, stored := s.engine.store, c.Receipt != Receipt{}
+	if c.spilled {
+		if c.State, _, err = store.State(c.Receipt.Ref); err != nil {
+			return err
+		}
+	}
+	if ok, err := s.matcher.Delivery(&c.Stored, c.Status.State, c.State.Receives); c.gone || !ok {
+		return err
+	}
+	v := c.Peeked
+	if stored && !s.Count {
+		v.Receipt.Receives, v.Receipt.Nonce = v.State.Receives, v.State.Nonce
+		// Reading the message again also shows that it still existed when its state was recorded.
+		rec, err := store.Message(v.Receipt.Ref)
+		if err != nil || rec == nil {
+			return err
+		}
+		if err := message.Decode(rec, &v.Stored); err != nil {
+			return err
+		}
+	}
+	if v.BodyRef() != nil && (!s.Count || s.matcher.NeedsBody()) {
+		if found, err := s.engine.readBody(&v.Stored); !found || !s.matcher.Body(v.Body) {
+			return err
+		}
+	}
+	if s.page.Matched++; s.Count {
+		s.page.Failures.AddMessage(&v.Stored)
+		return nil
+	}
+	s.page.Messages, s.bytes = append(s.page.Messages, v), s.bytes+v.SizeBytes()
+	return nil
 }

@@ -68,7 +68,7 @@ type Router interface {
 
 	Stats(ctx context.Context, c *Client, name string) (QueueStats, error)
 	Purge(ctx context.Context, c *Client, name string) error
-	Peek(ctx context.Context, c *Client, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error)
+	Search(ctx context.Context, c *Client, name string, o SearchOptions) (SearchPage, error)
 	StartMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error)
 	CancelMove(ctx context.Context, c *Client, source string, id Seq) (int64, error)
 	MoveTasks(ctx context.Context, c *Client, source string, limit int) ([]MoveTask, error)

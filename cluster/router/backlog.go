@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/errmatch"
 )
@@ -108,15 +109,18 @@ func (r *Router) preparePurge(ctx context.Context, c *core.Client, queue queueRe
 	return purgeCall{queue, q.QID, r.options.Engine.Now() + purgeTimeout.Milliseconds()}, err
 }
 
-type peekCall struct {
-	Queue queueRef
-	After core.PeekPos
-	Limit int
+type searchCall struct {
+	Queue   queueRef
+	Options core.SearchOptions
 }
 
-type peekResult struct {
-	Messages []peeked
-	Next     core.PeekPos
+// searchResult is the form of core.SearchPage that crosses a link.
+type searchResult struct {
+	Messages          []peeked
+	Examined, Matched int
+	Failures          []inspect.FailureGroup
+	Next              core.PeekPos
+	More              bool
 }
 
 // peeked is the form of core.Peeked that crosses a link.
@@ -124,69 +128,86 @@ type peeked struct {
 	Record            []byte
 	Seq               core.Seq
 	State             core.MessageState
+	Status            inspect.Status
 	Place             core.Place
 	Receipt           core.Receipt
 	InFlight, Expired bool
 }
 
-// Peek implements core.Router. It lists one partition after another, in the order of their shards. It fails rather than
-// skip a partition that cannot be reached.
-func (v backlogRouter) Peek(ctx context.Context, c *core.Client, name string, after core.PeekPos, limit int) ([]core.Peeked, core.PeekPos, error) {
+// Search implements core.Router. It searches one partition after another, in the order of their shards. It fails rather
+// than skip a partition that cannot be reached. A filtered search returns each partition's matches before it asks the
+// next, so that such a failure does not withhold them.
+func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, o core.SearchOptions) (core.SearchPage, error) {
+	out := core.SearchPage{Next: o.After}
 	queue, shards, err := v.locate(ctx, c, name)
 	if err != nil {
-		return nil, after, err
+		return out, err
 	}
-	var out []core.Peeked
-	pos, size := after, 0
+	size := 0
 	for _, shard := range shards {
-		if shard < int(after.Shard) {
+		if shard < int(o.After.Shard) {
 			continue
 		}
-		page, next, err := v.peekOn(ctx, c, shard, peekCall{queue, pos, limit - len(out)})
-		if err != nil {
-			return nil, after, err
+		if out.Matched > 0 && (o.Count || !o.Filter.IsZero()) {
+			out.Next, out.More = core.PeekPos{Shard: uint16(shard)}, true
+			break
 		}
-		for _, p := range page {
-			if out, size = append(out, p), size+len(p.Body); len(out) >= limit || size >= core.MaxPeekBytes {
-				return out, p.Next(), nil
+		step := o
+		step.After, step.Limit = out.Next, o.Limit-len(out.Messages)
+		page, err := v.searchOn(ctx, c, shard, searchCall{queue, step})
+		if err != nil {
+			return core.SearchPage{Next: o.After}, err
+		}
+		out.Examined, out.Matched = out.Examined+page.Examined, out.Matched+page.Matched
+		out.Failures, out.Next, out.More = page.Failures, page.Next, page.More
+		for i, p := range page.Messages {
+			out.Messages, size = append(out.Messages, p), size+p.SizeBytes()
+			if rest := len(page.Messages) - 1 - i; size >= core.MaxPeekBytes {
+				out.Examined, out.Matched, out.Next, out.More = out.Examined-rest, out.Matched-rest, p.Next(), true
+				break
 			}
 		}
-		pos = next
+		if out.More {
+			break
+		}
 	}
-	return out, pos, nil
+	return out, nil
 }
 
-func (v backlogRouter) peekOn(ctx context.Context, c *core.Client, shard int, in peekCall) ([]core.Peeked, core.PeekPos, error) {
+func (v backlogRouter) searchOn(ctx context.Context, c *core.Client, shard int, in searchCall) (core.SearchPage, error) {
 	if shard == v.router.shard {
-		return c.Local().Peek(ctx, in.Queue.Name, in.After, in.Limit)
+		return c.Local().Search(ctx, in.Queue.Name, in.Options)
 	}
-	result, err := peekMethod.query(ctx, v.router, shard, c, in)
-	page := make([]core.Peeked, len(result.Messages))
-	for i, m := range result.Messages {
-		p := &page[i]
-		*p = core.Peeked{State: m.State, Place: m.Place, Receipt: m.Receipt, InFlight: m.InFlight, Expired: m.Expired}
+	r, err := searchMethod.query(ctx, v.router, shard, c, in)
+	page := core.SearchPage{Examined: r.Examined, Matched: r.Matched, Failures: inspect.Failures{}, Next: r.Next, More: r.More}
+	for _, g := range r.Failures {
+		page.Failures.Add(g)
+	}
+	for _, m := range r.Messages {
+		p := core.Peeked{State: m.State, Status: m.Status, Place: m.Place, Receipt: m.Receipt, InFlight: m.InFlight, Expired: m.Expired}
 		if err := message.Decode(m.Record, &p.Stored); err != nil {
-			return nil, in.After, fmt.Errorf("message from shard %d: %w", shard, err)
+			return page, fmt.Errorf("message from shard %d: %w", shard, err)
 		}
 		p.Seq = m.Seq
+		page.Messages = append(page.Messages, p)
 	}
-	return page, result.Next, err
+	return page, err
 }
 
-func servePeek(ctx context.Context, s *inbound, c *core.Client, in peekCall) (peekResult, error) {
+func serveSearch(ctx context.Context, s *inbound, c *core.Client, in searchCall) (searchResult, error) {
 	if _, err := s.route(in.Queue); err != nil {
-		return peekResult{}, err
+		return searchResult{}, err
 	}
-	page, next, err := c.Peek(ctx, in.Queue.Name, in.After, in.Limit)
-	out := peekResult{Next: next}
-	for _, p := range page {
-		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Place, p.Receipt, p.InFlight, p.Expired})
+	page, err := c.Search(ctx, in.Queue.Name, in.Options)
+	out := searchResult{Examined: page.Examined, Matched: page.Matched, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More}
+	for _, p := range page.Messages {
+		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Status, p.Place, p.Receipt, p.InFlight, p.Expired})
 	}
 	return out, err
 }
 
 func handleBacklog(h handlers) {
-	peekMethod.handleBlocking(h, servePeek)
+	searchMethod.handleBlocking(h, serveSearch)
 	preparePurgeMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, queue queueRef) (purgeCall, error) {
 		if _, err := s.route(queue); err != nil {
 			return purgeCall{}, err

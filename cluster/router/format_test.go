@@ -65,7 +65,7 @@ func operations() map[string]operation {
 		"stats":             statsMethod,
 		"preparePurge":      preparePurgeMethod,
 		"purge":             purgeMethod,
-		"peek":              peekMethod,
+		"search":            searchMethod,
 		"runMove":           runMoveMethod,
 		"queueReports":      queueReportsMethod,
 		"digests":           digestsMethod,

@@ -41,7 +41,7 @@ const (
 	statsMethod        method[queueRef, core.QueueStats]    = 179
 	preparePurgeMethod method[queueRef, purgeCall]          = 180
 	purgeMethod        method[purgeCall, none]              = 181
-	peekMethod         method[peekCall, peekResult]         = 182
+	searchMethod       method[searchCall, searchResult]     = 182
 	runMoveMethod      method[runMoveCall, core.MoveTask]   = 186
 	queueReportsMethod method[[]string, []core.QueueReport] = 200
 	digestsMethod      method[none, map[string]string]      = 201

@@ -1,6 +1,7 @@
 package message
 
 import (
+	"bytes"
 	"strings"
 	"unicode"
 )
@@ -11,6 +12,17 @@ const HeaderFailureCause = "dlqDeliveryFailureCause"
 
 // maxCauseBytes limits the value of HeaderFailureCause.
 const maxCauseBytes = 1 << 10
+
+// FailureCause returns the value of the attribute HeaderFailureCause without surrounding spaces, or nil. The result has
+// at most 1 KiB, even if a publisher set the attribute.
+func (s *Stored) FailureCause() []byte {
+	for a := range s.attributeViews {
+		if a.Name == HeaderFailureCause {
+			return bytes.TrimSpace(a.Value[:min(len(a.Value), maxCauseBytes)])
+		}
+	}
+	return nil
+}
 
 // SetFailureCause sets the attribute HeaderFailureCause, replacing any earlier value. It shortens the text to 1 KiB and
 // replaces unprintable characters with spaces, so that every protocol can deliver the value. A message that already

@@ -109,6 +109,14 @@ type Message struct {
 	// messages that were already published.
 	Internal bool
 	Topic    string // set by PublishTopic
+	// Imported is set only on a dead letter that an operator imports, so that it can still be redriven.
+	Imported *ImportedDeadLetter
+}
+
+// ImportedDeadLetter holds the fields of [Stored] that only a dead letter has.
+type ImportedDeadLetter struct {
+	DeadLetter
+	PriorReceives uint32
 }
 
 // DeadLetter records why and from where a message was dead-lettered.
@@ -153,3 +161,6 @@ type Stored struct {
 	// Body is nil until the body has been loaded.
 	ref *BodyRef
 }
+
+// SizeBytes returns the size of the body and the encoded attributes.
+func (s *Stored) SizeBytes() int { return len(s.Body) + len(s.attributes) }

@@ -102,6 +102,9 @@ func (m *Message) SizeBytes() int {
 
 // MaxRecordBytes returns an upper bound on the size of m once it is encoded. The argument must be m.CountedBytes().
 func (m *Message) MaxRecordBytes(counted int) int {
+	if m.Imported != nil {
+		counted += 1 + 8 + 5 + 3 + len(m.Imported.Source)
+	}
 	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
 		5*3 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
 }
@@ -142,7 +145,8 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	h := recordHead{
 		priority: m.Priority.Level(), origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
 		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType) > 0, recordNames) |
-			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic),
+			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic) |
+			flagIf(m.Imported != nil, recordDeadLetter),
 	}
 	b = h.append(b)
 	if h.flags&recordNames != 0 {
@@ -153,6 +157,9 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	if m.Topic != "" {
 		b = change.AppendString(b, m.Topic)
 	}
+	if m.Imported != nil {
+		b = appendDeadLetter(b, &m.Imported.DeadLetter, m.Imported.PriorReceives)
+	}
 	if h.flags&recordAttributes != 0 {
 		b = binary.AppendUvarint(b, uint64(len(m.Attributes)))
 	}
@@ -160,6 +167,13 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 		b = appendAttribute(b, &m.Attributes[i])
 	}
 	return append(b, m.Body...)
+}
+
+func appendDeadLetter(b []byte, d *DeadLetter, priorReceives uint32) []byte {
+	b = append(b, byte(d.Reason))
+	b = binary.BigEndian.AppendUint64(b, uint64(d.FirstAt))
+	b = binary.AppendUvarint(b, uint64(priorReceives))
+	return change.AppendString(b, d.Source)
 }
 
 func appendAttribute(b []byte, a *Attribute) []byte {
@@ -231,10 +245,7 @@ func Reencode(s *Stored, counted int) []byte {
 		b = change.AppendBytes(b, s.Topic)
 	}
 	if h.flags&recordDeadLetter != 0 {
-		b = append(b, byte(s.DeadLetter.Reason))
-		b = binary.BigEndian.AppendUint64(b, uint64(s.DeadLetter.FirstAt))
-		b = binary.AppendUvarint(b, uint64(s.PriorReceives))
-		b = change.AppendString(b, s.DeadLetter.Source)
+		b = appendDeadLetter(b, &s.DeadLetter, s.PriorReceives)
 	}
 	if h.flags&recordAttributes != 0 {
 		b = binary.AppendUvarint(b, uint64(s.attributeCount))

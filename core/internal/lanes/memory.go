@@ -1,7 +1,7 @@
 package lanes
 
 import (
-	"maps"
+	"cmp"
 	"slices"
 	"sync/atomic"
 
@@ -160,18 +160,33 @@ func (m *MemoryBuffer) Clear(tail *Lane) {
 	}
 }
 
-// Peek visits the messages of a memory queue, in two passes:
-//   - the leased messages with seq >= from
-//   - the messages in w, which have never been received, with from <= seq <= last
+// Peek visits the messages of a memory queue that have seq >= from, in order. These are the leased messages, and the
+// messages in w with seq <= last, which have never been received.
 func (m *MemoryBuffer) Peek(w *window, from, last change.Seq, visit func(s change.Seq, rec []byte) bool) {
-	for _, s := range slices.Sorted(maps.Keys(m.Leased)) {
-		if s >= from && !visit(s, m.Leased[s]) {
+	var leased []change.Seq
+	for s := range m.Leased {
+		if s >= from {
+			leased = append(leased, s)
+		}
+	}
+	slices.Sort(leased)
+	visitLeased := func(before change.Seq) bool {
+		for ; len(leased) > 0 && leased[0] < before; leased = leased[1:] {
+			if !visit(leased[0], m.Leased[leased[0]]) {
+				return false
+			}
+		}
+		return true
+	}
+	waiting := w.Buf[w.Head:]
+	start, _ := slices.BinarySearchFunc(waiting, from, func(e entry, s change.Seq) int { return cmp.Compare(e.Seq, s) })
+	for _, e := range waiting[start:] {
+		if e.Seq > last {
+			break
+		}
+		if e.Record != nil && (!visitLeased(e.Seq) || !visit(e.Seq, e.Record)) {
 			return
 		}
 	}
-	for _, e := range w.Buf[w.Head:] {
-		if e.Seq >= from && e.Record != nil && (e.Seq > last || !visit(e.Seq, e.Record)) {
-			return
-		}
-	}
+	visitLeased(change.MaxSeq)
 }

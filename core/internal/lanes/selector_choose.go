@@ -235,7 +235,6 @@ func (pg *Pager) inMemory(cl *cursorLane) []entry {
 		}
 		return unleased < pageEntries
 	})
-	slices.SortFunc(page, func(a, b entry) int { return cmp.Compare(a.Seq, b.Seq) })
 	return page
 }
 

@@ -1,0 +1,195 @@
+// Package inspect holds the types with which an operator finds messages and learns why they are not delivered. Its
+// types are plain data, so they can be stored and sent to another shard.
+package inspect
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf16"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
+)
+
+// Limits of a Filter.
+const (
+	MaxIDs       = 1000
+	maxTextBytes = 2 << 10 // of each ID, and of Text, Group, Source and Cause
+)
+
+// Filter selects the messages that meet all its conditions. A field with the zero value sets no condition. Text is
+// compared exactly, including case.
+type Filter struct {
+	IDs      []string // any of these IDs; each is a UUID or a JMSMessageID
+	Text     string   // the body contains this text
+	Selector string   // see package selector
+	States   []State  // any of these states; if empty, any state except Expired
+	Group    string
+	// MinAge and MaxAge limit the time since the message's enqueue time.
+	MinAge, MaxAge time.Duration
+	Source         string // the message was dead-lettered from this queue
+	// Cause selects dead letters. It has one of three forms:
+	//   - a reason, such as "rejected"
+	//   - a reason, a colon and the consumer's whole explanation, such as "rejected: out of stock"
+	//   - any other text, which the consumer's explanation must contain
+	Cause string
+}
+
+// IsZero reports whether the filter has no condition.
+func (f *Filter) IsZero() bool {
+	return len(f.IDs)+len(f.States) == 0 && f.MinAge == 0 && f.MaxAge == 0 &&
+		f.Text == "" && strings.TrimSpace(f.Selector) == "" && f.Group == "" && f.Source == "" && f.Cause == ""
+}
+
+// Matcher is a compiled Filter. A message matches if it passes Headers, Body and Delivery. The tests are separate
+// because the body and the delivery state cost more to get. A Matcher is safe for concurrent use.
+type Matcher struct {
+	filter Filter
+	now    int64
+	ids    map[message.ID]bool
+	jmsIDs map[string]bool
+	texts  [][]byte // Filter.Text in each encoding that a body may use
+	// A selector that tests the delivery count is in lateSelector, and any other is in selector.
+	selector, lateSelector *selector.Selector
+	reason                 message.DeadLetterReason // that Filter.Cause names, if any
+	explanation            []byte
+	wholeExplanation       bool
+}
+
+// Compile validates the filter. Ages are measured at now, in Unix milliseconds. Errors wrap core.ErrInvalidArgument.
+func (f *Filter) Compile(now int64) (*Matcher, error) {
+	m := &Matcher{filter: *f, now: now, ids: map[message.ID]bool{}, jmsIDs: map[string]bool{}}
+	invalid := func(format string, args ...any) (*Matcher, error) {
+		return nil, fmt.Errorf("%w: %s", change.ErrInvalidArgument, fmt.Sprintf(format, args...))
+	}
+	switch {
+	case len(f.IDs) > MaxIDs:
+		return invalid("got %d message IDs, want at most %d", len(f.IDs), MaxIDs)
+	case max(len(f.Text), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
+		return invalid("a filter's text, group, source and cause are each limited to %d bytes", maxTextBytes)
+	case f.MinAge < 0 || f.MaxAge < 0:
+		return invalid("an age must not be negative")
+	case f.MaxAge > 0 && f.MinAge > f.MaxAge:
+		return invalid("no message can be both older than %v and newer than %v", f.MinAge, f.MaxAge)
+	}
+	for _, text := range f.IDs {
+		if id, ok := ParseID(text); ok {
+			m.ids[id] = true
+		} else if strings.HasPrefix(text, "ID:") && len(text) <= maxTextBytes {
+			m.jmsIDs[text] = true
+		} else {
+			return invalid("invalid message ID %.100q: use a whole UUID, or a JMSMessageID that starts with ID:", text)
+		}
+	}
+	for _, s := range f.States {
+		if !slices.Contains(States(), s) {
+			return invalid("unknown state %.100q: use one of %v", s, States())
+		}
+	}
+	var err error
+	if m.selector, err = selector.Parse(f.Selector); err != nil {
+		return invalid("%v", err)
+	}
+	if strings.Contains(f.Selector, "JMSXDeliveryCount") || strings.Contains(f.Selector, "JMSRedelivered") {
+		m.selector, m.lateSelector = nil, m.selector
+	}
+	if f.Text != "" {
+		m.texts = slices.CompactFunc([][]byte{[]byte(f.Text), modifiedUTF8(f.Text)}, bytes.Equal)
+	}
+	m.explanation = []byte(f.Cause)
+	name, explanation, whole := strings.Cut(f.Cause, ":")
+	if i := slices.Index(ReasonNames(), name); i > 0 {
+		m.reason, m.wholeExplanation = message.DeadLetterReason(i), whole
+		m.explanation = []byte(strings.TrimSpace(explanation))
+	}
+	return m, nil
+}
+
+// ParseID parses the text form of a message ID.
+func ParseID(text string) (id message.ID, ok bool) {
+	b, err := hex.DecodeString(strings.ReplaceAll(text, "-", ""))
+	copy(id[:], b)
+	return id, err == nil && len(b) == len(id)
+}
+
+// modifiedUTF8 encodes text as Java does in the body of a JMS map, stream or object message. It differs from UTF-8 for
+// characters above U+FFFF, which become two surrogates.
+func modifiedUTF8(text string) (b []byte) {
+	for _, u := range utf16.Encode([]rune(text)) {
+		if utf16.IsSurrogate(rune(u)) {
+			b = append(b, 0xe0|byte(u>>12), 0x80|byte(u>>6)&0x3f, 0x80|byte(u)&0x3f)
+		} else {
+			b = append(b, string(rune(u))...)
+		}
+	}
+	return b
+}
+
+// Cost returns the most work that the selector does for a typical message; see [selector.Selector.Cost].
+func (m *Matcher) Cost() int { return m.selector.Cost() + m.lateSelector.Cost() }
+
+// Headers tests the conditions that need neither the body nor the delivery state. It fails rather than skip a message
+// for which the selector needs too much work.
+func (m *Matcher) Headers(s *message.Stored) (bool, error) {
+	f, age := &m.filter, m.now-s.EnqueuedAt
+	switch {
+	case len(f.IDs) > 0 && !m.hasID(s),
+		f.Group != "" && f.Group != string(s.Group),
+		f.MinAge > 0 && age < f.MinAge.Milliseconds(),
+		f.MaxAge > 0 && age > f.MaxAge.Milliseconds(),
+		f.Source != "" && f.Source != s.DeadLetter.Source,
+		f.Cause != "" && !m.hasCause(s):
+		return false, nil
+	}
+	return selected(s, m.selector, 0)
+}
+
+func (m *Matcher) hasID(s *message.Stored) bool {
+	if m.ids[s.ID] || len(m.jmsIDs) == 0 {
+		return m.ids[s.ID]
+	}
+	e, _ := s.Envelope()
+	return m.jmsIDs[string(e.MessageID)] || m.jmsIDs[string(s.ID.AppendJMS(nil))]
+}
+
+func (m *Matcher) hasCause(s *message.Stored) bool {
+	switch {
+	case m.reason != message.DeadLetterNone && m.reason != s.DeadLetter.Reason:
+		return false
+	case m.wholeExplanation:
+		return bytes.Equal(s.FailureCause(), m.explanation)
+	}
+	return bytes.Contains(s.FailureCause(), m.explanation)
+}
+
+func selected(s *message.Stored, sel *selector.Selector, receives uint32) (bool, error) {
+	ok, err := s.Selected(sel, receives)
+	if err != nil {
+		err = fmt.Errorf("%w: the selector needs too much work for message %v; use fewer LIKE conditions", change.ErrInvalidArgument, s.ID)
+	}
+	return ok, err
+}
+
+// NeedsBody reports whether Body can return false.
+func (m *Matcher) NeedsBody() bool { return len(m.texts) > 0 }
+
+// Body tests the condition on the body.
+func (m *Matcher) Body(body []byte) bool {
+	return !m.NeedsBody() || slices.ContainsFunc(m.texts, func(text []byte) bool { return bytes.Contains(body, text) })
+}
+
+// Delivery tests the conditions on the state of a message, which has been received the given number of times.
+func (m *Matcher) Delivery(s *message.Stored, state State, receives uint32) (bool, error) {
+	if states := m.filter.States; !slices.Contains(states, state) && (len(states) > 0 || state == Expired) {
+		return false, nil
+	}
+	if state == InFlight && receives > 0 {
+		receives-- // test the count that the message's consumer sees
+	}
+	return selected(s, m.lateSelector, receives)
+}

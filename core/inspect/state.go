@@ -1,0 +1,26 @@
+package inspect
+
+// State says whether a message can be delivered now, and if not, why. Only a Ready message can be delivered. The values
+// are the names that the REST API, the command line and the console use.
+type State string
+
+// States of a message.
+const (
+	Ready    State = "ready"
+	InFlight State = "in_flight" // held by a consumer
+	Delayed  State = "delayed"   // published with a delay that has not elapsed
+	Backoff  State = "backoff"   // released with a delay that has not elapsed
+	Blocked  State = "blocked"   // behind another message of its group, or waiting for its group's consumer
+	Paused   State = "paused"    // delivery from its queue is paused
+	Expired  State = "expired"   // expired, but not removed yet
+)
+
+// States returns every State.
+func States() []State { return []State{Ready, InFlight, Delayed, Backoff, Blocked, Paused, Expired} }
+
+// Status describes a message's progress toward delivery at one moment.
+type Status struct {
+	State State
+	// DueAt is when the message's delay or visibility timeout ends, in Unix milliseconds. It is 0 if none is pending.
+	DueAt int64
+}
