@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/inspect"
 )
 
 // Principal identifies a connected client.
@@ -51,9 +52,11 @@ type Client struct {
 	// Serial means that one goroutine makes the calls of several users, so a call must not wait for its turn or the store.
 	Serial bool
 
-	engine    *Engine
-	principal Principal
-	cached    atomic.Pointer[cachedRights]
+	engine     *Engine
+	principal  Principal
+	cached     atomic.Pointer[cachedRights]
+	connection atomic.Uint64                    // see SetConnection
+	described  atomic.Pointer[inspect.Receiver] // result of receiver; nil until first needed
 
 	local       atomic.Pointer[Client] // result of Local; nil until first needed
 	onInterrupt func(error)
@@ -63,6 +66,32 @@ type Client struct {
 
 // Principal returns the identity that the client acts for.
 func (c *Client) Principal() Principal { return c.principal }
+
+// SetConnection records the ID under which operators see the client's connection. Call it before the first receive.
+func (c *Client) SetConnection(id uint64) {
+	c.connection.Store(id)
+	if local := c.local.Load(); local != nil {
+		local.connection.Store(id)
+	}
+}
+
+// Connection returns the ID that was given to SetConnection, or 0.
+func (c *Client) Connection() uint64 { return c.connection.Load() }
+
+// receiver returns the description that all of the client's leases share. A lease can outlast the client, so the
+// description does not refer to it.
+func (c *Client) receiver() *inspect.Receiver {
+	r := c.described.Load()
+	if r == nil {
+		p := &c.principal
+		r = &inspect.Receiver{Connection: c.Connection(), Protocol: p.Protocol, User: p.Name}
+		if p.Remote != nil {
+			r.Remote = p.Remote.String()
+		}
+		c.described.Store(r)
+	}
+	return r
+}
 
 // MaxBodyBytes returns the size of the largest body that this node accepts; see Options.BodyBytes. Every publish checks
 // it. A frontend needs it only to stop decompressing a body early.

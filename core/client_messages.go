@@ -214,6 +214,9 @@ func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error)
 		return nil, err
 	}
 	a, r := &Attachment{options: o, forwarded: c.isLocal}, c.routerFor(name)
+	if o.Exclusive {
+		a.subscriber.Receiver = c.receiver()
+	}
 	if r != nil {
 		a.router.Store(c.engine.router.Load())
 		a.prefetch, err = r.Attach(c, name, a)

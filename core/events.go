@@ -11,6 +11,7 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -89,7 +90,8 @@ const (
 // backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions
 // are checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
-	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
+	polledAt atomic.Int64                     // time of the last polling receive (one without an Owner)
+	poller   atomic.Pointer[inspect.Receiver] // who made that receive
 	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
 	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
 	unreadSince atomic.Int64
@@ -101,7 +103,8 @@ func (s *eventSource) noteReceive(q *queue, o *ReceiveOptions) {
 	if s.backlogs {
 		q.backlog.unreadSince.Store(0)
 	}
-	if s.unconsumed && o.Owner == nil {
+	if o.Owner == nil {
+		q.backlog.poller.Store(o.client.receiver())
 		q.backlog.polledAt.Store(q.engine.Now())
 	}
 }
@@ -140,7 +143,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 		report(event.QueueFull)
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
-	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0
+	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused()
 	if full && q.engine.reservedQueue(q.name) || stalled && s.subscribed(q) {
 		report(event.SlowConsumer)
 	}

@@ -158,7 +158,7 @@ func (q *queue) evict() int64 {
 	defer q.mu.Unlock()
 	q.idleSweeps++
 	q.dispatch.Selectors.DropIdle(e.clock.Now())
-	parked := q.dispatch.Parked()
+	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
 	busy := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.Due.Paging || q.lanes.Tail.Paging || q.lanes.Due.Next != 0 && parked > 0

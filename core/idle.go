@@ -78,6 +78,8 @@ func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 		return idleRule{}
 	case c.OrphanExpiry > 0 && Seq(rec.ID) < x.engine.firstSeq:
 		return idleRule{after: c.OrphanExpiry, discard: true}
+	case c.Paused():
+		return idleRule{} // its consumers may have been stopped for the pause
 	default:
 		subscription := !c.ForDeadLetters && x.engine.reservedQueue(rec.Name)
 		return idleRule{after: c.IdleExpiry, discard: subscription || c.DiscardIdle && c.InheritedFrom("idle_expiry") == ""}

@@ -29,6 +29,8 @@ type Peeked struct {
 	Receipt Receipt
 	// Expired is set if the message has expired but has not been removed yet. Hide such messages from consumers.
 	Expired bool
+
+	blocker Seq // of the message that Status.BlockedBy names, or 0
 }
 
 // Next returns the position from which Peek continues after this message.
@@ -90,6 +92,10 @@ type search struct {
 	batchSize int
 	headers   []byte // holds the records of batch, without their bodies
 	err       error
+
+	// The blocking message that was read last. The messages of one group follow each other.
+	blocker   Seq
+	blockerID MessageID
 }
 
 // candidate is a message that may match.
@@ -297,6 +303,15 @@ func (s *search) accept(c *candidate) (err error) {
 		if err := message.Decode(rec, &v.Stored); err != nil {
 			return err
 		}
+	}
+	if v.blocker != 0 && !s.Count {
+		if v.blocker != s.blocker {
+			ref := Ref{QID: s.qid, Place: v.Place, Seq: v.blocker}
+			if s.blockerID, _, err = s.engine.firstAt(ref, ref.Seq+1); err != nil {
+				return err
+			}
+		}
+		s.blocker, v.Status.BlockedBy = v.blocker, s.blockerID
 	}
 	if v.BodyRef() != nil && (!s.Count || s.matcher.NeedsBody()) {
 		if found, err := s.engine.readBody(&v.Stored); !found || !s.matcher.Body(v.Body) {

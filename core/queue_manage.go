@@ -395,6 +395,9 @@ func (q *queue) applyRecordLocked(rec *record.Queue) {
 	if rec.Config.Delay != q.rec.Config.Delay {
 		q.ages = lanes.AgeTracker{} // discard the message counts, which depend on the delay
 	}
+	if rec.Config.Paused() != q.rec.Config.Paused() {
+		q.wakeAllLocked() // a waiting receive moves to the standby list, or back from it
+	}
 	q.setRecordLocked(rec)
 	q.use.reschedule(q)
 	if q.memory != nil || !q.loaded {

@@ -355,7 +355,8 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 }
 
 // findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
-// message or reaches the end of the queue. The boolean result is true if the search s has yielded to another subscriber.
+// message or reaches the end of the queue. The boolean result is true if the receive must stand by, because the queue is
+// paused or the search s has yielded to another subscriber.
 func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, s *lanes.Search, deadLetters bool, picks []pick) ([]pick, []Seq, bool, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
@@ -365,6 +366,10 @@ func (q *queue) findLocked(o *ReceiveOptions, w *lanes.Waiter, s *lanes.Search, 
 			return picks, nil, false, *q.skipped.Swap(nil)
 		}
 		q.use.touch(q, nil)
+		if q.rec.Config.Paused() {
+			*s = lanes.Search{}
+			return picks, nil, true, nil
+		}
 		var v *lanes.SelectorCursor
 		if o.Selector != nil {
 			var err error
@@ -605,7 +610,7 @@ func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pi
 		return q.dropPickLocked(i)
 	}
 	le.Receives++
-	le.ReceivedAt = now
+	le.ReceivedAt, le.Receiver = now, o.client.receiver()
 	le.Nonce = rand.Uint32()
 	q.leases.Hold(le, lanes.LeaseInFlight)
 	p := pick{ref: le.Ref(q.journal.qid), rec: rec, index: i, requeued: c.Index >= 0}

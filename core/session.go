@@ -205,7 +205,7 @@ func (a *Attachment) attachLocked(q *queue) error {
 	}
 	q.use.touch(q, nil)
 	if o := a.options; o.Ranked {
-		a.subscriber = lanes.Subscriber{Exclusive: o.Exclusive, InOrder: o.InOrder, Priority: o.Priority}
+		a.subscriber.Exclusive, a.subscriber.InOrder, a.subscriber.Priority = o.Exclusive, o.InOrder, o.Priority
 		q.dispatch.Attach(&a.subscriber)
 	}
 	return nil
@@ -415,6 +415,7 @@ func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *lanes.GroupHolder {
 	if c.q != q || !c.groups.Joined() {
 		c.q = q
 		q.dispatch.JoinGroups(&c.groups)
+		c.groups.Receiver = o.client.receiver()
 	}
 	return &c.groups
 }

@@ -285,6 +285,9 @@ type QueueReport struct {
 	Stats     QueueStats // zero unless the shard has a partition; OldestAt is the value of Engine.OldestAt
 	Counters  Counters
 	Consumers int // see Engine.Consumers
+	// Blocked counts the messages in Stats.Ready that wait for an earlier message of their group, or for the consumer
+	// that their group is assigned to.
+	Blocked int64
 }
 
 // Add adds another shard's report on the same queue.
@@ -292,6 +295,7 @@ func (r *QueueReport) Add(other QueueReport) {
 	r.Stats.Add(other.Stats)
 	r.Counters.Add(other.Counters)
 	r.Consumers += other.Consumers
+	r.Blocked += other.Blocked
 }
 
 // Report returns this shard's view of a queue of any kind. The report is zero if the shard does not have the queue.
@@ -303,6 +307,7 @@ func (d Definitions) Report(ctx context.Context, name string) (QueueReport, erro
 	if err == nil && slices.Contains(q.Placement.Partitions, e.shard) {
 		r.Stats, err = e.broker.Stats(ctx, name)
 		r.Stats.OldestAt = e.OldestAt(name)
+		r.Blocked = min(e.countBlocked(name), r.Stats.Ready)
 	}
 	if err == ErrNoQueue {
 		return QueueReport{}, nil

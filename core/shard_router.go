@@ -156,7 +156,9 @@ func (c *Client) Local() *Client {
 		return c
 	}
 	if c.local.Load() == nil {
-		c.local.CompareAndSwap(nil, &Client{Done: c.Done, engine: c.engine, principal: c.principal, isLocal: true})
+		local := &Client{Done: c.Done, engine: c.engine, principal: c.principal, isLocal: true}
+		local.SetConnection(c.Connection())
+		c.local.CompareAndSwap(nil, local)
 	}
 	return c.local.Load()
 }

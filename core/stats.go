@@ -54,6 +54,9 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.state.Ordinal,
 			Expired: q.meter.Expired.Load(), Consumers: int(q.use.consumers),
 		}
+		if q.rec.Config.Paused() {
+			st.Waiters += q.dispatch.Waiters.Standby.Len
+		}
 		st.Ready = max(st.Messages-st.InFlight-st.Delayed, 0)
 		return nil
 	})

@@ -23,6 +23,9 @@ func CredentialsEnded(err error) bool {
 
 // Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use, and may be
 // called before Track returns.
+//
+// If a Conn also has the method SetID(uint64), Track calls it with the ID that operators see. Pass that ID to
+// [core.Client.SetConnection], so that messages in flight name the connection.
 type Conn interface {
 	Info() ConnInfo
 	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.
@@ -46,6 +49,9 @@ type Subscription struct {
 	// Unacked counts the subscription's unacknowledged messages. Several subscriptions may share one stream of
 	// deliveries, as in an MQTT session. In that case, the first subscription reports the count for all of them.
 	Unacked int
+	AckedAt int64 // time of the last acknowledgement in Unix milliseconds; 0 if there has been none
+	AtLimit bool  // the subscription gets no more messages until it acknowledges some or asks for more
+	Stalled bool  // the subscription gets no more messages until the client reads those already sent
 	// Description holds the ID and the options that advisories show. It is optional, and its Queue and Topic are ignored.
 	Description event.Consumer
 }

@@ -55,6 +55,7 @@ type principal struct {
 	Remote                    string
 	Groups, OwnedPrefixes     string // lists; see joinNames
 	Expires                   int64
+	Connection                uint64 // see core.Client.SetConnection
 	Broker, Operator, FromJWT bool
 	Revocable                 bool // core.Principal.Valid is set
 }
@@ -83,6 +84,7 @@ func principalOf(c *core.Client) principal {
 	w := principal{
 		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
 		Operator: p.Operator, Revocable: p.Valid != nil, Groups: joinNames(p.Groups), OwnedPrefixes: joinNames(p.OwnedPrefixes),
+		Connection: c.Connection(),
 	}
 	if p.Remote != nil {
 		w.Remote = p.Remote.String()

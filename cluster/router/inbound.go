@@ -125,6 +125,7 @@ func (s *inbound) client(p principal) *core.Client {
 			clear(s.clients)
 		}
 		c = s.router.options.Engine.Client(p.decode()).Local()
+		c.SetConnection(p.Connection)
 		s.clients[p], c.Serial = c, true
 	}
 	return c

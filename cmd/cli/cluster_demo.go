@@ -28,6 +28,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
@@ -445,7 +446,7 @@ func (d *demo) reportExit(n *demoNode) {
 		fmt.Fprintln(d.out, "  "+line)
 	}
 	fmt.Fprintf(d.out, "to restart it, run in another terminal:\n  %s=%s %s\n", demoSecretVariable,
-		shellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
+		printable.ShellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
 }
 
 // stop shuts down the nodes. It stops the witnesses last, so that the brokers' pending writes can still reach a quorum.
@@ -779,17 +780,7 @@ func lastLines(path string) []string {
 func shellWords(words []string) string {
 	var out []string
 	for _, w := range words {
-		out = append(out, shellWord(w))
+		out = append(out, printable.ShellWord(w))
 	}
 	return strings.Join(out, " ")
-}
-
-func shellWord(w string) string {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-=:,+@%", r)
-	}
-	if w != "" && strings.TrimFunc(w, plain) == "" && strings.IndexFunc(w, func(r rune) bool { return !plain(r) }) < 0 {
-		return w
-	}
-	return "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
 }

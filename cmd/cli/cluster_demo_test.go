@@ -122,7 +122,7 @@ func TestShellWordsRoundTrip(t *testing.T) {
 	if want := strings.Join(words, "|") + "|"; string(out) != want {
 		t.Errorf("the shell parsed the quoted words as %q, want %q", out, want)
 	}
-	if w := shellWord("--data=/tmp/a.b"); strings.Contains(w, "'") {
+	if w := shellWords([]string{"--data=/tmp/a.b"}); strings.Contains(w, "'") {
 		t.Errorf("%s is quoted unnecessarily", w)
 	}
 }

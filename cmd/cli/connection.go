@@ -61,7 +61,11 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{})
+		err := listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{})
+		if err != nil || out.format != "table" {
+			return err
+		}
+		return showPollers(cmd, c, out, args[0])
 	})
 	return cmd
 }
@@ -80,11 +84,19 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 		query.Set("after", fmt.Sprint(page.Next))
 	}
 	t := table{header: []string{"ID", "PROTOCOL", "USER", "CLIENT-ID", "ADDRESS", "SUBSCRIPTIONS", "UNACKED", "AGE"}}
+	ofQueue := path != connectionsPath
+	if ofQueue {
+		t.header = append(t.header, "PREFETCH", "LAST-ACK")
+	}
 	ids := make([]string, len(all))
 	for i, conn := range all {
 		ids[i] = fmt.Sprint(conn.ID)
 		t.add(ids[i], conn.Protocol, dash(conn.User), dash(conn.ClientID), conn.Remote,
 			strconv.Itoa(conn.Subscriptions), strconv.Itoa(conn.Unacked), age(conn.ConnectedAt))
+		if ofQueue {
+			prefetch, acked := limitCells(conn.Consumers...)
+			t.rows[i] = append(t.rows[i], prefetch, acked)
+		}
 	}
 	if err := out.show(all, t, ids...); err != nil || len(missing) == 0 {
 		return err
@@ -114,7 +126,8 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 			if s.Topic != "" {
 				kind, name = "topic", s.Topic
 			}
-			t.add(kind, fmt.Sprintf("%s (%d unacknowledged)", name, s.Unacked))
+			prefetch, acked := limitCells(s)
+			t.add(kind, fmt.Sprintf("%s (%d unacknowledged), prefetch %s, last acknowledgement %s", name, s.Unacked, prefetch, acked))
 		}
 		return out.show(conn, t, args[0])
 	})

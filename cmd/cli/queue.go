@@ -31,7 +31,10 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueListCommand(std, c),
 		newQueueCreateCommand(std, c),
 		newQueueShowCommand(std, c),
+		newQueueExplainCommand(std, c),
 		newQueueConsumersCommand(std, c),
+		newQueuePauseCommand(std, c, "pause", "Stop delivery from queues, while sends continue"),
+		newQueuePauseCommand(std, c, "resume", "Resume delivery from paused queues"),
 		newQueueSetCommand(std, c),
 		newQueueRemoveCommand(std, c),
 		newQueuePurgeCommand(std, c),
@@ -80,6 +83,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		if slices.ContainsFunc(all, func(q admin.Queue) bool { return q.Stats.Partial }) {
 			printEscaped(std.err, "some counts are %s\n", partialCounts)
 		}
+		addDeliveryColumn(&t, all)
 		return out.show(all, t, names...)
 	})
 	return cmd
@@ -110,11 +114,14 @@ func showQueue(out *output, q admin.Queue) error {
 	if q.Stats.Partial {
 		t.add("counts", partialCounts)
 	}
-	t.add("messages", fmt.Sprintf(countsFormat, q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
+	t.add("messages", countsText(q.Stats.Messages, q.Stats.Ready, q.Stats.Blocked, q.Stats.InFlight, q.Stats.Delayed))
 	if p := q.Placement; p != nil && len(p.Partitions) > 1 {
 		for _, shard := range p.Partitions {
 			t.add(fmt.Sprint("  on shard ", shard), partitionText(p.Counts, shard))
 		}
+	}
+	if !q.PausedAt.IsZero() {
+		t.add("delivery", "paused since "+q.PausedAt.Format(time.RFC3339))
 	}
 	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
@@ -134,14 +141,20 @@ func showQueue(out *output, q admin.Queue) error {
 	return out.show(q, t, q.Name)
 }
 
-// countsFormat formats a number of messages, followed by the number in each state.
-const countsFormat = "%d (%d ready, %d in flight, %d delayed)"
+// countsText formats a number of messages, followed by the number in each state.
+func countsText(messages, ready, blocked, inFlight, delayed int64) string {
+	waiting := ""
+	if blocked > 0 {
+		waiting = fmt.Sprintf(" %d waiting for their group,", blocked)
+	}
+	return fmt.Sprintf("%d (%d ready,%s %d in flight, %d delayed)", messages, ready, waiting, inFlight, delayed)
+}
 
 // partitionText describes the messages of a queue on one shard.
 func partitionText(counts []admin.PartitionCounts, shard int) string {
 	for _, c := range counts {
 		if c.Shard == shard {
-			return fmt.Sprintf(countsFormat, c.Messages, c.Ready, c.InFlight, c.Delayed)
+			return countsText(c.Messages, c.Ready, c.Blocked, c.InFlight, c.Delayed)
 		}
 	}
 	return "unknown"

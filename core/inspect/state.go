@@ -1,5 +1,7 @@
 package inspect
 
+import "github.com/leasemq/broker/core/message"
+
 // State says whether a message can be delivered now, and if not, why. Only a Ready message can be delivered. The values
 // are the names that the REST API, the command line and the console use.
 type State string
@@ -23,4 +25,11 @@ type Status struct {
 	State State
 	// DueAt is when the message's delay or visibility timeout ends, in Unix milliseconds. It is 0 if none is pending.
 	DueAt int64
+	// BlockedBy is the earlier message of its FIFO group that a Blocked message waits for. It is zero if the message waits
+	// for the consumer that its group is assigned to.
+	BlockedBy message.ID
+	// Receiver holds an InFlight message, or the group of a Blocked one. It is nil if the lease was restored from storage.
+	Receiver *Receiver
+	// ReceivedAt is when Receiver got the message, or the one that blocks it, in Unix milliseconds. It is 0 if unknown.
+	ReceivedAt int64
 }

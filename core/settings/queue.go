@@ -137,6 +137,9 @@ type QueueConfig struct {
 	// ForDeadLetters marks a queue that the broker created to hold dead letters. Such a queue inherits no dead-letter
 	// settings from policies.
 	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
+	// PausedAt is when an operator paused delivery, in Unix milliseconds, or 0. Receives find no messages in a paused
+	// queue, and all other operations work as usual. It has no setting key, so files and policies cannot change it.
+	PausedAt int64 `json:"paused_at,omitzero"`
 }
 
 // DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
@@ -247,6 +250,9 @@ func (c *QueueConfig) MetadataBytes() int {
 	}
 	return n
 }
+
+// Paused reports whether delivery is paused; see PausedAt.
+func (c *QueueConfig) Paused() bool { return c.PausedAt != 0 }
 
 // NoPrefetch is the PrefetchLimit of a queue whose subscribers must ask for each message.
 const NoPrefetch = -1

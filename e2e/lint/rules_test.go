@@ -67,7 +67,7 @@ func importRules() []importRule {
 		{"core/internal/record", []string{"core/access", "core/settings", "core/message", "core/change"}, nil},
 		{
 			"core/internal/lanes",
-			[]string{"core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock"},
+			[]string{"core/inspect", "core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock"},
 			nil,
 		},
 		{"core/repair", []string{"core/internal/record", "core/settings", "core/message", "core/change"}, nil},
@@ -91,7 +91,7 @@ func importRules() []importRule {
 		},
 		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
@@ -111,6 +111,7 @@ func importRules() []importRule {
 		{"internal/loglimit", nil, nil},
 		{"internal/printable", nil, nil},
 		{"internal/status", nil, nil},
+		{"internal/explain", []string{"core/event", "core/inspect", "core/message", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},

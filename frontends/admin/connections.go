@@ -59,10 +59,14 @@ type Connection struct {
 
 // Consumer describes a subscription or a waiting receive request; see [plugins.Subscription].
 type Consumer struct {
-	Topic    string `json:"topic,omitempty"`
-	Queue    string `json:"queue"`
-	Prefetch int    `json:"prefetch,omitzero"`
-	Unacked  int    `json:"unacked"`
+	Topic    string    `json:"topic,omitempty"`
+	Queue    string    `json:"queue"`
+	Prefetch int       `json:"prefetch,omitzero"`
+	Unacked  int       `json:"unacked"`
+	AtLimit  bool      `json:"at_limit,omitzero"`
+	Stalled  bool      `json:"stalled,omitzero"`
+	AckedAt  time.Time `json:"acked_at,omitzero"`
+	Selector string    `json:"selector,omitempty"`
 }
 
 // ClosedConnections is the response to closing all connections that match a filter.
@@ -102,7 +106,10 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 	}
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
-			out.Consumers = append(out.Consumers, Consumer{Topic: s.Topic, Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked})
+			out.Consumers = append(out.Consumers, Consumer{
+				Topic: s.Topic, Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked,
+				AtLimit: s.AtLimit, Stalled: s.Stalled, AckedAt: fromMillis(s.AckedAt), Selector: s.Description.Selector,
+			})
 			out.Subscriptions++
 			out.Unacked += s.Unacked
 		}

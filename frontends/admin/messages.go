@@ -221,7 +221,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}
-	got, err := a.client.Receive(r.Context(), r.PathValue("queue"), o, nil)
+	got, err := a.receivingClient(r).Receive(r.Context(), r.PathValue("queue"), o, nil)
 	if err != nil {
 		return 0, nil, err
 	}

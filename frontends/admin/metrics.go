@@ -95,8 +95,8 @@ type queueCollector struct {
 
 	dropped prometheus.Counter
 
-	messages, bytes, oldest, waiters, consumers, deadLetter, total, stored, refused *prometheus.Desc
-	perQueue, nodeWide                                                              []counterMetric
+	messages, bytes, oldest, waiters, consumers, paused, deadLetter, total, stored, refused *prometheus.Desc
+	perQueue, nodeWide                                                                      []counterMetric
 }
 
 // counterMetric exports one field of core.Counters.
@@ -122,6 +122,7 @@ func newQueueCollector(s *Server) *queueCollector {
 		oldest:     desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
 		waiters:    desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
 		consumers:  desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
+		paused:     desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
 		deadLetter: desc("broker_queue_is_dead_letter", "1 if another queue uses this queue as its dead-letter queue.", "queue"),
 		stored:     desc("broker_messages_stored", "Messages in all stored queues."),
 		perQueue: []counterMetric{
@@ -148,7 +149,7 @@ func newQueueCollector(s *Server) *queueCollector {
 
 // Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.deadLetter, c.total, c.stored, c.refused} {
+	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.paused, c.deadLetter, c.total, c.stored, c.refused} {
 		ch <- d
 	}
 	for _, m := range slices.Concat(c.perQueue, c.nodeWide) {
@@ -215,6 +216,7 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.bytes, float64(st.Bytes))
 	gauge(c.waiters, float64(st.Waiters))
 	gauge(c.consumers, float64(a.engine.Consumers(name)))
+	gauge(c.paused, float64(min(described.Config.PausedAt, 1)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
 	if sources, err := client.Sources(ctx, name, "", 1); err != nil {
 		c.log.Debug("reading dead-letter sources for metrics failed", "queue", name, "error", err)

@@ -199,6 +199,52 @@ paths:
         <<: *errors
         "204": {description: The messages were deleted.}
         "404": *notFound
+  /api/v1/queues/{queue}/pause:
+    parameters: [*queue]
+    post:
+      operationId: pauseQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Pause delivery from a queue
+      description: >-
+        Consumers get no more messages until the queue is resumed. Sends, settlements, peeks and moves continue.
+        The state survives a restart and a failover.
+      responses:
+        <<: *errors
+        "200":
+          description: The paused queue.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "404": *notFound
+  /api/v1/queues/{queue}/resume:
+    parameters: [*queue]
+    post:
+      operationId: resumeQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Resume delivery from a queue
+      description: >-
+        Waiting consumers get messages at once. Resuming a queue that is not paused succeeds.
+      responses:
+        <<: *errors
+        "200":
+          description: The resumed queue.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "404": *notFound
+  /api/v1/queues/{queue}/explain:
+    parameters: [*queue]
+    get:
+      operationId: explainQueue
+      tags: [queues]
+      x-required-role: monitor
+      summary: Explain why messages are not moving
+      description: >-
+        The request leases no message. The sentences omit the names of message groups for the monitor role.
+      responses:
+        <<: *errors
+        "200":
+          description: The findings.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Explanation"}}}
+        "404": *notFound
   /api/v1/queues/{queue}/messages:
     parameters: [*queue]
     get:
@@ -1091,6 +1137,7 @@ components:
         kind: {type: string, enum: [standard, fifo, priority, memory]}
         created_at: {type: string, format: date-time}
         modified_at: {type: string, format: date-time, description: When the settings last changed.}
+        paused_at: {type: string, format: date-time, description: When delivery was paused. Absent unless the queue is paused.}
         consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
         stats: {$ref: "#/components/schemas/Stats"}
         settings: {$ref: "#/components/schemas/QueueSettings"}
@@ -1122,6 +1169,7 @@ components:
         shard: {type: integer}
         messages: {type: integer, format: int64}
         ready: {type: integer, format: int64}
+        blocked: {type: integer, format: int64}
         in_flight: {type: integer, format: int64}
         delayed: {type: integer, format: int64}
     CreateQueueRequest:
@@ -1140,6 +1188,7 @@ components:
         kind: {type: string, nullable: true, description: Ignored.}
         created_at: {type: string, format: date-time, nullable: true, description: Ignored.}
         modified_at: {type: string, format: date-time, nullable: true, description: Ignored.}
+        paused_at: {type: string, format: date-time, nullable: true, description: Ignored.}
         consumers: {type: integer, nullable: true, description: Ignored.}
         stats: {type: object, nullable: true, description: Ignored.}
         origins: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
@@ -1149,10 +1198,14 @@ components:
       description: >-
         The message counts of a queue. The counters published, delivered, redelivered, acknowledged, dead_lettered and
         expired start at zero when a node becomes the primary.
-      required: [messages, ready, in_flight, delayed, bytes, waiters, enqueued, published, delivered, redelivered, acknowledged, dead_lettered, expired]
+      required: [messages, ready, blocked, in_flight, delayed, bytes, waiters, enqueued, published, delivered, redelivered, acknowledged, dead_lettered, expired]
       properties:
-        messages: {type: integer, format: int64, description: "Number of ready, in-flight and delayed messages."}
-        ready: {type: integer, format: int64, description: Messages that can be received now.}
+        messages: {type: integer, format: int64, description: "Number of ready, blocked, in-flight and delayed messages."}
+        ready: {type: integer, format: int64, description: "Messages that can be received now, unless the queue is paused."}
+        blocked:
+          type: integer
+          format: int64
+          description: Messages that wait for an earlier message of their group, or for the consumer that has their group.
         in_flight: {type: integer, format: int64, description: Messages that were received and are not yet settled.}
         delayed: {type: integer, format: int64, description: Messages whose delay has not ended.}
         bytes: {type: integer, format: int64, description: Total size of the bodies and attributes in bytes.}
@@ -1561,6 +1614,54 @@ components:
         queue: {type: string}
         prefetch: {type: integer, description: Maximum number of unacknowledged messages.}
         unacked: {type: integer, description: Number of unacknowledged messages.}
+        at_limit: {type: boolean, description: The consumer gets no more messages until it acknowledges some or asks for more.}
+        stalled: {type: boolean, description: The consumer gets no more messages until it reads those already sent.}
+        acked_at: {type: string, format: date-time, description: When the consumer last acknowledged or rejected a message.}
+        selector: {type: string}
+    Receiver:
+      type: object
+      description: A client that has received messages.
+      properties:
+        connection: {type: integer, format: int64, description: ID of the connection. Absent for SQS and this API.}
+        protocol: {type: string, example: stomp}
+        user: {type: string}
+        remote: {type: string, description: The client's address.}
+    Explanation:
+      type: object
+      description: Why the messages of a queue are not moving.
+      required: [findings, pollers]
+      properties:
+        findings: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "At least one, the most important first."}
+        pollers:
+          type: array
+          items: {$ref: "#/components/schemas/Poller"}
+          description: The last client that polled, and up to five polling clients per shard that have messages in flight.
+    Finding:
+      type: object
+      description: One reason why messages are not moving.
+      required: [code, text]
+      properties:
+        code:
+          type: string
+          example: group_blocked
+          description: >-
+            A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The
+            others are paused, shard_unreachable, no_consumer, session_offline, prefetch_limit, consumer_not_reading,
+            exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted, selector_no_match,
+            group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
+            producers_blocked. More may be added.
+        text: {type: string, description: What the broker has found. The wording may change.}
+        advice: {type: string, description: What to do.}
+        command: {type: string, description: A command that follows the advice.}
+    Poller:
+      type: object
+      description: A client that receives messages without a subscription, over SQS or this API.
+      required: [receiver, in_flight]
+      properties:
+        receiver: {$ref: "#/components/schemas/Receiver"}
+        in_flight: {type: integer}
+        holding_since: {type: string, format: date-time, description: When it received the oldest of those messages.}
+        polled_at: {type: string, format: date-time, description: Set only for the client that asked for messages last.}
     ClosedConnections:
       type: object
       description: The result of closing connections.

@@ -206,6 +206,7 @@ func apiQueue(q core.Queue) Queue {
 		Kind:       enumName(q.Config.Kind, kindNames()),
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
+		PausedAt:   fromMillis(q.Config.PausedAt),
 		Settings:   queuesettings.Of(q.Config),
 		Origins:    queuesettings.Origins(q.Config),
 	}
@@ -269,9 +270,9 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		var counts []PartitionCounts
 		for _, shard := range q.Placement.Partitions {
 			if shard == a.engine.Shard() && !a.suspended() {
-				counts = append(counts, partitionCounts(shard, own.Stats))
+				counts = append(counts, partitionCounts(shard, own))
 			} else if reports := remote[shard]; reports != nil {
-				counts = append(counts, partitionCounts(shard, reports[i].Stats))
+				counts = append(counts, partitionCounts(shard, reports[i]))
 			}
 		}
 		out.Stats.Partial = len(counts) < len(q.Placement.Partitions)
@@ -298,13 +299,14 @@ func (a *backend) describeQueue(ctx context.Context, name string) (Queue, error)
 func apiStats(r core.QueueReport) Stats {
 	s, c := r.Stats, r.Counters
 	return Stats{
-		Messages: s.Messages, Ready: s.Ready, InFlight: s.InFlight, Delayed: s.Delayed,
+		Messages: s.Messages, Ready: s.Ready - r.Blocked, Blocked: r.Blocked, InFlight: s.InFlight, Delayed: s.Delayed,
 		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
 		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
 	}
 }
 
-func partitionCounts(shard int, s core.QueueStats) PartitionCounts {
-	return PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, InFlight: s.InFlight, Delayed: s.Delayed}
+func partitionCounts(shard int, r core.QueueReport) PartitionCounts {
+	s := apiStats(r)
+	return PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, Blocked: s.Blocked, InFlight: s.InFlight, Delayed: s.Delayed}
 }

@@ -37,7 +37,8 @@ type Queue struct {
 	Kind       string    `json:"kind"` // read-only: standard, fifo, priority or memory
 	CreatedAt  time.Time `json:"created_at,omitzero"`
 	ModifiedAt time.Time `json:"modified_at,omitzero"`
-	Consumers  int       `json:"consumers"` // read-only: number of subscriptions and waiting long polls
+	PausedAt   time.Time `json:"paused_at,omitzero"` // read-only: when delivery was paused; zero unless it is
+	Consumers  int       `json:"consumers"`          // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
 	// Origins shows where each setting's value comes from: "explicit", "default" or "policy PATTERN". It is read-only.
@@ -59,6 +60,7 @@ type PartitionCounts struct {
 	Shard    int   `json:"shard"`
 	Messages int64 `json:"messages"`
 	Ready    int64 `json:"ready"`
+	Blocked  int64 `json:"blocked,omitzero"`
 	InFlight int64 `json:"in_flight"`
 	Delayed  int64 `json:"delayed"`
 }
@@ -67,6 +69,7 @@ type PartitionCounts struct {
 type Stats struct {
 	Messages int64     `json:"messages"`
 	Ready    int64     `json:"ready"`
+	Blocked  int64     `json:"blocked"` // waiting for an earlier message of their group, or for their group's consumer
 	InFlight int64     `json:"in_flight"`
 	Delayed  int64     `json:"delayed"`
 	Bytes    int64     `json:"bytes"`

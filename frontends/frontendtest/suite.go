@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
@@ -75,6 +76,7 @@ func (s Suite) Run(t *testing.T) {
 	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
 	t.Run("QueueSizeLimit", func(t *testing.T) { queueSizeLimit(t, s.start(t)) })
 	t.Run("QueueDefaults", func(t *testing.T) { queueDefaults(t, s.start(t)) })
+	t.Run("Pause", func(t *testing.T) { pause(t, s.start(t)) })
 	t.Run("ReservedQueue", func(t *testing.T) { reservedQueue(t, s.start(t)) })
 	t.Run("Garbage", func(t *testing.T) { garbage(t, s.start(t)) })
 	t.Run("Drain", func(t *testing.T) { drain(t, s.start(t)) })
@@ -285,6 +287,39 @@ func queueDefaults(t *testing.T, r *fixture) {
 	}
 	if delayed := got[0].Place.Kind == core.PlaceDelayed; !delayed || got[0].Priority != message.DefaultPriority {
 		t.Errorf("the message has priority %d and delayed=%v, want %d and true", got[0].Priority, delayed, message.DefaultPriority)
+	}
+}
+
+// pause checks that a paused queue takes sends and acknowledgements but delivers nothing, that resuming it wakes a
+// waiting client, and that a message in flight names its receiver.
+func pause(t *testing.T, r *fixture) {
+	first, waiting := r.dial(), r.dial()
+	r.send(first, "before")
+	held := r.receive(first, "before")
+	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 1 })
+	r.send(waiting, "during")
+	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
+	if err != nil || len(got) != 2 || got[0].Status.Receiver == nil || got[0].Status.Receiver.Remote == "" || got[1].Status.State != inspect.Paused {
+		t.Fatalf("Peek returned %+v and error %v, want a message with its receiver's address and a paused one", got, err)
+	}
+	if err := first.Ack(held); err != nil {
+		t.Fatalf("acknowledge a message of a paused queue: %v", err)
+	}
+	r.eventually("the message is deleted", func() bool { return r.stats(queue).Messages == 1 })
+	first.HangUp()
+	r.eventually("the first client is gone", func() bool { st := r.stats(queue); return st.Waiters+st.Consumers == 0 })
+	received := make(chan string, 1)
+	go func() {
+		m, _, _ := waiting.Receive(queue, waitTimeout)
+		received <- string(m.Body)
+	}()
+	r.eventually("the receive is blocked", func() bool { return r.stats(queue).Waiters > 0 })
+	if st := r.stats(queue); st.Ready != 1 || st.InFlight != 0 {
+		t.Errorf("a paused queue has delivered a message: %+v", st)
+	}
+	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 0 })
+	if body := <-received; body != "during" {
+		t.Errorf("received %q after the queue was resumed, want %q", body, "during")
 	}
 }
 

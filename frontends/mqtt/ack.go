@@ -46,6 +46,9 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 		c.WakeLocked()
 	}
 	c.Unlock()
+	if s := t.delivery.source; s != nil {
+		s.consumer.Acknowledged()
+	}
 	switch {
 	case action == ackSettle:
 		c.settleLater(t.delivery, a.Reason)

@@ -203,22 +203,27 @@ func (c *conn) Info() plugins.ConnInfo {
 	}
 	info.Unacked = c.outbound.len()
 	unacked := c.outbound.countByQueue()
-	add := func(topic, queue string, qos byte) {
+	add := func(topic, queue string, qos byte, k *push.Consumer) {
 		sub := plugins.Subscription{Topic: topic, Queue: queue, Unacked: unacked[queue]}
 		if qos > 0 {
 			sub.Prefetch = c.outbound.limit
+			if k != nil && k.Prefetch() > 0 {
+				sub.Prefetch = min(sub.Prefetch, k.Prefetch())
+			}
 		}
+		k.DescribeLocked(&sub)
 		info.Subscriptions = append(info.Subscriptions, sub)
 		delete(unacked, queue)
 	}
 	for _, s := range c.shared {
-		add(s.shared.filter, s.queue, s.shared.sub.QoS)
+		add(s.shared.filter, s.queue, s.shared.sub.QoS, s.consumer)
 	}
+	qos0, reliable := c.ConsumerLocked(c.qos0Queue), c.ConsumerLocked(c.reliableQueue)
 	for _, s := range c.subs.sorted() {
 		if s.QoS == 0 {
-			add(s.Filter, c.qos0Queue, 0)
+			add(s.Filter, c.qos0Queue, 0, qos0)
 		} else {
-			add(s.Filter, c.reliableQueue, s.QoS)
+			add(s.Filter, c.reliableQueue, s.QoS, reliable)
 		}
 	}
 	return info

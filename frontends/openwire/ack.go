@@ -21,6 +21,9 @@ const defaultDeadLetterQueue = "ActiveMQ.DLQ"
 func (c *conn) acknowledge(ack *wire.MessageAck) {
 	id := localID{ack.ConsumerID.SessionID, ack.ConsumerID.Value}
 	k := c.consumers[id]
+	if k != nil && ack.AckType != wire.AckDelivered {
+		k.source.Acknowledged()
+	}
 	switch consumes := ack.AckType == wire.AckStandard || ack.AckType == wire.AckIndividual; {
 	case ack.AckType > wire.AckExpired:
 		c.respond(ack.Header, throw(classJMS, "acknowledgement type %d is unknown", ack.AckType))

@@ -269,6 +269,7 @@ func (c *conn) Info() plugins.ConnInfo {
 		if k.leased {
 			s.Unacked = len(k.unacked.all)
 		}
+		k.source.DescribeLocked(&s)
 		info.Subscriptions = append(info.Subscriptions, s)
 		info.Unacked += s.Unacked
 	}

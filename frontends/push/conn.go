@@ -200,6 +200,9 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	return err
 }
 
+// SetID lets the core name this connection as the receiver of its messages; see [plugins.Conn].
+func (c *Conn) SetID(id uint64) { c.Client.SetConnection(id) }
+
 // LogTooLarge logs a rate-limited warning about a message that was refused for its size. It does not block.
 func (c *Conn) LogTooLarge(reason error) {
 	user := ""

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
 )
 
 // MaxBatch is the maximum number of messages offered to a [Sink] at once.
@@ -115,7 +116,8 @@ type Consumer struct {
 	sink       Sink
 	attachment *core.Attachment
 	options    ConsumeOptions
-	polled     atomic.Bool // PollLocked was called, so the watch may still be waiting on the queue
+	polled     atomic.Bool  // PollLocked was called, so the watch may still be waiting on the queue
+	ackedAt    atomic.Int64 // see Acknowledged
 
 	// Guarded by the connection's lock.
 	state   consumerState
@@ -193,6 +195,14 @@ func (c *Conn) WakeLocked() {
 	}
 }
 
+// ConsumerLocked returns the connection's first consumer of a queue, or nil.
+func (c *Conn) ConsumerLocked(queue string) *Consumer {
+	if i := slices.IndexFunc(c.consumers, func(k *Consumer) bool { return k.queue == queue }); i >= 0 {
+		return c.consumers[i]
+	}
+	return nil
+}
+
 // WaitConsumers stops all consumers and waits for them to finish. To end a connection:
 //  1. Call StopLocked.
 //  2. Call WaitConsumers.
@@ -220,6 +230,19 @@ func (k *Consumer) NoPrefetch() bool { return k.attachment.Prefetch() == setting
 
 // SetPrefetch tells the core which prefetch limit the Sink enforces; see [core.Attachment.SetPrefetch].
 func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
+
+// Acknowledged records that the client has just acknowledged or rejected one of the consumer's messages.
+func (k *Consumer) Acknowledged() { k.ackedAt.Store(time.Now().UnixMilli()) }
+
+// DescribeLocked fills in the fields of s that say whether the consumer is taking messages. The consumer may be nil.
+func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
+	if k == nil || !k.started || k.stopped || k.options.Browse {
+		return
+	}
+	messages, bytes := k.sink.CreditLocked()
+	s.AckedAt, s.AtLimit = k.ackedAt.Load(), messages <= 0 || bytes <= 0
+	s.Stalled = !s.AtLimit && k.conn.out.free() <= 0
+}
 
 // StartLocked begins delivery. Call it at most once.
 func (k *Consumer) StartLocked() {

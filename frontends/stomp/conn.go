@@ -231,6 +231,7 @@ func (c *conn) Info() plugins.ConnInfo {
 		if s.mode != ackAuto {
 			sub.Prefetch = s.maxMessages
 		}
+		s.consumer.DescribeLocked(&sub)
 		info.Subscriptions = append(info.Subscriptions, sub)
 	}
 	for _, s := range c.byNumber {

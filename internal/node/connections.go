@@ -72,6 +72,9 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 		e.remove()
 		return nil, err
 	}
+	if c, ok := c.(interface{ SetID(uint64) }); ok {
+		_ = p.do("Conn.SetID", func() { c.SetID(e.id) }) // fails only on a plugin panic, which is already logged
+	}
 	return e.remove, nil
 }
 

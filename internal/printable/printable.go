@@ -50,3 +50,14 @@ func (w JSONWriter) Write(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+// ShellWord quotes a word for a POSIX shell, if that is necessary.
+func ShellWord(w string) string {
+	special := func(r rune) bool {
+		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-=:,+@%", r))
+	}
+	if w != "" && !strings.ContainsFunc(w, special) {
+		return w
+	}
+	return "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+}

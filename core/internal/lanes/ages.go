@@ -57,6 +57,15 @@ func (a *AgeTracker) add(seq change.Seq, at, delay int64) {
 	a.spans = append(a.spans, ageSpan{seqFirst: seq, seqLast: seq, first: at, last: at, n: 1})
 }
 
+// NextDue returns when the first of the counted messages becomes ready, given the queue's delay. It returns 0 if there
+// is none.
+func (a *AgeTracker) NextDue(delay int64) int64 {
+	if len(a.spans) == 0 {
+		return 0
+	}
+	return a.spans[0].first + delay
+}
+
 // Drop stops counting a deleted message.
 func (a *AgeTracker) Drop(seq change.Seq) {
 	if _, early := a.received[seq]; early {

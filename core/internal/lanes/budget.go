@@ -88,10 +88,15 @@ func (ls *Set) AdmitGroup(p change.Place, started *int) error {
 
 // AdmitGroups returns an error if there is no memory for n more message groups.
 func (ls *Set) AdmitGroups(n int) error {
-	if ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.Payer, (len(ls.ByPlace)+n)*groupBytes) {
+	if ls.HasGroupRoom(n) {
 		return nil
 	}
 	return ls.Budget.groups.Refuse(ls.Usage.Payer)
+}
+
+// HasGroupRoom reports whether there is memory for n more message groups.
+func (ls *Set) HasGroupRoom(n int) bool {
+	return ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.Payer, (len(ls.ByPlace)+n)*groupBytes)
 }
 
 // AdmitLoad returns an error if the queue must not load stored message groups or leases now, because its payer's other

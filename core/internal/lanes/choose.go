@@ -163,7 +163,7 @@ func (dp *Dispatcher) share(s *Search, c *Candidate) (left *int, claims bool) {
 		return nil, false
 	case s.Holder == nil || c.tag.group == 0:
 		return &s.rest, false
-	case dp.holderOf(c.tag.group) == s.Holder:
+	case dp.HolderOf(c.tag.group) == s.Holder:
 		return nil, false
 	case c.Lane != nil && c.Lane.Place.Kind == change.PlaceGroup:
 		return &s.groups, true

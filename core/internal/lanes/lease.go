@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -34,9 +35,11 @@ type Lease struct {
 
 	FirstReceived int64
 	ReceivedAt    int64 // time of the latest receive; 0 if the lease was restored from storage
-	Receives      uint32
-	Failures      uint32
-	Nonce         uint32
+	// Receiver made the latest receive. It is nil if the lease was restored from storage.
+	Receiver *inspect.Receiver
+	Receives uint32
+	Failures uint32
+	Nonce    uint32
 	// Size is the message's size. It is -1 until Size and Segment have been read from storage.
 	Size    int32
 	Segment change.QID // segment of the shared body; 0 if the body is inline

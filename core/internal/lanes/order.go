@@ -183,7 +183,7 @@ func (dp *Dispatcher) accepts(s *Search, c *Candidate) bool {
 	if c.tag.group == 0 || s.fresh {
 		return !s.fresh || c.tag.group == 0 && !dp.lanes.isPoison(c)
 	}
-	holder := dp.holderOf(c.tag.group)
+	holder := dp.HolderOf(c.tag.group)
 	if s.Holder == nil || holder == nil || holder == s.Holder {
 		return true
 	}

@@ -1,6 +1,10 @@
 package lanes
 
-import "container/list"
+import (
+	"container/list"
+
+	"github.com/leasemq/broker/core/inspect"
+)
 
 // maxPeers is how many of the newest subscribers a receive compares itself with before it claims a message group.
 const maxPeers = 64
@@ -10,6 +14,7 @@ const maxPeers = 64
 type Subscriber struct {
 	Exclusive, InOrder bool
 	Priority           int
+	Receiver           *inspect.Receiver // set only if Exclusive is
 
 	entry  *list.Element // in ranking.all
 	paused bool          // has no room for messages
@@ -92,10 +97,10 @@ func (dp *Dispatcher) EndTurn(s *Subscriber) {
 	}
 }
 
-// Standby makes w, which may be nil, wait until another subscriber no longer has precedence. Pass the search if Admit
-// returned Yield for it, and nil if the receive was refused before it searched.
+// Standby makes w, which may be nil, wait until another subscriber no longer has precedence, or the queue is resumed.
+// Pass the search if Admit returned Yield for it, and nil or an empty search if the receive was refused before that.
 func (dp *Dispatcher) Standby(w *Waiter, s *Search) {
-	if s != nil {
+	if s != nil && s.rival != nil {
 		s.rival.blocks = true
 		if dp.wakeSubscriber(s.rival); s.cursor != nil {
 			s.cursor.Waiters.Skipped = true

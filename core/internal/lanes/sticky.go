@@ -4,6 +4,7 @@ import (
 	"container/list"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/inspect"
 )
 
 // MaxIdleGroups limits how many message groups without a lane stay assigned to their consumers. When there are more, the
@@ -12,9 +13,10 @@ const MaxIdleGroups = 4096
 
 // GroupHolder is the state of a sticky consumer within one queue. It is guarded by the queue's lock.
 type GroupHolder struct {
-	Held   map[*Lane]struct{} // lanes of the consumer's groups; nil unless the consumer is registered
-	idle   int                // number of the consumer's entries in stickyGroups.Idle
-	Waiter *Waiter            // the consumer's waiting receive, or nil
+	Held     map[*Lane]struct{} // lanes of the consumer's groups; nil unless the consumer is registered
+	idle     int                // number of the consumer's entries in stickyGroups.Idle
+	Waiter   *Waiter            // the consumer's waiting receive, or nil
+	Receiver *inspect.Receiver
 }
 
 // Joined reports whether the consumer is registered; see Dispatcher.JoinGroups.
@@ -102,7 +104,7 @@ func (dp *Dispatcher) handOver() {
 		if le.Place.Kind == change.PlaceGroup {
 			group = le.Place.N
 		}
-		if c := dp.holderOf(group); le.Session != nil && le.Status == LeaseInFlight && c != nil && c != to.holder {
+		if c := dp.HolderOf(group); le.Session != nil && le.Status == LeaseInFlight && c != nil && c != to.holder {
 			g.unsettled[s] = group
 			g.waitsFor[group]++
 		}
@@ -134,14 +136,14 @@ func (dp *Dispatcher) settled(s change.Seq) {
 		return
 	}
 	delete(g.waitsFor, group)
-	if c := dp.holderOf(group); c != nil && c != dp.Ranking.exclusive.holder {
+	if c := dp.HolderOf(group); c != nil && c != dp.Ranking.exclusive.holder {
 		dp.Unassign(c, group)
 	}
 }
 
 // Unassign takes a message group away from consumer c, if c has it. The group is given by its hash.
 func (dp *Dispatcher) Unassign(c *GroupHolder, group uint64) {
-	if dp.holderOf(group) != c {
+	if dp.HolderOf(group) != c {
 		return
 	}
 	if l := dp.lanes.ByPlace[groupPlace(group)]; l != nil {
@@ -164,8 +166,8 @@ func (dp *Dispatcher) offerGroups(n int) {
 	}
 }
 
-// holderOf returns the consumer that a group is assigned to, or nil.
-func (dp *Dispatcher) holderOf(group uint64) *GroupHolder {
+// HolderOf returns the consumer that a group is assigned to, or nil.
+func (dp *Dispatcher) HolderOf(group uint64) *GroupHolder {
 	if dp.Sticky == nil {
 		return nil
 	} else if l := dp.lanes.ByPlace[groupPlace(group)]; l != nil {

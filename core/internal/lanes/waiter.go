@@ -13,7 +13,7 @@ const maxExpected = 16
 type waitQueue struct {
 	Plain   waiterList // receives that accept any message
 	Sticky  waiterList // receives of sticky consumers that have no selector
-	Standby waiterList // receives of subscribers over which another one has precedence
+	Standby waiterList // receives from a paused queue, and of subscribers over which another one has precedence
 	Wakeups wakeups
 }
 

@@ -2,6 +2,7 @@
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 //        console.mjs CHROMIUM URL --new-shard|--lost-shard
+//        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -153,6 +154,49 @@ async function checkLostShard() {
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await metric("Ready", "≥ 0");
   await accessible("the overview without a shard");
+}
+
+// checkBacklogs explains the queues of explain_test.go, names the holder of a message, and pauses a queue.
+async function checkBacklogs() {
+  const blocker = process.argv[5];
+  const finding = (code, text) => page.locator(`.findings [data-code="${code}"]`, { hasText: text }).first().waitFor();
+  const review = (what) => screenshots && accessible(what); // one page is enough to check the findings' accessibility
+  await page.goto(`${url}/console/#/queues/blocked.fifo`);
+  await finding("group_blocked", `behind message ${blocker}`);
+  await metric("Ready", "0");
+  await metric("Waiting for their group", "99");
+  await page.getByRole("row", { name: /order 1 .*waiting.for.its.group.*customer-7/ }).getByRole("button").click();
+  await page.locator(".properties").getByText(blocker).waitFor();
+  await accessible("a blocked group");
+
+  await page.goto(`${url}/console/#/queues/stuck`);
+  await finding("prefetch_limit", "broker connection close");
+  await button("order 0").click();
+  await page.locator(".properties").getByText(/^stomp connection \d+ at 127/).waitFor();
+  await review("a message in flight");
+  await page.getByRole("link", { name: "Consumers", exact: true }).click();
+  await page.getByRole("row", { name: "5 (at limit) never" }).nth(1).waitFor();
+  await review("consumers at their limit");
+  await page.goto(`${url}/console/#/queues/polled/consumers`);
+  await page.getByRole("row", { name: /^sqs client at \S+ 10 / }).waitFor();
+  await review("polling clients");
+
+  await page.goto(`${url}/console/#/queues/unread`);
+  await finding("no_consumer", "1 message waiting");
+  await button("Pause delivery").click();
+  await button("Pause", page.getByRole("dialog")).click();
+  await finding("paused", "broker queue resume unread");
+  assert.deepEqual((await api("queues/unread/receive", {})).messages, []);
+  await review("a paused queue");
+  await page.getByRole("link", { name: "Queues", exact: true }).click();
+  await page.getByRole("row", { name: /^blocked.fifo .*99 waiting for their group/ }).waitFor();
+  await page.getByRole("row", { name: /^unread .*paused/ }).waitFor();
+  await review("queues that are held back");
+  await page.getByRole("link", { name: "unread", exact: true }).click();
+  await button("Resume delivery").click();
+  await button("Resume", page.getByRole("dialog")).click();
+  await gone();
+  assert.equal((await api("queues/unread/receive", {})).messages.length, 1);
 }
 
 async function create(name, deadLetterQueue = "") {
@@ -363,7 +407,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--backlogs": checkBacklogs, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

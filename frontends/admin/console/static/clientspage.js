@@ -3,6 +3,7 @@
 import { request, get, path } from './api.js';
 import { el, set, setText, sync } from './dom.js';
 import { button, dialog, empty, link, queueHash, row, table, text } from './components.js';
+import { pollersTable } from './explain.js';
 import { age, cli, count, shards, timestamp } from './format.js';
 
 const perPage = 50;
@@ -23,6 +24,17 @@ const connections = {
   }),
 };
 
+// consumers is like connections, for the subscriptions to one queue.
+const consumers = {
+  ...connections,
+  columns: ['Address', 'Protocol', 'User', 'Client ID', 'Selector', '#Unacknowledged', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
+  cells: (c, each = (text) => c.consumers.map(text).filter(Boolean).join(', ')) => [
+    c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), count(c.unacked),
+    each((s) => `${s.prefetch ? count(s.prefetch) : '–'}${s.at_limit ? ' (at limit)' : s.stalled ? ' (not reading)' : ''}`),
+    each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : 'never')), age(c.connected_at),
+  ],
+};
+
 const sessions = {
   field: 'sessions',
   columns: ['Session', 'Protocol', 'User', 'State', 'Subscriptions', '#Messages', '#Unacknowledged', 'Expires', ''],
@@ -37,7 +49,18 @@ const sessions = {
 
 export const connectionsPage = (_, query, app) => clientList(connections, 'Connections', '#/connections', query, app);
 export const sessionsPage = (_, query, app) => clientList(sessions, 'Sessions', '#/sessions', query, app);
-export const consumersTab = (queue, app, _, query) => clientList(connections, 'Consumers', queueHash(queue, 'consumers'), query, app, { queue });
+
+export function consumersTab(name, app, queue, query) {
+  const list = clientList(consumers, 'Consumers', queueHash(name, 'consumers'), query, app, { queue: name });
+  const pollers = pollersTable();
+  list.node.append(pollers.node);
+  return { node: list.node, async poll(signal) {
+    await list.poll(signal);
+    const polling = queue.explanation?.pollers ?? [];
+    pollers.update(polling);
+    setText(list.none, polling.length ? 'No client is subscribed or waiting now. These clients poll the queue:' : 'No consumers found.');
+  } };
+}
 
 // clientList shows connections or sessions. The filters and the position in the list are kept in the URL.
 function clientList(kind, title, base, query, { refresh }, fixed = {}) {
@@ -69,6 +92,7 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   }
   return {
     title,
+    none,
     node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), incomplete, list.node, none, el('p', { class: 'pages' }, first, next)),
     async poll(signal) {
       const page = await get(kind.field, { ...Object.fromEntries(query), ...fixed, limit: perPage }, signal);

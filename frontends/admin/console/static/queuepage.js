@@ -3,7 +3,8 @@
 import { canReadMessages, request, get, path } from './api.js';
 import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
-import { el, fill, sync } from './dom.js';
+import { el, fill, setText, sync } from './dom.js';
+import { findingsPanel } from './explain.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
 import { button, dialog, empty, metric, partialWarning, queueHash, queueLink } from './components.js';
@@ -35,6 +36,8 @@ export function queuePage(name, at = '', query, app) {
   const charts = chosen.charts?.() ?? [];
   const pollHistory = historyPoller(path('queues', name, 'history'), charts);
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
+  const findings = findingsPanel(queue);
+  const pauseButton = button('Pause delivery', () => pause(queue, () => { queue.reload?.(); app.refresh(); }));
   const part = chosen.open(name, app, queue, query);
   const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, parts.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
 
@@ -43,10 +46,12 @@ export function queuePage(name, at = '', query, app) {
     queue.now = q;
     const { stats, settings } = q;
     sync(metrics, [
-      ['Ready', count(stats.ready)], ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
+      [q.paused_at ? 'Paused' : 'Ready', count(stats.ready)], ...(stats.blocked ? [['Waiting for their group', count(stats.blocked)]] : []),
+      ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
       ['Consumers', count(q.consumers ?? 0)],
     ].map(([label, text]) => [label, label === 'Oldest' ? text : atLeast(stats, text)]), (f) => f[0], metric);
+    setText(pauseButton, q.paused_at ? 'Resume delivery' : 'Pause delivery');
     incomplete.hidden = !stats.partial;
     const dead = deadLetterQueue(q);
     const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives;
@@ -54,14 +59,15 @@ export function queuePage(name, at = '', query, app) {
       about.key = key;
       fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue${placementText(q)}. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
-    await Promise.all([chosen.charts && pollHistory(signal), part.poll?.(signal, q)]);
+    await Promise.all([chosen.charts && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }
   const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
+    pauseButton,
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
-  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
 }
 
 // placementText names the shards that hold a queue. It returns '' for a queue that is only on shard 0.
@@ -83,6 +89,20 @@ const purge = (queue, refresh, { name } = queue) => dialog({
     return `Purged ${name}.`;
   },
 });
+
+function pause({ name, now }, refresh) {
+  const [verb, label, about] = now?.paused_at
+    ? ['resume', 'Resume', 'Waiting consumers will get messages at once.']
+    : ['pause', 'Pause', 'Consumers will get no messages until the queue is resumed. Sends continue, and messages in flight can still be acknowledged.'];
+  dialog({
+    title: `${label} ${name}`, about, label,
+    command: () => cli(`queue ${verb}`, [name]),
+    async run() {
+      await request('POST', path('queues', name, verb));
+      refresh();
+    },
+  });
+}
 
 const deleteQueue = (queue, { name } = queue) => dialog({
   title: `Delete ${name}`, about: `The queue, its messages${depthSuffix(queue)} and its bindings will be deleted. This cannot be undone.`,

@@ -1,0 +1,120 @@
+package cli
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/printable"
+)
+
+func newQueueExplainCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "explain NAME", Short: "Say why a queue's messages are not moving, and what to do",
+		Long: "The command receives no messages and changes nothing. -o name prints only the code of each finding.",
+		Args: cobra.ExactArgs(1),
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		var x admin.Explanation
+		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "explain"), nil, &x); err != nil {
+			return err
+		}
+		var codes, paragraphs []string
+		for _, f := range x.Findings {
+			text := printable.Escape(strings.TrimSpace(f.Text+" "+f.Advice), "") + "\n"
+			if f.Command != "" {
+				text += "    " + printable.Escape(f.Command, "") + "\n"
+			}
+			codes, paragraphs = append(codes, f.Code), append(paragraphs, text)
+		}
+		if out.format == "table" {
+			return out.exact(strings.Join(paragraphs, "\n"))
+		}
+		return out.show(x, table{}, codes...)
+	})
+	return cmd
+}
+
+// newQueuePauseCommand returns the command for the verb "pause" or "resume".
+func newQueuePauseCommand(std streams, c *client, verb, short string) *cobra.Command {
+	cmd := &cobra.Command{Use: verb + " NAME...", Short: short, Args: cobra.MinimumNArgs(1)}
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		for _, name := range args {
+			if err := c.do(cmd.Context(), http.MethodPost, admin.QueuePath(name, verb), nil, nil); err != nil {
+				return err
+			}
+			printEscaped(std.out, "Delivery from %s is %sd.\n", name, verb)
+		}
+		return nil
+	})
+	return cmd
+}
+
+// addDeliveryColumn adds a last column to a list of queues if any has messages that are held back. The table has one row
+// per queue.
+func addDeliveryColumn(t *table, queues []admin.Queue) {
+	if !slices.ContainsFunc(queues, func(q admin.Queue) bool { return deliveryText(q) != "" }) {
+		return
+	}
+	t.header = append(t.header, "DELIVERY")
+	for i, q := range queues {
+		t.rows[i] = append(t.rows[i], dash(deliveryText(q)))
+	}
+}
+
+// deliveryText says what holds back a queue's messages, or returns "".
+func deliveryText(q admin.Queue) string {
+	var reasons []string
+	if !q.PausedAt.IsZero() {
+		reasons = append(reasons, "paused for "+age(q.PausedAt))
+	}
+	if n := q.Stats.Blocked; n > 0 {
+		reasons = append(reasons, count(n)+" waiting for their group")
+	}
+	return strings.Join(reasons, ", ")
+}
+
+// limitCells returns the prefetch limit and the last acknowledgement of each of a connection's subscriptions.
+func limitCells(consumers ...admin.Consumer) (prefetch, acked string) {
+	var limits, ages []string
+	for _, s := range consumers {
+		limit := "-"
+		if s.Prefetch > 0 {
+			limit = strconv.Itoa(s.Prefetch)
+		}
+		if s.AtLimit {
+			limit += " (at limit)"
+		} else if s.Stalled {
+			limit += " (not reading)"
+		}
+		limits, ages = append(limits, limit), append(ages, ago(s.AckedAt, "never"))
+	}
+	return strings.Join(limits, ", "), strings.Join(ages, ", ")
+}
+
+// ago formats the time since t, or returns the given text if t is zero.
+func ago(t time.Time, zero string) string {
+	if t.IsZero() {
+		return zero
+	}
+	return age(t) + " ago"
+}
+
+// showPollers prints the clients that receive from a queue without a subscription, if there are any.
+func showPollers(cmd *cobra.Command, c *client, out *output, queue string) error {
+	var x admin.Explanation
+	if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(queue, "explain"), nil, &x); err != nil || len(x.Pollers) == 0 {
+		return err
+	}
+	t := table{header: []string{"\nPOLLING CLIENT", "IN-FLIGHT", "HOLDING-FOR", "LAST-RECEIVE"}}
+	for _, p := range x.Pollers {
+		t.add(p.Receiver.String(), strconv.Itoa(p.InFlight), age(p.HoldingSince), ago(p.PolledAt, "-"))
+	}
+	return t.write(out.w)
+}

@@ -1,0 +1,100 @@
+package inspect
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/leasemq/broker/core/message"
+)
+
+// Receiver identifies a client that receives messages. It is never modified.
+type Receiver struct {
+	// Connection is the ID of the connection that holds the messages. It is 0 if they do not belong to a connection, as
+	// with SQS and the REST API.
+	Connection uint64 `json:"connection,omitzero"`
+	Protocol   string `json:"protocol,omitempty"` // empty if the broker or a program that embeds it is the receiver
+	User       string `json:"user,omitempty"`
+	Remote     string `json:"remote,omitempty"`
+}
+
+// String describes r for use in a sentence. A nil r is the receiver of a lease that was restored from storage.
+func (r *Receiver) String() string {
+	if r == nil {
+		return "an unknown receiver (from before a restart or failover)"
+	}
+	s := cmp.Or(r.Protocol, "internal") + " client"
+	if r.Connection != 0 {
+		s = fmt.Sprint(r.Protocol, " connection ", r.Connection)
+	}
+	if r.User != "" {
+		s += " of user " + r.User
+	}
+	if r.Remote != "" {
+		s += " at " + r.Remote
+	}
+	return s
+}
+
+// MaxExamples limits each list in Facts.
+const MaxExamples = 5
+
+// Facts describes what keeps the messages of one partition of a queue from moving. Times are in Unix milliseconds.
+type Facts struct {
+	// PolledAt is the time of the last receive that did not belong to a subscription, and Poller is its client. They are
+	// zero if there has been none since the queue was loaded into memory.
+	PolledAt int64
+	Poller   *Receiver
+
+	Holders     []Holder // the receivers that have held a message longest
+	MoreHolders int      // number of receivers that Holders omits
+	Groups      []Group  // the blocked groups with the most waiting messages
+	MoreGroups  int      // number of blocked groups that Groups omits
+
+	Backoff      int   // number of messages that were released with a delay
+	BackoffUntil int64 // when the first of those delays ends
+	NextDue      int64 // when the next delayed message is due; 0 if there is none
+
+	Unmatched []string  // selectors with which consumers wait, and that match no ready message
+	Exclusive *Receiver // the consumer that has exclusive access, or nil
+	// Lookahead is the number of messages that a receive has examined without finding one that it may take, if it gave up
+	// with more messages remaining. Otherwise it is 0.
+	Lookahead int
+
+	InFlightLimit int  // the limit on messages in flight, if it has been reached; otherwise 0
+	NoLeaseMemory bool // the node has no memory for more of this queue's messages in flight
+
+	NoGroupMemory bool   // the node has no memory for another of this queue's message groups
+	Full          bool   // the queue has no room for a message of its average size
+	Refusal       string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
+}
+
+// Holder describes the messages in flight of one receiver.
+type Holder struct {
+	Receiver *Receiver // nil if unknown
+	Messages int
+	Since    int64 // the earliest receive; 0 if unknown
+	Until    int64 // the earliest end of a visibility timeout; 0 if there is none
+}
+
+// GroupReason says what a message group waits for.
+type GroupReason uint8
+
+// The values of GroupReason.
+const (
+	GroupInFlight GroupReason = iota // an earlier message of a FIFO group is in flight
+	GroupBackoff                     // that message was released with a delay
+	GroupConsumer                    // the group is assigned to a consumer that is not asking for messages
+	GroupSelector                    // the selector of the group's consumer does not match its waiting messages
+	GroupNoMatch                     // no consumer's selector matches the first message of a FIFO group
+)
+
+// Group describes a message group whose messages cannot be delivered.
+type Group struct {
+	Name    string
+	Reason  GroupReason
+	Waiting int64
+	// Message is the message that blocks the group, or else the group's next message.
+	Message  message.ID
+	Holder   Holder // who has that message or the group; Messages is not set
+	Selector string // for GroupSelector
+}

@@ -1,0 +1,170 @@
+package lanes
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/inspect"
+)
+
+// maxExamined limits the leases, and the lanes, that one report examines under the queue's lock. With more, its counts
+// are inexact.
+const maxExamined = MaxLeases
+
+// Blocker returns the lease that keeps message s of lane l from being delivered, or nil. The lane may be nil.
+func (ls *Set) Blocker(l *Lane, s change.Seq) *Lease {
+	if l == nil || len(l.InFlight) == 0 || s <= l.InFlight[0] {
+		return nil
+	}
+	_, le := ls.Leases.Find(l.InFlight[0])
+	return le
+}
+
+// examined yields up to maxExamined leases.
+func (t *LeaseTable) examined() iter.Seq[*Lease] {
+	return func(yield func(*Lease) bool) {
+		for i := range min(len(t.Slab), maxExamined) {
+			if le := &t.Slab[i]; le.Status != LeaseFree && !yield(le) {
+				return
+			}
+		}
+	}
+}
+
+// BlockedGroups returns the number of waiting messages in each lane that has a blocking message or belongs to a consumer.
+// The number may be zero.
+func (dp *Dispatcher) BlockedGroups() map[*Lane]int64 {
+	ls := dp.lanes
+	if !ls.MultiLane() || !ls.FIFO() && dp.Sticky == nil {
+		return nil
+	}
+	waiting := make(map[*Lane]int64)
+	if dp.Sticky != nil {
+		for c := range dp.Sticky.Consumers {
+			for l := range c.Held {
+				if len(waiting) == maxExamined {
+					break
+				}
+				waiting[l] = l.Count
+			}
+		}
+	}
+	for le := range ls.Leases.examined() {
+		l := le.Lane
+		if l == nil || len(l.InFlight) == 0 && l.Holder == nil {
+			continue
+		}
+		if _, known := waiting[l]; !known {
+			waiting[l] = l.Count
+		}
+		// Lane.Count already excludes a message that is being deleted.
+		if le.Status != LeaseDeleting && (le.Status != LeaseReturned || l.Holder == nil && le.Seq < l.InFlight[0]) {
+			waiting[l]--
+		}
+	}
+	return waiting
+}
+
+// Explain fills in the facts that the lanes and leases provide, and changes no state of theirs. The groups lack their
+// name and message. For each of f.Groups, the result gives the position at or after which that message is stored.
+func (dp *Dispatcher) Explain(f *inspect.Facts) []change.Ref {
+	ls := dp.lanes
+	ls.Leases.explain(f)
+	if len(dp.Selectors.Cursors) > 0 && ls.Leases.Len() >= MaxLeases {
+		f.InFlightLimit = MaxLeases
+	} else if ls.Leases.InFlight >= MaxInFlight && f.PolledAt != 0 {
+		f.InFlightLimit = MaxInFlight // does not apply to subscriptions
+	}
+	f.NoLeaseMemory = !ls.AdmitLease()
+	if dp.stalled {
+		f.Lookahead = lookahead
+	}
+	if s := dp.Ranking.exclusive; s != nil {
+		f.Exclusive = s.Receiver
+	}
+	for text, v := range dp.Selectors.Cursors {
+		if v.Waiters.Len > 0 && !v.available(nil) {
+			f.Unmatched = append(f.Unmatched, text)
+		}
+	}
+	slices.Sort(f.Unmatched)
+	f.Unmatched = f.Unmatched[:min(len(f.Unmatched), inspect.MaxExamples)]
+	return dp.explainGroups(f)
+}
+
+func (t *LeaseTable) explain(f *inspect.Facts) {
+	holders := make(map[*inspect.Receiver]inspect.Holder)
+	for le := range t.examined() {
+		switch le.Status {
+		case LeaseHidden:
+			f.Backoff++
+			f.BackoffUntil = clock.Earliest(f.BackoffUntil, le.Deadline)
+		case LeaseInFlight:
+			h := holders[le.Receiver]
+			holders[le.Receiver] = inspect.Holder{
+				Receiver: le.Receiver, Messages: h.Messages + 1,
+				Since: clock.Earliest(h.Since, le.ReceivedAt), Until: clock.Earliest(h.Until, le.Deadline),
+			}
+		}
+	}
+	// One client has several descriptions if it uses the REST API, or if it receives through another shard.
+	merged := make(map[inspect.Receiver]inspect.Holder)
+	for r, h := range holders {
+		key := *cmp.Or(r, &inspect.Receiver{Protocol: "?"})
+		o := merged[key]
+		h.Messages, h.Since, h.Until = h.Messages+o.Messages, clock.Earliest(h.Since, o.Since), clock.Earliest(h.Until, o.Until)
+		merged[key] = h
+	}
+	f.Holders = firstExamples(maps.Values(merged), func(a, b inspect.Holder) int {
+		return cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(b.Messages, a.Messages))
+	})
+	f.MoreHolders = len(merged) - len(f.Holders)
+}
+
+func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
+	ls, waiting := dp.lanes, dp.BlockedGroups()
+	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
+		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
+			if len(l.InFlight) == 0 && !l.Asleep {
+				waiting[l] = l.Count
+			}
+		}
+	}
+	maps.DeleteFunc(waiting, func(_ *Lane, n int64) bool { return n <= 0 })
+	for _, l := range firstExamples(maps.Keys(waiting), func(a, b *Lane) int {
+		return cmp.Or(cmp.Compare(waiting[b], waiting[a]), cmp.Compare(a.Place.N, b.Place.N))
+	}) {
+		g := inspect.Group{Reason: inspect.GroupNoMatch, Waiting: waiting[l]}
+		next, _ := ls.head(l)
+		if le := ls.Blocker(l, ls.DurableTail+1); le != nil {
+			g.Reason, next = inspect.GroupInFlight, le.Seq
+			if g.Holder = (inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}); le.Status == LeaseHidden {
+				g.Reason = inspect.GroupBackoff
+			}
+		} else if c := l.Holder; c != nil {
+			g.Reason, g.Holder.Receiver = inspect.GroupConsumer, c.Receiver
+			if w := c.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
+				g.Reason, g.Selector = inspect.GroupSelector, w.Demand.Selector.Text()
+			}
+		}
+		f.Groups, refs = append(f.Groups, g), append(refs, change.Ref{Place: l.Place, Seq: next})
+	}
+	f.MoreGroups = len(waiting) - len(f.Groups)
+	return refs
+}
+
+// firstExamples returns the inspect.MaxExamples smallest values in order, without sorting all values.
+func firstExamples[T any](all iter.Seq[T], compare func(a, b T) int) (first []T) {
+	for v := range all {
+		if len(first) < inspect.MaxExamples || compare(v, first[len(first)-1]) < 0 {
+			i, _ := slices.BinarySearchFunc(first, v, compare)
+			first = slices.Insert(first, i, v)
+			first = first[:min(len(first), inspect.MaxExamples)]
+		}
+	}
+	return first
+}

@@ -1,0 +1,177 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/explain"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Explanation says why the messages of a queue are not moving.
+type Explanation struct {
+	Findings []Finding `json:"findings"` // never empty; the most important first
+	// Pollers lists clients without a subscription, such as those of SQS: the last one that asked for messages, and up to
+	// five per shard that have messages in flight.
+	Pollers []Poller `json:"pollers"`
+}
+
+// Finding is one reason in an [Explanation].
+type Finding = explain.Finding
+
+// Poller is a client that receives messages without a subscription.
+type Poller struct {
+	Receiver     inspect.Receiver `json:"receiver"`
+	InFlight     int              `json:"in_flight"`
+	HoldingSince time.Time        `json:"holding_since,omitzero"`
+	PolledAt     time.Time        `json:"polled_at,omitzero"` // set only for the client that asked last
+}
+
+// maxExplainedSubscriptions limits the subscriptions that one shard contributes to an explanation.
+const maxExplainedSubscriptions = 1000
+
+// pauseQueue returns a handler that pauses or resumes delivery. Repeating either request changes nothing.
+func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
+	return func(a *backend, r *http.Request) (int, any, error) {
+		name := r.PathValue("queue")
+		_, err := a.client.Configure(r.Context(), name, func(c *settings.QueueConfig) error {
+			if c.PausedAt = cmp.Or(c.PausedAt, a.engine.Now()); !pause {
+				c.PausedAt = 0
+			}
+			return nil
+		})
+		if err != nil {
+			return 0, nil, err
+		}
+		queue, err := a.describeQueue(r.Context(), name)
+		return http.StatusOK, queue, err
+	}
+}
+
+// explainQueue collects the facts of all shards. A request that another shard repeats gets only this shard's facts.
+func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
+	ctx, name := r.Context(), r.PathValue("queue")
+	own, err := s.shardFacts(ctx, a, name)
+	if err != nil {
+		return 0, nil, err
+	}
+	shards, missing := fanOut[explain.Shard](a, r)
+	shards = append(shards, own)
+	if s.access.callerRole(callerOf(r)) < roleOperator {
+		for _, shard := range shards {
+			for i := range shard.Groups {
+				shard.Groups[i].Name = "" // senders often use a customer or an order number as the group
+			}
+		}
+	}
+	if isRepeated(r) {
+		return http.StatusOK, own, nil
+	}
+	q, err := a.client.Queue(ctx, name)
+	if err != nil {
+		return 0, nil, err
+	}
+	described, err := a.describeQueue(ctx, name)
+	if err != nil {
+		return 0, nil, err
+	}
+	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
+	st := described.Stats
+	in := &explain.Queue{
+		Name: name, Config: &q.Config, Internal: a.client.ReservedQueue(name) || q.Config.Kind == settings.KindMemory, Now: a.engine.Now(),
+		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
+	}
+	for _, shard := range q.Placement.Partitions {
+		if slices.Contains(missing, shard) || shard == own.Number && a.suspended() {
+			in.Unreachable = append(in.Unreachable, shard)
+		}
+	}
+	return http.StatusOK, Explanation{Findings: explain.Explain(in), Pollers: pollers(in)}, nil
+}
+
+// shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.
+func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out explain.Shard, err error) {
+	out.Number = a.engine.Shard()
+	if !a.suspended() {
+		if out.Facts, err = a.engine.Explain(name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+			return out, err
+		}
+	}
+	internal := a.client.ReservedQueue(name)
+	if err == nil && !internal && a.engine.Consumers(name) == 0 {
+		return out, nil // save a pass over all connections
+	}
+	for _, c := range s.conns.matching(clientFilter{}) {
+		info, _ := c.Info() // a connection that cannot be described has no subscriptions
+		// An MQTT session lists its queue once for each topic filter, with the counts in the first.
+		listed := false
+		for _, sub := range info.Subscriptions {
+			if sub.Queue == name && !(listed && sub.Description.ID == "") && len(out.Subscriptions) < maxExplainedSubscriptions {
+				receiver := inspect.Receiver{Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, Remote: info.Remote}
+				out.Subscriptions, listed = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver}), true
+			}
+		}
+	}
+	if internal && out.Number == core.HomeShard {
+		out.Offline, err = a.sessions.findOffline(ctx, name)
+		return out, err
+	}
+	return out, nil
+}
+
+// findOffline returns the session with the given ID, or nil unless it exists and has no connection.
+func (ss sessions) findOffline(ctx context.Context, id string) (found *plugins.Session, err error) {
+	// Sessions starts after a given ID, so give it one that sorts just before.
+	before := id[:len(id)-1] + string([]byte{id[len(id)-1] - 1, 0xff})
+	for protocol, manager := range ss {
+		err := manager.Sessions(ctx, before, func(s plugins.Session) bool {
+			if s.ID == id && !s.Connected {
+				found = &s
+			}
+			return s.ID < id
+		})
+		if err != nil {
+			return nil, fmt.Errorf("list %s sessions: %w", protocol, err)
+		}
+	}
+	return found, nil
+}
+
+func pollers(q *explain.Queue) (list []Poller) {
+	entry := func(r *inspect.Receiver) *Poller {
+		i := slices.IndexFunc(list, func(p Poller) bool { return p.Receiver == *r })
+		if i < 0 {
+			i, list = len(list), append(list, Poller{Receiver: *r})
+		}
+		return &list[i]
+	}
+	if at, by := q.LastPoll(); by != nil {
+		entry(by).PolledAt = fromMillis(at)
+	}
+	for i := range q.Shards {
+		for _, h := range q.Shards[i].Holders {
+			if h.Receiver != nil && h.Receiver.Connection == 0 {
+				p := entry(h.Receiver)
+				if p.InFlight += h.Messages; p.HoldingSince.IsZero() || h.Since < p.HoldingSince.UnixMilli() {
+					p.HoldingSince = fromMillis(h.Since)
+				}
+			}
+		}
+	}
+	return list
+}
+
+// receivingClient returns a client like a.client whose leases name the sender of r.
+func (a *backend) receivingClient(r *http.Request) *core.Client {
+	p, c := a.client.Principal(), callerOf(r)
+	p.Name, p.Protocol, p.Remote = c.principal.Name, protocol, c.remote
+	return a.engine.Client(p)
+}

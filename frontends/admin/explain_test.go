@@ -1,0 +1,44 @@
+package admin_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+func TestExplainHidesGroupsFromMonitors(t *testing.T) {
+	n := start(t, secured)
+	const q = " /api/v1/queues/q.fifo/"
+	n.expect(201, `POST /api/v1/queues {"name":"q.fifo","settings":{"content_dedup":true}}`, bearer("operator"))
+	n.expect(200, "POST"+q+`messages {"messages":[{"body":"secret1","group":"secret"},{"body":"secret2","group":"secret"}]}`, bearer("operator"))
+	n.expect(200, "POST"+q+`receive {"visibility":"1h"}`, bearer("operator"))
+	for role, showsGroup := range map[string]bool{"monitor": false, "operator": true} {
+		_, body := n.expect(200, "GET"+q+"explain", bearer(role))
+		if strings.Contains(body, "secret") != showsGroup || !strings.Contains(body, "held by admin client of user operator at 127.0.0.1:") {
+			t.Errorf("the %s got %s", role, body)
+		}
+	}
+	n.expect(403, "POST"+q+"pause", bearer("monitor"))
+	n.expect(403, "POST"+q+"resume", bearer("monitor"))
+	n.expect(404, "GET /api/v1/queues/missing/explain", bearer("monitor"))
+}
+
+func TestPauseIsNotASetting(t *testing.T) {
+	n := start(t)
+	n.create("q", `"delay":"0s"`)
+	var paused, again admin.Queue
+	n.want(200, "POST", "/api/v1/queues/q/pause", "", &paused)
+	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"0s"}}`, nil)
+	n.want(200, "PATCH", "/api/v1/queues/q", `{"retention":"1h","unset":["delay"]}`, nil)
+	n.want(200, "POST", "/api/v1/queues/q/pause", "", &again)
+	if paused.PausedAt.IsZero() || !again.PausedAt.Equal(paused.PausedAt) {
+		t.Errorf("paused_at went from %v to %v", paused.PausedAt, again.PausedAt)
+	}
+	for _, step := range []struct{ verb, metric string }{{"pause", "1"}, {"resume", "0"}, {"resume", "0"}} {
+		n.want(200, "POST", "/api/v1/queues/q/"+step.verb, "", nil)
+		if _, body := n.call("GET", "/metrics", ""); !strings.Contains(body, `broker_queue_paused{queue="q"} `+step.metric) {
+			t.Errorf("after %s, broker_queue_paused is not %s", step.verb, step.metric)
+		}
+	}
+}

@@ -1,0 +1,364 @@
+// Package explain turns facts about a queue into sentences that say why its messages are not moving, and what to do.
+// The admin API returns these sentences, and the command line and the console show them unchanged.
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Finding is one reason why messages are not moving. The code "ok" says that there is none.
+type Finding struct {
+	Code    string `json:"code"` // stable; the sentences may change
+	Text    string `json:"text"`
+	Advice  string `json:"advice,omitempty"`
+	Command string `json:"command,omitempty"` // follows the advice, and deletes no message that Text does not name
+}
+
+// Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
+type Queue struct {
+	Name     string
+	Config   *settings.QueueConfig
+	Internal bool // the queue belongs to a session or a subscription
+	Now      int64
+
+	Ready, Blocked, InFlight, Delayed int64
+	Consumers                         int   // subscriptions and waiting long polls
+	Unreachable                       []int // shards that have a partition and have not responded
+	Shards                            []Shard
+}
+
+// Shard holds what one shard knows about a queue.
+type Shard struct {
+	inspect.Facts
+	Number        int
+	Subscriptions []Subscription   // of the clients that are connected to the shard
+	Offline       *plugins.Session // the session that the queue belongs to, if it has no connection
+}
+
+// Subscription is a subscription to the queue, with its connection.
+type Subscription struct {
+	plugins.Subscription
+	Receiver inspect.Receiver
+}
+
+// recent is how long a polling client counts as a consumer after its last receive, and how long a consumer may take for
+// a message before that is worth an operator's attention.
+const recent = 60_000
+
+// explainer collects the findings for a queue.
+type explainer struct {
+	*Queue
+	subscriptions []Subscription // of all shards
+	findings      []Finding
+}
+
+// Explain returns at least one finding, the most important first.
+func Explain(q *Queue) []Finding {
+	x := explainer{Queue: q}
+	for i := range q.Shards {
+		x.subscriptions = append(x.subscriptions, q.Shards[i].Subscriptions...)
+	}
+	if q.Config.Paused() {
+		x.add("paused", "Resume the queue to deliver them.", x.command("resume"),
+			"Delivery was paused %s. Consumers get no messages, and the queue has %s waiting.", x.ago(q.Config.PausedAt), messages(q.Ready+q.Blocked))
+	}
+	for _, shard := range q.Unreachable {
+		x.add("shard_unreachable", "Bring the shard's nodes back.", "broker shard ls",
+			"Shard %d has a partition of this queue, but is unreachable or suspended. Its messages are neither delivered nor counted here.", shard)
+	}
+	if q.Ready+q.Blocked > 0 && !q.Config.Paused() {
+		x.noConsumer()
+		x.fullConsumers()
+		x.precedence()
+		x.eachShard(x.deliveryLimits)
+	}
+	x.eachShard(x.groups)
+	x.eachShard(x.delays)
+	x.eachShard(x.producers)
+	x.conclude()
+	return x.findings
+}
+
+// add appends a finding, unless another shard has had the same one.
+func (x *explainer) add(code, advice, command, format string, args ...any) {
+	if f := (Finding{code, fmt.Sprintf(format, args...), advice, command}); !slices.Contains(x.findings, f) {
+		x.findings = append(x.findings, f)
+	}
+}
+
+func (x *explainer) eachShard(explain func(*Shard)) {
+	for i := range x.Shards {
+		explain(&x.Shards[i])
+	}
+}
+
+// LastPoll returns the time and the client of the latest receive that did not belong to a subscription, or zero values.
+func (q *Queue) LastPoll() (at int64, by *inspect.Receiver) {
+	for i := range q.Shards {
+		if s := &q.Shards[i]; s.PolledAt > at {
+			at, by = s.PolledAt, s.Poller
+		}
+	}
+	return at, by
+}
+
+func (x *explainer) noConsumer() {
+	waiting := messages(x.Ready + x.Blocked)
+	for i := range x.Shards {
+		if s := x.Shards[i].Offline; s != nil {
+			advice := "They are delivered when the client connects again. The session never expires."
+			if s.Expires != 0 {
+				advice = fmt.Sprintf("They are delivered if the client connects again before the session expires %s.", x.until(s.Expires))
+			}
+			x.add("session_offline", advice, "broker session ls --client-id="+printable.ShellWord(s.ClientID),
+				"The queue belongs to the persistent session of client %q, which is offline. It has %s waiting.", s.ClientID, waiting)
+			return
+		}
+	}
+	const advice = "Start a consumer, or check that it uses this queue's name and may read the queue."
+	browsers := 0
+	for _, s := range x.subscriptions {
+		if s.Description.Browser {
+			browsers++
+		}
+	}
+	switch at, by := x.LastPoll(); {
+	case x.Consumers > browsers, x.Now-at < recent:
+	case at == 0:
+		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: no client is subscribed, and none has polled recently.", waiting)
+	default:
+		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: no client is subscribed, and the last receive was %s, by %v.", waiting, x.ago(at), by)
+	}
+}
+
+// fullConsumers names the consumers that take no more messages, starting with those that have been silent longest.
+func (x *explainer) fullConsumers() {
+	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return !s.AtLimit && !s.Stalled })
+	slices.SortStableFunc(full, func(a, b Subscription) int { return cmp.Compare(a.AckedAt, b.AckedAt) })
+	for _, s := range full[:min(len(full), inspect.MaxExamples)] {
+		acked := "It has not acknowledged any message."
+		if s.AckedAt != 0 {
+			acked = fmt.Sprintf("Its last acknowledgement was %s.", x.ago(s.AckedAt))
+		}
+		advice, command := "If the application is stuck, close its connection, which returns its messages to the queue.", "close"
+		if x.Internal {
+			advice, command = "Check the application.", "show" // closing the connection can delete the queue
+		}
+		if x.Now-s.AckedAt < recent {
+			advice = "Messages move only as fast as it acknowledges them, so more consumers may help. " + advice
+		}
+		switch command = fmt.Sprint("broker connection ", command, " ", s.Receiver.Connection); {
+		case s.Stalled:
+			x.add("consumer_not_reading", advice, command, "The consumer on %v is not reading what the broker has sent to it.", &s.Receiver)
+		case s.Prefetch == 0:
+			x.add("prefetch_limit", advice, command, "The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
+		default:
+			x.add("prefetch_limit", advice, command, "The consumer on %v is at its prefetch limit, with %s unacknowledged and a limit of %d. %s",
+				&s.Receiver, messages(int64(s.Unacked)), s.Prefetch, acked)
+		}
+	}
+	if more := len(full) - inspect.MaxExamples; more > 0 {
+		x.add("prefetch_limit", "", x.command("consumers"), "Other consumers that take no more messages: %d.", more)
+	}
+}
+
+// precedence reports a consumer that keeps messages from others that have room for them.
+func (x *explainer) precedence() {
+	free := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return s.AtLimit || s.Stalled || s.Description.Browser })
+	for i := range x.Shards {
+		if r := x.Shards[i].Exclusive; r != nil {
+			if len(x.subscriptions) > 1 {
+				x.add("exclusive_consumer", "The next consumer takes over when it leaves.", x.command("consumers"),
+					"The consumer on %v is exclusive, so the queue's other subscribers get no messages.", r)
+			}
+			return
+		}
+	}
+	byPriority := func(a, b Subscription) int { return cmp.Compare(a.Description.Priority, b.Description.Priority) }
+	if len(free) == 0 || x.Ready == 0 {
+		return
+	}
+	if top := slices.MaxFunc(free, byPriority); byPriority(slices.MinFunc(free, byPriority), top) < 0 {
+		x.add("consumer_priority", "Give the consumers the same priority to share the messages.", x.command("consumers"),
+			"The consumer on %v has priority %d. Consumers with a lower priority get only the messages that it cannot take.", &top.Receiver, top.Description.Priority)
+	}
+}
+
+func (x *explainer) deliveryLimits(s *Shard) {
+	const settle = "Make sure that consumers delete or acknowledge the messages that they have processed."
+	if s.InFlightLimit > 0 {
+		x.add("in_flight_limit", settle, "", "The queue has reached the limit of %d messages in flight%s, so receives get no more.", s.InFlightLimit, x.on(s))
+	} else if s.NoLeaseMemory {
+		x.add("in_flight_limit", settle, "", "The messages in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
+	}
+	if s.Lookahead > 0 {
+		x.add("lookahead_exhausted", "Delivery continues when the consumers of those groups take their messages.", x.command("consumers"),
+			"The next %d messages%s belong to groups of other consumers. A consumer with room searches no further, so later messages wait too.", s.Lookahead, x.on(s))
+	}
+	if x.Ready == 0 {
+		return
+	}
+	for _, text := range s.Unmatched {
+		which := "any ready message"
+		if x.Config.Kind == settings.KindFIFO {
+			which = "the first message of any ready group"
+		}
+		x.add("selector_no_match", "Compare the selector with the messages' attributes, or add a consumer without a selector.", x.command("peek -o json"),
+			"A consumer is waiting with the selector %.200q, which does not match %s%s.", text, which, x.on(s))
+	}
+}
+
+func (x *explainer) groups(s *Shard) {
+	for _, g := range s.Groups {
+		if g.Message == (message.ID{}) && g.Reason != inspect.GroupConsumer {
+			continue // the message has just been deleted
+		}
+		group := "A group"
+		if g.Name != "" {
+			group = fmt.Sprintf("Group %q", g.Name)
+		}
+		group += fmt.Sprintf(" has %s waiting", messages(g.Waiting))
+		remove := x.command("rm-message", g.Message.String())
+		const skip = " To give up on that message, delete it."
+		switch h := g.Holder; g.Reason {
+		case inspect.GroupInFlight:
+			advice := "The group continues when that message is acknowledged or its receiver disconnects."
+			if h.Until != 0 {
+				advice = fmt.Sprintf("The group continues when that message is deleted, or when its visibility timeout ends %s.", x.until(h.Until))
+			}
+			x.add("group_blocked", advice+skip, remove, "%s behind message %v, which is held by %v%s.", group, g.Message, h.Receiver, x.since(h.Since))
+		case inspect.GroupBackoff:
+			x.add("group_blocked", "The group continues with that message."+skip, remove,
+				"%s behind message %v, which was released with a delay and is retried %s.", group, g.Message, x.until(h.Until))
+		case inspect.GroupConsumer:
+			if !x.Config.Paused() {
+				x.add("group_assigned", "The group continues when that consumer acknowledges messages or disconnects.", x.command("consumers"),
+					"%s for the consumer on %v, to which the group is assigned.", group, h.Receiver)
+			}
+		case inspect.GroupSelector:
+			x.add("group_selector_mismatch", "Other subscribers cannot take the group until that consumer leaves. Correct its selector."+skip, remove,
+				"%s, starting with message %v. The group is assigned to the consumer on %v, whose selector %.200q does not match.", group, g.Message, h.Receiver, g.Selector)
+		case inspect.GroupNoMatch:
+			x.add("group_selector_mismatch", "Add a consumer that accepts it."+skip, remove,
+				"%s, because no waiting consumer's selector matches its first message, %v.", group, g.Message)
+		}
+	}
+	if s.MoreGroups > 0 {
+		x.add("more_groups", "", x.command("peek --state blocked"), "Other groups that are waiting%s: %d.", x.on(s), s.MoreGroups)
+	}
+}
+
+func (x *explainer) delays(s *Shard) {
+	if s.Backoff > 0 {
+		x.add("backoff", "If they keep failing, check the consumer's log and the queue's redelivery settings.", x.command("peek --state backoff"),
+			"Consumers have released %s with a delay%s. The next retry is %s.", messages(int64(s.Backoff)), x.on(s), x.until(s.BackoffUntil))
+	}
+	if s.NextDue != 0 && x.Delayed > 0 {
+		advice := "The senders chose these delays."
+		if d := x.Config.Delay; d > 0 {
+			advice = fmt.Sprintf("The queue's delay setting is %v.", d)
+		}
+		x.add("delayed", advice, "", "The queue has %s with a delay. The next one%s is due %s.", messages(x.Delayed), x.on(s), x.until(s.NextDue))
+	}
+}
+
+func (x *explainer) producers(s *Shard) {
+	if s.Full {
+		effect := "refuses new messages"
+		if x.Config.Overflow == settings.OverflowDropOldest {
+			effect = "drops its oldest messages to make room for new ones"
+		}
+		x.add("queue_full", "Consume its messages, or raise its max_messages or max_size setting.", x.command("show"), "The queue is full%s, and %s.", x.on(s), effect)
+	}
+	if s.NoGroupMemory {
+		x.add("producers_blocked", "Consume the messages of existing groups, or raise the limit.", "",
+			"Sends that start a new message group%s are refused, because the groups have used their share of node.memory_limit.", x.on(s))
+	}
+	if s.Refusal != "" {
+		x.add("producers_blocked", "Consumers are not affected. Sends succeed again once the shortage has ended.", "broker health",
+			"Sends%s are refused: %s.", x.on(s), s.Refusal)
+	}
+}
+
+// conclude says that nothing is wrong if that is so, and names who holds the messages in flight.
+func (x *explainer) conclude() {
+	slow := slices.ContainsFunc(x.Shards, func(s Shard) bool { return len(s.Holders) > 0 && x.Now-s.Holders[0].Since >= recent })
+	switch at, by := x.LastPoll(); {
+	case len(x.findings) > 0 || slow:
+	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
+		x.add("ok", "", "", "Nothing is wrong: the queue is empty.")
+	case x.Ready+x.Blocked == 0:
+		x.add("ok", "", "", "Nothing is wrong: no message is waiting for a consumer.")
+	case x.Consumers == 0:
+		x.add("ok", "If the backlog grows, poll more often or add consumers.", "",
+			"Nothing is wrong: the queue has %s ready, and the last receive was %s, by %v.", messages(x.Ready), x.ago(at), by)
+	default:
+		x.add("ok", "If the backlog grows, add consumers.", "", "Nothing is wrong: the queue has %s ready, and consumers that are taking them.", messages(x.Ready))
+	}
+	x.eachShard(func(s *Shard) {
+		for _, h := range s.Holders {
+			advice := ""
+			if h.Until != 0 {
+				advice = fmt.Sprintf("Unless it is deleted, the first returns to the queue %s.", x.until(h.Until))
+			}
+			x.add("in_flight", advice, "", "In flight%s: %s, held by %v%s.", x.on(s), messages(int64(h.Messages)), h.Receiver, x.since(h.Since))
+		}
+		if s.MoreHolders > 0 {
+			x.add("in_flight", "", x.command("peek --state in_flight"), "Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
+		}
+	})
+}
+
+// command returns a "broker queue" command for the queue.
+func (x *explainer) command(verb string, args ...string) string {
+	words := []string{"broker queue", verb}
+	if strings.HasPrefix(x.Name, "-") {
+		words = append(words, "--")
+	}
+	return strings.Join(slices.Concat(words, []string{printable.ShellWord(x.Name)}, args), " ")
+}
+
+// on names a shard, unless there is only one.
+func (x *explainer) on(s *Shard) string {
+	if len(x.Shards)+len(x.Unreachable) == 1 {
+		return ""
+	}
+	return fmt.Sprint(" on shard ", s.Number)
+}
+
+func (x *explainer) ago(at int64) string { return duration(x.Now-at) + " ago" }
+
+// since returns "" if the time is unknown.
+func (x *explainer) since(at int64) string {
+	if at == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" since %s (%s)", timestamp(at), x.ago(at))
+}
+
+func (x *explainer) until(at int64) string {
+	return fmt.Sprintf("at %s (in %s)", timestamp(at), duration(at-x.Now))
+}
+
+func timestamp(at int64) string { return time.UnixMilli(at).UTC().Format(time.RFC3339) }
+
+func duration(ms int64) string {
+	return (time.Duration(max(ms, 0)) * time.Millisecond).Round(time.Second).String()
+}
+
+func messages(n int64) string {
+	if n == 1 {
+		return "1 message"
+	}
+	return fmt.Sprint(n, " messages")
+}

@@ -1,0 +1,71 @@
+package explain
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/plugins"
+)
+
+func TestFindings(t *testing.T) {
+	const now = 3_600_000
+	ann := &inspect.Receiver{Connection: 7, Protocol: "stomp", User: "ann", Remote: "10.0.0.1:5"}
+	subscribe := func(q *Queue, subs ...plugins.Subscription) {
+		for _, s := range subs {
+			q.Consumers++
+			q.Shards[0].Subscriptions = append(q.Shards[0].Subscriptions, Subscription{s, *ann})
+		}
+	}
+	idle := plugins.Subscription{}
+	for _, c := range []struct {
+		codes, says string
+		edit        func(q *Queue, s *Shard)
+	}{
+		{"ok", "the queue is empty", func(q *Queue, _ *Shard) { q.Ready = 0 }},
+		{"ok", "consumers that are taking them", func(q *Queue, _ *Shard) { subscribe(q, idle) }},
+		{"ok", "last receive was 2s ago", func(_ *Queue, s *Shard) { s.PolledAt, s.Poller = now-2000, ann }},
+		{"no_consumer", "last receive was 5m0s ago", func(_ *Queue, s *Shard) { s.PolledAt, s.Poller = now-300_000, ann }},
+		{"no_consumer", "none has polled", func(q *Queue, _ *Shard) {
+			subscribe(q, plugins.Subscription{Description: event.Consumer{Browser: true}})
+		}},
+		{"paused", "broker queue resume -- '-my q'", func(q *Queue, _ *Shard) { q.Config.PausedAt = 1 }},
+		{"shard_unreachable", "Shard 2", func(q *Queue, _ *Shard) { q.Ready, q.Unreachable = 0, []int{2} }},
+		{"session_offline", `"lamp"`, func(_ *Queue, s *Shard) { s.Offline = &plugins.Session{ClientID: "lamp"} }},
+		{"prefetch_limit", "was 10m0s ago", func(q *Queue, _ *Shard) {
+			subscribe(q, plugins.Subscription{AtLimit: true, Prefetch: 5, Unacked: 5, AckedAt: now - 600_000})
+		}},
+		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) { q.Internal = true; subscribe(q, plugins.Subscription{Stalled: true}) }},
+		{"exclusive_consumer", "stomp connection 7 of user ann at 10.0.0.1:5", func(q *Queue, s *Shard) { s.Exclusive = ann; subscribe(q, idle, idle) }},
+		{"consumer_priority", "priority 3", func(q *Queue, _ *Shard) {
+			subscribe(q, idle, plugins.Subscription{Description: event.Consumer{Priority: 3}})
+		}},
+		{"in_flight_limit lookahead_exhausted selector_no_match", "a = 1", func(q *Queue, s *Shard) {
+			s.InFlightLimit, s.Lookahead, s.Unmatched = 120_000, 1024, []string{"a = 1"}
+			subscribe(q, idle)
+		}},
+		{"group_blocked", "unknown receiver", func(q *Queue, s *Shard) {
+			s.Groups = []inspect.Group{{Waiting: 9, Message: message.NewID()}}
+			subscribe(q, idle)
+		}},
+		{"backoff delayed queue_full producers_blocked", "1970-01-01T01:01:00Z (in 1m0s)", func(q *Queue, s *Shard) {
+			q.Ready, q.Delayed, s.Backoff, s.NextDue, s.Full, s.Refusal = 0, 1, 1, now+60_000, true, "disk is nearly full"
+		}},
+		{"in_flight", "(30m0s ago)", func(q *Queue, s *Shard) {
+			q.Ready, q.InFlight, s.Holders = 0, 1, []inspect.Holder{{Receiver: ann, Messages: 1, Since: now / 2}}
+		}},
+	} {
+		q := &Queue{Name: "-my q", Config: &settings.QueueConfig{}, Now: now, Ready: 9, Shards: make([]Shard, 1)}
+		c.edit(q, &q.Shards[0])
+		var codes, text []string
+		for _, f := range Explain(q) {
+			codes, text = append(codes, f.Code), append(text, f.Text, f.Advice, f.Command)
+		}
+		if all := strings.Join(text, " "); strings.Join(codes, " ") != c.codes || !strings.Contains(all, c.says) || strings.Contains(all, "%!") {
+			t.Errorf("got %v: %s\nwant %s, with %q", codes, all, c.codes, c.says)
+		}
+	}
+}
