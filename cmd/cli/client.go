@@ -106,7 +106,10 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 		return nil, err
 	}
 	var body io.Reader
-	if in != nil {
+	contentType := "application/json"
+	if lines, ok := in.(jsonLines); ok {
+		body, contentType = bytes.NewReader(lines), admin.LinesContentType
+	} else if in != nil {
 		b, err := json.Marshal(in)
 		if err != nil {
 			return nil, failf(exitUsage, "encode request: %w", err)
@@ -125,7 +128,7 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 		req.Header = c.header.Clone()
 	}
 	if in != nil {
-		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", contentType)
 	}
 	res, err := c.http.Do(req)
 	if err != nil {

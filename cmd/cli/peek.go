@@ -1,15 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"iter"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,76 +19,199 @@ import (
 // peekPage is the maximum number of messages per request.
 const peekPage = 100
 
-// peek yields a queue's messages in order, one API response at a time. To resume an earlier listing, pass its
-// pagination token.
-//
-// Iteration stops at the first error or after maxCount messages (0 means no limit).
-func peek(ctx context.Context, c *client, queue, after string, maxCount int) iter.Seq2[admin.MessageList, error] {
-	return func(yield func(admin.MessageList, error) bool) {
-		for got := 0; maxCount == 0 || got < maxCount; {
-			limit := peekPage
-			if maxCount > 0 {
-				limit = min(limit, maxCount-got)
-			}
-			query := url.Values{"limit": {strconv.Itoa(limit)}}
-			if after != "" {
-				query.Set("after", after)
-			}
-			var page admin.MessageList
-			err := c.do(ctx, http.MethodGet, admin.QueuePath(queue, "messages")+"?"+query.Encode(), nil, &page)
-			if !yield(page, err) || err != nil || page.Next == "" {
-				return
-			}
-			got, after = got+len(page.Messages), page.Next
+// addFilter adds the flags that select messages.
+func addFilter(cmd *cobra.Command) *admin.MessageFilter {
+	f, flags := &admin.MessageFilter{}, cmd.Flags()
+	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
+	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
+	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
+	flags.StringSliceVar(&f.States, "state", nil, "match this `STATE`: ready, in_flight, delayed, backoff, blocked, paused or expired (repeatable)")
+	flags.StringVar(&f.Group, "group", "", "match this message `GROUP`")
+	addDuration(cmd, (*time.Duration)(&f.OlderThan), "older-than", "match messages of at least this age")
+	addDuration(cmd, (*time.Duration)(&f.NewerThan), "newer-than", "match messages of at most this age")
+	flags.StringVar(&f.Source, "source", "", "match dead letters from this `QUEUE`")
+	flags.StringVar(&f.Cause, "cause", "", "match dead letters with this `CAUSE`: max_receives, expired, rejected, or part of the consumer's explanation")
+	return f
+}
+
+// search follows the cursor of a search through a queue, and shows its progress on a terminal.
+type search struct {
+	std      streams
+	client   *client
+	filter   *admin.MessageFilter
+	after    string // the cursor
+	maxCount int    // 0 means no limit
+	pageSize int
+
+	found, examined int
+	progressShown   bool
+}
+
+// step is the result of one request of a search.
+type step struct {
+	found, examined int
+	next            string
+}
+
+func addSearch(cmd *cobra.Command, std streams, c *client) *search {
+	s := &search{std: std, client: c, filter: addFilter(cmd), pageSize: peekPage}
+	cmd.Flags().StringVar(&s.after, "after", "", "continue from the `CURSOR` that an earlier command printed")
+	return s
+}
+
+// run calls fetch with the query string of each step, until the search is complete or has found s.maxCount messages.
+func (s *search) run(ctx context.Context, queue string, fetch func(query string) (step, error)) error {
+	defer s.clearProgress()
+	var q admin.Queue
+	for first := true; s.maxCount == 0 || s.found < s.maxCount; first = false {
+		query := s.filter.Query()
+		query.Set("limit", strconv.Itoa(min(s.pageSize, cmp.Or(max(s.maxCount-s.found, 0), s.pageSize))))
+		query.Set("after", s.after)
+		got, err := fetch("?" + query.Encode())
+		if err != nil && !first {
+			s.clearProgress()
+			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n", s.examined, s.after)
 		}
+		if err != nil {
+			return err
+		}
+		if s.found, s.examined, s.after = s.found+got.found, s.examined+got.examined, got.next; s.after == "" {
+			break
+		}
+		if isTerminal(s.std.err) {
+			if first { // without the total, the progress is still useful
+				_ = s.client.do(ctx, http.MethodGet, admin.QueuePath(queue), nil, &q)
+			}
+			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined", s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
+			s.progressShown = true
+		}
+	}
+	return nil
+}
+
+// clearProgress erases the progress line, so that other output can take its place.
+func (s *search) clearProgress() {
+	if s.progressShown {
+		fmt.Fprint(s.std.err, "\r\x1b[K")
+		s.progressShown = false
 	}
 }
 
+// print runs the search and prints the messages as they arrive. The flag "all" is how to ask for every match.
+func (s *search) print(ctx context.Context, queue string, out *output, all string) error {
+	header := messageColumns()
+	err := s.run(ctx, queue, func(query string) (step, error) {
+		var page admin.MessageList
+		err := s.client.do(ctx, http.MethodGet, admin.QueuePath(queue, "messages")+query, nil, &page)
+		s.clearProgress()
+		t := table{header: header}
+		for i := 0; i < len(page.Messages) && err == nil; i++ {
+			if m := page.Messages[i]; out.format == "table" {
+				t.add(messageRow(m)...)
+			} else {
+				err = out.stream(m, m.ID)
+			}
+		}
+		if err == nil && out.format == "table" && (len(t.rows) > 0 || s.filter.IsZero()) {
+			// Pad the cells to the header's widths, so that the columns of all pages line up.
+			for _, row := range t.rows {
+				for i, title := range messageColumns()[:len(row)-1] {
+					row[i] = fmt.Sprintf("%-*s", len(title), row[i])
+				}
+			}
+			header, err = nil, t.write(out.w)
+		}
+		return step{len(page.Messages), page.Examined, page.Next}, err
+	})
+	if err == nil && s.after != "" {
+		printEscaped(s.std.err, "more messages are available: use %s or --after %s\n", all, s.after)
+	}
+	return err
+}
+
+// messageColumns returns the titles for messageRow, padded to the usual width of each column.
+func messageColumns() []string {
+	return []string{"ID" + strings.Repeat(" ", 34), "STATE    ", "RECEIVES", "AGE       ", "BODY"}
+}
+
+func messageRow(m admin.Message) []string {
+	return []string{m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m)}
+}
+
 func newQueuePeekCommand(std streams, c *client) *cobra.Command {
-	var maxCount int
-	var all bool
-	var after string
 	cmd := &cobra.Command{
 		Use:   "peek NAME",
 		Short: "Show messages without receiving them",
-		Long: "-o json prints one line per message with all its metadata, and -o yaml one document per message.\n" +
-			"Add --all to export a whole queue, such as a dead-letter queue.",
-		Args: cobra.ExactArgs(1),
+		Long:  "-o json prints one line per message with its metadata, and -o yaml one document per message.",
+		Args:  cobra.ExactArgs(1),
 	}
-	out := addOutput(cmd, std.out, "table")
-	cmd.Flags().IntVar(&maxCount, "count", 10, "maximum number of messages to show")
-	cmd.Flags().BoolVar(&all, "all", false, "show all messages")
-	cmd.Flags().StringVar(&after, "after", "", "continue from the cursor printed by an earlier peek")
+	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	cmd.Flags().IntVar(&s.maxCount, "count", 10, "maximum number of messages to show")
+	all := cmd.Flags().Bool("all", false, "show all messages")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if all && cmd.Flags().Changed("count") {
+		if *all && cmd.Flags().Changed("count") {
 			return failf(exitUsage, "--all cannot be combined with --count")
 		}
-		if all {
-			maxCount = 0
-		} else if maxCount < 1 {
-			return failf(exitUsage, "--count must be positive, got %d; use --all to show every message", maxCount)
+		if *all {
+			s.maxCount = 0
+		} else if s.maxCount < 1 {
+			return failf(exitUsage, "--count must be positive, got %d; use --all to show every message", s.maxCount)
 		}
-		t := table{header: []string{"ID", "STATE", "RECEIVES", "AGE", "BODY"}}
-		for page, err := range peek(cmd.Context(), c, args[0], after, maxCount) {
-			if err != nil {
-				return err
+		return s.print(cmd.Context(), args[0], out, "--all")
+	})
+	return cmd
+}
+
+func newQueueSearchCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "search NAME [TEXT]",
+		Short: "Find messages by content, state or failure, without receiving them",
+		Long: "Prints the messages that meet all conditions, as it finds them. TEXT is short for --text.\n" +
+			"Press Ctrl-C to stop. Expired messages match only --state expired.",
+		Example: "  broker queue search dead order-4711\n  broker queue search orders --state in_flight --older-than 1h",
+		Args:    cobra.RangeArgs(1, 2),
+	}
+	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	cmd.Flags().IntVar(&s.maxCount, "count", 0, "stop after this many matches (default: no limit)")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		switch {
+		case s.maxCount < 0:
+			return failf(exitUsage, "--count must not be negative, got %d", s.maxCount)
+		case len(args) == 2 && s.filter.Text != "":
+			return failf(exitUsage, "give the text either as an argument or with --text, not both")
+		case len(args) == 2:
+			s.filter.Text = args[1]
+		}
+		err := s.print(cmd.Context(), args[0], out, "--count 0")
+		if err == nil {
+			printEscaped(std.err, "%d found, %d examined\n", s.found, s.examined)
+		}
+		return err
+	})
+	return cmd
+}
+
+func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "failures NAME",
+		Short: "Count a queue's dead letters by source queue and failure cause",
+		Long:  "Reads the whole queue. To see a group's messages, pass its source and cause to 'broker queue search'.",
+		Args:  cobra.ExactArgs(1),
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		var list admin.FailureList
+		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "failures"), nil, &list); err != nil {
+			return err
+		}
+		t, causes := table{header: []string{"MESSAGES", "SOURCE", "LATEST", "CAUSE"}}, []string{}
+		for _, f := range list.Failures {
+			if causes = append(causes, f.Cause); f.Other {
+				f.Cause += " (other explanations)"
 			}
-			after = page.Next
-			for _, m := range page.Messages {
-				if out.format == "table" {
-					t.add(m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m))
-				} else if err := out.stream(m, m.ID); err != nil {
-					return err
-				}
-			}
+			t.add(strconv.Itoa(f.Messages), cmp.Or(f.Source, "-"), age(f.Last), f.Cause)
 		}
-		if after != "" {
-			printEscaped(std.err, "more messages are available: use --all or --after %s\n", after)
-		}
-		if out.format != "table" {
-			return nil
-		}
-		return t.write(out.w)
+		return out.show(list, t, causes...)
 	})
 	return cmd
 }
@@ -114,19 +237,19 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 			}
 		}
 		var found []admin.Message
-		for page, err := range peek(cmd.Context(), c, queue, "", 0) {
-			if err != nil {
-				return err
-			}
+		s := search{std: std, client: c, filter: &admin.MessageFilter{}, pageSize: peekPage}
+		if err := s.run(cmd.Context(), queue, func(query string) (step, error) {
+			var page admin.MessageList
+			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(queue, "messages")+query, nil, &page)
 			for _, m := range page.Messages {
 				if ids[m.ID] {
 					delete(ids, m.ID)
 					found = append(found, m)
 				}
 			}
-			if len(ids) == 0 {
-				break
-			}
+			return step{next: page.Next}, err
+		}); err != nil {
+			return err
 		}
 		if len(ids) > 0 {
 			return failf(exitNotFound, "nothing was deleted: %s has no message %s", queue, strings.Join(slices.Sorted(maps.Keys(ids)), ", "))

@@ -22,6 +22,9 @@ const (
 	maxTextBytes = 2 << 10 // of each ID, and of Text, Group, Source and Cause
 )
 
+// NoCause is the value of Filter.Cause that selects the messages that were never dead-lettered.
+const NoCause = "none"
+
 // Filter selects the messages that meet all its conditions. A field with the zero value sets no condition. Text is
 // compared exactly, including case.
 type Filter struct {
@@ -33,7 +36,7 @@ type Filter struct {
 	// MinAge and MaxAge limit the time since the message's enqueue time.
 	MinAge, MaxAge time.Duration
 	Source         string // the message was dead-lettered from this queue
-	// Cause selects dead letters. It has one of three forms:
+	// Cause selects dead letters. It is NoCause, or has one of three forms:
 	//   - a reason, such as "rejected"
 	//   - a reason, a colon and the consumer's whole explanation, such as "rejected: out of stock"
 	//   - any other text, which the consumer's explanation must contain
@@ -159,6 +162,8 @@ func (m *Matcher) hasID(s *message.Stored) bool {
 
 func (m *Matcher) hasCause(s *message.Stored) bool {
 	switch {
+	case m.filter.Cause == NoCause:
+		return s.DeadLetter.Reason == message.DeadLetterNone
 	case m.reason != message.DeadLetterNone && m.reason != s.DeadLetter.Reason:
 		return false
 	case m.wholeExplanation:

@@ -188,10 +188,10 @@ func writeError(w http.ResponseWriter, status int, e Error) {
 
 // readBody reads a request body, up to the given size limit.
 //
-// It requires the JSON content type, as a defense against cross-site requests. A browser sends that type to another
+// It requires a JSON content type, as a defense against cross-site requests. A browser sends such a type to another
 // site only if the site allows it in a CORS preflight.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
-	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
+	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" && t != LinesContentType {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))

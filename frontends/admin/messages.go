@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -59,10 +59,17 @@ func checkSuitsQueue(m *core.Message, c *settings.QueueConfig) error {
 	case !c.Forwarding.Empty():
 	case m.DedupID != "" && c.Kind != settings.KindFIFO:
 		return fmt.Errorf("%w: dedup_id requires a FIFO queue", core.ErrInvalidArgument)
-	case m.Delay > 0 && (c.Kind == settings.KindFIFO || c.Kind == settings.KindMemory):
-		return fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay", core.ErrInvalidArgument)
+	case m.Delay > 0 && !delaysMessages(c):
+		return errOwnDelay
 	}
 	return nil
+}
+
+var errOwnDelay = fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay", core.ErrInvalidArgument)
+
+// delaysMessages reports whether a message in the queue can have its own delay.
+func delaysMessages(c *settings.QueueConfig) bool {
+	return c.Kind != settings.KindFIFO && c.Kind != settings.KindMemory
 }
 
 // coreMessages validates and converts the messages of a request.
@@ -277,67 +284,14 @@ func actionNames() []string {
 	return []string{"delete", "extend", "release", "reject", "dead_letter"}
 }
 
-func (a *backend) peek(r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", 10, maxMessages)
-	if err != nil {
-		return 0, nil, err
+// peekedMessage converts a message that a search has found to its API form.
+func (a *backend) peekedMessage(p *core.Peeked) Message {
+	m := apiMessage(&p.Stored, p.State)
+	if p.Receipt != (core.Receipt{}) {
+		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
-	after, err := parseCursor(r.URL.Query().Get("after"))
-	if err != nil {
-		return 0, nil, err
-	}
-	got, next, err := a.peekUnexpired(r.Context(), r.PathValue("queue"), after, limit)
-	if err != nil {
-		return 0, nil, err
-	}
-	list := MessageList{Messages: make([]Message, len(got))}
-	now := a.engine.Now()
-	size := 0
-	for i := range got {
-		p := &got[i]
-		size += len(p.Body)
-		m := apiMessage(&p.Stored, p.State)
-		if p.Receipt != (core.Receipt{}) {
-			m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
-		}
-		m.State = "ready"
-		visibleAt := p.State.VisibleAt
-		if p.Place.Kind == core.PlaceDelayed {
-			visibleAt = max(visibleAt, int64(p.Place.N))
-		}
-		if visibleAt > now {
-			m.State, m.VisibleAt = "delayed", fromMillis(visibleAt)
-		}
-		if p.InFlight {
-			m.State = "in_flight"
-		}
-		list.Messages[i] = m
-	}
-	if len(got) == limit || size >= core.MaxPeekBytes {
-		list.Next = formatCursor(next)
-	}
-	return http.StatusOK, list, nil
-}
-
-// peekUnexpired reads a queue's messages without leasing them. It skips expired messages, except those that are still
-// in flight.
-func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.PeekPos, limit int) (out []core.Peeked, _ core.PeekPos, _ error) {
-	for size := 0; ctx.Err() == nil; {
-		page, next, err := a.client.Peek(ctx, queue, pos, limit)
-		if err != nil || next == pos {
-			return out, pos, err
-		}
-		for _, p := range page {
-			if p.Expired && !p.InFlight {
-				continue
-			}
-			if out, size = append(out, p), size+len(p.Body); len(out) == limit || size >= core.MaxPeekBytes {
-				return out, p.Next(), nil
-			}
-		}
-		pos = next
-	}
-	return nil, pos, ctx.Err()
+	m.State, m.VisibleAt = string(p.Status.State), fromMillis(p.Status.DueAt)
+	return m
 }
 
 // cursorBytes is the size of a peek response's pagination cursor before base64 encoding. The cursor encodes a
@@ -404,6 +358,7 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 		ExpiresAt:     fromMillis(m.ExpiresAt),
 		Receives:      m.PriorReceives + st.Receives,
 		FirstReceived: fromMillis(st.FirstReceived),
+		DeadLetter:    apiDeadLetter(&m.DeadLetter),
 	}
 	out.Body, out.BodyBase64 = textOrBytes(m.Body)
 	m.Attributes(func(a core.Attribute) bool {
@@ -414,14 +369,15 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 		}
 		return true
 	})
-	if m.DeadLetter.Reason != core.DeadLetterNone {
-		out.DeadLetter = &DeadLetter{
-			Source: m.DeadLetter.Source,
-			Reason: enumName(m.DeadLetter.Reason, reasonNames()),
-			At:     fromMillis(m.DeadLetter.FirstAt),
-		}
-	}
 	return out
+}
+
+// apiDeadLetter returns nil if the message was never dead-lettered.
+func apiDeadLetter(d *core.DeadLetter) *DeadLetter {
+	if d.Reason == core.DeadLetterNone {
+		return nil
+	}
+	return &DeadLetter{Source: d.Source, Reason: enumName(d.Reason, inspect.ReasonNames()), At: fromMillis(d.FirstAt)}
 }
 
 // textOrBytes returns b as a string if it is valid UTF-8, and as bytes otherwise.

@@ -49,6 +49,52 @@ x-anchors:
   afterConnection: &afterConnection {$ref: "#/components/parameters/AfterConnection"}
   since: &since {$ref: "#/components/parameters/Since"}
   verbose: &verbose {$ref: "#/components/parameters/Verbose"}
+  states: &states [ready, in_flight, delayed, backoff, blocked, paused, expired]
+  byId: &byId
+    name: id
+    in: query
+    description: Any of these messages, by UUID or JMSMessageID. Up to 1000.
+    schema: {type: array, items: {type: string}}
+  byText: &byText
+    name: text
+    in: query
+    description: The body contains this text. Case matters.
+    schema: {type: string}
+  bySelector: &bySelector
+    name: selector
+    in: query
+    description: The message matches this JMS selector.
+    schema: {type: string}
+  byState: &byState
+    name: state
+    in: query
+    description: Any of these states. The default is every state except expired.
+    schema: {type: array, items: {type: string, enum: *states}}
+  byGroup: &byGroup
+    name: group
+    in: query
+    description: The message belongs to this group.
+    schema: {type: string}
+  byOlderThan: &byOlderThan
+    name: older_than
+    in: query
+    description: The message was enqueued at least this long ago.
+    schema: {type: string, pattern: *duration}
+  byNewerThan: &byNewerThan
+    name: newer_than
+    in: query
+    description: The message was enqueued at most this long ago.
+    schema: {type: string, pattern: *duration}
+  bySource: &bySource
+    name: source
+    in: query
+    description: The message was dead-lettered from this queue.
+    schema: {type: string}
+  byCause: &byCause
+    name: cause
+    in: query
+    description: "A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none."
+    schema: {type: string}
   notFound: &notFound {$ref: "#/components/responses/NotFound"}
   conflict: &conflict {$ref: "#/components/responses/Conflict"}
   tooLarge: &tooLarge {$ref: "#/components/responses/TooLarge"}
@@ -98,7 +144,7 @@ paths:
       tags: [queues]
       x-required-role: monitor
       summary: List dead-letter queues
-      description: Each entry summarizes the sources and reasons of the first 100 messages in the queue.
+      description: For the sources and causes of the messages in one of them, see listFailures.
       parameters: [*limit10, *after]
       responses:
         <<: *errors
@@ -251,9 +297,11 @@ paths:
       operationId: peekMessages
       tags: [messages]
       x-required-role: operator
-      summary: Peek at messages
-      description: Peeking neither hides a message nor counts as a receive.
-      parameters: [*limit10, *after]
+      summary: Peek at or search messages
+      description: >-
+        Peeking neither hides a message nor counts as a receive. A message must meet all conditions. One request
+        examines a limited number of messages, so a page can be empty. The search is complete only when next is absent.
+      parameters: [*limit10, *after, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
       responses:
         <<: *errors
         "200":
@@ -282,6 +330,59 @@ paths:
         "422": *rejected
         "429": *overLimit
         "507": *queueFull
+  /api/v1/queues/{queue}/export:
+    parameters: [*queue]
+    get:
+      operationId: exportMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Export messages with all their properties
+      description: Finds messages as peekMessages does, and returns them in the form that importMessages takes.
+      parameters: [*limit100, *after, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of messages.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ExportList"}}}
+        "404": *notFound
+  /api/v1/queues/{queue}/import:
+    parameters: [*queue]
+    post:
+      operationId: importMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Import exported messages
+      description: >-
+        The body has one ExportedMessage per line, and up to 10,000 lines and 24 MiB. The import stops at the first line
+        that is invalid or refused, so check the result for an error even if the status is 200. After a status of 500
+        or higher, any number of the first lines may have been imported.
+      requestBody:
+        required: true
+        content:
+          application/x-ndjson:
+            schema: {type: string}
+            example: '{"body": "hello"}'
+      responses:
+        <<: *errors
+        "200":
+          description: What became of the lines.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ImportResult"}}}
+        "404": *notFound
+        "413": *tooLarge
+  /api/v1/queues/{queue}/failures:
+    parameters: [*queue]
+    get:
+      operationId: listFailures
+      tags: [queues]
+      x-required-role: monitor
+      summary: Count dead letters by source and cause
+      description: Reads the whole queue. A monitor gets no explanations, because they are part of the messages.
+      responses:
+        <<: *errors
+        "200":
+          description: The groups of messages.
+          content: {application/json: {schema: {$ref: "#/components/schemas/FailureList"}}}
+        "404": *notFound
   /api/v1/queues/{queue}/receive:
     parameters: [*queue]
     post:
@@ -1265,8 +1366,8 @@ components:
         next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     DeadLetterQueue:
       type: object
-      description: A summary of the contents of a dead-letter queue.
-      required: [name, stats, sources, sampled, reasons]
+      description: A dead-letter queue.
+      required: [name, stats, sources]
       properties:
         name: {type: string}
         missing: {type: boolean, description: The queue is configured as a dead-letter queue but does not exist.}
@@ -1277,20 +1378,81 @@ components:
           maxItems: 10
           description: Queues that use this dead-letter queue.
         more_sources: {type: boolean, description: The list of sources is truncated.}
-        sampled: {type: integer, maximum: 100, description: Number of messages that were read to compute reasons.}
-        reasons:
-          type: array
-          items: {$ref: "#/components/schemas/DeadReason"}
-          description: The most frequent reason comes first.
-    DeadReason:
+    FailureList:
       type: object
-      description: The number of sampled messages with the same source queue and reason.
-      required: [source, reason, messages]
+      description: All messages of a queue, counted by source queue and failure cause.
+      required: [messages, failures]
+      properties:
+        messages: {type: integer}
+        failures: {type: array, items: {$ref: "#/components/schemas/Failure"}, description: The largest group comes first.}
+    Failure:
+      type: object
+      description: A group of messages with the same source queue and failure cause.
+      required: [source, reason, cause, messages]
       properties:
         source: {type: string, description: Empty for messages that were sent directly to the dead-letter queue.}
         reason: {type: string, description: "One of max_receives, expired and rejected. Empty if source is empty."}
+        explanation: {type: string, description: What the consumer said about the failure.}
+        other: {type: boolean, description: "The group holds the explanations that did not fit into 1,000 groups."}
+        cause: {type: string, description: The value of the parameter cause that finds these messages.}
         messages: {type: integer}
         last: {type: string, format: date-time, description: When the latest of these messages was dead-lettered.}
+    RawText:
+      description: A string, or an object if the text is not valid UTF-8.
+      oneOf:
+        - {type: string}
+        - {type: object, required: [base64], properties: {base64: {type: string, format: byte}}}
+    ExportedAttribute:
+      type: object
+      description: A user attribute, or data that a protocol keeps with a message. Set either value or value_base64.
+      required: [name]
+      properties:
+        kind: {type: string, enum: [system, property], description: Absent for a user attribute.}
+        name: {$ref: "#/components/schemas/RawText"}
+        type: {$ref: "#/components/schemas/RawText"}
+        value: {type: string}
+        value_base64: {type: string, format: byte}
+    ExportedMessage:
+      type: object
+      description: A message with all its stored properties. Set either body or body_base64.
+      additionalProperties: false
+      properties:
+        id: {type: string, description: Message ID. An import generates one if it is absent.}
+        body: {type: string}
+        body_base64: {type: string, format: byte}
+        attributes: {type: array, items: {$ref: "#/components/schemas/ExportedAttribute"}}
+        protocol:
+          type: string
+          enum: [core, sqs, stomp, mqtt, admin, openwire, plugin]
+          description: The protocol that published the message, which gives the attributes their meaning.
+        topic: {type: string, description: The topic to which the message was published.}
+        group: {$ref: "#/components/schemas/RawText"}
+        dedup_id: {$ref: "#/components/schemas/RawText"}
+        content_type: {$ref: "#/components/schemas/RawText"}
+        priority: {type: integer, minimum: 0, maximum: 9}
+        delay: {type: string, pattern: *duration, description: The delay that remained at the time of the export.}
+        enqueued_at: {type: string, format: date-time, description: An imported message gets a new enqueue time.}
+        expires_at: {type: string, format: date-time}
+        dead_letter: {$ref: "#/components/schemas/DeadLetter"}
+        prior_receives: {type: integer, format: int64, description: Receives before the message was dead-lettered.}
+    ExportList:
+      type: object
+      description: A page of exported messages.
+      required: [messages]
+      properties:
+        messages: {type: array, items: {$ref: "#/components/schemas/ExportedMessage"}}
+        examined: {type: integer, description: How many messages were tested for this page.}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    ImportResult:
+      type: object
+      description: What became of the lines of an import, which are numbered from 1.
+      required: [imported]
+      properties:
+        imported: {type: integer, description: Number of messages that were added.}
+        duplicates: {type: array, items: {type: integer}, description: Lines that deduplication kept out of the queue.}
+        expired: {type: array, items: {type: integer}, description: Imported lines whose expiry time has passed.}
+        failed_line: {type: integer, description: The line that has the error. It and later lines were not imported.}
+        error: {$ref: "#/components/schemas/Error"}
     Attribute:
       type: object
       description: A message attribute, which follows the SQS rules. Set either value or value_base64.
@@ -1376,7 +1538,7 @@ components:
         redelivered:
           type: boolean
           description: The message was delivered before. Only receiveMessages sets this field.
-        state: {type: string, enum: [ready, in_flight, delayed], description: Only peekMessages sets this field.}
+        state: {type: string, enum: *states, description: Only peekMessages sets this field.}
         visible_at:
           type: string
           format: date-time
@@ -1395,6 +1557,7 @@ components:
       required: [messages]
       properties:
         messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
+        examined: {type: integer, description: How many messages peekMessages tested for this page.}
         next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     ReceiveRequest:
       type: object

@@ -9,17 +9,15 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/leasemq/broker/core"
 )
 
 // Limits for responses that summarize many queues.
 const (
-	maxLargest      = 100 // queues listed in an overview
-	maxDeadLetters  = 100 // dead-letter queues per response
-	maxDeadSources  = 10  // source queues listed for each dead-letter queue
-	maxDeadMessages = 100 // messages read from each dead-letter queue to summarize the reasons
+	maxLargest     = 100 // queues listed in an overview
+	maxDeadLetters = 100 // dead-letter queues per response
+	maxDeadSources = 10  // source queues listed for each dead-letter queue
 )
 
 // Overview summarizes all queues.
@@ -51,27 +49,13 @@ type DeadLetters struct {
 	Next   string            `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// DeadLetterQueue summarizes the contents of a dead-letter queue.
+// DeadLetterQueue describes a dead-letter queue. For its contents, see [FailureList].
 type DeadLetterQueue struct {
 	Name        string   `json:"name"`
 	Missing     bool     `json:"missing,omitzero"` // configured as a dead-letter queue, but does not exist
 	Stats       Stats    `json:"stats"`
 	Sources     []string `json:"sources"`               // up to ten queues that use this dead-letter queue
 	MoreSources bool     `json:"more_sources,omitzero"` // Sources is truncated
-	// Sampled is how many of the queue's messages were read to compute Reasons. One API request reads at most about 16
-	// MiB of message bodies across all dead-letter queues. Once that limit is reached, Sampled is 0 for the remaining
-	// queues.
-	Sampled int          `json:"sampled"`
-	Reasons []DeadReason `json:"reasons"` // the most frequent first
-}
-
-// DeadReason counts the sampled messages that share a source queue and a dead-letter reason. Source and
-// Reason are empty for messages that were sent directly to the dead-letter queue.
-type DeadReason struct {
-	Source   string    `json:"source"`
-	Reason   string    `json:"reason"`
-	Messages int       `json:"messages"`
-	Last     time.Time `json:"last,omitzero"` // when the latest of these messages was dead-lettered
 }
 
 func (a *backend) overview(r *http.Request) (int, any, error) {
@@ -153,9 +137,8 @@ func (a *backend) deadLetters(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list := DeadLetters{Queues: make([]DeadLetterQueue, len(names))}
-	budget := maxResponseBytes // bytes of message bodies that this request may still read
 	for i, name := range names {
-		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name, &budget); err != nil {
+		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -165,8 +148,8 @@ func (a *backend) deadLetters(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int) (DeadLetterQueue, error) {
-	out := DeadLetterQueue{Name: name, Reasons: []DeadReason{}}
+func (a *backend) deadLetterQueue(ctx context.Context, name string) (DeadLetterQueue, error) {
+	out := DeadLetterQueue{Name: name}
 	sources, err := a.client.Sources(ctx, name, "", maxDeadSources+1)
 	if err != nil {
 		return out, err
@@ -174,39 +157,12 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 	out.MoreSources = len(sources) > maxDeadSources
 	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
 	q, err := a.describeQueue(ctx, name)
-	var letters []core.Peeked
-	if err == nil && q.Stats.Messages > 0 && !q.Stats.Partial && *budget > 0 {
-		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, maxDeadMessages)
-	}
 	if errors.Is(err, core.ErrNoQueue) {
 		out.Missing = true
 		return out, nil
 	}
 	out.Stats = q.Stats
-	out.Sampled, out.Reasons = len(letters), countReasons(letters, budget)
 	return out, err
-}
-
-// countReasons counts dead-lettered messages by source queue and reason. It subtracts their body sizes from *budget,
-// which is the number of bytes that the request may still read.
-func countReasons(letters []core.Peeked, budget *int) []DeadReason {
-	out := []DeadReason{}
-	for i := range letters {
-		*budget -= len(letters[i].Body)
-		d := &letters[i].DeadLetter
-		reason := enumName(d.Reason, reasonNames())
-		j := slices.IndexFunc(out, func(x DeadReason) bool { return x.Source == d.Source && x.Reason == reason })
-		if j < 0 {
-			j = len(out)
-			out = append(out, DeadReason{Source: d.Source, Reason: reason})
-		}
-		out[j].Messages++
-		if at := fromMillis(d.FirstAt); at.After(out[j].Last) {
-			out[j].Last = at
-		}
-	}
-	slices.SortStableFunc(out, func(x, y DeadReason) int { return cmp.Compare(y.Messages, x.Messages) })
-	return out
 }
 
 // ranked is a queue and its position in a ranking. A higher score ranks first, and tiebreak orders equal scores.

@@ -68,13 +68,15 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 		t.Fatalf("dead-letter queues = %+v, want one page with 2 queues, the second marked as missing", list)
 	}
 	dead := list.Queues[0]
-	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || dead.Sampled != 3 || len(dead.Sources) != 2 || len(dead.Reasons) != 2 {
-		t.Fatalf("dead-letter queue = %+v, want 3 ready and sampled messages, 2 sources and 2 reasons", dead)
+	var failures admin.FailureList
+	n.want(http.StatusOK, "GET", admin.QueuePath("dead", "failures"), "", &failures)
+	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || failures.Messages != 3 || len(dead.Sources) != 2 || len(failures.Failures) != 2 {
+		t.Fatalf("dead-letter queue = %+v with %+v, want 3 ready and counted messages, 2 sources and 2 groups", dead, failures)
 	}
-	if r := dead.Reasons[0]; r.Source != "orders" || r.Reason != "rejected" || r.Messages != 2 || r.Last.IsZero() {
+	if r := failures.Failures[0]; r.Source != "orders" || r.Reason != "rejected" || r.Messages != 2 || r.Last.IsZero() {
 		t.Errorf("first reason = %+v, want 2 rejected messages from orders", r)
 	}
-	if r := dead.Reasons[1]; r.Source != "" || r.Reason != "" || r.Messages != 1 {
+	if r := failures.Failures[1]; r.Source != "" || r.Reason != "" || r.Messages != 1 {
 		t.Errorf("second reason = %+v, want 1 message with no source or reason", r)
 	}
 	n.want(http.StatusOK, "GET", "/api/v1/dead-letters?limit=1", "", &list)

@@ -102,6 +102,9 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/queues/{queue}/explain", roleMonitor, "queue.explain", noBody(s.explainQueue)},
 		{"GET /api/v1/queues/{queue}/messages", roleOperator, "queue.peek", noBody((*backend).peek)},
 		{"POST /api/v1/queues/{queue}/messages", roleOperator, "queue.send", s.api(maxPublishBytes, (*backend).publish)},
+		{"GET /api/v1/queues/{queue}/export", roleOperator, "queue.export", noBody((*backend).exportMessages)},
+		{"POST /api/v1/queues/{queue}/import", roleOperator, "queue.import", s.api(MaxImportBytes, (*backend).importMessages)},
+		{"GET /api/v1/queues/{queue}/failures", roleMonitor, "queue.failures", noBody(s.listFailures)},
 		{"POST /api/v1/queues/{queue}/receive", roleOperator, "queue.receive", withBody((*backend).receive)},
 		{"POST /api/v1/queues/{queue}/settle", roleOperator, "queue.settle", withBody((*backend).settle)},
 		{"GET /api/v1/queues/{queue}/moves", roleMonitor, "move.list", noBody((*backend).listMoves)},
@@ -166,7 +169,9 @@ func queryParameters(action string) []string {
 		return []string{"since"}
 	case "queue.list":
 		return []string{"limit", "after", "prefix", "internal"}
-	case "queue.peek", "dead_letter.list":
+	case "queue.peek", "queue.export":
+		return append(filterParameters(), "limit", "after")
+	case "dead_letter.list":
 		return []string{"limit", "after"}
 	case "connection.list":
 		return []string{"limit", "after", "protocol", "user", "client_id", "remote", "queue"}
@@ -226,7 +231,7 @@ func checkQuery(raw string, known []string) error {
 		switch {
 		case !slices.Contains(known, name):
 			return fmt.Errorf("%w: unknown query parameter %.100q", errBadRequest, name)
-		case len(values) > 1:
+		case len(values) > 1 && name != "id" && name != "state": // the lists of a MessageFilter
 			return fmt.Errorf("%w: the query parameter %s is given more than once", errBadRequest, name)
 		}
 	}

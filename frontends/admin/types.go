@@ -174,7 +174,8 @@ type DeadLetter struct {
 // MessageList is a page of messages.
 type MessageList struct {
 	Messages []Message `json:"messages"`
-	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
+	Examined int       `json:"examined,omitzero"` // messages that a peek tested for this page
+	Next     string    `json:"next,omitempty"`    // "after" parameter for the next page; empty on the last page
 }
 
 // ReceiveRequest is a request to receive messages and hide them for a visibility timeout.
@@ -308,12 +309,8 @@ type ErrorResponse struct {
 	Error Error `json:"error"`
 }
 
-// These functions list the API names of the core's enums, indexed by value.
+// kindNames lists the API names of settings.QueueKind, indexed by value.
 func kindNames() []string { return []string{"standard", "fifo", "priority", "memory"} }
-
-func reasonNames() []string {
-	return []string{"", "max_receives", "expired", "rejected"}
-}
 
 // enumName returns the name of an enum value. A value without a name is formatted as a number.
 func enumName[T ~uint8](n T, names []string) string {
@@ -334,10 +331,12 @@ func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	return 0, fmt.Errorf("invalid %s %q: use one of %s", key, s, strings.Join(names, ", "))
 }
 
-// fromMillis converts Unix milliseconds to a UTC time; 0 becomes the zero time.
+// fromMillis converts Unix milliseconds to a UTC time; 0 becomes the zero time. Times after the year 9999, which JSON
+// cannot represent, become the end of that year.
 func fromMillis(ms int64) time.Time {
 	if ms == 0 {
 		return time.Time{}
 	}
-	return time.UnixMilli(ms).UTC()
+	const endOf9999 = 253402300799999
+	return time.UnixMilli(min(ms, endOf9999)).UTC()
 }

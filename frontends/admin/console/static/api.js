@@ -25,15 +25,17 @@ export const now = () => Date.now() + skew;
 // path escapes and joins URL path segments. Names may contain any character.
 export const path = (...parts) => parts.map(encodeURIComponent).join('/');
 
-// get fetches an endpoint under api/v1, omitting empty query parameters.
-export function get(endpoint, query = {}, signal = undefined) {
-  const given = Object.entries(query).filter(([, v]) => v !== '' && v !== undefined && v !== null);
-  const search = given.length ? `?${new URLSearchParams(given)}` : '';
-  return send('GET', endpoint + search, undefined, signal, readTimeout);
+// queryString encodes the parameters that are not empty. An array repeats its parameter.
+export function queryString(query) {
+  const given = Object.entries(query).flatMap(([k, v]) => [v].flat().map((one) => [k, one])).filter(([, v]) => v !== '' && v !== undefined && v !== null);
+  return given.length ? `?${new URLSearchParams(given)}` : '';
 }
 
+// get fetches an endpoint under api/v1.
+export const get = (endpoint, query = {}, signal = undefined, wait = readTimeout) => send('GET', endpoint + queryString(query), undefined, signal, wait);
+
 // request sends an API request that changes the broker's state. The timeout is long enough for slow operations such as
-// backups.
+// backups. The body is sent as JSON, unless it is a Blob.
 export const request = (method, endpoint, body) => send(method, endpoint, body, undefined, 11 * 60_000);
 
 // ready returns the results of the readiness checks.
@@ -50,8 +52,8 @@ async function send(method, endpoint, body, signal, wait) {
     signal: withTimeout(signal, wait),
     // Send the CSRF header even before login, to keep the browser's own login dialog from opening. When the header is
     // present, the broker sends 401 responses in a form that does not trigger the dialog.
-    headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none', ...(body !== undefined && { 'Content-Type': 'application/json' }) },
-    body: body === undefined ? undefined : JSON.stringify(body),
+    headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none', ...(body !== undefined && { 'Content-Type': body instanceof Blob ? body.type : 'application/json' }) },
+    body: body === undefined || body instanceof Blob ? body : JSON.stringify(body),
   });
   const date = Date.parse(response.headers.get('Date') ?? '');
   // Ignore small differences: the Date header has one-second resolution and includes network latency.

@@ -1,12 +1,15 @@
 // The Dead letters page summarizes each dead-letter queue and starts redrives.
 
-import { get } from './api.js';
+import { get, path, queryString } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { moveDialog } from './movestab.js';
-import { button, code, empty, link, queueLink } from './components.js';
+import { button, code, empty, link, problem, queueHash, queueLink } from './components.js';
 import { age, atLeast, cli, count, plural } from './format.js';
 
 const perPage = 25;
+const shownGroups = 20; // until the user asks for all
+const countTimeout = 90_000;
+const recountFactor = 10; // a queue that keeps changing is counted during at most a tenth of the time
 const reasons = { max_receives: 'exceeded max receives', expired: 'expired', rejected: 'rejected by a consumer', '': 'published directly to this queue' };
 
 export function deadLettersPage(query) {
@@ -21,37 +24,66 @@ export function deadLettersPage(query) {
     async poll(signal) {
       const page = await get('dead-letters', { after, limit: perPage }, signal);
       none.hidden = how.node.hidden = page.queues.length > 0;
-      sync(list, page.queues, (q) => q.name, queueSummary);
+      sync(list, page.queues, (q) => q.name, (q) => queueSummary(q, signal));
       next.hidden = !page.next;
       if (page.next) set(next, 'href', `#/dead-letters?${new URLSearchParams({ after: page.next })}`);
     },
   };
 }
 
-function queueSummary({ name }) {
+function queueSummary({ name }, signal) {
   const total = el('strong');
   const why = el('ul');
   const from = el('p', { class: 'about' });
-  let back = true; // whether any message may have a source queue to be moved back to
-  const redrive = button('Redrive', () => moveDialog(name, back), 'needs-operator');
-  const node = el('section', { class: 'dlq' }, el('div', { class: 'head' }, el('h2', {}, queueLink(name)), total, redrive), from, why);
+  const counting = empty('Counting the failures…');
+  const failed = problem();
+  let groups = [];
+  let shown = shownGroups;
+  let counted = { at: 0 }; // the queue's counters at the latest count, and the earliest time of the next
+  const back = () => !groups.length || groups.some((g) => g.source); // whether any message may have a source queue
+  const redrive = button('Redrive', () => moveDialog(name, back()), 'needs-operator');
+  const all = button('', () => { shown = Infinity; draw(); }, 'plain');
+
+  // recount reads the whole queue, so it runs in the background, and only after the queue has changed.
+  async function recount(key) {
+    const began = performance.now();
+    counted = { key, at: Infinity };
+    try {
+      ({ failures: groups } = await get(path('queues', name, 'failures'), {}, signal, countTimeout));
+      failed.setText(null);
+    } catch (err) {
+      [groups, counted.key] = [[], undefined];
+      failed.setText(err);
+    }
+    counted.at = began + recountFactor * (performance.now() - began);
+    counting.hidden = true;
+    draw();
+  }
+  function draw() {
+    setText(redrive, back() ? 'Redrive' : 'Move');
+    all.hidden = groups.length <= shown;
+    setText(all, `Show all ${count(groups.length)} groups`);
+    sync(why, groups.slice(0, shown), (g) => JSON.stringify([g.source, g.cause, g.other]), (g) => {
+      const n = el('b');
+      const when = el('span');
+      const search = link(queueHash(name) + queryString({ source: g.source, cause: g.cause }), n, ' ', reasons[g.reason] ?? g.reason);
+      return { node: el('li', {}, search, g.source && [' in ', queueLink(g.source)], g.explanation && [': ', el('code', {}, g.explanation)], g.other && ', with other explanations', when),
+        update(x) { setText(n, count(x.messages)); setText(when, x.last ? `; most recent ${age(x.last)} ago` : ''); } };
+    });
+  }
+  const node = el('section', { class: 'dlq' }, el('div', { class: 'head' }, el('h2', {}, queueLink(name)), total, redrive), from, counting, failed.node, why, el('p', {}, all));
   return { node, update(q) {
     setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages || q.stats.partial ? atLeast(q.stats, plural(q.stats.messages, 'message')) : 'empty');
     set(node, 'class', q.stats.messages ? 'dlq full' : 'dlq');
     redrive.hidden = !q.stats.ready;
-    back = q.sampled < q.stats.messages || q.reasons.some((r) => r.source);
-    setText(redrive, back ? 'Redrive' : 'Move');
     const key = q.sources.join('\n');
     if (from.key !== key) {
       from.key = key;
       fill(from, 'Source queues: ', q.sources.flatMap((s, i) => [i ? ', ' : '', queueLink(s)]), q.more_sources && ' and others', '.');
     }
-    const partly = q.sampled < q.stats.messages ? ` (of the first ${count(q.sampled)} messages)` : '';
-    sync(why, q.reasons, (r) => `${r.reason}/${r.source}`, (r) => {
-      const n = el('b');
-      const when = el('span');
-      return { node: el('li', {}, n, ' ', reasons[r.reason] ?? r.reason, r.source && [' in ', queueLink(r.source)], when),
-        update(x) { setText(n, count(x.messages)); setText(when, `${partly}${x.last ? `; most recent ${age(x.last)} ago` : ''}`); } };
-    });
+    const counters = `${q.stats.enqueued} ${q.stats.messages} ${q.stats.partial}`;
+    if (!q.stats.messages && !q.stats.partial) [groups, counting.hidden, failed.node.hidden] = [[], true, true];
+    else if (counters !== counted.key && performance.now() >= counted.at) recount(counters);
+    draw();
   } };
 }

@@ -1,10 +1,13 @@
-// The Messages tab peeks at a queue without leasing messages or changing their receive counts.
+// The Messages tab lists and searches a queue without leasing messages or changing their receive counts.
 
-import { request, get, path } from './api.js';
-import { el, fill, setText, sync } from './dom.js';
-import { button, code, dialog, empty, queueHash, queueLink, row, table } from './components.js';
+import { request, get, path, queryString } from './api.js';
+import { el, fill, set, setText } from './dom.js';
+import { button, code, dialog, empty, problem, queueHash, queueLink, reason, row, table } from './components.js';
+import { filterForm } from './filter.js';
+import { selectionActions } from './selection.js';
 import { sendDialog } from './send.js';
-import { age, bytes, cli, count, timestamp, pretty, until } from './format.js';
+import { exportDialog, importDialog } from './transfer.js';
+import { age, bytes, cli, count, plural, timestamp, pretty, until } from './format.js';
 
 const perPage = 20;
 const maxBodyChars = 64 << 10; // longer bodies are truncated for display
@@ -12,41 +15,112 @@ const maxPrettyChars = 1 << 20; // longer JSON bodies are not pretty-printed
 const columns = ['Message', 'State', '#Receives', '#Age', '#Size'];
 
 export function messagesTab(name, app, queue, query) {
-  const after = query.get('after') ?? '';
   const list = table('Messages', columns);
   const none = empty();
-  const pages = el('p', { class: 'pages' });
+  const failed = problem();
   const stale = el('p', { class: 'stale' });
-  let seen; // the queue's counters when the message list was loaded; if they change, the list is out of date
+  const status = el('span', { role: 'status' });
+  const bar = el('progress', { 'aria-label': 'Search progress' });
+  const cancel = button('Cancel', () => search.stop.abort());
+  const more = button('Show more', () => find());
+  const chosen = el('span');
+  const form = filterForm(query, el('button', { type: 'submit', class: 'main' }, 'Search'),
+    button('Export', () => exportDialog(name, selection().filter, describeSelection())), button('Import', () => importDialog(name, refresh)));
+  const actions = el('div', { class: 'selection tools' }, chosen, selectionActions(name, selection, refresh));
+  let filter = form.read();
+  let search = { rows: [] }; // the latest search; its cursor is undefined once it is complete
+  let leave; // the signal that the user has left the page
+  let seen; // the queue's counters when the search began; if they change, the list is out of date
 
-  async function peek(signal, q) {
-    const page = await get(path('queues', name, 'messages'), { after, limit: perPage }, signal);
-    seen = q && fingerprint(q);
-    list.body.entries = undefined; // rebuild all rows, because the receipt handles in the old rows are stale
-    fill(list.body);
-    sync(list.body, page.messages, (m) => `${m.id} ${m.sequence}`, (m) => messageRow({ name, kind: q.kind }, m, refresh));
-    list.node.hidden = !page.messages.length;
-    none.hidden = !list.node.hidden;
-    setText(none, after ? 'No more messages.' : 'The queue is empty. Publish a message, or see the Connect tab for client examples.');
-    fill(pages, after && el('a', { href: queueHash(name) }, 'First page'), page.next && el('a', { href: `${queueHash(name)}?${new URLSearchParams({ after: page.next })}` }, 'Next page'));
-    fill(stale);
+  const filtered = () => Object.keys(filter).length > 0;
+  const fingerprint = ({ stats }) => `${stats.enqueued} ${stats.messages} ${stats.in_flight}`;
+
+  // selection returns the checked messages, or else all that match. Their count is undefined while it is unknown.
+  function selection() {
+    const id = search.rows.filter((r) => r.box.checked).map((r) => r.id);
+    if (id.length) return { filter: { id, ...(filter.state?.includes('expired') && { state: filter.state }) }, count: id.length, all: false };
+    return { filter, count: search.cursor === undefined ? search.rows.length : undefined, all: true };
   }
-  const fingerprint = (q) => `${q.stats.enqueued} ${q.stats.messages} ${q.stats.in_flight}`;
+  function describeSelection() {
+    const { all, count: n } = selection();
+    if (!all) return plural(n, 'selected message');
+    return filtered() ? 'all matching messages' : 'all messages';
+  }
+
+  // find continues the search until it has another page of matches, and shows them as they arrive.
+  async function find(s = search) {
+    const goal = s.rows.length + perPage;
+    s.stop = new AbortController();
+    Object.assign(s, { running: true, error: null });
+    draw();
+    try {
+      while (s.cursor !== undefined && s.rows.length < goal) {
+        const page = await get(path('queues', name, 'messages'), { ...filter, after: s.cursor, limit: goal - s.rows.length }, AbortSignal.any([leave, s.stop.signal]));
+        if (s !== search) return;
+        const rows = page.messages.map((m) => messageRow({ name, kind: queue.now.kind }, m, refresh));
+        list.body.append(...rows.map((r) => r.node));
+        Object.assign(s, { rows: [...s.rows, ...rows], cursor: page.next, examined: s.examined + (page.examined ?? 0) });
+        draw();
+      }
+    } catch (err) {
+      if (err.name !== 'AbortError') s.error = err.status === 400 ? err : new Error(`The search is incomplete: ${reason(err)}`);
+    }
+    s.running = false;
+    draw();
+  }
+
+  function draw() {
+    const { rows, running, cursor, examined, error } = search;
+    const total = Math.max(queue.now.stats.messages, examined);
+    const complete = cursor === undefined;
+    const progress = complete ? `all ${plural(examined, 'message')}` : `${count(examined)} of ${plural(total, 'message')}`;
+    setText(status, filtered() && (examined || !error) ? `${plural(rows.length, 'match', 'matches')} in ${progress}${complete || running ? '' : ' examined so far'}.` : '');
+    set(bar, 'max', Math.max(total, 1));
+    set(bar, 'value', examined);
+    bar.hidden = cancel.hidden = !running || !filtered();
+    more.hidden = running || complete || (!!error && !examined);
+    setText(more, filtered() ? 'Continue the search' : 'Show more');
+    failed.setText(error);
+    list.node.hidden = !rows.length;
+    none.hidden = rows.length > 0 || !complete || filtered();
+    actions.hidden = !rows.length || (selection().all && !filtered());
+    setText(chosen, `With ${describeSelection()}:`);
+    for (const r of rows) r.update();
+  }
+
+  function restart() {
+    search.stop?.abort();
+    search = { rows: [], cursor: '', examined: 0 };
+    seen = fingerprint(queue.now);
+    fill(list.body);
+    fill(stale);
+    return find();
+  }
   function refresh() {
     seen = undefined;
     app.refresh();
   }
+  function submit(e) {
+    e.preventDefault();
+    filter = form.read();
+    history.replaceState(null, '', queueHash(name) + queryString(filter));
+    if (leave) restart();
+  }
   queue.reload = refresh;
+  setText(none, 'The queue is empty. Publish a message, or see the Connect tab for client examples.');
+  list.body.addEventListener('change', draw);
   return {
-    node: el('section', {}, el('h2', { class: 'hidden' }, 'Messages'), stale, list.node, none, pages),
+    node: el('section', {}, el('h2', { class: 'hidden' }, 'Messages'), el('form', { role: 'search', onsubmit: submit }, form.nodes),
+      el('p', { class: 'tools' }, status, bar, cancel), failed.node, stale, actions, list.node, none, el('p', { class: 'pages' }, more)),
     async poll(signal, q) {
-      if (seen === undefined) await peek(signal, q);
-      else if (seen !== fingerprint(q) && !stale.firstChild) {
-        // Refresh automatically only if the list is empty, so rows do not move while the user reads them.
-        if (list.node.hidden && !after) await peek(signal, q);
-        else fill(stale, 'The queue has changed. ', button('Refresh', refresh, 'plain'));
-      }
-      for (const r of list.body.entries.values()) r.update();
+      leave = signal;
+      const changed = seen !== fingerprint(q);
+      // Refresh automatically only if the list is empty, so rows do not move while the user reads them.
+      if (seen === undefined || (changed && !filtered() && !search.rows.length && !search.running)) {
+        const loaded = restart();
+        if (!filtered()) await loaded; // a search may take long, and shows its own progress
+      } else if (changed && !stale.firstChild) fill(stale, 'The queue has changed. ', button('Refresh', refresh, 'plain'));
+      draw();
     },
   };
 }
@@ -54,7 +128,7 @@ export function messagesTab(name, app, queue, query) {
 function messageRow(queue, m, refresh) {
   const text = m.body ?? '';
   const preview = m.body_base64 ? `${count(atob(m.body_base64).length)} bytes of binary data` : text.slice(0, 200).replace(/\s+/g, ' ') || 'no body';
-  const state = () => ({ ready: 'ready', in_flight: 'in flight', delayed: 'delayed' }[m.state] + (m.visible_at ? `, ${until(m.visible_at)} left` : '')).replaceAll(' ', '\u00a0');
+  const state = () => (m.state.replace('_', ' ') + (m.visible_at ? `, ${until(m.visible_at)} left` : '')).replaceAll(' ', '\u00a0');
   const size = m.body_base64 ? atob(m.body_base64).length : new Blob([text]).size;
   let details = null;
   const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick() {
@@ -63,8 +137,9 @@ function messageRow(queue, m, refresh) {
     if (details) r.node.after(details);
     open.setAttribute('aria-expanded', String(!!details));
   } }, preview);
-  const r = row([open, '', count(m.receives), '', bytes(size)], columns);
-  return { node: r.node, update() { r.setText(1, state()); r.setText(3, age(m.enqueued_at)); } };
+  const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${m.id}` });
+  const r = row([el('div', { class: 'pick' }, box, open), '', count(m.receives), '', bytes(size)], columns);
+  return { id: m.id, box, node: r.node, update() { r.setText(1, state()); r.setText(3, age(m.enqueued_at)); } };
 }
 
 // message renders a message's details and action buttons. A retained message belongs to no queue: pass null as the

@@ -1,0 +1,178 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+func newQueueExportCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "export NAME",
+		Short: "Print messages with all their properties, for import",
+		Long: "Prints one line of JSON per message, and leaves the messages in the queue.\n" +
+			"The flags select messages as in 'broker queue search'.",
+		Example: "  broker queue export dead --source orders > dead.jsonl",
+		Args:    cobra.ExactArgs(1),
+	}
+	s := addSearch(cmd, std, c)
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
+			var page admin.ExportList
+			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "export")+query, nil, &page)
+			var lines bytes.Buffer
+			for i := 0; i < len(page.Messages) && err == nil; i++ {
+				err = (&output{w: &lines}).json(page.Messages[i])
+			}
+			if s.clearProgress(); err == nil {
+				_, err = lines.WriteTo(std.out)
+			}
+			return step{len(page.Messages), page.Examined, page.Next}, err
+		})
+		if err == nil {
+			printEscaped(std.err, "exported %d of %d messages\n", s.found, s.examined)
+		}
+		return err
+	})
+	s.pageSize = importLines
+	return cmd
+}
+
+// An import request has up to importLines lines. It has up to importBytes bytes, unless its only line is longer.
+const (
+	importLines = 1000
+	importBytes = 1 << 20
+)
+
+// jsonLines is a request body that is sent as it is.
+type jsonLines []byte
+
+func newQueueImportCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "import NAME [FILE]",
+		Short: "Add the messages that export printed to a queue",
+		Long: "Reads standard input if FILE is absent or \"-\". Lines are imported in order, and the import stops at the first\n" +
+			"line that is invalid or refused. If a FIFO queue's deduplication keeps a line out, the exit code is 6.",
+		Example: "  broker queue import dead dead.jsonl",
+		Args:    cobra.RangeArgs(1, 2),
+	}
+	from := cmd.Flags().Int("from-line", 1, "skip the lines before line `N`, to continue an import that failed")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if *from < 1 {
+			return failf(exitUsage, "--from-line must be positive, got %d", *from)
+		}
+		in := std.in
+		if len(args) == 2 && args[1] != "-" {
+			f, err := os.Open(args[1])
+			if err != nil {
+				return fail(exitUsage, err)
+			}
+			defer f.Close()
+			in = f
+		}
+		im := importer{client: c, queue: args[0], warnings: std.err, line: 1}
+		err := im.run(cmd.Context(), in, *from)
+		fmt.Fprintf(std.out, "imported %d messages\n", im.imported)
+		if err == nil && im.duplicates > 0 {
+			return failf(exitConflict, "%d duplicates were not imported; to add them anyway, change their dedup_id and import those lines", im.duplicates)
+		}
+		return err
+	})
+	return cmd
+}
+
+// importer sends the lines of an import.
+type importer struct {
+	client   *client
+	queue    string
+	warnings io.Writer
+
+	line                 int // number of the first line that has not been imported or skipped
+	imported, duplicates int
+}
+
+func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
+	scanner := bufio.NewScanner(in)
+	scanner.Buffer(make([]byte, importBytes), admin.MaxImportBytes)
+	// A token is a request's worth of the whole lines that have arrived.
+	scanner.Split(func(data []byte, atEOF bool) (n int, _ []byte, _ error) {
+		most := importLines
+		if im.line < from {
+			most = from - im.line
+		}
+		for line := range bytes.Lines(data) {
+			if most--; most < 0 || n > 0 && n+len(line) > importBytes || !atEOF && line[len(line)-1] != '\n' {
+				break
+			}
+			n += len(line)
+		}
+		if n == 0 {
+			return 0, nil, nil
+		}
+		return n, data[:n], nil
+	})
+	for scanner.Scan() {
+		lines := bytes.Count(bytes.TrimSuffix(scanner.Bytes(), []byte("\n")), []byte("\n")) + 1
+		if im.line >= from {
+			if err := im.send(ctx, scanner.Bytes(), lines); err != nil {
+				return err
+			}
+		}
+		im.line += lines
+	}
+	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
+		return im.stopped(failf(exitUsage, "longer than %d bytes", admin.MaxImportBytes))
+	} else if err != nil {
+		return im.stopped(err)
+	}
+	return nil
+}
+
+func (im *importer) send(ctx context.Context, body jsonLines, lines int) error {
+	var res admin.ImportResult
+	err := im.client.do(ctx, http.MethodPost, admin.QueuePath(im.queue, "import"), body, &res)
+	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
+		return im.stopped(err)
+	} else if err != nil {
+		return fmt.Errorf("%w\nlines %d to %d may or may not have been imported, and later lines were not; search the queue for their IDs, then continue with --from-line",
+			err, im.line, im.line+lines-1)
+	}
+	im.imported, im.duplicates = im.imported+res.Imported, im.duplicates+len(res.Duplicates)
+	im.warn(res.Duplicates, "not imported, because the queue has seen the deduplication ID in the last 5 minutes")
+	im.warn(res.Expired, "imported, but already expired; remove expires_at to keep such a message")
+	if res.Error != nil {
+		im.line += res.FailedLine - 1
+		code := exitError
+		if res.Error.Code == "bad_request" || res.Error.Code == "invalid_argument" {
+			code = exitUsage
+		}
+		return im.stopped(failf(code, "%s", res.Error.Message))
+	}
+	return nil
+}
+
+// warn reports what became of some lines of the current request.
+func (im *importer) warn(lines []int, what string) {
+	var numbers []string
+	for _, n := range lines {
+		numbers = append(numbers, fmt.Sprint(im.line+n-1))
+	}
+	if len(lines) > 0 {
+		printEscaped(im.warnings, "line %s: %s\n", strings.Join(numbers, ", "), what)
+	}
+}
+
+// stopped returns the error of an import that ends before im.line.
+func (im *importer) stopped(err error) error {
+	return fmt.Errorf("line %d: %w\nline %[1]d and later lines were not imported; correct the problem, then continue with --from-line %[1]d", im.line, err)
+}

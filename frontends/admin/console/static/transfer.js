@@ -1,0 +1,100 @@
+// Export and import of messages as files with one line of JSON per message.
+
+import { APIError, get, path, request } from './api.js';
+import { el, setText } from './dom.js';
+import { dialog, field, reason } from './components.js';
+import { filterFlags } from './filter.js';
+import { cli, plural } from './format.js';
+
+const linesPerRequest = 1000;
+const bytesPerRequest = 1 << 20;
+
+// progressLine creates the status line of a dialog. The dialog was canceled once the line is no longer connected.
+const progressLine = () => el('p', { role: 'status', class: 'about' });
+
+// exportDialog downloads the messages that match a filter. It saves nothing unless it has read them all.
+export function exportDialog(name, filter, what) {
+  const progress = progressLine();
+  dialog({
+    title: `Export from ${name}`, about: `Downloads ${what} with all properties. The messages stay in the queue.`,
+    label: 'Download', fields: [progress],
+    command: () => `${cli('queue export', [name], filterFlags(filter))} > messages.jsonl`,
+    async run() {
+      const parts = [];
+      let found = 0;
+      for (let page = { next: '' }; page.next !== undefined;) {
+        page = await get(path('queues', name, 'export'), { ...filter, after: page.next, limit: linesPerRequest });
+        if (!progress.isConnected) return '';
+        parts.push(new Blob(page.messages.map((m) => `${JSON.stringify(m)}\n`)));
+        setText(progress, `${plural(found += page.messages.length, 'message')} read`);
+      }
+      const href = URL.createObjectURL(new Blob(parts, { type: 'application/x-ndjson' }));
+      el('a', { href, download: `${name}.jsonl` }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      return `Exported ${plural(found, 'message')}.`;
+    },
+  });
+}
+
+// batches yields a file's lines from the given line number on, as pairs of a line number and the lines of one request.
+async function* batches(file, from) {
+  const reader = file.stream().getReader();
+  let [first, lines, size, parts] = [from, [], 0, []];
+  for (let number = 1, done = false; !done;) {
+    const read = await reader.read();
+    done = read.done;
+    for (let rest = read.value ?? Uint8Array.of(10); rest.length;) { // a newline ends the last line
+      const end = rest.indexOf(10) + 1;
+      parts.push(rest.subarray(0, end || rest.length));
+      if (!end) break;
+      const length = parts.reduce((n, p) => n + p.length, 0);
+      if (lines.length === linesPerRequest || (lines.length && size + length > bytesPerRequest)) {
+        yield [first, lines];
+        [first, lines, size] = [number, [], 0];
+      }
+      if (number++ >= from) {
+        lines.push(parts);
+        size += length;
+      }
+      [rest, parts] = [rest.subarray(end), []];
+    }
+  }
+  if (lines.length) yield [first, lines];
+}
+
+// importDialog uploads an exported file, and stops at the first line that fails.
+export function importDialog(name, refresh) {
+  const file = el('input', { type: 'file', required: true });
+  const from = el('input', { type: 'number', min: 1, value: 1, required: true });
+  const progress = progressLine();
+  dialog({
+    title: `Import into ${name}`, about: 'Adds the messages of an exported file to the queue, in order.',
+    label: 'Import', fields: [field('File', file), field('Start at line', from, 'Use it to continue an import that failed.'), progress],
+    command: () => cli('queue import', [name, file.files[0].name], { 'from-line': from.value === '1' ? '' : from.value }),
+    async run() {
+      const sum = { imported: 0, duplicates: [], expired: [] };
+      const list = (lines, what) => (lines.length ? ` ${plural(lines.length, 'line')} (${lines.slice(0, 20).join(', ')}${lines.length > 20 ? ', …' : ''}) ${what}.` : '');
+      const summary = () => `Imported ${plural(sum.imported, 'message')}.${list(sum.duplicates, 'not imported: duplicate deduplication ID')}${list(sum.expired, 'already expired')}`;
+      try {
+        for await (const [first, lines] of batches(file.files[0], Number(from.value))) {
+          if (!progress.isConnected) return `${summary()} Canceled before line ${first}.`;
+          const result = await request('POST', path('queues', name, 'import'), new Blob(lines.flat(), { type: 'application/x-ndjson' })).catch((err) => {
+            if (err instanceof APIError && err.status < 500) return { imported: 0, failed_line: 1, error: err };
+            throw new Error(`${reason(err)}. Lines ${first} to ${first + lines.length - 1} may or may not have been imported, and later lines were not.`);
+          });
+          sum.imported += result.imported;
+          for (const kind of ['duplicates', 'expired']) sum[kind].push(...(result[kind] ?? []).map((n) => first + n - 1));
+          setText(progress, summary());
+          if (result.error) {
+            const line = first + result.failed_line - 1;
+            from.value = line;
+            throw new Error(`Line ${line}: ${result.error.message}. This line and later lines were not imported. Correct the problem, then start at line ${line}.`);
+          }
+        }
+        return summary();
+      } finally {
+        refresh();
+      }
+    },
+  });
+}
