@@ -18,7 +18,7 @@ import (
 const maxFileBytes = 1 << 20
 
 // elasticMQSyntax matches a line that is common in an ElasticMQ file and cannot be part of a YAML configuration.
-var elasticMQSyntax = regexp.MustCompile(`(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`)
+const elasticMQSyntax = `(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`
 
 // file loads the YAML file at path.
 func (b *builder) file(path string) {
@@ -36,7 +36,7 @@ func (b *builder) file(path string) {
 	if n := d.parse(string(data)); n != nil {
 		d.mapping(b.fields, "", "", n, d.setting)
 	}
-	if len(b.errs) > before && elasticMQSyntax.Match(data) {
+	if len(b.errs) > before && regexp.MustCompile(elasticMQSyntax).Match(data) {
 		b.errs = b.errs[:before]
 		b.fail("%s looks like an ElasticMQ configuration, not YAML; use --import instead of --config", path)
 	}
