@@ -80,6 +80,7 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 		done = nil // there is nothing to wait for, because an empty batch is never committed
 	}
 	e.seq.end()
+	l.offerToTaps()
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
 			p.q.ArmLocked()
@@ -346,6 +347,7 @@ type opsAttempt struct {
 	parts  []queueOps // one per queue
 	index  map[*queue]int
 	retain []*fanout     // topic publishes with Retain set
+	tapped []*fanout     // topic publishes that began while a tap was open
 	fence  *sync.RWMutex // set while a publish with Retain is in progress; see retainedStore.fence
 	bytes  int           // total size of all messages and copies in the Change
 	copies int           // copies in addition to the first for each queue; limited to bound their memory

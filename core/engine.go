@@ -30,6 +30,7 @@ import (
 	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -163,6 +164,7 @@ type Engine struct {
 
 	life      *lifecycle.State
 	queues    loadedQueues
+	taps      tap.Set
 	meters    *meter.Table
 	meterScan chan struct{} // semaphore that is held during scanMeters
 	resolver  resolver
@@ -216,7 +218,8 @@ func Open(o Options) (*Engine, error) {
 	e.resolver.defaults, e.resolver.engine = o.QueueDefaults, e
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = record.NewSourceIndex(e.store)
-	e.meters, e.meterScan = meter.NewTable(), make(chan struct{}, 1)
+	e.meters, e.meterScan = meter.NewTable(e.reservedQueue), make(chan struct{}, 1)
+	e.taps.Draining, e.taps.AwaitDurable = e.life.Draining, e.readBarrier
 	e.aclVersion.Store(newACLVersion())
 	e.discards = discard.NewCounter(log)
 	e.budget.Init(o.Memory, cmp.Or(o.WindowBytes, DefaultWindowBytes), o.GroupBytes, o.LeaseBytes)

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -284,6 +285,7 @@ func (d Definitions) Reassign(name string, next func(Queue) (settings.Placement,
 type QueueReport struct {
 	Stats     QueueStats // zero unless the shard has a partition; OldestAt is the value of Engine.OldestAt
 	Counters  Counters
+	Rates     meter.Rates
 	Consumers int // see Engine.Consumers
 	// Blocked counts the messages in Stats.Ready that wait for an earlier message of their group, or for the consumer
 	// that their group is assigned to.
@@ -294,6 +296,7 @@ type QueueReport struct {
 func (r *QueueReport) Add(other QueueReport) {
 	r.Stats.Add(other.Stats)
 	r.Counters.Add(other.Counters)
+	r.Rates.In, r.Rates.Out = r.Rates.In+other.Rates.In, r.Rates.Out+other.Rates.Out
 	r.Consumers += other.Consumers
 	r.Blocked += other.Blocked
 }
@@ -302,7 +305,7 @@ func (r *QueueReport) Add(other QueueReport) {
 // Report loads the queue only if the shard has a partition of it.
 func (d Definitions) Report(ctx context.Context, name string) (QueueReport, error) {
 	e := d.engine
-	r := QueueReport{Counters: e.Counters(name), Consumers: e.Consumers(name)}
+	r := QueueReport{Counters: e.Counters(name), Rates: e.meters.Rates(name), Consumers: e.Consumers(name)}
 	q, err := d.Describe(name)
 	if err == nil && slices.Contains(q.Placement.Partitions, e.shard) {
 		r.Stats, err = e.broker.Stats(ctx, name)

@@ -286,7 +286,7 @@ type (
 )
 
 func backlogOf(st *record.QueueState) meter.Backlog {
-	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal}
+	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt}
 }
 
 // scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
@@ -364,6 +364,17 @@ func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, erro
 func (e *Engine) Counters(name string) Counters {
 	c, _ := e.meters.Counters(name)
 	return c
+}
+
+// InFlight returns QueueStats.InFlight of the named queue on this shard, or 0 if the queue is not loaded.
+func (e *Engine) InFlight(name string) int64 {
+	q := e.queues.get(name)
+	if q == nil {
+		return 0
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.leases.Held()
 }
 
 // Consumers returns the number of subscribers (see Attachment) plus the number of long polls on the named queue. It

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/tap"
 )
 
 // TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
@@ -76,6 +78,7 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 		}
 		counts := make([]TopicResult, len(f.msgs))
 		if results = counts; len(l.parts) == 0 && async == nil && !p.Retain {
+			l.offerToTaps()
 			break
 		}
 		done, err = e.commitOps(&l, func(batch *commitBatch) {
@@ -86,6 +89,28 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 		})
 	}
 	return results, done, err
+}
+
+// Tap starts to watch the messages that are published to the topics that match a filter. It is meant for the operator,
+// so the ACL does not apply. Only the home shard has topics. See [tap.Set.Open] for the caller's duties.
+func (e *Engine) Tap(filter string, account *budget.Account) (*tap.Tap, error) {
+	if match.CheckFilter(filter) != nil {
+		return nil, ErrInvalidTopic
+	}
+	return e.taps.Open(filter, account), nil
+}
+
+// offerToTaps shows the taps the topic messages of an operation that has been accepted. A delayed message is shown when
+// it is published again at the end of its delay.
+func (l *queueOpsList) offerToTaps() {
+	for _, f := range l.tapped {
+		m := tap.Message{Topic: f.publish.Topic, Reserved: f.engine.reservedTopic(f.publish.Topic), Batched: len(f.base) > 1}
+		for i := range f.base {
+			if m.Record = f.base[i].rec; f.msgs[i].Delay <= 0 {
+				f.engine.taps.Offer(m)
+			}
+		}
+	}
 }
 
 // target is a matching binding and its queue.
@@ -252,6 +277,9 @@ func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 	}
 	if len(targets) == 0 {
 		f.engine.events.reportUnrouted(f)
+	}
+	if f.engine.taps.Active() {
+		l.tapped = append(l.tapped, f)
 	}
 	parts := make([]queueOps, 0, len(targets))
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))

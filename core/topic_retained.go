@@ -150,6 +150,36 @@ func (e *Engine) isRetained(topic string, id MessageID) (bool, error) {
 	return err == nil && m.ID == id, err
 }
 
+// DeleteRetained durably deletes the retained messages of the given topics in one commit, and counts them as purged.
+// Unlike a publish with an empty body, it sends nothing to subscribers and works while the disk is full. It is meant for
+// the operator, so the ACL does not apply. Only the home shard has retained messages.
+func (e *Engine) DeleteRetained(ctx context.Context, topics []string) error {
+	if err := cmp.Or(e.life.CheckServing(), e.suspended()); err != nil || len(topics) == 0 {
+		return err
+	}
+	done, err := e.retained.delete(topics)
+	if err != nil {
+		return err
+	}
+	e.discards.Add(discard.Purged, topics[0], int64(len(topics)))
+	return wait(ctx, done)
+}
+
+func (t *retainedStore) delete(topics []string) (*commit, error) {
+	t.usage.changing.RLock()
+	defer t.usage.changing.RUnlock()
+	batch, err := t.seq.begin()
+	if err != nil {
+		return nil, err
+	}
+	defer t.seq.end()
+	for _, topic := range topics {
+		t.put(batch, topic, nil)
+		t.usage.set(t.usage.key(topic), retainedCharge{})
+	}
+	return batch.done, nil
+}
+
 // cutLiteral returns the part of filter before the first wildcard, and whether there is a wildcard.
 func cutLiteral(filter string) (string, bool) {
 	i := strings.IndexAny(filter, "+#")

@@ -51,8 +51,9 @@ func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List client connections", Args: cobra.NoArgs}
 	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, true)
+	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, or with the highest first: unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		return listConnections(cmd.Context(), c, out, connectionsPath, query)
+		return listConnections(cmd.Context(), c, out, connectionsPath, query, list)
 	})
 	return cmd
 }
@@ -61,7 +62,7 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		err := listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{})
+		err := listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{}, new(listFlags))
 		if err != nil || out.format != "table" {
 			return err
 		}
@@ -70,18 +71,14 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values) error {
-	var all []admin.Connection
+func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values, list *listFlags) error {
 	var missing []int
-	query.Set("limit", "1000")
-	for more := true; more; {
-		var page admin.ConnectionList
-		if err := c.do(ctx, http.MethodGet, path+"?"+query.Encode(), nil, &page); err != nil {
-			return err
-		}
-		all, more = append(all, page.Connections...), page.Next != 0
-		missing = append(missing, page.MissingShards...)
-		query.Set("after", fmt.Sprint(page.Next))
+	all, err := fetchList(ctx, c, path, query, list, func(p *admin.ConnectionList) ([]admin.Connection, string) {
+		missing = append(missing, p.MissingShards...)
+		return p.Connections, p.Next
+	}, func(c admin.Connection) string { return fmt.Sprint(c.ID) })
+	if err != nil {
+		return err
 	}
 	t := table{header: []string{"ID", "PROTOCOL", "USER", "CLIENT-ID", "ADDRESS", "SUBSCRIPTIONS", "UNACKED", "AGE"}}
 	ofQueue := path != connectionsPath
@@ -179,16 +176,12 @@ func newSessionCommand(std streams) *cobra.Command {
 func newSessionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List persistent sessions and durable subscriptions", Args: cobra.NoArgs}
 	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, false)
+	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		var all []admin.Session
-		query.Set("limit", "500")
-		for more := true; more; {
-			var page admin.SessionList
-			if err := c.do(cmd.Context(), http.MethodGet, "/api/v1/sessions?"+query.Encode(), nil, &page); err != nil {
-				return err
-			}
-			all, more = append(all, page.Sessions...), page.Next != ""
-			query.Set("after", page.Next)
+		all, err := fetchList(cmd.Context(), c, "/api/v1/sessions", query, list,
+			func(p *admin.SessionList) ([]admin.Session, string) { return p.Sessions, p.Next }, func(s admin.Session) string { return s.ID })
+		if err != nil {
+			return err
 		}
 		t := table{header: []string{"ID", "PROTOCOL", "USER", "STATE", "MESSAGES", "UNACKED", "EXPIRES", "TOPICS"}}
 		ids := make([]string, len(all))

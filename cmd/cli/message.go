@@ -171,6 +171,8 @@ type messageSource interface {
 	close(ctx context.Context) error
 }
 
+const watchHint = "to watch a topic, use 'broker topic sub FILTER'"
+
 // subscriber holds the state of a running "broker sub" command.
 type subscriber struct {
 	source messageSource
@@ -191,7 +193,7 @@ func newSubCommand(std streams) *cobra.Command {
 		Long: "Prints each body on its own line; -o json and -o yaml include the metadata. Runs until interrupted\n" +
 			"or until --count or --wait is reached. With both, exits with 7 if too few messages arrived. During\n" +
 			"a failover, waits up to 30 seconds for the new primary." + stompHelp,
-		Example: "  broker sub orders --count 1\n  broker sub '/topic/orders.*' --admin stomp://localhost",
+		Example: "  broker sub orders --count 1\n  broker sub /queue/orders --admin stomp://localhost",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), noAddressArgument),
 	}
 	c := addClient(cmd)
@@ -209,12 +211,16 @@ func newSubCommand(std streams) *cobra.Command {
 		}
 		s.source, s.interrupted = &adminSource{client: c, queue: args[0]}, cmd.Context().Done()
 		if isSTOMP(c.base) {
-			if s.keep && strings.HasPrefix(args[0], "/topic/") {
-				return failf(exitUsage, "--keep requires a queue: a topic subscription ends with the connection")
+			if strings.HasPrefix(args[0], "/topic/") {
+				return failf(exitUsage, "%s", watchHint)
 			}
 			s.source = newSTOMPSource(c.base, args[0], s.count, s.keep)
 		}
-		return s.run(cmd.Context())
+		err := s.run(cmd.Context())
+		if hasExitCode(err, exitNotFound) && strings.ContainsAny(args[0], "/+#*>") {
+			return fmt.Errorf("%w; %s", err, watchHint)
+		}
+		return err
 	})
 	return cmd
 }

@@ -56,24 +56,19 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their message counts", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	internal := cmd.Flags().Bool("internal", false, "include the internal queues of sessions and subscriptions")
+	list := addListFlags(cmd, "name", "name, or with the highest first: messages, in-flight, age, in-rate or out-rate")
+	cmd.Example = "  broker queue ls --sort messages --count 10\n  broker queue ls --search dead"
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		query := url.Values{"limit": {"500"}, "internal": {strconv.FormatBool(*internal)}}
+		query := url.Values{"internal": {strconv.FormatBool(*internal)}}
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
 		}
-		all := []admin.Queue{}
-		for {
-			var page admin.QueueList
-			if err := c.do(cmd.Context(), http.MethodGet, "/api/v1/queues?"+query.Encode(), nil, &page); err != nil {
-				return err
-			}
-			all = append(all, page.Queues...)
-			if page.Next == "" {
-				break
-			}
-			query.Set("after", page.Next)
+		all, err := fetchList(cmd.Context(), c, "/api/v1/queues", query, list,
+			func(p *admin.QueueList) ([]admin.Queue, string) { return p.Queues, p.Next }, func(q admin.Queue) string { return q.Name })
+		if err != nil {
+			return err
 		}
-		t := table{header: []string{"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED", "BYTES", "OLDEST", "CONSUMERS"}}
+		t := table{header: []string{"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED", "BYTES", "OLDEST", "CONSUMERS", "IN/S", "OUT/S"}}
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
@@ -82,7 +77,8 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 				more = "+"
 			}
 			t.add(q.Name, q.Kind, count(q.Stats.Messages)+more, count(q.Stats.Ready)+more, count(q.Stats.InFlight)+more,
-				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more, age(q.Stats.Oldest), strconv.Itoa(q.Consumers))
+				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more, age(q.Stats.Oldest), strconv.Itoa(q.Consumers),
+				rate(q.Stats.InRate), rate(q.Stats.OutRate))
 		}
 		if slices.ContainsFunc(all, func(q admin.Queue) bool { return q.Stats.Partial }) {
 			printEscaped(std.err, "some counts are %s\n", partialCounts)
@@ -97,6 +93,8 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 const partialCounts = "incomplete, because a shard is unreachable; see 'broker shard ls'"
 
 func count(n int64) string { return strconv.FormatInt(n, 10) }
+
+func rate(perSecond float64) string { return strconv.FormatFloat(perSecond, 'f', -1, 64) }
 
 // age formats the time since t, or returns "-" if t is zero.
 func age(t time.Time) string {
@@ -113,6 +111,9 @@ func showQueue(out *output, q admin.Queue) error {
 	t.add("kind", q.Kind)
 	if p := q.Placement; p != nil {
 		t.add("placement", placementText(*p))
+	}
+	if len(q.DeadLetterSources) > 0 {
+		t.add("dead-letter queue of", strings.Join(q.DeadLetterSources, ", "))
 	}
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
 	if q.Stats.Partial {

@@ -27,7 +27,7 @@ const (
 )
 
 const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], uses STOMP instead of the admin API. QUEUE must\n" +
-	"exist, or be a STOMP destination such as /queue/orders (created on first use) or /topic/orders.eu."
+	"exist, or be a STOMP destination such as /queue/orders (created on first use)."
 
 // stompConn wraps a go-stomp connection to add cancellation and timeouts.
 type stompConn struct {
@@ -383,9 +383,6 @@ func fromSTOMP(m *stomp.Message) admin.Message {
 		Redelivered: h.Get("redelivered") == "true",
 	}
 	out.Body, out.BodyBase64 = textOrBinary(m.Body)
-	if topic, ok := strings.CutPrefix(m.Destination, "/topic/"); ok {
-		out.Topic, _ = url.PathUnescape(strings.ReplaceAll(topic, ".", "/")) // omitted if malformed
-	}
 	if source := h.Get("x-first-death-queue"); source != "" {
 		out.DeadLetter = &admin.DeadLetter{Source: source, Reason: h.Get("x-first-death-reason")}
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -16,12 +17,13 @@ const (
 	bindingsPath  = "/api/v1/topics/bindings"
 	topicMessages = "/api/v1/topics/messages"
 	retainedPath  = "/api/v1/topics/retained"
+	watchPath     = "/api/v1/topics/watch"
 )
 
 func newTopicCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
-		Short: "Manage topic bindings, publish to topics and show retained messages",
+		Short: "Watch and publish to topics, and manage bindings and retained messages",
 		Long: "A topic consists of levels separated by /, such as orders/eu/new. In a filter, + matches one level\n" +
 			"and a trailing # matches all remaining levels. A queue that is bound to a filter receives a copy of\n" +
 			"every message published to a matching topic.",
@@ -34,7 +36,9 @@ func newTopicCommand(std streams) *cobra.Command {
 		newTopicBindCommand(c),
 		newTopicUnbindCommand(c),
 		newTopicPubCommand(std, c),
+		newTopicSubCommand(std, c),
 		newTopicRetainedCommand(std, c),
+		newTopicRemoveRetainedCommand(std, c),
 	)
 	return cmd
 }
@@ -42,22 +46,21 @@ func newTopicCommand(std streams) *cobra.Command {
 func newTopicListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List the bindings of one queue or of all queues", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
+	list := addListFlags(cmd, "filter or queue", "filter or queue")
+	kind := cmd.Flags().String("kind", "", "list one `KIND`: queue (bindings of ordinary queues) or subscription (those of sessions)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		query := url.Values{"limit": {"1000"}}
+		query := url.Values{}
+		if *kind != "" {
+			query.Set("kind", *kind)
+		}
 		if len(args) == 1 {
 			query.Set("queue", args[0])
 		}
-		all := []admin.Binding{}
-		for {
-			var page admin.BindingList
-			if err := c.do(cmd.Context(), http.MethodGet, bindingsPath+"?"+query.Encode(), nil, &page); err != nil {
-				return err
-			}
-			all = append(all, page.Bindings...)
-			if page.Next == "" {
-				break
-			}
-			query.Set("after", page.Next)
+		all, err := fetchList(cmd.Context(), c, bindingsPath, query, list,
+			func(p *admin.BindingList) ([]admin.Binding, string) { return p.Bindings, p.Next },
+			func(b admin.Binding) string { return b.Queue + "\x00" + b.Filter })
+		if err != nil {
+			return err
 		}
 		t := table{header: []string{"FILTER", "QUEUE", "ORIGIN", "SELECTOR"}}
 		var filters []string
@@ -166,4 +169,52 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 		return out.show(page, t, topics...)
 	})
 	return cmd
+}
+
+func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rm-retained FILTER",
+		Short: "Delete the retained messages of the topics that match a filter",
+		Long: "Subscribers receive nothing. The messages are deleted in steps of up to 1,000, so an interrupted command\n" +
+			"leaves the rest, and is safe to repeat.",
+		Example: "  broker topic rm-retained 'lamps/#' --dry-run",
+		Args:    cobra.ExactArgs(1),
+	}
+	yes := cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
+	dryRun := cmd.Flags().Bool("dry-run", false, "only count the messages")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if *dryRun || !*yes {
+			n, err := c.deleteRetained(cmd.Context(), args[0], true)
+			if err == nil && *dryRun {
+				printEscaped(std.out, "Retained messages that would be deleted: %d\n", n)
+			} else if err == nil && n > 0 {
+				err = confirm(std, fmt.Sprintf("delete the retained messages that match %s (%d now)", args[0], n))
+			}
+			if err != nil || *dryRun {
+				return err
+			}
+			if n == 0 { // nothing was confirmed, so nothing that has arrived since may be deleted
+				printEscaped(std.out, "Retained messages deleted: 0\n")
+				return nil
+			}
+		}
+		n, err := c.deleteRetained(cmd.Context(), args[0], false)
+		if err == nil || n > 0 {
+			printEscaped(std.out, "Retained messages deleted: %d\n", n)
+		}
+		return err
+	})
+	return cmd
+}
+
+// deleteRetained deletes or counts all retained messages that match a filter. It returns their number so far.
+func (c *client) deleteRetained(ctx context.Context, filter string, dryRun bool) (n int, err error) {
+	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
+		var res admin.RetainedDeleted
+		err := c.do(ctx, http.MethodDelete, retainedPath+"?"+query.Encode(), nil, &res)
+		if n += res.Deleted; err != nil || res.Next == "" {
+			return n, err
+		}
+		query.Set("after", res.Next)
+	}
 }

@@ -30,12 +30,18 @@ func (c *Counters) Add(d Counters) {
 	c.Expired += d.Expired
 }
 
+// Rates holds the messages per second that were published (In) and acknowledged (Out) between two recent surveys, which
+// were at least five seconds apart.
+type Rates struct{ In, Out float64 }
+
 // Activity describes the backlog and traffic of one queue.
 type Activity struct {
 	Name     string
 	ID       change.QID // see core.Queue.ID
 	Messages int64
 	Enqueued uint64 // see Backlog.Enqueued
+	OldestAt int64  // see Backlog.OldestAt
+	Rates    Rates
 	// Recent approximates the number of publishes and deliveries in the five minutes before the latest survey.
 	// Older operations fade out gradually, so the value of an idle queue reaches 0 after 15 minutes or more.
 	Recent float64
@@ -45,14 +51,17 @@ type Activity struct {
 // Totals summarizes all queues. Memory queues contribute only to Counters, which also includes deleted queues.
 type Totals struct {
 	Queues   int
+	Internal int // how many of Queues are internal queues
 	Messages int64
 	Enqueued uint64
 	Counters
 }
 
 // addQueue adds a stored queue to the totals if sign is 1, and subtracts the queue if sign is -1. It ignores Counters.
-func (t *Totals) addQueue(sign int, messages int64, arrived uint64) {
-	t.Queues += sign
+func (t *Totals) addQueue(sign int, internal bool, messages int64, arrived uint64) {
+	if t.Queues += sign; internal {
+		t.Internal += sign
+	}
 	t.Messages += int64(sign) * messages
 	t.Enqueued += uint64(sign) * arrived
 }
@@ -65,24 +74,40 @@ type Meter struct {
 
 	messages atomic.Int64  // see Backlog.Messages
 	arrived  atomic.Uint64 // see Backlog.Enqueued
+	oldestAt atomic.Int64  // see Backlog.OldestAt
 
 	// The remaining fields are guarded by Table.mu.
 	id       change.QID
 	surveyed uint64  // sum of the publishes and deliveries at the previous survey
 	recent   float32 // see Activity.Recent
 	memory   bool    // the meter belongs to a memory queue
+	in, out  rate
 }
+
+// rate measures how fast a counter grows.
+type rate struct {
+	count     uint32 // low bits of the counter at the previous update
+	perSecond float32
+}
+
+func (r *rate) update(count uint64, millis int64) {
+	r.count, r.perSecond = uint32(count), float32(uint32(count)-r.count)*1000/float32(millis)
+}
+
+func (m *Meter) rates() Rates { return Rates{float64(m.in.perSecond), float64(m.out.perSecond)} }
 
 // Backlog describes the messages of a queue.
 type Backlog struct {
 	Messages int64  // messages in any state
 	Enqueued uint64 // messages that have ever entered the queue
+	OldestAt int64  // lower bound on the enqueue times in Unix milliseconds; 0 if the queue is empty
 }
 
 // SetBacklog records the queue's current backlog.
 func (m *Meter) SetBacklog(b Backlog) {
 	m.messages.Store(b.Messages)
 	m.arrived.Store(b.Enqueued)
+	m.oldestAt.Store(b.OldestAt)
 }
 
 // CountDeliveries counts n deliveries, of which again are redeliveries.
@@ -103,6 +128,7 @@ func (m *Meter) counters() Counters {
 func (m *Meter) activity(name string) Activity {
 	return Activity{
 		Name: name, ID: m.id, Messages: m.messages.Load(), Enqueued: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
+		OldestAt: m.oldestAt.Load(),
 	}
 }
 
@@ -130,6 +156,7 @@ func (m *Meter) limit() int {
 
 const (
 	recentWindow = 5 * time.Minute // time in which Activity.Recent decays by a factor of e
+	minRateMS    = 5000            // shortest period over which Rates are measured
 	minRecent    = 0.05            // lower values of Activity.Recent are rounded to 0
 )
 
@@ -139,6 +166,8 @@ const (
 // The table learns about the queues that have never been loaded from a scan of storage, which the first survey runs.
 // Once the scan has passed a stored queue's name, the queue is counted exactly once: in byName or in rest.
 type Table struct {
+	internal func(name string) bool
+
 	mu       sync.Mutex // no other lock is taken while mu is held
 	byName   map[string]*Meter
 	unloaded int    // number of meters in byName whose queues are not loaded
@@ -147,10 +176,13 @@ type Table struct {
 	scanning, scanned bool
 	scannedTo         string // last name that the scan has handled
 	surveyedAt        int64  // time of the previous survey in Unix milliseconds
+	ratedAt           int64  // time of the latest survey that updated the rates
 }
 
-// NewTable returns an empty table.
-func NewTable() *Table { return &Table{byName: make(map[string]*Meter)} }
+// NewTable returns an empty table. The function reports whether a name is that of an internal queue.
+func NewTable(internal func(name string) bool) *Table {
+	return &Table{internal: internal, byName: make(map[string]*Meter)}
+}
 
 // coversLocked reports whether the scan has passed the given name.
 func (t *Table) coversLocked(name string) bool { return t.scanned || name <= t.scannedTo }
@@ -167,7 +199,7 @@ func (t *Table) Load(name string, id change.QID, memory bool, b Backlog, isNew b
 		m = new(Meter)
 		t.byName[name] = m
 		if !isNew && t.coversLocked(name) {
-			t.rest.addQueue(-1, b.Messages, b.Enqueued)
+			t.rest.addQueue(-1, t.internal(name), b.Messages, b.Enqueued)
 		}
 	}
 	m.id, m.memory = id, memory
@@ -187,7 +219,7 @@ func (t *Table) Unload(name string, m *Meter) {
 	delete(t.byName, name)
 	t.rest.Add(m.counters())
 	if t.coversLocked(name) {
-		t.rest.addQueue(1, m.messages.Load(), m.arrived.Load())
+		t.rest.addQueue(1, t.internal(name), m.messages.Load(), m.arrived.Load())
 	}
 }
 
@@ -233,7 +265,7 @@ func (t *Table) Scanned(name string, b *Backlog) {
 		t.byName[name] = m
 		t.unloaded++
 	} else {
-		t.rest.addQueue(1, b.Messages, b.Enqueued)
+		t.rest.addQueue(1, t.internal(name), b.Messages, b.Enqueued)
 	}
 }
 
@@ -247,6 +279,16 @@ func (t *Table) Counters(name string) (Counters, bool) {
 	return Counters{}, false
 }
 
+// Rates returns the rates of the named queue. They are zero if the queue has no meter.
+func (t *Table) Rates(name string) Rates {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.byName[name]; m != nil {
+		return m.rates()
+	}
+	return Rates{}
+}
+
 // Survey returns the totals of all queues, and calls visit for each stored queue that has a meter. The time is in Unix
 // milliseconds.
 func (t *Table) Survey(now int64, visit func(Activity)) Totals {
@@ -254,10 +296,17 @@ func (t *Table) Survey(now int64, visit func(Activity)) Totals {
 	defer t.mu.Unlock()
 	decay := float32(math.Exp(-float64(max(0, now-t.surveyedAt)) / float64(recentWindow.Milliseconds())))
 	t.surveyedAt = max(t.surveyedAt, now)
-	totals := t.rest
+	totals, period := t.rest, now-t.ratedAt
+	if period >= minRateMS {
+		t.ratedAt = now
+	}
 	for name, m := range t.byName {
 		a := m.activity(name)
 		totals.Add(a.Counters)
+		if period >= minRateMS {
+			m.in.update(a.Published, period)
+			m.out.update(a.Acknowledged, period)
+		}
 		if m.memory {
 			continue
 		}
@@ -265,8 +314,8 @@ func (t *Table) Survey(now int64, visit func(Activity)) Totals {
 		if m.recent = m.recent*decay + float32(operations-m.surveyed); m.recent < minRecent {
 			m.recent = 0
 		}
-		m.surveyed, a.Recent = operations, float64(m.recent)
-		totals.addQueue(1, a.Messages, a.Enqueued)
+		m.surveyed, a.Recent, a.Rates = operations, float64(m.recent), m.rates()
+		totals.addQueue(1, t.internal(name), a.Messages, a.Enqueued)
 		visit(a)
 	}
 	return totals

@@ -113,7 +113,12 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 		return 0, nil, fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
 	}
 	defer a.release()
-	status, response, err := h(a, r, body)
+	var status int
+	var response any
+	err := a.checkRequest(r)
+	if err == nil {
+		status, response, err = h(a, r, body)
+	}
 	if deposed := a.client.ConfirmPrimary(); deposed != nil {
 		err = deposed
 	}
@@ -167,18 +172,24 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
+	b := jsonLine(body)
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.WriteHeader(status)
+	// A write error means that the client has disconnected.
+	_, _ = w.Write(b)
+}
+
+// jsonLine encodes a response, followed by a newline.
+func jsonLine(body any) []byte {
 	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
 	// bytes.
 	b, err := json.Marshal(body, json.Deterministic(true), json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
 	}
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
-	w.WriteHeader(status)
-	// A write error means that the client has disconnected.
-	_, _ = w.Write(append(b, '\n'))
+	return append(b, '\n')
 }
 
 func writeError(w http.ResponseWriter, status int, e Error) {

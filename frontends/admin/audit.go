@@ -36,7 +36,7 @@ func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 // recordChange writes an audit log entry for a request that may have changed the broker's state.
 func (s *Server) recordChange(c *caller, rt route, status int) {
 	switch {
-	case c.forwarded || rt.role == roleMonitor:
+	case c.forwarded || c.dryRun || rt.role == roleMonitor:
 		// Record nothing. If this node relayed the request, the primary writes the audit log entry. A route that needs
 		// only the monitor role changes nothing worth recording: at most, it logs the user out.
 	case status < http.StatusBadRequest:

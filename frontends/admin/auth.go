@@ -43,9 +43,10 @@ var (
 // source describes the connection that a request arrived on.
 type source struct {
 	conn    *frontends.Conn
-	open    bool // whether this listener admits anonymous clients when no authentication is configured
-	relay   bool // the other end is a node of this cluster
-	metrics bool // the listener never authenticates
+	serving context.Context // canceled when the listener begins to shut down
+	open    bool            // whether this listener admits anonymous clients when no authentication is configured
+	relay   bool            // the other end is a node of this cluster
+	metrics bool            // the listener never authenticates
 }
 
 // caller describes who sent one request.
@@ -59,7 +60,9 @@ type caller struct {
 	open bool
 	peer bool // the sender is another cluster node, acting for itself rather than for a client
 
+	action    string // the route's action
 	resource  string // name of the queue or other resource that the request acts on, for the audit log
+	dryRun    bool   // the request changes nothing, so it is not audited
 	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
 }
 
@@ -75,7 +78,7 @@ func callerOf(r *http.Request) *caller { return r.Context().Value(callerKey{}).(
 func (s *Server) guard(rt route) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		from := r.Context().Value(sourceKey{}).(source)
-		c := &caller{source: from, remote: from.conn.RemoteAddr(), resource: resourceInURL(r)}
+		c := &caller{source: from, remote: from.conn.RemoteAddr(), action: rt.action, resource: resourceInURL(r)}
 		r = r.WithContext(context.WithValue(r.Context(), callerKey{}, c))
 		if rt.role == roleNone {
 			rt.handler.ServeHTTP(w, r)

@@ -16,7 +16,6 @@ import (
 
 // Limits of the connection and session lists.
 const (
-	defaultClientPage      = 100
 	maxClientPage          = 1000
 	maxListedSubscriptions = 20 // subscriptions shown for each listed connection or session
 )
@@ -32,11 +31,11 @@ type Conn interface {
 	Close(reason error)
 }
 
-// ConnectionList is one page of the client connections of all shards. Each shard's connections are listed oldest first.
+// ConnectionList is one page of the client connections of all shards.
 type ConnectionList struct {
 	Connections []Connection `json:"connections"`
-	Total       int          `json:"total"`         // number of matching connections on all pages
-	Next        uint64       `json:"next,omitzero"` // "after" parameter for the next page; absent on the last page
+	Total       int          `json:"total"`          // number of matching connections on all pages
+	Next        string       `json:"next,omitempty"` // "after" parameter for the next page; absent on the last page
 	// MissingShards lists the shards that did not respond. Their connections are neither listed nor counted.
 	MissingShards []int `json:"missing_shards,omitempty"`
 }
@@ -140,13 +139,16 @@ func (cs *connections) matching(f clientFilter) []Conn {
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
 // that queue.
 func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", defaultClientPage, maxClientPage)
+	p, err := newPager[*Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age")
 	if err != nil {
 		return 0, nil, err
 	}
-	after, err := strconv.ParseUint(cmp.Or(r.URL.Query().Get("after"), "0"), 10, 64)
-	if err != nil {
-		return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
+	if p.stored && p.after.text != "" {
+		id, err := strconv.ParseUint(p.after.text, 10, 64)
+		if err != nil {
+			return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
+		}
+		p.after = (&Connection{ID: id}).key(p.sort)
 	}
 	filter := parseClientFilter(r.URL.Query())
 	if queue := r.PathValue("queue"); queue != "" {
@@ -155,38 +157,62 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		}
 		filter.queue = queue
 	}
-	page := cs.matching(filter)
-	list := ConnectionList{Total: len(page)}
-	if page = slices.DeleteFunc(page, func(c Conn) bool { return c.ID() <= after }); len(page) > limit {
-		page, list.Next = page[:limit], page[limit-1].ID()
-	}
-	shard := a.ownShard()
-	for _, c := range page {
+	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool { return p.search != "" && !p.matches(searchTexts(c)...) })
+	list, shard := ConnectionList{Total: len(matching)}, a.ownShard()
+	for _, c := range matching {
+		if p.stored && (&Connection{ID: c.ID()}).key(p.sort).text <= p.after.text {
+			continue
+		}
 		out, err := describeConnection(c, filter.queue)
 		if err != nil {
 			return 0, nil, err
 		}
-		out.Consumers = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)])
-		out.Shard = shard
-		list.Connections = append(list.Connections, out)
+		out.Consumers, out.Shard = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)]), shard
+		if !p.add(out.key(p.sort), &out) {
+			break
+		}
 	}
 	var others []ConnectionList
 	others, list.MissingShards = fanOut[ConnectionList](a, r)
-	list.merge(others, limit)
+	for _, other := range others {
+		list.Total, p.more = list.Total+other.Total, p.more || other.Next != ""
+		for _, c := range other.Connections {
+			p.add(c.key(p.sort), &c)
+		}
+	}
+	page, next := p.page()
+	for _, c := range page {
+		list.Connections = append(list.Connections, *c)
+	}
+	list.Next = next
 	return http.StatusOK, list, nil
 }
 
-// merge adds the same page from other shards, and keeps the connections with the lowest IDs. The IDs of different shards
-// do not collide in practice, because each node starts at a random number.
-func (l *ConnectionList) merge(others []ConnectionList, limit int) {
-	more := l.Next != 0
-	for _, other := range others {
-		l.Connections, l.Total, more = append(l.Connections, other.Connections...), l.Total+other.Total, more || other.Next != 0
+// searchTexts returns the texts in which a search for connections looks.
+func searchTexts(c Conn) []string {
+	info, _ := c.Info() // a connection that cannot be described matches nothing
+	texts := []string{info.Principal.Name, info.ClientID, info.Remote}
+	for _, s := range info.Subscriptions {
+		texts = append(texts, cmp.Or(s.Topic, s.Queue))
 	}
-	slices.SortFunc(l.Connections, func(a, b Connection) int { return cmp.Compare(a.ID, b.ID) })
-	if more || len(l.Connections) > limit {
-		l.Connections, l.Next = l.Connections[:limit], l.Connections[limit-1].ID
+	return texts
+}
+
+// key returns the connection's position in a list. The IDs of different shards do not collide in practice, because each
+// node starts at a random number.
+func (c *Connection) key(order string) listKey {
+	id := fmt.Sprintf("%020d", c.ID)
+	switch order {
+	case "user":
+		return listKey{text: c.User + "\x00" + id}
+	case "client_id":
+		return listKey{text: c.ClientID + "\x00" + id}
+	case "unacked":
+		return listKey{float64(c.Unacked), id}
+	case "age":
+		return listKey{-float64(c.ConnectedAt.UnixMilli()), id}
 	}
+	return listKey{text: id}
 }
 
 // onOtherShard repeats a request for a connection that this shard does not have. It returns notFound if no shard has it.

@@ -21,7 +21,7 @@ func (s *Server) ServeLocal(w http.ResponseWriter, r *http.Request) {
 	conn, _ := frontends.NewListener(pipeListener{conn: pipe}, frontends.Limits{}, nil).Accept()
 	defer conn.Close()
 	defer peer.Close()
-	s.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), sourceKey{}, source{conn: conn.(*frontends.Conn), open: true})))
+	s.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), sourceKey{}, source{conn: conn.(*frontends.Conn), serving: context.Background(), open: true})))
 }
 
 // MappedErrors returns the errors in errorTable.

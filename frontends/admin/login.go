@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -44,7 +45,9 @@ type Identity struct {
 type login struct {
 	cookie    digest
 	csrfToken string
-	principal core.Principal // principal.Expires is the time at which the session ends
+	principal core.Principal  // principal.Expires is the time at which the session ends
+	active    context.Context // canceled at logout
+	end       context.CancelFunc
 }
 
 func (l *login) checkCSRF(r *http.Request) bool {
@@ -64,6 +67,7 @@ func (s *loginStore) add(p core.Principal) (*login, string) {
 	}
 	cookie := rand.Text()
 	l := &login{cookie: sha256.Sum256([]byte(cookie)), csrfToken: rand.Text(), principal: p}
+	l.active, l.end = context.WithCancel(context.Background())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	count, oldest := 0, 0
@@ -158,6 +162,9 @@ func (s *Server) identity(_ http.ResponseWriter, r *http.Request) (int, any, err
 func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	current := callerOf(r).login
 	s.logins.removeIf(func(l *login) bool { return l == current })
+	if current != nil {
+		current.end()
+	}
 	setCookie(w, r, "", -time.Second)
 	return http.StatusNoContent, nil, nil
 }

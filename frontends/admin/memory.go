@@ -58,18 +58,20 @@ func (c *chargedWriter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
 func (c *chargedWriter) close() { c.account.Add(-c.bytes) }
 
-// monitorRequests counts the running requests of users who have only the monitor role.
-type monitorRequests struct {
+// requestCounts limits the running requests of one kind, for each user and in all.
+type requestCounts struct {
+	perUser, max int
+
 	mu     sync.Mutex
 	total  int
 	byUser map[string]int
 }
 
 // add changes the user's count by n. It refuses to exceed a limit.
-func (m *monitorRequests) add(user string, n int) bool {
+func (m *requestCounts) add(user string, n int) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.byUser[user]+n > maxMonitorRequests || m.total+n > maxConnections/2 {
+	if m.byUser[user]+n > m.perUser || m.total+n > m.max {
 		return false
 	}
 	m.total += n

@@ -46,7 +46,9 @@ x-anchors:
   clientID: &clientID {$ref: "#/components/parameters/ClientID"}
   remote: &remote {$ref: "#/components/parameters/Remote"}
   consumedQueue: &consumedQueue {$ref: "#/components/parameters/ConsumedQueue"}
-  afterConnection: &afterConnection {$ref: "#/components/parameters/AfterConnection"}
+  search: &search {name: search, in: query, description: "List only entries that contain this text, ignoring case.", schema: {type: string}}
+  reverse: &reverse {name: reverse, in: query, description: Reverse the order., schema: {type: boolean, default: false}}
+  sortConnections: &sortConnections {name: sort, in: query, description: "The order. With unacked and age, the highest value comes first.", schema: {type: string, enum: [id, user, client_id, unacked, age], default: id}}
   since: &since {$ref: "#/components/parameters/Since"}
   verbose: &verbose {$ref: "#/components/parameters/Verbose"}
   states: &states [ready, in_flight, delayed, backoff, blocked, paused, expired]
@@ -160,12 +162,15 @@ paths:
       parameters:
         - *limit100
         - *after
+        - *search
+        - {name: sort, in: query, description: "The order of all queues. Except with name, the highest value comes first.", schema: {type: string, enum: [name, messages, in_flight, age, in_rate, out_rate], default: name}}
+        - *reverse
         - {name: prefix, in: query, description: List only names with this prefix., schema: {type: string}}
         - {name: internal, in: query, description: Include internal queues., schema: {type: boolean, default: false}}
       responses:
         <<: *errors
         "200":
-          description: A page of queues, sorted by name.
+          description: A page of queues.
           content: {application/json: {schema: {$ref: "#/components/schemas/QueueList"}}}
     post:
       operationId: createQueue
@@ -489,6 +494,10 @@ paths:
       parameters:
         - *limit100
         - *after
+        - *search
+        - {name: sort, in: query, description: "The order. The default groups the bindings by queue, and is the fastest.", schema: {type: string, enum: [stored, filter, queue], default: stored}}
+        - *reverse
+        - {name: kind, in: query, description: List only the bindings of ordinary queues or only those of sessions., schema: {type: string, enum: [queue, subscription]}}
         - {name: queue, in: query, description: List only the bindings of this queue., schema: {type: string}}
       responses:
         <<: *errors
@@ -566,17 +575,50 @@ paths:
         "200":
           description: A page of retained messages, sorted by topic.
           content: {application/json: {schema: {$ref: "#/components/schemas/RetainedList"}}}
+    delete:
+      operationId: deleteRetainedMessages
+      tags: [topics]
+      x-required-role: operator
+      summary: Delete retained messages
+      description: One request deletes up to 1,000 messages in one commit. Subscribers receive nothing.
+      parameters:
+        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "lamps/#"}
+        - *after
+        - {name: dry_run, in: query, description: Only count the messages., schema: {type: boolean, default: false}}
+      responses:
+        <<: *errors
+        "200":
+          description: The number of messages, and the cursor for the rest.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RetainedDeleted"}}}
+  /api/v1/topics/watch:
+    get:
+      operationId: watchTopics
+      tags: [topics]
+      x-required-role: operator
+      summary: Watch the messages that are published to topics
+      description: >-
+        The response continues until the client disconnects or loses access, or the primary stops. Watching has no
+        effect on publishers or subscribers. A client that reads too slowly misses messages and is told how many.
+      parameters:
+        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "lamps/#"}
+        - {name: retained, in: query, description: Send the retained messages first., schema: {type: boolean, default: false}}
+      responses:
+        <<: *errors
+        "200":
+          description: One JSON object per line.
+          content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/WatchEvent"}}}
+        "429": *overLimit
   /api/v1/connections:
     get:
       operationId: listConnections
       tags: [clients]
       x-required-role: monitor
       summary: List client connections
-      parameters: [*limit100, *afterConnection, *protocol, *user, *clientID, *remote, *consumedQueue]
+      parameters: [*limit100, *after, *search, *sortConnections, *reverse, *protocol, *user, *clientID, *remote, *consumedQueue]
       responses:
         <<: *errors
         "200":
-          description: A page of connections, oldest first.
+          description: A page of connections.
           content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
     delete:
       operationId: closeConnections
@@ -621,11 +663,11 @@ paths:
       x-required-role: monitor
       summary: List the connections that consume a queue
       description: The counts in each connection cover only this queue.
-      parameters: [*limit100, *afterConnection, *protocol, *user, *clientID, *remote]
+      parameters: [*limit100, *after, *search, *sortConnections, *reverse, *protocol, *user, *clientID, *remote]
       responses:
         <<: *errors
         "200":
-          description: A page of connections, oldest first.
+          description: A page of connections.
           content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
         "404": *notFound
   /api/v1/sessions:
@@ -634,11 +676,19 @@ paths:
       tags: [clients]
       x-required-role: monitor
       summary: List persistent sessions and durable subscriptions
-      parameters: [*limit100, *after, *protocol, *user, *clientID]
+      parameters:
+        - *limit100
+        - *after
+        - *search
+        - {name: sort, in: query, description: "The order. With a count, the highest value comes first.", schema: {type: string, enum: [id, messages, unacked], default: id}}
+        - *reverse
+        - *protocol
+        - *user
+        - *clientID
       responses:
         <<: *errors
         "200":
-          description: A page of sessions, sorted by ID.
+          description: A page of sessions.
           content: {application/json: {schema: {$ref: "#/components/schemas/SessionList"}}}
   /api/v1/sessions/{session}:
     parameters:
@@ -1106,11 +1156,6 @@ components:
       in: query
       description: The value of next from the previous page.
       schema: {type: string}
-    AfterConnection:
-      name: after
-      in: query
-      description: The value of next from the previous page.
-      schema: {type: integer, format: int64, minimum: 0}
     PageLimit:
       name: limit
       in: query
@@ -1248,6 +1293,11 @@ components:
           example: {retention: default}
           description: The source of each setting, which is explicit, default or policy PATTERN.
         placement: {$ref: "#/components/schemas/Placement"}
+        internal: {type: boolean, description: The queue belongs to a session or subscription.}
+        dead_letter_sources:
+          type: array
+          items: {type: string}
+          description: Up to 100 queues that use this one as their dead-letter queue. Only getQueue returns it.
     Placement:
       type: object
       description: The shards that hold the messages of a queue. Absent if the queue is only on shard 0.
@@ -1311,6 +1361,8 @@ components:
         delayed: {type: integer, format: int64, description: Messages whose delay has not ended.}
         bytes: {type: integer, format: int64, description: Total size of the bodies and attributes in bytes.}
         oldest: {type: string, format: date-time, description: When the oldest message was enqueued.}
+        in_rate: {type: number, format: double, description: Messages published per second in a recent period of 5 to 15 seconds.}
+        out_rate: {type: number, format: double, description: Messages acknowledged per second in that period.}
         waiters: {type: integer, description: Receive requests that are waiting for a message.}
         enqueued: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
         partial:
@@ -1337,7 +1389,8 @@ components:
       description: A summary of all queues.
       required: [queues, messages, enqueued, largest, others, dead_letters]
       properties:
-        queues: {type: integer, description: Number of queues.}
+        queues: {type: integer, description: "Number of queues, without the internal ones."}
+        internal_queues: {type: integer, description: Number of internal queues.}
         messages: {type: integer, format: int64, description: Messages in all queues.}
         enqueued: {type: integer, format: int64, description: Messages enqueued since the queues were created.}
         largest:
@@ -1728,6 +1781,21 @@ components:
       properties:
         topic: {type: string}
         message: {$ref: "#/components/schemas/Message"}
+    RetainedDeleted:
+      type: object
+      description: The result of deleting one page of retained messages.
+      required: [deleted]
+      properties:
+        deleted: {type: integer, description: "Messages that were deleted, or that would be in a dry run."}
+        next: {type: string, description: The after parameter that continues the deletion. Absent if it is complete.}
+    WatchEvent:
+      type: object
+      description: One line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
+      properties:
+        message: {$ref: "#/components/schemas/Message"}
+        retained: {type: boolean, description: The message was retained before the watch began.}
+        missed: {type: integer, format: int64, description: Messages that were skipped here because the client is too slow.}
+        error: {$ref: "#/components/schemas/Error"}
     RetainedList:
       type: object
       description: A page of retained messages.
@@ -1746,10 +1814,7 @@ components:
           type: array
           items: {type: integer}
           description: Shards that did not respond. Their connections are neither listed nor counted.
-        next:
-          type: integer
-          format: int64
-          description: The after parameter for the next page. Absent on the last page.
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     Connection:
       type: object
       description: A client connection.

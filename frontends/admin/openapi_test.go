@@ -145,6 +145,8 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		TopicRequest{},
 		TopicResponse{},
 		RetainedList{},
+		RetainedDeleted{},
+		WatchEvent{},
 		ConnectionList{},
 		ClosedConnections{},
 		SessionList{},

@@ -25,11 +25,12 @@ const (
 // The totals do not distinguish ready, in-flight and delayed messages, because getting those counts requires loading a
 // queue into memory. Only the queues listed in Largest and DeadLetters have the separate counts.
 type Overview struct {
-	Queues   int         `json:"queues"`
-	Messages int64       `json:"messages"`
-	Enqueued uint64      `json:"enqueued"` // messages enqueued since the queues were created
-	Largest  []QueueLoad `json:"largest"`  // the queues with the most messages; ties are ordered by total messages enqueued
-	Others   int64       `json:"others"`   // messages in queues not listed in Largest
+	Queues         int         `json:"queues"` // does not count the internal queues, which the list of queues hides too
+	InternalQueues int         `json:"internal_queues"`
+	Messages       int64       `json:"messages"`
+	Enqueued       uint64      `json:"enqueued"` // messages enqueued since the queues were created
+	Largest        []QueueLoad `json:"largest"`  // the queues with the most messages; ties are ordered by total messages enqueued
+	Others         int64       `json:"others"`   // messages in queues not listed in Largest
 	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues
 	// are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
@@ -69,7 +70,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.Queues, Messages: all.Messages, Enqueued: all.Enqueued}
+	out := Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
 	for _, q := range largest {
 		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
@@ -98,6 +99,7 @@ func (o *Overview) merge(others []Overview, limit int) (names []string) {
 	for _, other := range others {
 		// Every shard has a copy of each queue, and shard 0 also has the internal queues.
 		o.Queues, o.Messages, o.Enqueued = max(o.Queues, other.Queues), o.Messages+other.Messages, o.Enqueued+other.Enqueued
+		o.InternalQueues += other.InternalQueues
 		loads = append(loads, other.Largest...)
 	}
 	sums := map[string]QueueLoad{}

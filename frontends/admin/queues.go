@@ -5,10 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/url"
-	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -19,59 +18,14 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
+// maxListedSources limits Queue.DeadLetterSources.
+const maxListedSources = 100
+
 // createRequest is the body of POST /api/v1/queues. It embeds Queue, so that a client can take the response of a GET
 // for one queue and post it to create a queue. All fields except the name and the settings are ignored.
 type createRequest struct {
 	Queue
 	Settings jsontext.Value `json:"settings"`
-}
-
-func (a *backend) listQueues(r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", maxMessages, maxQueues)
-	if err != nil {
-		return 0, nil, err
-	}
-	names, err := a.queueNames(r, limit)
-	if err != nil {
-		return 0, nil, err
-	}
-	var list QueueList
-	if list.Queues, err = a.describeQueues(r.Context(), names...); err != nil {
-		return 0, nil, err
-	}
-	if len(names) == limit {
-		list.Next = names[len(names)-1]
-	}
-	return http.StatusOK, list, nil
-}
-
-// queueNames returns one page of queue names. It omits internal queues unless the request sets internal=true, or its
-// "prefix" parameter starts with a prefix that is reserved for internal queues, such as "mqtt/".
-func (a *backend) queueNames(r *http.Request, limit int) (names []string, err error) {
-	q := r.URL.Query()
-	prefix, after := q.Get("prefix"), q.Get("after")
-	internal, err := strconv.ParseBool(cmp.Or(q.Get("internal"), "false"))
-	if err != nil {
-		return nil, fmt.Errorf("%w: internal must be true or false", errBadRequest)
-	}
-	if internal || a.client.ReservedQueue(prefix) {
-		return a.client.Queues(r.Context(), prefix, after, limit)
-	}
-	for len(names) < limit {
-		page, err := a.client.Queues(r.Context(), prefix, after, limit)
-		if err != nil || len(page) == 0 {
-			return names, err
-		}
-		after = page[len(page)-1]
-		if root := after[:strings.IndexByte(after, '/')+1]; a.client.ReservedQueue(root) {
-			// The last name on this page belongs to an internal queue, and internal queues are left out of the result.
-			// Start the next page after all names with the same prefix. This avoids reading those names, of which there
-			// can be very many, such as one per MQTT client.
-			after = max(after, root+"\xff")
-		}
-		names = append(names, slices.DeleteFunc(page, a.client.ReservedQueue)...)
-	}
-	return names[:limit], nil
 }
 
 func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
@@ -115,6 +69,9 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 
 func (a *backend) getQueue(r *http.Request) (int, any, error) {
 	queue, err := a.describeQueue(r.Context(), r.PathValue("queue"))
+	if err == nil {
+		queue.DeadLetterSources, err = a.client.Sources(r.Context(), queue.Name, "", maxListedSources)
+	}
 	return http.StatusOK, queue, err
 }
 
@@ -147,7 +104,8 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	cfg := q.Config
-	if err := edit(&cfg); err != nil {
+	err = edit(&cfg)
+	if err = cmp.Or(a.checkInternalSettings(q, &cfg), err); err != nil {
 		return 0, nil, err
 	}
 	if cfg.Redelivery.DeadLetterQueue != q.Config.Redelivery.DeadLetterQueue {
@@ -267,6 +225,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		}
 		out := apiQueue(q)
 		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
+		out.Internal = a.client.ReservedQueue(name)
 		var counts []PartitionCounts
 		for _, shard := range q.Placement.Partitions {
 			if shard == a.engine.Shard() && !a.suspended() {
@@ -303,6 +262,7 @@ func apiStats(r core.QueueReport) Stats {
 		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
 		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
+		InRate: math.Round(r.Rates.In*100) / 100, OutRate: math.Round(r.Rates.Out*100) / 100,
 	}
 }
 

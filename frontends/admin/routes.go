@@ -115,6 +115,8 @@ func (s *Server) engineRoutes() []route {
 		{"DELETE /api/v1/topics/bindings", roleOperator, "binding.delete", noBody((*backend).unbind)},
 		{"POST /api/v1/topics/messages", roleOperator, "topic.publish", s.api(maxPublishBytes, (*backend).publishTopic)},
 		{"GET /api/v1/topics/retained", roleOperator, "retained.list", noBody((*backend).listRetained)},
+		{"DELETE /api/v1/topics/retained", roleOperator, "retained.delete", s.atHome(noBody((*backend).deleteRetained))},
+		{"GET /api/v1/topics/watch", roleOperator, "topic.watch", endless(s.atHome(http.HandlerFunc(s.watchTopics)))},
 		{"GET /api/v1/shards", roleMonitor, "shard.list", noBody((*backend).listShards)},
 		{"POST /api/v1/shards", roleAdmin, "shard.add", s.atHome(withBody((*backend).addShard))},
 		{"POST /api/v1/shards/{shard}/drain", roleAdmin, "shard.drain", s.atHome(noBody((*backend).drainShard))},
@@ -168,23 +170,27 @@ func queryParameters(action string) []string {
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":
-		return []string{"limit", "after", "prefix", "internal"}
+		return []string{"limit", "after", "search", "sort", "reverse", "prefix", "internal"}
 	case "queue.peek", "queue.export":
 		return append(filterParameters(), "limit", "after")
 	case "dead_letter.list":
 		return []string{"limit", "after"}
 	case "connection.list":
-		return []string{"limit", "after", "protocol", "user", "client_id", "remote", "queue"}
+		return []string{"limit", "after", "search", "sort", "reverse", "protocol", "user", "client_id", "remote", "queue"}
 	case "connection.close":
 		return []string{"protocol", "user", "client_id", "remote", "queue"}
 	case "session.list":
-		return []string{"limit", "after", "protocol", "user", "client_id"}
+		return []string{"limit", "after", "search", "sort", "reverse", "protocol", "user", "client_id"}
 	case "binding.list":
-		return []string{"limit", "after", "queue"}
+		return []string{"limit", "after", "search", "sort", "reverse", "queue", "kind"}
 	case "binding.delete":
 		return []string{"filter", "queue"}
 	case "retained.list":
 		return []string{"limit", "after", "filter"}
+	case "retained.delete":
+		return []string{"after", "filter", "dry_run"}
+	case "topic.watch":
+		return []string{"filter", "retained"}
 	}
 	return nil
 }

@@ -118,7 +118,8 @@ type Server struct {
 	access      accessControl
 	logins      loginStore
 	conns       connections
-	monitors    monitorRequests
+	monitors    requestCounts // of users who have only the monitor role
+	watchers    requestCounts
 	large       chan struct{} // semaphore for large request bodies
 }
 
@@ -132,7 +133,9 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
-	s.conns.all, s.monitors.byUser = o.Connections, map[string]int{}
+	s.conns.all = o.Connections
+	s.monitors = requestCounts{perUser: maxMonitorRequests, max: maxConnections / 2, byUser: map[string]int{}}
+	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.SetAccess(o.Access)
 	s.shardClient = newShardClient(o.Shards)
@@ -173,6 +176,7 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 	// get their responses. This does not make the shutdown wait for long polls, because Engine.Drain ends those.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+	from.serving = ctx
 	srv := &http.Server{
 		Handler:           s.checkHost(h),
 		ReadHeaderTimeout: headerWait,

@@ -7,13 +7,14 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
 
-// SessionList is one page of sessions, sorted by ID.
+// SessionList is one page of sessions.
 type SessionList struct {
 	Sessions []Session `json:"sessions"`
 	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
@@ -38,39 +39,39 @@ type Session struct {
 type sessions map[string]plugins.SessionManager
 
 func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", defaultClientPage, maxClientPage)
+	p, err := newPager[*Session](r, maxClientPage, "id", "messages", "unacked")
 	if err != nil {
 		return 0, nil, err
 	}
+	var scores queueScores
+	if p.sort != "id" {
+		if scores, err = a.scoreQueues(r.Context(), strings.Replace(p.sort, "unacked", "in_flight", 1), a.client.ReservedQueue); err != nil {
+			return 0, nil, err
+		}
+	}
 	filter := parseClientFilter(r.URL.Query())
-	var list SessionList
 	for protocol, manager := range ss {
 		if filter.protocol != "" && filter.protocol != protocol {
 			continue
 		}
-		// Collect limit+1 sessions from each frontend. The extra session shows whether there is a next page.
-		full := len(list.Sessions) + limit
-		err := manager.Sessions(r.Context(), r.URL.Query().Get("after"), func(s plugins.Session) bool {
-			if filter.matchesClient(protocol, s.User, s.ClientID) {
-				list.Sessions = append(list.Sessions, Session{
+		err := manager.Sessions(r.Context(), p.start(), func(s plugins.Session) bool {
+			return !filter.matchesClient(protocol, s.User, s.ClientID) || !p.matches(s.ID, s.User, s.ClientID) ||
+				p.add(listKey{scores[s.ID], s.ID}, &Session{
 					ID: s.ID, Protocol: protocol, User: s.User, ClientID: s.ClientID, Connected: s.Connected,
 					ExpiresAt: fromMillis(s.Expires), Topics: s.Topics,
 				})
-			}
-			return len(list.Sessions) <= full
 		})
 		if err != nil {
 			return 0, nil, err
 		}
 	}
-	slices.SortFunc(list.Sessions, func(a, b Session) int { return cmp.Compare(a.ID, b.ID) })
-	if len(list.Sessions) > limit {
-		list.Sessions, list.Next = list.Sessions[:limit], list.Sessions[limit-1].ID
-	}
-	for i := range list.Sessions {
-		if err := list.Sessions[i].addQueue(r.Context(), a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
+	page, next := p.page()
+	list := SessionList{Next: next}
+	for _, s := range page {
+		if err := s.addQueue(r.Context(), a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return 0, nil, err
 		}
+		list.Sessions = append(list.Sessions, *s)
 	}
 	return http.StatusOK, list, nil
 }

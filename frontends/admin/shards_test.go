@@ -224,7 +224,7 @@ func TestQueueMetricsOfShardsCanBeSummed(t *testing.T) {
 func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 	c := startShards(t, 3)
 	n, got := c.nodes[1], ""
-	for after, more := uint64(0), true; more; more = after != 0 {
+	for after, more := "", true; more; more = after != "" {
 		var page admin.ConnectionList
 		n.want(200, "GET", fmt.Sprint("/api/v1/connections?limit=4&after=", after), "", &page)
 		for _, conn := range page.Connections {

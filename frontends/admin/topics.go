@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,28 +14,55 @@ import (
 const (
 	maxBindings = 1000 // bindings per response
 	maxRetained = 100  // retained messages per response
+
+	// One request deletes at most this many retained messages, and stops once it has read this many bytes.
+	maxDeletedRetained = 1000
+	maxDeletedBytes    = 4 << 20
 )
 
 func (a *backend) listBindings(r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", maxMessages, maxBindings)
+	p, err := newPager[Binding](r, maxBindings, "stored", "filter", "queue")
 	if err != nil {
 		return 0, nil, err
 	}
-	q := r.URL.Query()
-	got, err := a.client.Bindings(r.Context(), q.Get("queue"), q.Get("after"), limit)
-	if err != nil {
-		return 0, nil, withQueueName(err, q.Get("queue"))
+	queue, kind := r.URL.Query().Get("queue"), r.URL.Query().Get("kind")
+	if kind != "" && kind != "queue" && kind != "subscription" {
+		return 0, nil, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription", errBadRequest, kind)
 	}
-	list := BindingList{Bindings: make([]Binding, len(got))}
-	for i := range got {
-		list.Bindings[i] = apiBinding(&got[i])
+	size := scanPage
+	if p.stored && p.search == "" && kind == "" {
+		size = p.limit + 1
 	}
-	if n := len(got); n == limit {
-		if list.Next = got[n-1].Filter; q.Get("queue") == "" {
-			list.Next = got[n-1].After()
+	for after, more := p.start(), true; more; {
+		got, err := a.client.Bindings(r.Context(), queue, after, size)
+		if err != nil {
+			return 0, nil, withQueueName(err, queue)
 		}
+		for i := 0; i < len(got) && more; i++ {
+			b := &got[i]
+			if after = b.Filter; queue == "" {
+				after = b.After()
+			}
+			if (kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")) && p.matches(b.Filter, b.Queue) {
+				more = p.add(bindingKey(b, p.sort, after), apiBinding(b))
+			}
+		}
+		more = more && len(got) == size
 	}
+	var list BindingList
+	list.Bindings, list.Next = p.page()
 	return http.StatusOK, list, nil
+}
+
+// bindingKey returns a binding's position in a list. The cursor is its position in storage.
+func bindingKey(b *core.Binding, order, cursor string) listKey {
+	switch order {
+	case "filter":
+		return listKey{text: b.Filter + "\x00" + b.Queue}
+	case "queue":
+		return listKey{text: b.Queue + "\x00" + b.Filter}
+	}
+	return listKey{text: cursor}
 }
 
 func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
@@ -43,6 +72,9 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 	}
 	auditResource(r, req.Filter+" -> "+req.Queue)
 	if err := checkFilter(req.Filter); err != nil {
+		return 0, nil, err
+	}
+	if err := a.checkBinding(r.Context(), "binding.create", req.Filter, req.Queue); err != nil {
 		return 0, nil, err
 	}
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
@@ -56,7 +88,10 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 func (a *backend) unbind(r *http.Request) (int, any, error) {
 	q := r.URL.Query()
 	auditResource(r, q.Get("filter")+" -> "+q.Get("queue"))
-	err := a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
+	err := a.checkBinding(r.Context(), "binding.delete", q.Get("filter"), q.Get("queue"))
+	if err == nil {
+		err = a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
+	}
 	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
 }
 
@@ -97,9 +132,13 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 	if err := checkFilter(filter); err != nil {
 		return 0, nil, err
 	}
-	list := RetainedList{Retained: []Retained{}}
+	list, err := a.retainedPage(r.Context(), filter, after, limit)
+	return http.StatusOK, list, err
+}
+
+func (a *backend) retainedPage(ctx context.Context, filter, after string, limit int) (list RetainedList, err error) {
 	size, more := 0, false
-	err = a.client.RetainedAfter(r.Context(), filter, after, func(topic string, m *core.Stored) bool {
+	err = a.client.RetainedAfter(ctx, filter, after, func(topic string, m *core.Stored) bool {
 		if n := len(list.Retained); n == limit || n > 0 && size+len(m.Body) > maxResponseBytes {
 			more = true
 			return false
@@ -108,13 +147,36 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 		list.Retained = append(list.Retained, Retained{Topic: topic, Message: apiMessage(m, core.MessageState{})})
 		return true
 	})
-	if err != nil {
-		return 0, nil, err
-	}
 	if more {
 		list.Next = list.Retained[len(list.Retained)-1].Topic
 	}
-	return http.StatusOK, list, nil
+	return list, err
+}
+
+// deleteRetained deletes, in one commit, a bounded number of the retained messages that match a filter.
+func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
+	filter := r.URL.Query().Get("filter")
+	dryRun, err := queryFlag(r, "dry_run")
+	if err = cmp.Or(err, checkFilter(filter)); err != nil {
+		return 0, nil, err
+	}
+	callerOf(r).dryRun = dryRun
+	var out RetainedDeleted
+	var topics []string
+	size := 0
+	err = a.client.RetainedAfter(r.Context(), filter, r.URL.Query().Get("after"), func(topic string, m *core.Stored) bool {
+		if len(topics) == maxDeletedRetained || size >= maxDeletedBytes {
+			out.Next = topics[len(topics)-1]
+			return false
+		}
+		topics, size = append(topics, topic), size+len(topic)+len(m.Body)
+		return true
+	})
+	auditResource(r, fmt.Sprintf("%s (%d messages)", filter, len(topics)))
+	if out.Deleted = len(topics); err == nil && !dryRun {
+		err = a.engine.DeleteRetained(r.Context(), topics)
+	}
+	return http.StatusOK, out, err
 }
 
 func apiBinding(b *core.Binding) Binding {

@@ -45,6 +45,11 @@ type Queue struct {
 	Origins map[string]string `json:"origins,omitempty"`
 	// Placement is read-only. It is nil if the queue is only on shard 0.
 	Placement *Placement `json:"placement,omitempty"`
+	// Internal is read-only. It marks the queue of a session or subscription.
+	Internal bool `json:"internal,omitzero"`
+	// DeadLetterSources names up to 100 queues that use this one as their dead-letter queue. It is read-only, and is set
+	// only in the response to a GET request for this queue.
+	DeadLetterSources []string `json:"dead_letter_sources,omitempty"`
 }
 
 // Placement lists the shards that hold a queue's messages.
@@ -78,6 +83,10 @@ type Stats struct {
 	Enqueued uint64    `json:"enqueued"` // messages enqueued since the queue was created
 	// Partial is set if a shard that has a partition of the queue did not respond. The counts then lack that partition.
 	Partial bool `json:"partial,omitzero"`
+	// InRate and OutRate are the messages per second that were published and acknowledged in a recent period of 5 to 15
+	// seconds.
+	InRate  float64 `json:"in_rate"`
+	OutRate float64 `json:"out_rate"`
 
 	// The remaining counters start at zero when the node becomes the primary; see [core.Counters].
 	Published    uint64 `json:"published"`
@@ -296,6 +305,12 @@ type Retained struct {
 type RetainedList struct {
 	Retained []Retained `json:"retained"`
 	Next     string     `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
+}
+
+// RetainedDeleted is the result of deleting one page of retained messages.
+type RetainedDeleted struct {
+	Deleted int    `json:"deleted"`        // in a dry run, the number that would be deleted
+	Next    string `json:"next,omitempty"` // "after" parameter that continues the deletion; empty if it is complete
 }
 
 // Error describes a failure. Code is stable; Message is human-readable and may change.

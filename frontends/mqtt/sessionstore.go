@@ -3,6 +3,7 @@ package mqtt
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -125,6 +126,11 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 		}
 		resume = err == nil
 	}
+	if resume {
+		if resume, err = s.keepsQueues(ctx, rec); err != nil {
+			return false, err
+		}
+	}
 	if !resume || !rec.Connected && rec.WillAt <= s.now() {
 		if err := s.publishWill(ctx, rec); reasonOf(err) == packets.ErrQuotaExceeded {
 			// There is no space to store the overdue will message. Drop the will and let the login proceed. Refusing
@@ -139,6 +145,21 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 		err = s.erase(ctx, rec)
 	}
 	return resume, err
+}
+
+// keepsQueues reports false if a session must end because the queue of one of its $queue subscriptions was deleted. A
+// client that resumed the session would never subscribe again. A session that holds messages is kept until it is empty,
+// because ending it would discard them.
+func (s *sessionStore) keepsQueues(ctx context.Context, rec *state.Session) (bool, error) {
+	for _, sub := range rec.Subs {
+		if q, shared := parseShared(sub.Filter); shared && !q.isGroup() {
+			if _, err := s.client.Queue(ctx, q.name); errors.Is(err, core.ErrNoQueue) {
+				stats, err := s.client.Stats(ctx, state.Queue(rec.Key()))
+				return stats.Messages > 0, ignore(err, core.ErrNoQueue)
+			}
+		}
+	}
+	return true, nil
 }
 
 // saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If the client's will is

@@ -170,6 +170,8 @@ func TestSessionsAreListedApartFromQueues(t *testing.T) {
 	for query, first := range map[string]string{"": "orders", "limit=1": "orders", "internal=true": "dsub/bob/app/s", "prefix=mqtt/": "mqtt/ann/one"} {
 		awaitAdmin(t, n, "/api/v1/queues?"+query, 200, `"queues":[{"name":"`+first)
 	}
+	awaitAdmin(t, n, "/api/v1/sessions?search=ANN&sort=messages&reverse=true", 200, `"sessions":[{"id":"mqtt/ann/two"`)
+	awaitAdmin(t, n, "/api/v1/overview", 200, `"queues":1,"internal_queues":3`)
 	deleteAdmin(t, n, "sessions/orders", 404)
 	deleteAdmin(t, n, "sessions/dsub/bob/app/s", 204)
 	durable.exchange("", "Queue was deleted").awaitClose()

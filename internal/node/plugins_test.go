@@ -315,10 +315,10 @@ func TestConnectionList(t *testing.T) {
 	untrack = append(untrack, a.track())
 	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3,`
 	page := getAdmin[admin.ConnectionList](t, n, "connections?limit=2")
-	if len(page.Connections) != 2 || page.Total != 3 || page.Next != page.Connections[0].ID+2 {
+	if len(page.Connections) != 2 || page.Total != 3 || page.Next == "" {
 		t.Fatalf("first page = %+v, want Total to be 3, and the page to list the second and the fourth connection that the test opened", page)
 	}
-	awaitAdmin(t, n, fmt.Sprint("/api/v1/connections?limit=1&after=", page.Next), 200, fmt.Sprint(`[{"id":`, page.Next+2, rest))
+	awaitAdmin(t, n, fmt.Sprint("/api/v1/connections?limit=1&after=", page.Next), 200, fmt.Sprint(`[{"id":`, page.Connections[0].ID+4, rest))
 	for query, want := range map[string]int{
 		"user=ann&protocol=a&client_id=c": 3, "remote=host": 3, "remote=host:1": 3,
 		"user=an": 0, "protocol=b": 0, "client_id=d": 0, "remote=host:2": 0, "queue=q": 0,

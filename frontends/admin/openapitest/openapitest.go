@@ -33,6 +33,7 @@ type Validator struct {
 
 // New returns a Validator that sends requests with http.DefaultTransport.
 func New() (*Validator, error) {
+	openapi3filter.RegisterBodyDecoder("application/x-ndjson", openapi3filter.JSONBodyDecoder) // checks the first line
 	b, err := admin.OpenAPI()
 	if err != nil {
 		return nil, err

@@ -199,6 +199,49 @@ async function checkBacklogs() {
   assert.equal((await api("queues/unread/receive", {})).messages.length, 1);
 }
 
+async function checkTopics() {
+  const publish = (topic, body, retain) => api("topics/messages", { topic, retain, messages: [{ body }] });
+  await publish("lamps/hall", "was on", true);
+  await publish("doors/front", "closed", true);
+  await page.getByRole("link", { name: "Live", exact: true }).click();
+  await page.getByLabel("Topic filter").fill("lamps/#");
+  await page.getByLabel("Retained messages first").check();
+  await button("Watch").click();
+  await page.getByRole("row", { name: "lamps/hall retained was on" }).waitFor();
+  await publish("doors/front", "open");
+  await publish("lamps/desk", body);
+  await page.getByRole("row", { name: "lamps/desk" }).getByText("XSS in body").waitFor();
+  await page.getByText("Watching lamps/#. 2 messages received.").waitFor();
+  await accessible("the live messages");
+  await button("Stop").click();
+  await page.getByText("Stopped.").waitFor();
+
+  await page.getByRole("link", { name: "Retained messages", exact: true }).click();
+  await page.getByRole("row", { name: "doors/front closed" }).waitFor();
+  await accessible("the retained messages");
+  await page.getByLabel("Topic filter").fill("lamps/#");
+  await button("Delete matching").click();
+  await page.getByRole("dialog").getByText("1 retained message matching lamps/#").waitFor();
+  await field("Type lamps/# to confirm").fill("lamps/#");
+  await submit("Delete", "delete retained");
+  await page.getByText("No matching retained messages.").waitFor();
+  assert.deepEqual((await api("topics/retained")).retained.map((r) => r.topic), ["doors/front"]);
+}
+
+async function checkQueueList() {
+  const firstRow = (name) => page.locator("tbody tr").first().locator("td").first().getByRole("link", { name, exact: true }).waitFor();
+  await api("queues/orders.eu/messages", { messages: [{ body: "a" }, { body: "b" }, { body: "c" }] });
+  await page.goto(`${url}/console/#/queues`);
+  await button("Messages").click();
+  await firstRow("orders.eu");
+  await accessible("the sorted queues");
+  await page.getByLabel("Search by name").fill("EAD");
+  await firstRow("dead");
+  await page.locator("tbody").getByRole("link", { name: "dead", exact: true }).click();
+  await page.getByText("It is the dead-letter queue of").getByRole("link", { name: hostile }).waitFor();
+  await accessible("a dead-letter queue");
+}
+
 async function create(name, deadLetterQueue = "") {
   await page.goto(`${url}/console/#/queues`);
   await button("Add a new queue").click();
@@ -284,6 +327,11 @@ async function checkAllPages() {
   await page.goto(`${url}/console/#/queues`);
   await page.getByLabel("Show internal queues").check();
   await page.getByRole("link", { name: "dsub/app/s" }).waitFor();
+  await page.goto(`${url}/console/#/topics`);
+  await page.getByText("No bindings.").waitFor();
+  await page.getByRole("link", { name: "Subscriptions", exact: true }).click();
+  await page.getByRole("row", { name: "t dsub/app/s stomp" }).waitFor();
+  await accessible("the subscriptions");
   await page.goto(`${url}/console/#/sessions`);
   await button("Delete").waitFor();
   await accessible("the sessions");
@@ -318,6 +366,9 @@ async function checkAllPages() {
   await accessible("the topics");
   await button("Unbind").click();
   await submit("Unbind", "unbind");
+  await checkTopics();
+  step("topic watched and retained messages deleted");
+  await checkQueueList();
 
   await page.goto(`${url}/console/#/backups`);
   await button("Create backup").click();

@@ -61,13 +61,42 @@ async function send(method, endpoint, body, signal, wait) {
   else if (date) skew = 0;
   const text = await response.text();
   if (response.ok) return text ? JSON.parse(text, keepLargeIntegers) : null;
+  throw responseError(response, text);
+}
+
+// lines opens an endless response, and returns an iterator over its JSON lines. The broker sends heartbeats, so a long
+// silence ends the iteration with an error.
+export async function lines(endpoint, query, signal) {
+  const silent = new AbortController();
+  const patiently = (promise) => {
+    const timer = setTimeout(() => silent.abort(), readTimeout);
+    return promise.finally(() => clearTimeout(timer));
+  };
+  const response = await patiently(fetch(new URL(`api/v1/${endpoint}?${new URLSearchParams(query)}`, base), {
+    cache: 'no-store', signal: AbortSignal.any([signal, silent.signal]), headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' },
+  }));
+  if (!response.ok) throw responseError(response, await response.text());
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  return (async function* read() {
+    for (let rest = ''; ;) {
+      const { value, done } = await patiently(reader.read());
+      if (done) return;
+      const parts = value.split('\n');
+      parts[0] = rest + parts[0];
+      rest = parts.pop();
+      for (const line of parts) yield JSON.parse(line, keepLargeIntegers);
+    }
+  }());
+}
+
+function responseError(response, text) {
   let error = {};
   try {
     ({ error } = JSON.parse(text));
   } catch {
     // The response is not JSON, so it probably came from a reverse proxy.
   }
-  throw new APIError(response.status, error.code ?? '', error.message ?? `HTTP ${response.status} ${response.statusText}`);
+  return new APIError(response.status, error.code ?? '', error.message ?? `HTTP ${response.status} ${response.statusText}`);
 }
 
 const withTimeout = (signal, wait) => AbortSignal.any([AbortSignal.timeout(wait), ...(signal ? [signal] : [])]);

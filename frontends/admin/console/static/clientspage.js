@@ -1,13 +1,13 @@
 // The Connections and Sessions pages, and the Consumers tab of a queue.
 
-import { request, get, path } from './api.js';
-import { el, set, setText, sync } from './dom.js';
-import { button, dialog, empty, link, queueHash, row, table, text } from './components.js';
+import { request, path } from './api.js';
+import { el, setText } from './dom.js';
+import { button, dialog, queueHash, row } from './components.js';
+import { pagedList } from './list.js';
 import { pollersTable } from './explain.js';
 import { age, cli, count, shards, timestamp } from './format.js';
 
-const perPage = 50;
-const filters = [['user', 'User'], ['client_id', 'Client ID'], ['protocol', 'Protocol']];
+const filters = [['user', 'User'], ['protocol', 'Protocol']];
 
 // summary lists the first few of a client's subscriptions.
 const summary = (names, total) => names.slice(0, 3).join(', ') + (total > 3 ? ` and ${count(total - 3)} more` : '');
@@ -16,6 +16,8 @@ const connections = {
   field: 'connections',
   columns: ['Address', 'Protocol', 'User', 'Client ID', 'Subscriptions', '#Unacknowledged', '#Age', ''],
   cells: (c) => [c.remote, c.protocol, c.user, c.client_id, summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions), count(c.unacked), age(c.connected_at)],
+  orders: { User: 'user', 'Client ID': 'client_id', '#Unacknowledged': 'unacked', '#Age': 'age' },
+  searches: 'Search clients, addresses and subscriptions',
   action: 'Disconnect',
   confirm: (c) => ({
     title: `Disconnect ${c.remote}`,
@@ -39,6 +41,9 @@ const sessions = {
   field: 'sessions',
   columns: ['Session', 'Protocol', 'User', 'State', 'Subscriptions', '#Messages', '#Unacknowledged', 'Expires', ''],
   cells: (s) => [s.id, s.protocol, s.user, s.connected ? 'connected' : 'offline', summary(s.topics, s.subscriptions), count(s.messages), count(s.unacked), timestamp(s.expires_at)],
+  orders: { Session: 'id', '#Messages': 'messages', '#Unacknowledged': 'unacked' },
+  sorted: 'id',
+  searches: 'Search sessions, users and client IDs',
   action: 'Delete',
   confirm: (s) => ({
     title: `Delete ${s.id}`, typed: s.id,
@@ -62,23 +67,13 @@ export function consumersTab(name, app, queue, query) {
   } };
 }
 
-// clientList shows connections or sessions. The filters and the position in the list are kept in the URL.
+// clientList shows connections or sessions.
 function clientList(kind, title, base, query, { refresh }, fixed = {}) {
-  const list = table(title, kind.columns);
-  const none = empty(`No ${title.toLowerCase()} found.`);
+  const list = pagedList({
+    ...kind, title, base, query, refresh, fixed, endpoint: kind.field, key: (item) => item.id, makeRow, nothing: `No ${title.toLowerCase()} found.`,
+  });
   const incomplete = el('p', { class: 'warning', hidden: true });
-  const first = link('', 'First page');
-  const next = link('', 'Next page');
-  const hash = (after) => `${base}?${new URLSearchParams(Object.entries({ ...Object.fromEntries(query), after }).filter(([, v]) => v))}`;
-  const inputs = filters.map(([name, label], i) => text({
-    type: 'search', value: query.get(name), 'data-filter': i === 0, placeholder: `${label} (exact)`, 'aria-label': label,
-    oninput(e) {
-      query.set(name, e.target.value);
-      query.delete('after');
-      history.replaceState(null, '', hash(''));
-      refresh();
-    },
-  }));
+  const inputs = [list.search(kind.searches), filters.map(([name, label]) => list.input(name, label, { placeholder: `${label} (exact)` }))];
   function makeRow(item) {
     const remove = () => dialog({
       ...kind.confirm(item), label: kind.action, danger: true,
@@ -92,19 +87,12 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   }
   return {
     title,
-    none,
-    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), incomplete, list.node, none, el('p', { class: 'pages' }, first, next)),
+    none: list.none,
+    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
     async poll(signal) {
-      const page = await get(kind.field, { ...Object.fromEntries(query), ...fixed, limit: perPage }, signal);
-      sync(list.body, page[kind.field], (item) => item.id, makeRow);
-      list.node.hidden = !page[kind.field].length;
-      none.hidden = !list.node.hidden;
+      const page = await list.poll(signal);
       incomplete.hidden = !page.missing_shards;
       setText(incomplete, `The list is incomplete. No response from ${shards(page.missing_shards ?? [])}.`);
-      first.hidden = !query.get('after');
-      next.hidden = !page.next;
-      set(first, 'href', hash(''));
-      set(next, 'href', hash(page.next));
     },
   };
 }

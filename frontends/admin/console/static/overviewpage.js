@@ -66,8 +66,9 @@ export function overviewPage(_, __, { node }) {
     const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
     sync(metrics, [
       [`Ready${less}`, sum('ready')], [`In flight${less}`, sum('in_flight')], [`Delayed${less}`, sum('delayed')],
-      ['Queues', all.queues], ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
-    ].map(([label, n]) => [label, label === 'Queues' ? count(n) : atLeast(all, count(n))]), (f) => f[0], metric);
+      ['Queues', all.queues], ...(all.internal_queues ? [['Internal queues', all.internal_queues]] : []),
+      ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
+    ].map(([label, n]) => [label, ['Queues', 'Internal queues'].includes(label) ? count(n) : atLeast(all, count(n))]), (f) => f[0], metric);
     incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;
     sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);
@@ -83,8 +84,8 @@ export function overviewPage(_, __, { node }) {
     for (const q of all.largest) before.set(q.name, { enqueued: q.stats.enqueued, time });
     deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
     busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No incoming messages.' : 'Measuring…');
-    lists.hidden = !all.queues;
-    start.hidden = all.queues > 0;
+    lists.hidden = !all.queues && !all.internal_queues;
+    start.hidden = !lists.hidden;
     if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
   }
   return { title: 'Overview', node: el('div', {}, health, rest), poll };

@@ -7,7 +7,7 @@ import { el, fill, setText, sync } from './dom.js';
 import { findingsPanel } from './explain.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
-import { button, dialog, empty, metric, partialWarning, queueHash, queueLink } from './components.js';
+import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
@@ -23,7 +23,7 @@ const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: messageCharts },
   { at: 'settings', name: 'Settings', open: settingsTab },
   { at: 'consumers', name: 'Consumers', open: consumersTab, charts: consumerCharts },
-  { at: 'bindings', name: 'Bindings', open: (name) => bindingsTab(name) },
+  { at: 'bindings', name: 'Bindings', open: (name, app, _, query) => bindingsTab(name, query, app) },
   { at: 'moves', name: 'Moves', open: movesTab, charts: messageCharts },
   { at: 'connect', name: 'Connect', open: connectTab },
 ];
@@ -54,10 +54,10 @@ export function queuePage(name, at = '', query, app) {
     setText(pauseButton, q.paused_at ? 'Resume delivery' : 'Pause delivery');
     incomplete.hidden = !stats.partial;
     const dead = deadLetterQueue(q);
-    const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives;
+    const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives + q.dead_letter_sources;
     if (about.key !== key) {
       about.key = key;
-      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue${placementText(q)}. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
+      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
     await Promise.all([chosen.charts && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }
@@ -68,6 +68,14 @@ export function queuePage(name, at = '', query, app) {
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
   return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+}
+
+// roleText says what a dead-letter queue or an internal queue is for.
+function roleText({ internal, dead_letter_sources: sources }) {
+  const maxNamed = 10;
+  if (internal) return ['It is an internal queue, which the broker manages for a ', link('#/sessions', 'session'), ', a subscription or delayed messages. '];
+  return sources && ['It is the dead-letter queue of ', el('span', { class: 'list' }, sources.slice(0, maxNamed).map((name) => el('span', {}, queueLink(name)))),
+    sources.length > maxNamed ? ' and others. ' : '. '];
 }
 
 // placementText names the shards that hold a queue. It returns '' for a queue that is only on shard 0.

@@ -1,74 +1,46 @@
 // The Queues page lists and creates queues.
 
-import { request, get } from './api.js';
-import { el, setText, set, sync } from './dom.js';
-import { button, choice, dialog, empty, field, link, partialWarning, queueHash, queueLink, row, table, text } from './components.js';
-import { age, atLeast, bytes, cli, count, deadLetterQueue } from './format.js';
+import { request } from './api.js';
+import { el } from './dom.js';
+import { button, choice, dialog, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
+import { pagedList } from './list.js';
+import { age, atLeast, bytes, cli, count, deadLetterQueue, rate } from './format.js';
 
-const perPage = 50;
-const columns = ['Queue', 'Kind', 'Shards', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#Consumers', 'Dead-letter queue'];
+const columns = ['Queue', 'Kind', 'Shards', '#Messages', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#In/s', '#Out/s', '#Consumers', 'Dead-letter queue'];
+const orders = { Queue: 'name', '#Messages': 'messages', '#In flight': 'in_flight', '#Oldest': 'age', '#In/s': 'in_rate', '#Out/s': 'out_rate' };
 
-export function queuesPage(query) {
-  let prefix = query.get('prefix') ?? '';
-  let after = query.get('after') ?? '';
-  const list = table('Queues', columns);
-  const next = link('', 'Next page');
-  const first = link('', 'First page');
-  const none = empty();
+export function queuesPage(query, { refresh }) {
+  const list = pagedList({
+    title: 'Queues', base: '#/queues', query, refresh, endpoint: 'queues', field: 'queues', columns, orders, sorted: 'name',
+    key: (q) => q.name, makeRow: queueRow, nothing: 'No queues yet. Add one here, or see the Overview page for client examples.',
+  });
   const incomplete = partialWarning();
-  const filter = text({
-    type: 'search', value: prefix, 'data-filter': true, placeholder: 'Filter by name prefix', 'aria-label': 'Filter by name prefix', title: 'Press / to focus',
-    oninput() {
-      prefix = filter.value;
-      after = '';
-      // Store the filter in the URL without adding a history entry per keystroke.
-      history.replaceState(null, '', hash(''));
-      refresh();
-    },
-  });
-  const internal = el('input', {
-    type: 'checkbox', checked: query.get('internal') === 'true', onchange: () => filter.dispatchEvent(new Event('input')),
-  });
-  const hash = (from) => `#/queues${from || prefix || internal.checked ? `?${new URLSearchParams({ ...(prefix && { prefix }), ...(internal.checked && { internal: true }), ...(from && { after: from }) })}` : ''}`;
-
-  let lastRequest = 0;
+  const internal = el('input', { type: 'checkbox', checked: query.get('internal') === 'true', onchange: () => list.change({ internal: internal.checked }) });
   async function poll(signal) {
-    const requestID = ++lastRequest;
-    const page = await get('queues', { prefix, after, internal: internal.checked, limit: perPage }, signal);
-    if (requestID !== lastRequest) return; // superseded by a newer request
-    sync(list.body, page.queues, (q) => q.name, queueRow);
-    list.node.classList.toggle('unsharded', !page.queues.some((q) => q.placement));
-    incomplete.hidden = !page.queues.some((q) => q.stats.partial);
-    list.node.hidden = !page.queues.length;
-    none.hidden = !list.node.hidden;
-    setText(none, prefix || after ? 'No matching queues.' : 'No queues yet. Add one here, or see the Overview page for client examples.');
-    next.hidden = !page.next;
-    first.hidden = !after;
-    if (page.next) set(next, 'href', hash(page.next));
-    set(first, 'href', hash(''));
+    const { queues } = await list.poll(signal);
+    list.table.classList.toggle('unsharded', !queues.some((q) => q.placement));
+    incomplete.hidden = !queues.some((q) => q.stats.partial);
   }
-  const refresh = () => poll().catch(() => {}); // the polling loop reports errors
-
   return {
     title: 'Queues', poll,
-    node: el('div', {}, el('div', { class: 'tools' }, filter, el('label', {}, internal, ' Show internal queues'), button('Add a new queue', () => create(prefix), 'main needs-operator')),
-      incomplete, list.node, none, el('p', { class: 'pages' }, first, next)),
+    node: el('div', {}, el('div', { class: 'tools' }, list.search('Search by name'), el('label', {}, internal, ' Show internal queues'),
+      button('Add a new queue', () => create(query.get('search') ?? ''), 'main needs-operator')), incomplete, list.nodes),
   };
 }
 
 function queueRow(q) {
   const dead = el('span');
-  const r = row([queueLink(q.name), '', '', '', '', '', '', '', '', dead], columns);
+  const r = row([queueLink(q.name), ...columns.slice(2).map(() => ''), dead], columns);
   return { node: r.node, update({ kind, stats, settings, placement, consumers = 0 }) {
-    const counts = [count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
-    [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
+    const counts = [count(stats.messages), count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
+    [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), rate(stats.in_rate), rate(stats.out_rate), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
     const name = deadLetterQueue({ name: q.name, settings });
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };
 }
 
-function create(prefix) {
-  const name = text({ required: true, value: prefix, oninput() {
+function create(suggested) {
+  const name = text({ required: true, value: suggested, oninput() {
     if (name.value.endsWith('.fifo') !== (kind.value === 'fifo')) kind.value = name.value.endsWith('.fifo') ? 'fifo' : 'standard';
   } });
   const kind = choice([['standard', 'standard'], ['fifo', 'FIFO: ordered and deduplicated'], ['priority', 'priority: 0 to 9']]);

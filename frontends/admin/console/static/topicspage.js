@@ -1,48 +1,61 @@
-// The Topics page shows bindings and retained messages.
+// The Topics page shows bindings, subscriptions, retained messages and live messages. Each tab has its own URL.
 
-import { canReadMessages, request, get } from './api.js';
-import { el, setText, set, sync } from './dom.js';
+import { canReadMessages, request } from './api.js';
+import { el } from './dom.js';
 import { publishDialog } from './send.js';
-import { message } from './messagestab.js';
-import { button, dialog, empty, field, link, queueHash, queueLink, row, table, text } from './components.js';
-import { age, cli } from './format.js';
+import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text } from './components.js';
+import { pagedList } from './list.js';
+import { liveTab, preview } from './livetab.js';
+import { age, cli, plural } from './format.js';
 
-const perPage = 100;
-const retainedPerPage = 50;
+const forOperators = (open) => (...args) => (canReadMessages() ? open(...args) : { node: empty('Viewing messages requires the operator role.') });
 
-export function topicsPage(_, query, app) {
-  const values = canReadMessages() ? retained(query) : null;
-  const bindings = bindingsTab('', query, app);
+const tabs = [
+  { at: '', name: 'Bindings', open: (query, app) => bindingsTab('', query, app) },
+  { at: 'subscriptions', name: 'Subscriptions', open: subscriptionsTab },
+  { at: 'retained', name: 'Retained messages', open: forOperators(retainedTab) },
+  { at: 'live', name: 'Live', open: forOperators(liveTab) },
+];
+
+export function topicsPage([at = ''], query, app) {
+  const chosen = tabs.find((t) => t.at === at) ?? tabs[0];
+  const tab = chosen.open(query, app);
+  const nav = el('nav', { class: 'tabs', 'aria-label': 'Topic tabs' },
+    tabs.map((t) => el('a', { href: `#/topics${t.at && `/${t.at}`}`, 'aria-current': t === chosen ? 'page' : null }, t.name)));
   return {
     title: 'Topics',
-    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', app.refresh), 'main')), bindings.node, values?.node),
-    poll: (signal) => Promise.all([bindings.poll(signal), values?.poll(signal)]),
+    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', app.refresh), 'main')), nav, tab.node),
+    poll: (signal) => tab.poll?.(signal),
   };
 }
 
-// bindingsTab lists the bindings of the named queue. Without a name, it lists all bindings.
-export function bindingsTab(queue, query = new URLSearchParams(), app = undefined) {
-  const after = query.get('bindings') ?? '';
+const bindingList = (options) => pagedList({
+  endpoint: 'topics/bindings', field: 'bindings', key: (b) => JSON.stringify([b.filter, b.queue, b.selector]), ...options,
+});
+
+// bindingsTab lists the bindings of the named queue. Without a name, it lists those of all ordinary queues.
+export function bindingsTab(queue, query, { refresh }) {
   const columns = ['Filter', 'Queue', 'Selector', 'Origin', ''];
-  const list = table('Bindings', columns);
-  const none = empty('No bindings. A bound queue receives a copy of every message published to a matching topic.');
-  const next = link('', 'Next page');
-  let last = () => {};
-  const refresh = () => { last(); app?.refresh(); };
-  return {
-    node: el('section', {}, el('div', { class: 'head' }, el('h2', {}, 'Bindings'), button('Add binding', () => bind(queue, refresh), 'needs-operator')), list.node, none, el('p', { class: 'pages' }, next)),
-    async poll(signal) {
-      last = () => this.poll().catch(() => {});
-      const page = await get('topics/bindings', { queue, after, limit: perPage }, signal);
-      list.node.hidden = !page.bindings.length;
-      none.hidden = !list.node.hidden;
-      sync(list.body, page.bindings, (b) => JSON.stringify([b.filter, b.queue, b.selector]), (b) => row([
-        el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator'),
-      ], columns));
-      next.hidden = !page.next;
-      if (page.next) set(next, 'href', `${queue ? queueHash(queue, 'bindings') : '#/topics'}?${new URLSearchParams({ bindings: page.next })}`);
-    },
-  };
+  const list = bindingList({
+    title: 'Bindings', base: queue ? queueHash(queue, 'bindings') : '#/topics', query, refresh, columns,
+    fixed: queue ? { queue } : { kind: 'queue' }, orders: { Filter: 'filter', Queue: 'queue' },
+    nothing: 'No bindings. A bound queue receives a copy of every message published to a matching topic.',
+    makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator')], columns),
+  });
+  const tools = el('div', { class: 'tools' }, list.search('Search filters and queues'), button('Add binding', () => bind(queue, refresh), 'needs-operator'));
+  return { node: el('div', { class: 'stack' }, tools, list.nodes), poll: list.poll };
+}
+
+function subscriptionsTab(query, { refresh }) {
+  const columns = ['Filter', 'Session', 'Selector', 'Protocol'];
+  const list = bindingList({
+    title: 'Subscriptions', base: '#/topics/subscriptions', query, refresh, columns, fixed: { kind: 'subscription' },
+    orders: { Filter: 'filter', Session: 'queue' }, nothing: 'No stored subscriptions.',
+    makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin], columns),
+  });
+  const about = el('p', { class: 'about' }, 'Durable, shared and persistent QoS 1 and 2 subscriptions. To remove one, delete its ', link('#/sessions', 'session'),
+    '. Other subscriptions are listed with their ', link('#/connections', 'connections'), '.');
+  return { node: el('div', { class: 'stack' }, about, el('div', { class: 'tools' }, list.search('Search filters and sessions')), list.nodes), poll: list.poll };
 }
 
 function bind(name, refresh) {
@@ -69,38 +82,44 @@ const unbind = (b, refresh) => dialog({
   },
 });
 
-function retained(query) {
+function retainedTab(query, { refresh }) {
   const columns = ['Topic', 'Message', '#Age'];
-  const list = table('Retained messages', columns);
-  const none = empty();
-  const next = link('', 'Next page');
-  const after = query.get('retained') ?? '';
-  const filter = text({ type: 'search', value: query.get('filter') ?? '', placeholder: 'Filter, such as devices/#', 'aria-label': 'Topic filter', 'data-filter': true,
-    onchange() {
-      location.hash = `#/topics${filter.value ? `?${new URLSearchParams({ filter: filter.value })}` : ''}`;
-    } });
-  return {
-    node: el('section', {}, el('div', { class: 'head' }, el('h2', {}, 'Retained messages'), filter), list.node, none, el('p', { class: 'pages' }, next)),
-    async poll(signal) {
-      const page = await get('topics/retained', { filter: query.get('filter') ?? '', after, limit: retainedPerPage }, signal);
-      list.node.hidden = !page.retained.length;
-      none.hidden = !list.node.hidden;
-      setText(none, query.get('filter') ? 'No retained messages match the filter.' : 'No retained messages. Publish with "Retain" to store the latest message for a topic.');
-      sync(list.body, page.retained, (r) => `${r.topic} ${r.message.id}`, (r) => valueRow(r, columns));
-      next.hidden = !page.next;
-      if (page.next) set(next, 'href', `#/topics?${new URLSearchParams({ ...(query.get('filter') && { filter: query.get('filter') }), retained: page.next })}`);
+  const list = pagedList({
+    title: 'Retained messages', base: '#/topics/retained', query, refresh, columns, endpoint: 'topics/retained', field: 'retained',
+    nothing: 'No retained messages. Publish with "Retain" to store the latest message for a topic.',
+    key: (r) => `${r.topic} ${r.message.id}`,
+    makeRow({ topic, message }) {
+      const r = row([el('code', {}, topic), preview(message), ''], columns);
+      return { node: r.node, update: () => r.setText(2, age(message.enqueued_at)) };
     },
-  };
+  });
+  // A half-typed filter is often invalid, so apply it only when it is complete.
+  const filter = list.input('filter', 'Topic filter', {
+    placeholder: 'Filter, such as devices/#', 'data-filter': true, oninput: null, onchange: (e) => list.change({ filter: e.target.value }),
+  });
+  const remove = button('Delete matching', () => confirmDelete(filter.value || '#', refresh).catch((err) => notice(reason(err))));
+  return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, remove), list.nodes), poll: list.poll };
 }
 
-function valueRow({ topic, message: m }, columns) {
-  let details = null;
-  const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick() {
-    if (details) details.remove();
-    details = details ? null : el('div', {}, message(null, m));
-    if (details) open.after(details);
-    open.setAttribute('aria-expanded', String(!!details));
-  } }, m.body?.slice(0, 200) || (m.body_base64 ? 'binary data' : 'no body'));
-  const r = row([el('code', {}, topic), open, ''], columns);
-  return { node: r.node, update: (next) => r.setText(2, age(next.message.enqueued_at)) };
+// deleteRetained deletes or counts all retained messages that match a filter, and returns their number.
+async function deleteRetained(filter, dryRun) {
+  let n = 0;
+  for (let after = ''; after !== undefined;) {
+    const page = await request('DELETE', `topics/retained?${new URLSearchParams({ filter, after, dry_run: dryRun })}`);
+    [n, after] = [n + page.deleted, page.next];
+  }
+  return n;
+}
+
+async function confirmDelete(filter, refresh) {
+  const n = await deleteRetained(filter, true);
+  if (!n) return notice(`No retained messages match ${filter}.`);
+  return dialog({
+    title: 'Delete retained messages', label: 'Delete', danger: true, typed: filter,
+    about: `${plural(n, 'retained message')} matching ${filter} will be deleted. Subscribers receive nothing. This cannot be undone.`,
+    command: () => cli('topic rm-retained', [filter]),
+    async run() {
+      return `Deleted ${plural(await deleteRetained(filter, false).finally(refresh), 'retained message')}.`;
+    },
+  });
 }

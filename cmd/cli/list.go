@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+)
+
+// listFlags holds the flags that search, sort and shorten a list.
+type listFlags struct {
+	search, sort string
+	reverse      bool
+	count        int
+}
+
+// addListFlags adds those flags. The arguments describe, for the help, what is searched and the available orders.
+func addListFlags(cmd *cobra.Command, searched, orders string) *listFlags {
+	l, f := new(listFlags), cmd.Flags()
+	f.StringVar(&l.search, "search", "", "list only entries whose "+searched+" contains `TEXT`, ignoring case")
+	f.StringVar(&l.sort, "sort", "", "sort by `KEY`: "+orders)
+	f.BoolVar(&l.reverse, "reverse", false, "reverse the order")
+	f.IntVar(&l.count, "count", 0, "list only the first `N` entries")
+	return l
+}
+
+// fetchList reads the pages of a list, which have the type P. The entries function returns the entries of a page and the
+// next cursor. The id function identifies an entry, because one whose counts change can appear on two pages.
+func fetchList[P, T any](ctx context.Context, c *client, path string, query url.Values, l *listFlags,
+	entries func(*P) ([]T, string), id func(T) string,
+) ([]T, error) {
+	const pageSize = 1000
+	if l.count < 0 {
+		return nil, failf(exitUsage, "--count must not be negative")
+	}
+	for name, value := range map[string]string{"search": l.search, "sort": strings.ReplaceAll(l.sort, "-", "_")} {
+		if value != "" {
+			query.Set(name, value)
+		}
+	}
+	query.Set("reverse", strconv.FormatBool(l.reverse))
+	query.Set("limit", strconv.Itoa(pageSize))
+	all, seen := []T{}, map[string]bool{}
+	for {
+		if l.count > 0 {
+			query.Set("limit", strconv.Itoa(min(pageSize, l.count-len(all))))
+		}
+		var page P
+		if err := c.do(ctx, http.MethodGet, path+"?"+query.Encode(), nil, &page); err != nil {
+			return nil, err
+		}
+		some, next := entries(&page)
+		for _, entry := range some {
+			if key := id(entry); !seen[key] {
+				all, seen[key] = append(all, entry), true
+			}
+		}
+		if next == "" || l.count > 0 && len(all) >= l.count {
+			return all, nil
+		}
+		query.Set("after", next)
+	}
+}

@@ -1,0 +1,185 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+// watchSilence is how long "broker topic sub" waits for a line before it considers the connection lost.
+const watchSilence = 3 * admin.WatchHeartbeat
+
+// topicWatcher holds the state of a running "broker topic sub" command.
+type topicWatcher struct {
+	client   *client
+	out      *output
+	err      io.Writer
+	filter   string
+	retained bool
+	count    int           // exit after this many messages; 0 means no limit
+	wait     time.Duration // exit after this long without a message; 0 means no limit
+
+	got    int
+	idle   *time.Timer // fires when wait has elapsed; nil without --wait
+	lostAt time.Time   // when the latest connection ended; zero until then
+}
+
+// watchedMessage is a message in the JSON and YAML output of "broker topic sub".
+type watchedMessage struct {
+	admin.Message
+	Retained bool `json:"retained,omitzero"`
+}
+
+func newTopicSubCommand(std streams, c *client) *cobra.Command {
+	w := &topicWatcher{client: c, err: std.err}
+	cmd := &cobra.Command{
+		Use:   "sub FILTER",
+		Short: "Watch the messages that are published to topics",
+		Long: "Prints the topic and body of each message on one line; -o json and -o yaml print the exact body and the\n" +
+			"metadata. Watching takes no message from anyone and never slows a publisher: if the output is too slow,\n" +
+			"the command skips messages and reports how many. After a failover, it reconnects and reports the gap.\n" +
+			"Runs until interrupted or until --count or --wait is reached. With both, exits with 7 if too few\n" +
+			"messages arrived. Requires the operator role.",
+		Example: "  broker topic sub 'lamps/#' --retained",
+		Args:    cobra.ExactArgs(1),
+	}
+	w.out = addOutput(cmd, std.out, "table")
+	cmd.Flags().IntVar(&w.count, "count", 0, "exit after this many messages")
+	cmd.Flags().BoolVar(&w.retained, "retained", false, "first print the retained messages")
+	addDuration(cmd, &w.wait, "wait", "exit when no message has arrived for this long")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if w.filter = args[0]; w.count < 0 || w.wait < 0 {
+			return failf(exitUsage, "--count and --wait must not be negative")
+		}
+		return w.run(cmd.Context())
+	})
+	return cmd
+}
+
+func (w *topicWatcher) run(parent context.Context) error {
+	ctx, stop := context.WithCancel(parent)
+	defer stop()
+	if w.wait > 0 {
+		w.idle = time.AfterFunc(w.wait, stop)
+		w.idle.Stop() // starts when the watch has begun
+		defer w.idle.Stop()
+	}
+	for giveUp := time.Now().Add(failoverTimeout); ; {
+		before := w.lostAt
+		err := w.watch(ctx)
+		if w.lostAt != before {
+			giveUp = w.lostAt.Add(failoverTimeout)
+		}
+		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
+		lost := hasExitCode(err, exitNotPrimary) || hasExitCode(err, exitCannotConnect) && !w.lostAt.IsZero()
+		switch {
+		case parent.Err() != nil:
+			return nil
+		case ctx.Err() != nil && w.count > w.got:
+			return failf(exitTimeout, "received %d of %d messages", w.got, w.count)
+		case ctx.Err() != nil:
+			return nil
+		case !lost || time.Now().After(giveUp):
+			return err
+		}
+		wait.For(ctx.Done(), failoverPoll)
+	}
+}
+
+// watch prints the messages of one connection. It returns nil when --count is reached.
+func (w *topicWatcher) watch(parent context.Context) error {
+	ctx, stop := context.WithCancel(parent)
+	defer stop()
+	silence := time.AfterFunc(watchSilence, stop)
+	defer silence.Stop()
+	query := url.Values{"filter": {w.filter}, "retained": {strconv.FormatBool(w.retained)}}
+	res, err := w.client.open(ctx, http.MethodGet, watchPath+"?"+query.Encode(), nil)
+	if errors.Is(err, context.Canceled) {
+		return failf(exitCannotConnect, "no response from %s", w.client.redacted())
+	} else if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if w.lostAt.IsZero() {
+		printEscaped(w.err, "watching %s\n", w.filter)
+		w.restartWait()
+	} else {
+		printEscaped(w.err, "watching again; messages published in the last %v or more were missed\n", time.Since(w.lostAt).Round(time.Millisecond))
+	}
+	for lines := bufio.NewReader(res.Body); w.count == 0 || w.got < w.count; {
+		var e admin.WatchEvent
+		silence.Reset(watchSilence)
+		line, err := lines.ReadBytes('\n')
+		silence.Stop() // printing may block for any time
+		if err == nil {
+			if err := json.Unmarshal(line, &e); err != nil {
+				return fmt.Errorf("no broker admin API at %s: %w", w.client.redacted(), err)
+			}
+		}
+		switch {
+		case parent.Err() != nil:
+			return parent.Err()
+		case err != nil:
+			return w.interrupted("the connection was lost")
+		case e.Error != nil && e.Error.Code == "unauthenticated":
+			return failf(exitUnauthorized, "%s", e.Error.Message)
+		case e.Error != nil && (e.Error.Code == "corrupt" || e.Error.Code == "internal"):
+			return errors.New(e.Error.Message)
+		case e.Error != nil:
+			return w.interrupted(e.Error.Message)
+		case e.Missed > 0:
+			printEscaped(w.err, "missed %d messages because the output is too slow\n", e.Missed)
+		case e.Message != nil:
+			if err := w.print(e); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// interrupted reports the end of a connection, and returns the error that makes run connect again.
+func (w *topicWatcher) interrupted(reason string) error {
+	w.lostAt = time.Now()
+	printEscaped(w.err, "the watch was interrupted: %s; reconnecting\n", reason)
+	return failf(exitNotPrimary, "%s", reason)
+}
+
+func (w *topicWatcher) restartWait() {
+	if w.idle != nil {
+		w.idle.Reset(w.wait)
+	}
+}
+
+func (w *topicWatcher) print(e admin.WatchEvent) error {
+	if w.got++; w.idle != nil {
+		w.idle.Stop()
+	}
+	defer w.restartWait()
+	m := e.Message
+	if w.out.format != "table" {
+		return w.out.stream(watchedMessage{*m, e.Retained}, m.Topic)
+	}
+	label, body := m.Topic, m.Body
+	if e.Retained {
+		label += " (retained)"
+	}
+	if m.BodyBase64 != nil {
+		body = "base64:" + base64.StdEncoding.EncodeToString(m.BodyBase64)
+	}
+	return w.out.exact(printable.Escape(label+" "+body, "") + "\n")
+}

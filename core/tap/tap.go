@@ -1,0 +1,140 @@
+// Package tap lets an operator watch the messages that are published to topics.
+//
+// A tap is not a subscription. It has no queue and no binding, so a publish has the same result with or without it: it
+// does not count as routed, and no limit on copies applies. A tap that falls behind misses messages and counts them.
+package tap
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/match"
+)
+
+const (
+	maxBufferBytes = 4 << 20 // a tap misses messages while its buffer holds at least this much
+	recordOverhead = 64      // memory of a buffered message in addition to its record
+)
+
+// Set holds the open taps of an engine. Set its exported fields before the first call to Open.
+type Set struct {
+	// Draining is closed when the engine begins to stop.
+	Draining <-chan struct{}
+	// AwaitDurable waits until the publishes that have been offered so far are durable.
+	AwaitDurable func(context.Context) error
+
+	mu   sync.Mutex             // serializes changes to taps
+	taps atomic.Pointer[[]*Tap] // nil if there are none
+}
+
+// Active reports whether any tap is open.
+func (s *Set) Active() bool { return s.taps.Load() != nil }
+
+// Open returns a tap for a valid topic filter. Its buffer is charged to the account, which may be nil. The caller must
+// limit the number of taps, and close each one.
+func (s *Set) Open(filter string, account *budget.Account) *Tap {
+	t := &Tap{set: s, filter: filter, account: account, ready: make(chan struct{}, 1)}
+	s.edit(func(taps []*Tap) []*Tap { return append(taps, t) })
+	return t
+}
+
+func (s *Set) edit(change func([]*Tap) []*Tap) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var taps []*Tap
+	if old := s.taps.Load(); old != nil {
+		taps = slices.Clone(*old)
+	}
+	if taps = change(taps); len(taps) == 0 {
+		s.taps.Store(nil)
+	} else {
+		s.taps.Store(&taps)
+	}
+}
+
+// Message is a message that a topic has accepted.
+type Message struct {
+	Topic    string
+	Record   []byte // the encoded message, which must not change
+	Reserved bool   // a plugin has reserved the topic, so a filter that starts with a wildcard does not match it
+	Batched  bool   // Record is part of a larger allocation, which a tap must not keep alive
+}
+
+// Offer gives m to the taps whose filters match its topic. It never waits for their readers.
+func (s *Set) Offer(m Message) {
+	if taps := s.taps.Load(); taps != nil {
+		for _, t := range *taps {
+			if wild := t.filter[0] == '#' || t.filter[0] == '+'; !(wild && m.Reserved) && match.Matches(t.filter, m.Topic) {
+				t.add(&m)
+			}
+		}
+	}
+}
+
+// Tap buffers the messages of one topic filter for one reader.
+type Tap struct {
+	set     *Set
+	filter  string
+	account *budget.Account
+	ready   chan struct{}
+
+	mu      sync.Mutex // only the account's locks are taken while mu is held
+	records [][]byte
+	bytes   int // memory of records
+	taken   int // memory of the latest result of Take, which the reader may still hold
+	missed  int64
+	closed  bool
+}
+
+func (t *Tap) add(m *Message) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case t.closed:
+	case t.missed > 0 || t.bytes >= maxBufferBytes || t.account.OverShare():
+		t.missed++ // after the first, all are missed until the next Take, so that the gap has one position
+	default:
+		if m.Batched {
+			m.Record, m.Batched = bytes.Clone(m.Record), false
+		}
+		t.records, t.bytes = append(t.records, m.Record), t.bytes+len(m.Record)+recordOverhead
+		t.account.Add(len(m.Record) + recordOverhead)
+	}
+	select {
+	case t.ready <- struct{}{}:
+	default:
+	}
+}
+
+// Ready returns a channel that receives a value when Take may have something new.
+func (t *Tap) Ready() <-chan struct{} { return t.ready }
+
+// Draining returns a channel that is closed when the engine begins to stop. The reader must then close the tap.
+func (t *Tap) Draining() <-chan struct{} { return t.set.Draining }
+
+// Take empties the buffer. It returns the encoded messages once they are durable, and the number of messages that were
+// missed after them.
+func (t *Tap) Take(ctx context.Context) (records [][]byte, missed int64, err error) {
+	t.mu.Lock()
+	records, missed = t.records, t.missed
+	t.account.Add(-t.taken)
+	t.records, t.missed, t.bytes, t.taken = nil, 0, 0, t.bytes
+	t.mu.Unlock()
+	if err := t.set.AwaitDurable(ctx); err != nil {
+		return nil, 0, err
+	}
+	return records, missed, nil
+}
+
+// Close removes the tap and frees its buffer.
+func (t *Tap) Close() {
+	t.set.edit(func(taps []*Tap) []*Tap { return slices.DeleteFunc(taps, func(o *Tap) bool { return o == t }) })
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.account.Add(-t.bytes - t.taken)
+	t.records, t.bytes, t.taken, t.closed = nil, 0, 0, true
+}

@@ -1,0 +1,118 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"reflect"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// This file holds one rule: an operator must not change a client's session in a way that the client cannot see. No
+// protocol can tell a client that it has lost one subscription or some messages, so the API refuses such changes. The
+// error names the command that ends the whole session or connection, which every protocol can report.
+
+// checkInternal returns ErrForbidden if an action, as the route table names it, must not be applied to the named queue
+// because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
+func (a *backend) checkInternal(ctx context.Context, action, name string) error {
+	if !a.client.ReservedQueue(name) {
+		return nil
+	}
+	q, err := a.client.Queue(ctx, name)
+	if err != nil {
+		return err
+	}
+	switch action {
+	case "queue.update", "queue.pause", "queue.resume", "move.cancel":
+		return nil // these lose nothing; see also checkInternalSettings
+	case "queue.delete":
+		if q.Config.Kind != settings.KindMemory && q.Config.Charge != settings.ChargeQueue {
+			return nil // deleteQueue ends the whole session
+		}
+		if bindings, err := a.client.Bindings(ctx, name, "", 1); err != nil || len(bindings) == 0 && !belongsToSession(q) {
+			return err
+		}
+	case "queue.send", "binding.create", "binding.delete":
+	default:
+		if !belongsToSession(q) {
+			return nil // a member of a shared subscription cannot know which messages the other members take
+		}
+	}
+	return internalError(q, action)
+}
+
+// belongsToSession reports whether an internal queue holds the messages of one session, durable subscription or
+// connection. The others are those of MQTT shared subscriptions and of delayed topic messages.
+func belongsToSession(q core.Queue) bool {
+	return q.Config.Kind == settings.KindMemory || q.Config.Charge != settings.ChargeQueue
+}
+
+func internalError(q core.Queue, action string) error {
+	owner, advice := "a session", fmt.Sprintf("to end the session, use 'broker session rm %s'", q.Name)
+	switch {
+	case q.Config.Kind == settings.KindMemory:
+		owner, advice = "a connection", "to end the connection, find it with 'broker connection ls' and use 'broker connection close'"
+	case !belongsToSession(q):
+		owner, advice = "several clients", "empty it with 'broker queue purge', or end their sessions with 'broker session rm' and 'broker connection close'"
+	}
+	if action == "queue.send" {
+		advice = "to reach subscribers, use 'broker topic pub'"
+	}
+	return fmt.Errorf("%w: %s is the internal queue of %s, which would not be told about this change; %s", core.ErrForbidden, q.Name, owner, advice)
+}
+
+// checkInternalSettings refuses the new settings of an internal queue if they would divert or reorder the client's
+// messages, remove its subscriptions, or overwrite what its frontend has stored. Limits and redelivery can be changed.
+func (a *backend) checkInternalSettings(old core.Queue, cfg *settings.QueueConfig) error {
+	switch was := &old.Config; {
+	case !a.client.ReservedQueue(old.Name):
+	case was.Kind == settings.KindMemory:
+		return internalError(old, "")
+	case !cfg.Forwarding.Empty() && !reflect.DeepEqual(cfg.Forwarding, was.Forwarding), cfg.Delay != was.Delay,
+		cfg.IdleExpiry != was.IdleExpiry, !maps.Equal(cfg.Attributes, was.Attributes):
+		return fmt.Errorf("%w; 'broker queue set' can change its limits and its redelivery settings", internalError(old, ""))
+	}
+	return nil
+}
+
+// checkBinding refuses to add, replace or remove a binding on which a client's subscription depends. Besides those of
+// internal queues, these are the bindings that a connected subscriber has made for an ordinary queue.
+func (a *backend) checkBinding(ctx context.Context, action, filter, queue string) error {
+	if a.client.ReservedQueue(queue) {
+		if err := a.checkInternal(ctx, action, queue); !errors.Is(err, core.ErrNoQueue) {
+			return err
+		}
+	}
+	hasFilter := func(b core.Binding) bool { return b.Filter == filter }
+	bindings, err := a.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
+	i := slices.IndexFunc(bindings, hasFilter)
+	if err != nil || i < 0 {
+		return nil // the operation itself reports a missing queue or binding
+	}
+	if o := bindings[i].Origin; (o == core.OriginAdmin || o == core.OriginCore) && !slices.ContainsFunc(a.client.VirtualBindings(queue), hasFilter) {
+		return nil
+	}
+	stats, err := a.client.Stats(ctx, queue)
+	if err == nil && stats.Consumers > 0 {
+		err = fmt.Errorf("%w: a connected client has subscribed to %s through this binding, and would not be told about this change; "+
+			"stop the client, or use 'broker connection close --queue %s'", core.ErrForbidden, filter, queue)
+	}
+	return err
+}
+
+// checkRequest applies checkInternal to a request that changes the queue in its path.
+func (a *backend) checkRequest(r *http.Request) error {
+	if readOnly(r) {
+		return nil
+	}
+	err := a.checkInternal(r.Context(), callerOf(r).action, r.PathValue("queue"))
+	if errors.Is(err, core.ErrNoQueue) {
+		return nil // the handler reports this, or deletes a session that has no queue yet
+	}
+	return err
+}

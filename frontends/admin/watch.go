@@ -1,0 +1,176 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/tap"
+)
+
+// Limits of topic watchers.
+const (
+	maxWatchers     = 32
+	maxUserWatchers = 8
+	// WatchHeartbeat is the longest pause between two lines of a topic watch. After a much longer silence, a client can
+	// assume that the connection is lost.
+	WatchHeartbeat = 5 * time.Second
+	// lastLineWait is how long a stream that must end waits for a client that is not reading.
+	lastLineWait = 100 * time.Millisecond
+)
+
+// WatchEvent is one line of a topic watch. An event without any field is a heartbeat.
+type WatchEvent struct {
+	Message  *Message `json:"message,omitempty"`
+	Retained bool     `json:"retained,omitzero"` // Message was retained before the watch began
+	Missed   int64    `json:"missed,omitzero"`   // number of messages that were skipped here because the client is too slow
+	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
+}
+
+// endless wraps a handler whose response has no end, whether this node serves or relays it. The response has no time
+// limit. It is cut off when the listener closes or the user loses access, even if the client is not reading.
+func endless(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := callerOf(r)
+		ctx, cancel := context.WithCancelCause(r.Context())
+		defer cancel(nil)
+		defer context.AfterFunc(c.source.serving, func() { cancel(core.ErrDraining) })()
+		if c.login != nil {
+			defer context.AfterFunc(c.login.active, func() { cancel(errRevoked) })()
+		}
+		w.Header().Set("Connection", "close") // the deadline below must not affect a later request
+		_ = c.source.conn.SetWriteDeadline(time.Time{})
+		defer context.AfterFunc(ctx, func() { cutOff(r) })()
+		h.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// cutOff makes the writes of r's response fail unless they finish soon.
+func cutOff(r *http.Request) {
+	_ = callerOf(r).source.conn.SetWriteDeadline(time.Now().Add(lastLineWait)) // fails only if the connection is closed
+}
+
+// watchTopics streams the messages that are published to the matching topics, as one WatchEvent per line.
+func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
+	a := s.acquire()
+	if a == nil {
+		s.relay(w, r)
+		return
+	}
+	defer a.release()
+	c, filter := callerOf(r), r.URL.Query().Get("filter")
+	retained, err := queryFlag(r, "retained")
+	if err == nil {
+		err = checkFilter(filter)
+	}
+	if err == nil && !s.watchers.add(c.principal.Name, 1) {
+		err = fmt.Errorf("%w: at most %d topic watchers per user and %d in all can run; stop one first", core.ErrQuota, maxUserWatchers, maxWatchers)
+	}
+	if err != nil {
+		s.respond(w, r, 0, nil, err)
+		return
+	}
+	defer s.watchers.add(c.principal.Name, -1)
+	t, err := a.engine.Tap(filter, c.source.conn.Account())
+	if err != nil {
+		s.respond(w, r, 0, nil, err)
+		return
+	}
+	defer t.Close()
+	ctx, cancel := context.WithCancelCause(r.Context())
+	defer cancel(nil)
+	go func() { // ends with the request
+		select {
+		case <-t.Draining():
+			cancel(core.ErrDraining)
+			cutOff(r)
+		case <-ctx.Done():
+		}
+	}()
+	out := watcher{backend: a, w: w, r: r.WithContext(ctx)}
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from holding the lines back
+	if err = out.flush(); err == nil && retained {
+		err = out.sendRetained(filter)
+	}
+	for heartbeat := time.Tick(WatchHeartbeat); err == nil; {
+		select {
+		case <-t.Ready():
+			err = out.sendNew(t)
+		case <-heartbeat:
+			err = out.send(WatchEvent{})
+		case <-ctx.Done():
+		}
+		if err == nil {
+			err = out.flush()
+		}
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	_, e := mapError(err)
+	_, _ = w.Write(jsonLine(WatchEvent{Error: &e})) // the client may have left
+}
+
+// watcher writes the response of a topic watch.
+type watcher struct {
+	backend *backend
+	w       http.ResponseWriter
+	r       *http.Request
+}
+
+func (o watcher) send(e WatchEvent) error {
+	if err := o.r.Context().Err(); err != nil {
+		return err
+	}
+	charged := newChargedWriter(o.w, o.r)
+	defer charged.close()
+	_, err := charged.Write(jsonLine(e))
+	return err
+}
+
+func (o watcher) flush() error {
+	if err := o.r.Context().Err(); err != nil {
+		return err
+	}
+	return http.NewResponseController(o.w).Flush()
+}
+
+// sendRetained sends the retained messages. It reads them in pages, so that a slow client keeps no read open.
+func (o watcher) sendRetained(filter string) (err error) {
+	for page, more := (RetainedList{}), true; more && err == nil; more = page.Next != "" {
+		if page, err = o.backend.retainedPage(o.r.Context(), filter, page.Next, maxRetained); err == nil {
+			err = o.backend.client.ConfirmPrimary()
+		}
+		for i := 0; i < len(page.Retained) && err == nil; i++ {
+			err = o.send(WatchEvent{Message: &page.Retained[i].Message, Retained: true})
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return o.flush()
+}
+
+// sendNew sends what the tap has collected.
+func (o watcher) sendNew(t *tap.Tap) error {
+	records, missed, err := t.Take(o.r.Context())
+	if err == nil {
+		err = o.backend.client.ConfirmPrimary()
+	}
+	for i := 0; i < len(records) && err == nil; i++ {
+		var m core.Stored
+		if err = message.Decode(records[i], &m); err == nil {
+			err = o.send(WatchEvent{Message: new(apiMessage(&m, core.MessageState{}))})
+		}
+	}
+	if err == nil && missed > 0 {
+		err = o.send(WatchEvent{Missed: missed})
+	}
+	return err
+}
