@@ -68,8 +68,9 @@ func (n *Node) Client() *core.Client { return (*node.Node)(n).Client() }
 // and pass it to [Node.Reload].
 func (n *Node) Config() configs.Config { return (*node.Node)(n).Config() }
 
-// Reload validates c, rereads the TLS and ACL files, and applies reloadable plugin settings such as
-// sqs.access_keys and users_file. Other settings need a restart. If c is invalid, nothing changes.
+// Reload validates c and applies its reloadable settings, such as queues, policies and sqs.access_keys. Other settings
+// need a restart. If c is invalid, nothing changes. Files of users, permissions and keys are also reloaded when they
+// change.
 func (n *Node) Reload(c configs.Config) error { return (*node.Node)(n).Reload(c) }
 
 // Wait blocks until the node has stopped. It returns nil after a clean shutdown, and otherwise the failure.

@@ -12,7 +12,7 @@ openwire:
 advisory:
   enabled: true   # as in ActiveMQ
 
-users_file: /etc/broker/users        # add users with "broker passwd"
+users_file: /etc/broker/users        # add users with "broker user add"
 acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
 
 topics:

@@ -5,7 +5,8 @@ import "strings"
 // MaxBindings is the maximum number of bindings in a configuration.
 const MaxBindings = 10_000
 
-// Binding subscribes a queue to the topics that match Filter. The node creates configured bindings at startup.
+// Binding subscribes a queue to the topics that match Filter. The node creates configured bindings at startup and
+// on reload.
 type Binding struct {
 	Filter   string `yaml:"filter" required:"true" doc:"Topic filter, with the wildcards + and #."`
 	Queue    string `yaml:"queue" required:"true" doc:"Destination queue. It must be declared in the 'queues' setting."`

@@ -23,7 +23,7 @@ type Config struct {
 	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, lets frontends relax their defaults, and serves /debug/pprof on the admin listener."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
-	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded on SIGHUP. Empty: everything is allowed."`
+	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded when the file changes. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
 	Admin     Admin    `yaml:"admin"`
 	Quotas    Quotas   `yaml:"quotas"`
@@ -36,7 +36,7 @@ type Config struct {
 	AllowedHosts             []string            `yaml:"allowed_hosts" doc:"Further host names, such as mq.example.org or *.example.org, under which browsers and other clients may reach HTTP listeners that have no authentication. IP addresses and local names are always allowed."`
 	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
 
-	Queues          []Queue  `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
+	Queues          []Queue  `yaml:"queues" reload:"true" doc:"Queues to create or update at startup and on reload. Maps each queue name to its settings."`
 	AutoCreateQueue *Queue   `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
 	Policies        []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
 	Topics          Topics   `yaml:"topics"`
@@ -44,11 +44,14 @@ type Config struct {
 	sections  []section
 	fields    []Field // cached list of all settings, built by Config.With; read-only
 	fieldsErr error
+	// valueFiles maps the key of a secret setting to the file that its _FILE variable names. Copies of a Config share the
+	// map, so it is read-only.
+	valueFiles map[string]string
 }
 
 // Topics configures the routing of topic messages to queues.
 type Topics struct {
-	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each copies topic messages to a queue."`
+	Bindings []Binding      `yaml:"bindings" reload:"true" doc:"Bindings to create or update at startup and on reload. Each copies topic messages to a queue."`
 	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. If empty, one rule applies: match is 'VirtualTopic.>' and prefix is 'Consumer.*.'."`
 }
 

@@ -11,6 +11,7 @@ import (
 
 // Listener holds the settings that the node applies to one listener, whatever its protocol.
 type Listener struct {
+	AllowAnonymous           *bool          `yaml:"allow_anonymous" doc:"Admit clients that present no credentials, even if other listeners require a login. The ACL and the quotas apply to them, and wrong credentials are still refused. Not available for admin listeners."`
 	ClientCAFile             string         `yaml:"client_ca_file" doc:"PEM file of the CAs that sign this listener's client certificates. Defaults to tls.client_ca_file."`
 	ClientCert               string         `yaml:"client_cert" oneof:"none|optional|required" doc:"Whether clients must present a certificate. Defaults to 'required' if the listener has a client CA, and to 'none' otherwise."`
 	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Overrides the top-level max_connections_per_address. 0: no limit."`
@@ -31,6 +32,12 @@ func (c Config) ClientAuth(listener string) ClientAuth {
 		return ClientAuth{}
 	}
 	return ClientAuth{CAFile: file, Required: l.ClientCert != "optional"}
+}
+
+// AllowsAnonymous reports whether the named listener is set to admit clients without credentials.
+func (c Config) AllowsAnonymous(listener string) bool {
+	allow := c.Listeners[listener].AllowAnonymous
+	return allow != nil && *allow
 }
 
 // AddressLimit returns how many connections one address may have on the named listener. 0 means no limit.
@@ -59,6 +66,8 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 			k.fail(key+".client_cert", "requires %s.client_ca_file or tls.client_ca_file", key)
 		case s.ClientCert == "none" && s.ClientCAFile != "":
 			k.fail(key+".client_ca_file", "has no effect, because client_cert is none")
+		case isTLS && l.Config.AllowsAnonymous(name) && l.Config.ClientAuth(name).Required:
+			k.fail(key+".allow_anonymous", "has no effect, because the listener requires a client certificate; set client_cert to optional")
 		case slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Addr().Is4In6() }):
 			k.fail(key+".trusted_proxies", "each entry must be a network such as 10.0.0.0/24 or 2001:db8::/64")
 		}

@@ -135,6 +135,7 @@ func (b *builder) warn(format string, args ...any) {
 // value must be YAML text.
 func (b *builder) set(key, value, origin string) {
 	f, ok := findField(b.fields, key)
+	b.out.Config.setValueFile(key, "")
 	switch {
 	case !ok:
 		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
@@ -248,8 +249,9 @@ func (b *builder) setFromFile(f Field, path string) {
 		b.fail("%s: %w", origin, err)
 		return
 	}
+	b.set(f.Key, value, origin)
 	if f.secret {
 		b.warnIfWorldReadable(path)
+		b.out.Config.setValueFile(f.Key, path)
 	}
-	b.set(f.Key, value, origin)
 }

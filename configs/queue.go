@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Queue declares a queue to create at startup.
+// Queue declares a queue to create or update at startup and on reload.
 //
 // A nil or empty field leaves that setting unspecified. A new queue gets the default for that setting, and an existing
 // queue keeps its current value.

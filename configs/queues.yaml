@@ -1,4 +1,4 @@
-# Queues created at startup, for applications that do not create their own. Existing queues are not changed.
+# Queues for applications that do not create their own. The settings below apply at startup and on reload.
 queues:
   orders:
     visibility_timeout: 1m

@@ -36,28 +36,31 @@ func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 // readSecretFiles loads the secrets that are given as files. For example, if "password_file" is set, the contents of
 // that file become the value of "password".
 func (b *builder) readSecretFiles() {
-	k := checker{origins: b.out.origins}
 	b.out.Config.walk(walker{writes: true, visit: func(f Field, key string, v, owner reflect.Value) {
 		path := f.secretFile(owner)
 		if path == "" {
 			return
 		}
 		if !v.IsZero() {
-			k.fail(key, "set either %[1]s or %[1]s_file, not both", f.name())
+			b.errs = append(b.errs, b.out.Locate(fmt.Errorf("%s: set either %[2]s or %[2]s_file, not both", key, f.name())))
 			return
 		}
-		secret, err := readSecret(path)
-		if err == nil && secret == "" {
-			err = fmt.Errorf("%s is empty", path)
-		}
-		if err != nil {
-			k.fail(key+"_file", "%w", err)
-			return
-		}
-		allocate(v).SetString(secret)
-		b.warnIfWorldReadable(path)
+		b.readSecretFile(key, path, v)
 	}})
-	b.errs = append(b.errs, k.errs...)
+}
+
+// readSecretFile sets v, the secret with the given key, to the contents of a file.
+func (b *builder) readSecretFile(key, path string, v reflect.Value) {
+	secret, err := readSecret(path)
+	if err == nil && secret == "" {
+		err = fmt.Errorf("%s is empty", path)
+	}
+	if err != nil {
+		b.errs = append(b.errs, b.out.Locate(fmt.Errorf("%s_file: %w", key, err)))
+		return
+	}
+	allocate(v).SetString(secret)
+	b.warnIfWorldReadable(path)
 }
 
 // secretFile returns the path of the file from which the secret setting f is read, or "" if there is none. For example,

@@ -34,6 +34,9 @@ import (
 //	root:"true"            the key is at the top level instead of in the section
 //	reload:"true"          the plugin applies the key on SIGHUP; changing any other key logs a restart warning
 //
+// If a key with the reload tag ends in "_file", or contains such a key, the node also reloads the plugin when that file
+// changes.
+//
 // On a slice or map, the tags "oneof", "unit", "min", "max" and "address" apply to each element.
 //
 // For checks that tags cannot express, give the struct this method:

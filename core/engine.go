@@ -110,8 +110,11 @@ type Options struct {
 	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If there are no rules,
 	// match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
-	// PermanentQueues holds the names of queues that are not deleted when idle, even if a policy sets IdleExpiry.
-	PermanentQueues map[string]bool
+	// PermanentQueue, if set, reports whether a queue is kept when idle, even if a policy sets IdleExpiry. It is called
+	// with engine locks held. If its results change, call [Engine.SetPolicies].
+	PermanentQueue func(name string) bool
+	// Configured, if set, is called after [Client.Configure] has stored a queue's settings on this shard.
+	Configured func(Queue)
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies settings.Policies
 	// QueueDefaults, if set, lets a frontend apply its current default settings to its stored internal queues, such as
@@ -137,6 +140,7 @@ type Engine struct {
 	uncleanBelow    Seq // lower numbers were assigned before the latest crash
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool
+	configured      func(Queue) // may be nil
 
 	broker *Client // does the engine's own work on this shard, and may use every queue
 	shard  int
@@ -242,7 +246,8 @@ func Open(o Options) (*Engine, error) {
 	e.retained.usage = retainedUsage{ledger: &e.quotas, stored: &e.stored, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
 	e.claims = claim.NewTable(claimHost{e.broker}, claimHost{e.broker}.awaitWatchers)
-	e.idle = newIdleExpirer(e, o.PermanentQueues)
+	e.idle = newIdleExpirer(e, o.PermanentQueue)
+	e.configured = o.Configured
 	e.seq.onDurable = e.batchDurable
 	e.life.Background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {

@@ -48,7 +48,7 @@ type idleRule struct {
 // idleExpirer deletes queues that have been unused for as long as their idleRule allows.
 type idleExpirer struct {
 	engine    *Engine
-	permanent map[string]bool
+	permanent func(name string) bool // may be nil
 	startedAt int64
 	wake      chan struct{}
 
@@ -60,7 +60,7 @@ type idleExpirer struct {
 	stale   bool  // checkAt may be incomplete, so all stored queues must be scanned
 }
 
-func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
+func newIdleExpirer(e *Engine, permanent func(string) bool) *idleExpirer {
 	return &idleExpirer{
 		engine: e, permanent: permanent, startedAt: e.clock.Now(),
 		wake: make(chan struct{}, 1), checkAt: make(map[string]int64), stale: true,
@@ -74,7 +74,7 @@ func (x *idleExpirer) rule(rec *record.Queue) idleRule {
 		return idleRule{}
 	case rec.Placement != nil || x.engine.shard != HomeShard:
 		return idleRule{} // this shard does not see every use of the queue
-	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
+	case x.permanent != nil && x.permanent(rec.Name) && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
 		return idleRule{}
 	case c.OrphanExpiry > 0 && Seq(rec.ID) < x.engine.firstSeq:
 		return idleRule{after: c.OrphanExpiry, discard: true}

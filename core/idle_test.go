@@ -25,7 +25,7 @@ type idleNode struct {
 func withIdleNode(t *testing.T, test func(n idleNode)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) {
-			o.ReservedQueuePrefixes, o.PermanentQueues = []string{"sub/"}, map[string]bool{"permanent": true}
+			o.ReservedQueuePrefixes, o.PermanentQueue = []string{"sub/"}, func(name string) bool { return name == "permanent" }
 		}}
 		n.open()
 		defer n.close()

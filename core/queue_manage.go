@@ -329,6 +329,9 @@ func (e *Engine) configure(ctx context.Context, c *Client, name string, edit fun
 			c.auditChange("queue.configure", name)
 			err = wait(ctx, done)
 			e.resolver.sourcesChanged(name, deadLetters...)
+			if e.configured != nil {
+				e.configured(info)
+			}
 			return info, err
 		}
 	}

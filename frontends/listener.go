@@ -45,6 +45,8 @@ type Limits struct {
 	ConnBytes int
 	// TLS, if set, makes the Listener terminate TLS.
 	TLS *tls.Config
+	// AllowAnonymous means that clients need no credentials; see [Conn.AllowsAnonymous].
+	AllowAnonymous bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
@@ -88,7 +90,7 @@ type Listener struct {
 //
 // ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
 // Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress,
-// Limits.TLS and Limits.OnDrop from ln, unless the limits argument sets them.
+// Limits.TLS, Limits.AllowAnonymous and Limits.OnDrop from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -96,6 +98,7 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if base, ok := ln.(*Listener); ok {
 		ln, limits.PerAddress = base.inner, cmp.Or(limits.PerAddress, base.limits.PerAddress)
 		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
+		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
 		}

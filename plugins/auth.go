@@ -61,8 +61,15 @@ type Credentials struct {
 
 	Cert   *x509.Certificate // verified client certificate, or nil
 	Remote net.Addr
+	// AllowAnonymous means that the client's listener admits it if it presents no credentials.
+	AllowAnonymous bool
 
 	returning bool // set by Guard if the previous login of this user from this address succeeded
+}
+
+// anonymous reports whether the client is admitted as the anonymous user, without asking any authenticator.
+func (c *Credentials) anonymous() bool {
+	return c.AllowAnonymous && c.User == "" && c.Password == "" && (c.Cert == nil || c.Cert.Subject.CommonName == "")
 }
 
 // Chain tries each authenticator in order, until one returns something other than [ErrSkip].
@@ -70,11 +77,14 @@ type Credentials struct {
 // If all return ErrSkip, a client that sent no user name can still log in with a TLS certificate. The certificate must
 // have a common name, which becomes the client's identity. Any other client is rejected.
 //
-// An empty chain admits every client and ignores user names.
+// An empty chain admits every client and ignores user names. See also Credentials.AllowAnonymous.
 type Chain []Authenticator
 
 // Authenticate implements [Authenticator].
 func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Principal, error) {
+	if c.anonymous() {
+		chain = nil
+	}
 	decoy := Decoy(func() error { return nil })
 	for _, a := range chain {
 		p, err := a.Authenticate(ctx, c)

@@ -52,6 +52,10 @@ type addressQueue struct {
 }
 
 func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal, error) {
+	if c.anonymous() {
+		// Do not remember this login as a success, which would exempt the next guess at a token from the throttling.
+		return g.inner.Authenticate(ctx, c)
+	}
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	pair := g.pair(c.User, c.source())

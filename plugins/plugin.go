@@ -129,7 +129,8 @@ type Runner interface {
 	Run(ctx context.Context, b Broker) error
 }
 
-// A Reloader applies new settings on SIGHUP.
+// A Reloader applies new settings on SIGHUP. It is also reloaded, with its current settings, when a file that one of its
+// reloadable "_file" keys names has changed.
 //
 // At startup, the node checks that every listener on a non-loopback address has authentication. It does not repeat that
 // check after a reload. A Reloader must therefore reject settings that would turn authentication off.

@@ -30,7 +30,7 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		Args: cobra.ExactArgs(3),
 	}
 	test.Flags().StringVar(&path, "acl-file", "", "ACL `FILE` (default: acl_file from the configuration)")
-	test.Flags().StringVarP(&config, "config", "c", "", "configuration `FILE`")
+	test.Flags().StringVarP(&config, "config", "c", os.Getenv("BROKER_CONFIG"), "configuration `FILE` (environment: BROKER_CONFIG)")
 	test.Flags().StringVar(&user.Name, "user", "", "user `NAME` or access key ID (default: an anonymous client)")
 	test.Flags().StringVar(&user.ClientID, "client-id", "", "client `ID`, for rules with %c")
 	test.Flags().StringArrayVar(&user.Groups, "group", nil, "`GROUP` that an authenticator assigns to the user; repeatable")

@@ -95,6 +95,11 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd.Flags().IntVar(&d.shards, "shards", 1, "run `N` shards; without this flag, a resumed demo keeps its shards")
 	cmd.Flags().StringSliceVar(&d.frontends, "frontends", nil, "serve only these `PROTOCOLS`; by default, all of them")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
+		for _, name := range []string{"BROKER_CONFIG", "BROKER_IMPORT"} {
+			if os.Getenv(name) != "" {
+				return failf(exitUsage, "the demo configures its own nodes and cannot use %s; unset the variable", name)
+			}
+		}
 		if d.brokers < minDemoBrokers || d.brokers > maxDemoBrokers {
 			return failf(exitUsage, "invalid --brokers %d: use %d to %d", d.brokers, minDemoBrokers, maxDemoBrokers)
 		}

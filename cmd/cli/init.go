@@ -72,7 +72,7 @@ quotas:
   retained_size: 256MiB
 `
 
-const initACL = `# Anything that this file does not allow is denied. Send SIGHUP to the broker after editing it.
+const initACL = `# Anything that this file does not allow is denied. The broker applies changes when you save it.
 user app
 queue all *
 topic readwrite #
@@ -84,6 +84,8 @@ const initAdminEnv = `# The login for the broker command, the REST API and the c
 export BROKER_ADMIN_USER=admin
 export BROKER_ADMIN_PASSWORD={{.AdminPassword}}
 export BROKER_ADMIN_CA={{path "ca.pem" | shell}}
+# The configuration, for commands that work on local files, such as "broker user".
+export BROKER_CONFIG={{path "broker.yaml" | shell}}
 `
 
 const initAppEnv = `# The login for STOMP, MQTT and OpenWire clients.
@@ -103,6 +105,7 @@ Then manage it from another terminal, or at https://{{.Console}}/console/:
 
   . {{path "admin.env" | shell}}
   broker queue ls
+  broker user add NAME
 
 Applications need the credentials in {{path "app.env"}} and must trust {{path "ca.pem"}}.
 TLS ports: SQS 9334, STOMP 61614, MQTT 8883, OpenWire 61617, admin 9335.

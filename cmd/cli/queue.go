@@ -105,7 +105,8 @@ func age(t time.Time) string {
 }
 
 // showQueue prints a queue's settings and statistics.
-func showQueue(out *output, q admin.Queue) error {
+func showQueue(std streams, out *output, q admin.Queue) error {
+	defer warnOverridden(std, q)
 	t := table{}
 	t.add("name", q.Name)
 	t.add("kind", q.Kind)
@@ -197,7 +198,7 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/queues", in, &q); err != nil {
 			return err
 		}
-		return showQueue(out, q)
+		return showQueue(std, out, q)
 	})
 	return cmd
 }
@@ -210,7 +211,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
 			return err
 		}
-		return showQueue(out, q)
+		return showQueue(std, out, q)
 	})
 	return cmd
 }
@@ -239,7 +240,7 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodPatch, admin.QueuePath(args[0]), settings, &q); err != nil {
 			return err
 		}
-		return showQueue(out, q)
+		return showQueue(std, out, q)
 	})
 	return cmd
 }

@@ -5,7 +5,6 @@ package cli
 import (
 	"bufio"
 	"context"
-	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -15,8 +14,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
 )
 
 // On SIGHUP, the node applies a valid configuration file and logs an error for an invalid one. It keeps running in both
@@ -99,25 +96,5 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	go func() { _, _ = io.Copy(io.Discard, r) }()
 	if code := <-ended; code != 0 {
 		t.Errorf("broker exited with code %d, want 0", code)
-	}
-}
-
-func TestEnablingAPluginNeedsARestart(t *testing.T) {
-	const rules = "[{queue: q, schema_file: s}]"
-	for _, c := range []struct{ key, from, to, want string }{
-		{"users_file", "a", "b", ""},
-		{"users_file", "", "b", "users_file"},
-		{"jsonschema.rules", rules, "[]", ""},
-		{"jsonschema.rules", "[]", rules, "jsonschema.rules"},
-	} {
-		list := broker.Standard()
-		running := configs.Default(node.Sections(list)...)
-		next := running.With()
-		if err := errors.Join(running.Set(c.key, c.from), next.Set(c.key, c.to), node.Check(&configs.Loaded{Config: running}, list)); err != nil {
-			t.Fatal(err)
-		}
-		if got := strings.Join(changedKeys(restartOnlyFields(running, list), running, next), ","); got != c.want {
-			t.Errorf("after changing %s from %q to %q, the settings that need a restart are %q, want %q", c.key, c.from, c.to, got, c.want)
-		}
 	}
 }

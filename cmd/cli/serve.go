@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -35,7 +34,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		Use:   name,
 		Short: "Run a node; this is the default command",
 		Long: "On SIGINT or SIGTERM, the node stops accepting requests, sends pending responses and exits; a second\n" +
-			"signal exits immediately. SIGHUP reloads certificates, the ACL, policies and some plugin settings.",
+			"signal exits immediately. SIGHUP reloads the configuration, like 'broker reload'.",
 		Example: "  broker serve --data /var/lib/broker\n  broker serve --config broker.yaml --log-level debug",
 		Args:    cobra.NoArgs,
 	}
@@ -94,7 +93,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	}
 	systemd := newNotifier(cfg.Cluster, log)
 	systemd.starting()
-	b, fixed := thisBuild(), restartOnlyFields(cfg, list)
+	b := thisBuild()
 	requests := make(reloadRequests)
 	node, err := broker.Run(ctx,
 		func(o *node.Options) { o.Reload = requests.send },
@@ -129,7 +128,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	reloaded := make(chan struct{})
 	go func() {
 		defer close(reloaded)
-		reload(node, fixed, hangups, requests, stopped, load, systemd, log)
+		reload(node, hangups, requests, stopped, load, systemd, log)
 	}()
 	err = node.Wait()
 	systemd.stopping() // the node can also stop without a signal, after a failure
@@ -150,10 +149,7 @@ const reloadWait = time.Second
 
 // reload reloads the configuration on each signal or request until the node has stopped. If the new configuration is
 // invalid, the current one stays in effect.
-//
-// The "fixed" argument lists the settings that take effect only after a restart. If the new configuration changes any
-// of them, reload logs a warning.
-func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, requests reloadRequests, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
+func reload(running *broker.Node, signals <-chan os.Signal, requests reloadRequests, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
 	for {
 		result := make(chan reloadResult, 1) // nobody reads the result of a signal
 		select {
@@ -163,51 +159,18 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 			return
 		}
 		systemd.reloading()
-		next, err := load()
-		if err == nil {
-			err = next.Locate(node.Reload(next.Config))
-		}
+		outcome, err := (*node.Node)(running).ReloadFrom(load)
 		if err != nil {
 			log.Error("configuration reload failed", "error", err)
-			systemd.reloaded(err, nil)
-			result <- reloadResult{err: err}
-			continue
+		} else {
+			log.Info("configuration reloaded", "changed", strings.Join(outcome.Changed, ", "))
 		}
-		log.Info("configuration reloaded")
-		keys := changedKeys(fixed, node.Config(), next.Config)
-		if len(keys) > 0 {
+		if keys := outcome.NeedRestart; err == nil && len(keys) > 0 {
 			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 		}
-		systemd.reloaded(nil, keys)
-		result <- reloadResult{needRestart: keys}
+		systemd.reloaded(err, outcome.NeedRestart)
+		result <- reloadResult{outcome, err}
 	}
-}
-
-// restartOnlyFields lists the settings whose changes take effect only after a restart. A disabled plugin is never
-// reloaded, so all of its settings are in the list.
-//
-// restartOnlyFields asks each plugin whether it is enabled, and the answer depends on the plugin's settings. The caller
-// must therefore first copy the settings in cfg to the plugins.
-func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
-	// reloads says, for each section name, whether the section's settings can be reloaded. The empty name stands for
-	// the node's own settings.
-	reloads := map[string]bool{"": true}
-	for _, p := range list {
-		if e, ok := p.(plugins.Enabler); !ok || e.Enabled() {
-			_, reloads[p.Name()] = p.(plugins.Reloader)
-		}
-	}
-	return slices.DeleteFunc(cfg.Fields(), func(f configs.Field) bool { return f.Reload && reloads[f.Section] })
-}
-
-// changedKeys returns the keys of the fields that differ between two configurations.
-func changedKeys(fields []configs.Field, running, next configs.Config) (keys []string) {
-	for _, f := range fields {
-		if f.Differs(running, next) {
-			keys = append(keys, f.Key)
-		}
-	}
-	return keys
 }
 
 func newLogger(cfg configs.Log, w io.Writer) *slog.Logger {

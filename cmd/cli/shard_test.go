@@ -22,7 +22,7 @@ func TestQueueShowListsEveryPartition(t *testing.T) {
 		Partitions: []int{0, 2}, Counts: []admin.PartitionCounts{{Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}},
 	}}
 	var out strings.Builder
-	if err := showQueue(&output{w: &out}, q); err != nil {
+	if err := showQueue(streams{}, &output{w: &out}, q); err != nil {
 		t.Fatal(err)
 	}
 	want := "on shard 0 unknown on shard 2 6 (3 ready, 2 in flight, 1 delayed)"

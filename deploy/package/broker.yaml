@@ -1,7 +1,7 @@
 # The configuration of the leasemq service. Package upgrades keep your changes to this file.
 #
 # Show the settings:  broker config show --config /etc/leasemq/broker.yaml
-# Apply a change:     systemctl reload leasemq (credentials, permissions, certificates, policies and quotas)
+# Apply a change:     systemctl reload leasemq (queues, credentials, roles, policies and quotas)
 #                     systemctl restart leasemq (all other settings)
 #
 # The systemd unit sets the data directory to /var/lib/leasemq.

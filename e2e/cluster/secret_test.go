@@ -104,7 +104,7 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 
 	must(t, os.WriteFile(old, []byte("a secret that was edited"), 0o600))
 	tc.b.signal(syscall.SIGHUP)
-	awaitText(t, "cluster secret file changed", tc.b.process.Log.String)
+	awaitText(t, "configuration changes need a restart", tc.b.process.Log.String)
 
 	restart(tc.b, next, next)
 	retry(t, "wait for a healthy cluster", tc.health)

@@ -172,7 +172,7 @@ var defaultConfig = sync.OnceValue(func() configs.Config { return configs.Defaul
 func (b *broker) configure(p configs.Policy, to destination) error {
 	config := defaultConfig()
 	config.Policies = []configs.Policy{p}
-	compiled, err := queuesettings.CompilePolicies(config.Policies, nil, nil)
+	compiled, err := queuesettings.CompilePolicies(config.Policies, nil)
 	if err = errors.Join(config.Check(nil), err); err != nil {
 		return &refusal{reason: err.Error()}
 	}

@@ -106,6 +106,8 @@ func importRules() []importRule {
 		{"internal/errmatch", nil, nil},
 		{"internal/fairshare", nil, nil},
 		{"internal/archive", nil, nil},
+		{"internal/atomicfile", []string{"internal/fsync"}, nil},
+		{"internal/filewatch", nil, nil},
 		{"internal/fsync", nil, nil},
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
 		{"internal/loglimit", nil, nil},

@@ -3,8 +3,13 @@ package security
 import (
 	"errors"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
 // consumer connects as the user and starts consuming from the queue. It returns once the broker lists the client as a
@@ -42,4 +47,41 @@ func operatorDisconnectsUser(t *testing.T, f *fixture) {
 	f.await("the consumer to disappear", func() bool { return !f.consumes("alice", "a-q") })
 	f.await("an audit entry", func() bool { return f.logged("audit=changed protocol=admin", "alice") == 1 })
 	must(t, bob.send("b-q"))
+}
+
+// The test follows "Revoke a device" in the documentation, with no signal and no restart.
+func TestRevokeADeviceAfterInit(t *testing.T) {
+	f := newFixture(t, drivers()[slices.IndexFunc(drivers(), func(d driver) bool { return d.name == "mqtt" })])
+	shell := func(script string) string {
+		cmd := exec.Command("sh", "-ec", `broker() { "$`+harness.BrokerVariable+`" "$@"; }; `+script)
+		cmd.Dir, cmd.Stderr = f.dir, t.Output()
+		out, err := cmd.Output()
+		must(t, err)
+		return strings.TrimSpace(string(out))
+	}
+	shell("broker init leasemq")
+	args := []string{"--config", filepath.Join(f.dir, "leasemq", "broker.yaml")}
+	for _, name := range []string{"admin", "sqs", "stomp", "mqtt", "openwire"} {
+		args = append(args, "--"+name+"-tls-listen", "127.0.0.1:0")
+	}
+	f.node = harness.StartNode(t, args...)
+
+	f.passwords["lamp"] = shell(". leasemq/admin.env; printf 'user lamp\\ntopic readwrite a/#\\nqueue read a-q\\n' >> leasemq/acl; broker user add lamp --generate")
+	var lamp client
+	f.await("the user and its rules to apply", func() bool {
+		var err error
+		lamp, err = f.login(t, f.dial("mqtt"), "lamp", f.passwords["lamp"])
+		return err == nil && lamp.(topicClient).subscribe("a/#") == nil
+	})
+	shell(". leasemq/admin.env; broker user rm lamp")
+	f.wantError(lamp.next(), f.revoked)
+	f.wantError(f.tryLogin("lamp", f.passwords["lamp"]), f.badLogin)
+}
+
+func TestChangedACLAppliesWithoutASignal(t *testing.T) {
+	f := newFixture(t, drivers()[slices.IndexFunc(drivers(), func(d driver) bool { return d.name == "stomp" })])
+	f.start()
+	alice := f.consumer("alice", "a-q")
+	f.write("acl", bobRules)
+	f.wantError(alice.next(), f.denied)
 }

@@ -26,6 +26,7 @@ type probe struct {
 func probes() []probe {
 	return []probe{
 		{name: "bad login", run: badLoginIsRefused},
+		{name: "anonymous listener", run: anonymousClientsAreLimited},
 		{name: "queue denial", run: foreignQueuesAreDenied},
 		{name: "topic denial", run: foreignTopicsAreDenied, needs: topics},
 		{name: "connection quota", run: connectionsAreLimited},
@@ -76,6 +77,28 @@ func badLoginIsRefused(t *testing.T, f *fixture) {
 	f.wantAudit("login_failed", "alice", "action=login")
 	f.wantAudit("login_failed", "mallory")
 	f.wantCount("broker_audit_login_failures_total", 4)
+}
+
+func anonymousClientsAreLimited(t *testing.T, f *fixture) {
+	f.acl = "queue all b-*\ntopic readwrite b/#\n" + allRules
+	f.yaml = "listeners: {" + f.name + ": {allow_anonymous: true}}\nquotas: {connections: 2}"
+	f.start()
+	anonymous := f.as("")
+	must(t, anonymous.send("b-q"))
+	f.reload()
+	must(t, anonymous.send("b-q"))
+	second := f.as("")
+	f.wantError(f.tryLogin("", ""), f.overQuota)
+	f.wantError(second.send("a-q"), f.denied)
+	f.wantError(f.tryLogin("alice", secret+"-guess"), f.badLogin)
+	f.wantError(f.tryLogin("mallory", password), f.badLogin)
+	must(t, f.as("alice").send("a-q"))
+	for _, other := range drivers() {
+		if other.name != f.name {
+			_, err := other.login(t, f.dial(other.name), "", "")
+			f.wantError(err, other.badLogin)
+		}
+	}
 }
 
 func foreignQueuesAreDenied(t *testing.T, f *fixture) {

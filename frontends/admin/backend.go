@@ -16,7 +16,8 @@ type backend struct {
 	client        *core.Client
 	sessions      sessions
 	setAttributes func(cfg *settings.QueueConfig, attributes map[string]string) error
-	shards        Shards // nil on a standalone node
+	declared      DeclaredQueues // may be nil
+	shards        Shards         // nil on a standalone node
 	shardClient   *http.Client
 	history       history
 	exported      selection // the queues that have Prometheus series
@@ -73,6 +74,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 			history:       history{sampledAt: time.Now()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
+			declared:      s.options.Declared,
 			shards:        s.options.Shards,
 			shardClient:   s.shardClient,
 			idle:          make(chan struct{}),

@@ -1291,7 +1291,14 @@ components:
           type: object
           additionalProperties: {type: string}
           example: {retention: default}
-          description: The source of each setting, which is explicit, default or policy PATTERN.
+          description: The source of each setting, which is file, explicit, default or policy PATTERN.
+        overridden:
+          type: object
+          additionalProperties: {type: string}
+          example: {visibility_timeout: 1m}
+          description: >-
+            The value in the configuration file of each declared setting that now has another value. The file's value
+            applies again at the next start, failover or reload, unless the setting cannot be changed.
         placement: {$ref: "#/components/schemas/Placement"}
         internal: {type: boolean, description: The queue belongs to a session or subscription.}
         dead_letter_sources:
@@ -1343,6 +1350,7 @@ components:
         consumers: {type: integer, nullable: true, description: Ignored.}
         stats: {type: object, nullable: true, description: Ignored.}
         origins: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
+        overridden: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
         placement: {type: object, nullable: true, description: Ignored.}
     Stats:
       type: object
@@ -1389,6 +1397,7 @@ components:
       description: A summary of all queues.
       required: [queues, messages, enqueued, largest, others, dead_letters]
       properties:
+        unapplied: {type: array, items: {type: string}, description: Declared queues and bindings that differ from the configuration.}
         queues: {type: integer, description: "Number of queues, without the internal ones."}
         internal_queues: {type: integer, description: Number of internal queues.}
         messages: {type: integer, format: int64, description: Messages in all queues.}
@@ -1966,8 +1975,12 @@ components:
         shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
     Reloaded:
       type: object
-      required: [need_restart]
+      required: [changed, queue_changes, need_restart, warnings]
       properties:
+        node: {type: string, description: Name of the node that reloaded. Absent on a standalone node.}
+        changed: {type: array, items: {type: string}, description: Keys of the settings that have a new value.}
+        queue_changes: {type: array, items: {type: string}, description: What happened to queues and bindings.}
+        warnings: {type: array, items: {type: string}, description: Declared queues and bindings that were not applied.}
         need_restart: {type: array, items: {type: string}, description: Keys of the changed settings that need a restart.}
     BackupRequest:
       type: object

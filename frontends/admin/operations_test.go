@@ -169,7 +169,7 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 func TestReloadNeedsAConfigurationSource(t *testing.T) {
 	serve(t, nil, func(*admin.Options) {}).expect(404, "POST /api/v1/reload")
 	serve(t, nil, func(o *admin.Options) {
-		o.Reload = func(context.Context) ([]string, error) { return nil, nil }
+		o.Reload = func(context.Context) (admin.Reloaded, error) { return admin.Reloaded{}, nil }
 	}).expect(200, "POST /api/v1/reload")
 }
 

@@ -36,6 +36,8 @@ type Overview struct {
 	DeadLetters []QueueLoad `json:"dead_letters"`
 	// Partial is set if a shard did not respond. The totals then lack its messages.
 	Partial bool `json:"partial,omitzero"`
+	// Unapplied describes the declared queues and bindings that differ from the configuration.
+	Unapplied []string `json:"unapplied,omitempty"`
 }
 
 // QueueLoad is a queue's name and statistics.
@@ -71,6 +73,9 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	out := Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
+	if a.declared != nil {
+		out.Unapplied = a.declared.Unapplied()
+	}
 	for _, q := range largest {
 		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
@@ -79,6 +84,9 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	}
 	others, missing := fanOut[Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
+	for _, other := range others {
+		out.Unapplied = append(out.Unapplied, other.Unapplied...)
+	}
 	names := out.merge(others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
 		return 0, nil, err

@@ -224,6 +224,9 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 			sum.Add(reports[i])
 		}
 		out := apiQueue(q)
+		if a.declared != nil {
+			out.markDeclared(a.declared.LookUp(name), q.Config)
+		}
 		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
 		out.Internal = a.client.ReservedQueue(name)
 		var counts []PartitionCounts

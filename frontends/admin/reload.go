@@ -3,11 +3,18 @@ package admin
 import (
 	"fmt"
 	"net/http"
+
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 // Reloaded is the result of reloading a node's configuration.
 type Reloaded struct {
-	NeedRestart []string `json:"need_restart"` // keys of the changed settings that did not take effect
+	Node         string   `json:"node,omitempty"` // name in the cluster; empty if standalone
+	Changed      []string `json:"changed"`        // keys of the settings that have a new value
+	QueueChanges []string `json:"queue_changes"`  // what happened to queues and bindings, in sentences
+	NeedRestart  []string `json:"need_restart"`   // keys of the changed settings that did not take effect
+	Warnings     []string `json:"warnings"`       // declared queues and bindings that were not applied
 }
 
 func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
@@ -17,9 +24,37 @@ func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error
 	if err := checkNoBody(r); err != nil {
 		return 0, nil, err
 	}
-	keys, err := s.options.Reload(r.Context())
+	result, err := s.options.Reload(r.Context())
 	if err != nil {
+		if result.Node != "" {
+			err = fmt.Errorf("node %s: %w", result.Node, err)
+		}
 		return 0, nil, fmt.Errorf("%w: configuration reload failed: %w", errBadRequest, err)
 	}
-	return http.StatusOK, Reloaded{keys}, nil
+	return http.StatusOK, result, nil
+}
+
+// DeclaredQueues describes the queues that the configuration declares.
+type DeclaredQueues interface {
+	// LookUp returns the declaration of a queue, or nil.
+	LookUp(queue string) *queuesettings.Declaration
+	// Unapplied describes the queues and bindings that differ from their declarations. Only the primary of shard 0 knows
+	// them.
+	Unapplied() []string
+}
+
+// markDeclared shows which settings of a queue the configuration declares, and which of those the queue overrides.
+func (q *Queue) markDeclared(declared *queuesettings.Declaration, c settings.QueueConfig) {
+	if declared == nil {
+		return
+	}
+	q.Overridden = map[string]string{}
+	for _, change := range declared.Changes(c) {
+		q.Overridden[change.Key] = change.New
+	}
+	for key := range declared.For(c) {
+		if q.Overridden[key] == "" {
+			q.Origins[key] = "file"
+		}
+	}
 }

@@ -73,9 +73,10 @@ type Options struct {
 	Shard int
 	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
 	Backups Backups
-	// Reload serves /api/v1/reload. It returns the keys of the changed settings that need a restart. It is nil if the
-	// node has no configuration source to read again.
-	Reload func(context.Context) (needRestart []string, err error)
+	// Reload serves /api/v1/reload. It is nil if the node has no configuration source to read again.
+	Reload func(context.Context) (Reloaded, error)
+	// Declared describes the queues that the configuration declares. It may be nil.
+	Declared DeclaredQueues
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
 	// Connections returns a new slice with the open client connections, sorted by ID. The function is optional.

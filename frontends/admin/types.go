@@ -41,8 +41,12 @@ type Queue struct {
 	Consumers  int       `json:"consumers"`          // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
-	// Origins shows where each setting's value comes from: "explicit", "default" or "policy PATTERN". It is read-only.
+	// Origins shows where each setting's value comes from: "file", "explicit", "default" or "policy PATTERN". It is
+	// read-only.
 	Origins map[string]string `json:"origins,omitempty"`
+	// Overridden holds the configuration file's value of each declared setting that now has another value. It is
+	// read-only.
+	Overridden map[string]string `json:"overridden,omitempty"`
 	// Placement is read-only. It is nil if the queue is only on shard 0.
 	Placement *Placement `json:"placement,omitempty"`
 	// Internal is read-only. It marks the queue of a session or subscription.

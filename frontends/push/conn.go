@@ -175,7 +175,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	}
 	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
-		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
+		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(), AllowAnonymous: c.accepted.AllowsAnonymous(),
 	})
 }
 

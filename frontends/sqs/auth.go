@@ -48,17 +48,7 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
-		if err := req.checkSameSite(); err != nil {
-			req.skipBody()
-			req.identify()
-			req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
-			return "", err
-		}
-		if err := req.track(""); err != nil {
-			req.skipBody()
-			return "", err
-		}
-		return "", req.readBody()
+		return "", req.admitAnonymous()
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
 	// The verifier keeps the parsed query parameters while the body arrives.
@@ -75,6 +65,10 @@ func (req *request) authenticate() (action string, err error) {
 	// Check the signature's timestamp against the wall clock, not the core's clock. AWS SDKs adjust their timestamps to
 	// match the Date header of our responses, and that header comes from the wall clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
+		c, _ := req.http.Conn().(*conn)
+		if e, ok := errors.AsType[*sigv4.Error](err); ok && e.Kind == sigv4.NoCredentials && c != nil && c.AllowsAnonymous() {
+			return "", req.admitAnonymous()
+		}
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
 	}
@@ -87,6 +81,21 @@ func (req *request) authenticate() (action string, err error) {
 	}
 	req.client = keys.clients[id]
 	return "", req.track(keys.secrets[id])
+}
+
+// admitAnonymous reads the body of a request that needs no signature.
+func (req *request) admitAnonymous() error {
+	if err := req.checkSameSite(); err != nil {
+		req.skipBody()
+		req.identify()
+		req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
+		return err
+	}
+	if err := req.track(""); err != nil {
+		req.skipBody()
+		return err
+	}
+	return req.readBody()
 }
 
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
@@ -125,7 +134,7 @@ func (req *request) isFromSDK() bool {
 // such a request has neither Origin nor Sec-Fetch-Site, but the website cannot change its User-Agent.
 func (req *request) mayBeEmbedded() bool {
 	h := &req.http.Request.Header
-	return h.IsGet() && req.server.keys.Load() == nil && bytes.HasPrefix(h.UserAgent(), []byte("Mozilla/")) &&
+	return h.IsGet() && req.client.user == "" && bytes.HasPrefix(h.UserAgent(), []byte("Mozilla/")) &&
 		h.Peek("Sec-Fetch-Site") == nil && req.allowedOrigin() == nil
 }
 

@@ -149,7 +149,7 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String()}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
-		return keys == nil || t.secret != "" && keys.secrets[t.client.user] == t.secret
+		return keys == nil || t.client.user == "" && t.conn.AllowsAnonymous() || t.secret != "" && keys.secrets[t.client.user] == t.secret
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

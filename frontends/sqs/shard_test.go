@@ -22,7 +22,7 @@ import (
 func newShards(t *testing.T, shards ...int) *routertest.Cluster {
 	t.Helper()
 	policy := configs.Policy{Match: ">", Queue: configs.Queue{Shards: &configs.ShardSet{List: shards}}}
-	policies := must[settings.Policies](t)(queuesettings.CompilePolicies([]configs.Policy{policy}, nil, nil))
+	policies := must[settings.Policies](t)(queuesettings.CompilePolicies([]configs.Policy{policy}, nil))
 	return routertest.New(t, 3, func(o *core.Options) { o.Policies = policies })
 }
 

@@ -33,6 +33,7 @@ func (n *Node) openAdmin() (err error) {
 		Connections:   n.conns.list,
 		Resources:     n.resources,
 		Policies:      n.policies.describe,
+		Declared:      &n.queues,
 		Sessions:      n.plugins.sessionManagers(),
 		Profiles:      c.Dev,
 		Node:          n.describe,
@@ -48,6 +49,7 @@ func (n *Node) openAdmin() (err error) {
 			{Name: "storage", Run: n.store.checkCommits},
 			{Name: "listeners", Run: n.checkListening},
 			{Name: "cluster", Run: n.checkCluster},
+			{Name: "configuration", Run: n.checkConfiguration},
 		},
 	}
 	if len(n.plugins.auth) > 0 {

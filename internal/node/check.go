@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -40,6 +41,11 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false
 	errs := l.CheckListeners(usesTLS)
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
+	for name := range owners {
+		if l.Config.Listeners[name].AllowAnonymous != nil {
+			errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: not available for the admin API; use admin.roles", name)))
+		}
+	}
 	fields := l.Config.Fields()
 	for _, p := range s.enabled {
 		for _, ln := range p.listeners {
@@ -61,6 +67,10 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 					source = strings.TrimPrefix(origin, "file ") + ": " + source
 				}
 			}
+			if allow := l.Config.Listeners[ln.Name].AllowAnonymous; allow != nil && !*allow && !authenticates(l.Config, s, ln) {
+				errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
+					ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
+			}
 			if err := checkExposure(l.Config, s, ln); err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w, or leave %s out of frontends", source, err, p.name))
 			}
@@ -69,9 +79,15 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	return errors.Join(errs...)
 }
 
-// checkExposure fails if other machines could use the listener without authenticating.
+// authenticates reports whether the listener checks who its clients are.
+func authenticates(c configs.Config, s *pluginSet, ln plugins.Listener) bool {
+	return ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.ClientAuth(ln.Name).Required
+}
+
+// checkExposure fails if other machines could use the listener without authenticating, unless the configuration
+// explicitly allows that.
 func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
-	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.ClientAuth(ln.Name).Required {
+	if authenticates(c, s, ln) || c.AllowsAnonymous(ln.Name) {
 		return nil
 	}
 	addr, err := c.Resolve(ln.Address)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -23,6 +24,9 @@ type connRegistry struct {
 	quotas quota.Ledger     // counts the connections of each user
 	shares connlimit.Shares // Max is the maximum number of connections; 0 means no limit
 	onFull func(protocol string, info plugins.ConnInfo)
+	// anonymousShare, if set, is the user whose share anonymous clients count toward, so that they cannot lock out the
+	// clients that log in.
+	anonymousShare string
 
 	mu         sync.Mutex
 	head, tail *connEntry
@@ -82,7 +86,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.shares.Max > 0 && r.open >= r.shares.Max || !r.shares.Take(e.user) {
+	if r.shares.Max > 0 && r.open >= r.shares.Max || !r.shares.Take(cmp.Or(e.user, r.anonymousShare)) {
 		return false
 	}
 	r.open++
@@ -176,7 +180,7 @@ func (e *connEntry) remove() {
 	}
 	r.linkLocked(e.prev, e.next)
 	r.open--
-	r.shares.Release(e.user)
+	r.shares.Release(cmp.Or(e.user, r.anonymousShare))
 	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
 	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {

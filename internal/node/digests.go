@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -40,6 +41,12 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	}
 	if entries := n.policies.digestEntries(); len(entries) > 0 && !witness {
 		add("policies", entries)
+	}
+	if declared := n.queues.current.Load(); len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {
+		add("queues", []string{declared.version.Digest})
+	}
+	if names := anonymousListeners(n.config); len(names) > 0 && !witness {
+		add("allow_anonymous", names)
 	}
 	for p, source := range implementing[plugins.AccessSource](n.plugins.running) {
 		_ = p.do("AccessSettings", func() { // fails only after a panic, which p.do logs

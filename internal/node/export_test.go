@@ -2,12 +2,9 @@ package node
 
 import (
 	"context"
-	"crypto/tls"
-	"log/slog"
 	"net"
 
 	"github.com/leasemq/broker/cluster/replica"
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -21,17 +18,6 @@ func (n *Node) SetLogFull(err error) { n.store.SetLogFull(err) }
 
 // Replica returns the node's cluster replica.
 func (n *Node) Replica() *replica.Replica { return n.replica }
-
-// WatchCertificates returns a function that returns the current TLS configuration. Every call checks the certificate
-// files for changes.
-func WatchCertificates(c configs.TLS, log *slog.Logger) (func() *tls.Config, error) {
-	cs, err := openCertificates(c, configs.ClientAuth{}, log)
-	if err != nil {
-		return nil, err
-	}
-	cs.interval = 0
-	return cs.current, nil
-}
 
 // WithListen is a broker.Option that makes the node get its listeners from the given function instead of the network.
 func WithListen(listen func(address string) net.Listener) func(*Options) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -37,13 +36,13 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 	if err != nil {
 		return nil, err
 	}
-	f, err := openFiles(c, s, slog.Default())
-	return slices.Concat(f.warnings(s), adminWarnings(c)), err
+	f, err := openFiles(c, s)
+	return slices.Concat(f.warnings(s), adminWarnings(c), anonymousWarnings(c)), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
 // lists every failure and wraps ErrFile.
-func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err error) {
+func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
 	f = &files{aclPath: c.ACLFile}
 	var errs []error
 	check := func(prefix string, err error) {
@@ -52,7 +51,7 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		}
 	}
 	if c.TLS.CertFile != "" {
-		f.certs, err = openListenerCertificates(c, log)
+		f.certs, err = openListenerCertificates(c)
 		check("", err)
 	}
 	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
@@ -84,28 +83,12 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 	return f, errors.Join(errs...)
 }
 
-// reload rereads the certificates and the ACL. If one of them fails to load, its previous version stays in use.
-func (f *files) reload() (err error) {
-	if f.certs != nil {
-		err = f.certs.reload()
+// reloadCertificates rereads the TLS files. If they fail to load, the previous certificates stay in use.
+func (f *files) reloadCertificates() error {
+	if f.certs == nil {
+		return nil
 	}
-	return errors.Join(err, f.loadACL())
-}
-
-// warnIfSecretsChanged logs a warning for each cluster secret file that has changed since startup. A new secret takes
-// effect only after a restart. Applying it during a reload would be unsafe, because connections that were authenticated
-// with the old secret would stay open.
-func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
-	for path, loaded := range map[string][]byte{c.SecretFile: f.secret, c.ExtraSecretFile: f.extraSecret} {
-		// Skip a secret that has no file. Also skip a secret whose path is not a regular file. Such a path may be
-		// a pipe, which was already read at startup and could block if read again.
-		if info, err := os.Stat(path); path == "" || loaded == nil || err == nil && !info.Mode().IsRegular() {
-			continue
-		}
-		if current, err := replica.ReadSecret(path); err != nil || !bytes.Equal(current, loaded) {
-			log.Warn("cluster secret file changed; the change takes effect only after a restart", "file", path)
-		}
-	}
+	return f.certs.reload()
 }
 
 func (f *files) loadACL() error {

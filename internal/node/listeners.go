@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -58,6 +59,18 @@ func plainTextWarnings(c configs.Config, s *pluginSet) []string {
 		return nil
 	}
 	return []string{"listeners without TLS can be reached from other machines, so passwords and messages travel in plain text: " + strings.Join(names, ", ")}
+}
+
+// anonymousListeners returns the sorted names of the listeners that have allow_anonymous set.
+func anonymousListeners(c configs.Config) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.Listeners)), func(name string) bool { return !c.AllowsAnonymous(name) })
+}
+
+func anonymousWarnings(c configs.Config) []string {
+	if names := anonymousListeners(c); len(names) > 0 && c.ACLFile == "" {
+		return []string{"anonymous clients can use every queue and topic through " + strings.Join(names, ", ") + "; set acl_file to limit them"}
+	}
+	return nil
 }
 
 // dropHomeListeners keeps the frontend from serving the listeners that only shard 0 serves. It returns their names.
@@ -120,8 +133,9 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	}
 	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
 	return frontends.NewListener(ln, frontends.Limits{
-		TLS:        config,
-		PerAddress: n.config.AddressLimit(l.Name),
+		TLS:            config,
+		AllowAnonymous: n.config.AllowsAnonymous(l.Name),
+		PerAddress:     n.config.AddressLimit(l.Name),
 		OnDrop: func(remote net.Addr, reason string) {
 			n.dropped.WithLabelValues(l.Name, reason).Inc()
 			warnings.Warn(remote, "reason", reason)
@@ -138,6 +152,9 @@ func (n *Node) limitConnections() {
 	n.conns.shares.Max = n.config.MaxConnections
 	if files := connlimit.OpenFiles(); files > 0 {
 		n.conns.shares.Max = min(cmp.Or(n.config.MaxConnections, files), files-files/8)
+	}
+	if len(anonymousListeners(n.config)) > 0 {
+		n.conns.anonymousShare = "\x00anonymous" // not a valid user name
 	}
 	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
 		n.dropped.WithLabelValues(protocol, reason).Inc()

@@ -44,6 +44,8 @@ type Node struct {
 	conns   connRegistry
 
 	policies destinationPolicies
+	queues   declaredQueues
+	reloads  reloadState
 
 	clientSockets, adminSockets sockets
 	homeListeners               []string               // names of the client sockets that are relayed to shard 0
@@ -78,13 +80,16 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
 		return nil, err
 	}
-	if err = n.policies.set(n.config.Policies, n.config.Queues, n.plugins); err != nil {
+	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
 		return nil, err
 	}
-	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
+	n.queues.log, n.queues.clustered = n.log, n.config.Cluster.On()
+	n.queues.set(n.config, n.plugins.policy())
+	n.reloads.start(n.config, n.plugins)
+	if n.files, err = openFiles(n.config, n.plugins); err != nil {
 		return nil, err
 	}
-	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), plainTextWarnings(n.config, n.plugins)) {
+	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), anonymousWarnings(n.config), plainTextWarnings(n.config, n.plugins)) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
@@ -123,49 +128,6 @@ func (n *Node) Client() *core.Client {
 		return nil
 	}
 	return t.engine.Client(core.Principal{Broker: true})
-}
-
-// Reload validates c and, if it is valid, does the following:
-//   - It rereads the TLS and ACL files from the paths that the node was started with.
-//   - It passes each plugin its section of c.
-//   - It applies the quotas, and the admin roles and tokens.
-//   - If all of that succeeds, it applies the policies.
-//
-// Other settings in c do not take effect.
-func (n *Node) Reload(c configs.Config) error {
-	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
-	err := n.reload(c)
-	if err != nil {
-		// Keep the error's text out of the audit log, because it could quote a file that contains secrets.
-		entry.Reason = "some settings were not applied"
-	}
-	n.audit.Record(entry)
-	return err
-}
-
-func (n *Node) reload(c configs.Config) error {
-	for _, p := range n.plugins.all {
-		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
-			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
-		}
-	}
-	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
-		checkReservedNames(c, n.plugins), checkReloadedForwarding(c, n.config)); err != nil {
-		return err
-	}
-	n.files.warnIfSecretsChanged(n.config.Cluster, n.log)
-	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
-	defer n.updateDigests(c.Admin)
-	n.setQuotas(c.Quotas)
-	defer func() {
-		if t := n.term.Load(); t != nil {
-			t.engine.Reauthorize()
-		}
-	}()
-	// SetAccess rechecks the admin logins against the current users. Defer it, so that it runs after the reloads below
-	// have updated the users.
-	defer n.admin.SetAccess(c.Admin)
-	return errors.Join(n.files.reload(), n.plugins.reload(c.With()), n.policies.set(c.Policies, n.config.Queues, n.plugins))
 }
 
 // Config returns a copy of the settings that the node was started with.
@@ -239,7 +201,7 @@ func (n *Node) openPlugins() error {
 func (n *Node) serve() {
 	defer close(n.done)
 	defer n.memory.start(n.store.setMemoryFull)()
-	stopAdmin := n.serveAdmin()
+	stopAdmin, stopWatching := n.serveAdmin(), n.watchFiles()
 	var cause error
 	if n.replica != nil {
 		cause = n.replica.Run(n.ctx)
@@ -249,6 +211,7 @@ func (n *Node) serve() {
 		n.cancel()
 		t.drain(true)
 	}
+	stopWatching()
 	cause = errors.Join(cause, stopAdmin())
 	n.err = joinCloseError(cause, n.close())
 	if n.blocked.Load() {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -21,8 +22,8 @@ type Options struct {
 	Edits             []func(*configs.Config) error
 	Logger            *slog.Logger
 	Version, Revision string
-	// Reload, if set, reads the configuration again and calls Node.Reload; see admin.Options.
-	Reload func(context.Context) (needRestart []string, err error)
+	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.
+	Reload func(context.Context) (admin.Reloaded, error)
 
 	editStorage func(*storage.Options) // lets tests inject faults
 	// listen lets tests with fake time replace the sockets.

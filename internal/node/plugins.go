@@ -181,19 +181,31 @@ func (s *pluginSet) describe() (map[string]any, error) {
 	return entries, nil
 }
 
-// reload passes each running plugin its section of c. One plugin's failure does not affect the others.
-func (s *pluginSet) reload(c configs.Config) (err error) {
+// reload passes each running plugin its section of c, and returns the names of those that failed. One plugin's failure
+// does not affect the others.
+func (s *pluginSet) reload(c configs.Config) (failed map[string]bool, errs error) {
+	failed = map[string]bool{}
+	for p := range implementing[plugins.Reloader](s.all) {
+		if !slices.Contains(s.enabled, p) && !reflect.DeepEqual(p.impl.Config(), c.Section(p.name)) {
+			p.log.Warn("settings of a disabled plugin changed; enabling it needs a restart", "plugin", p.name)
+		}
+		err := s.reloadSection(c, p.name)
+		failed[p.name], errs = err != nil, errors.Join(errs, err)
+	}
+	return failed, errs
+}
+
+// reloadSection passes the named plugin its section of c. It does nothing unless such a plugin is running.
+func (s *pluginSet) reloadSection(c configs.Config, name string) error {
 	s.mu.Lock()
 	running := slices.Clone(s.running)
 	s.mu.Unlock() // unlock first, so that a plugin that hangs in Reload cannot block close
-	for p, r := range implementing[plugins.Reloader](s.all) {
-		if slices.Contains(running, p) {
-			err = errors.Join(err, p.run("Reload", func() error { return r.Reload(c.Section(p.name)) }))
-		} else if !reflect.DeepEqual(p.impl.Config(), c.Section(p.name)) {
-			p.log.Warn("settings of a disabled plugin changed; enabling it needs a restart", "plugin", p.name)
+	for p, r := range implementing[plugins.Reloader](running) {
+		if p.name == name {
+			return p.run("Reload", func() error { return r.Reload(c.Section(name)) })
 		}
 	}
-	return err
+	return nil
 }
 
 // close closes the initialized plugins in reverse order.

@@ -21,28 +21,14 @@ type destinationPolicies struct {
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
-	_, err := queuesettings.CompilePolicies(c.Policies, nil, s.policy().SetAttributes)
+	_, err := queuesettings.CompilePolicies(c.Policies, s.policy().SetAttributes)
 	return err
-}
-
-// checkReloadedForwarding checks the move_to and copy_to rules of reloaded policies. It rejects a target that
-// was added to the configuration after startup. Such a queue may not exist, because a reload does not create queues.
-func checkReloadedForwarding(reloaded, startup configs.Config) error {
-	declared, created := permanentQueues(reloaded), permanentQueues(startup)
-	for i, p := range reloaded.Policies {
-		for _, to := range append([]string{p.MoveTo}, p.CopyTo...) {
-			if declared[to] && !created[to] {
-				return fmt.Errorf("policies[%d]: forwarding to %s needs a restart, because a reload does not create queues", i, to)
-			}
-		}
-	}
-	return nil
 }
 
 // set replaces the current policies with the given list. If the list is invalid, set returns an error and keeps the
 // current policies.
-func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue, s *pluginSet) error {
-	compiled, err := queuesettings.CompilePolicies(list, queues, s.policy().SetAttributes)
+func (d *destinationPolicies) set(list []configs.Policy, s *pluginSet) error {
+	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
 	if err != nil {
 		return err
 	}

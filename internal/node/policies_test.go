@@ -49,7 +49,7 @@ func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders.us\nx-message-ttl:60000\nreceipt:r\n\n\x00", "RECEIPT").Close()
 	noError(t, reloadPolicies(t, n, `[{match: "orders.*", delay: 1s}, {match: ">", delay: 2s, retention: 1h, max_messages: 1, priority: true}]`))
 	wantError(t, reloadPolicies(t, n, `[{match: "a.>.b"}]`), "policies[0].match")
-	wantSetting(t, n, "orders.eu", "delay", "0s explicit")
+	wantSetting(t, n, "orders.eu", "delay", "0s file")
 	wantSetting(t, n, "orders.us", "delay", "1s policy orders.*")
 	wantSetting(t, n, "orders.us", "priority", "false default")
 	wantSetting(t, n, "orders.us", "retention", "1m0s explicit")
@@ -75,8 +75,8 @@ func TestRedeclaredDefaultsOverridePolicies(t *testing.T) {
 	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{file: {}}")).Close())
 	n := run(t, broker.Data(dir), broker.Set("queues", "{file: {delay: 0s, max_messages: 0}}"),
 		broker.Set("policies", `[{match: ">", delay: 5s, max_messages: 1}]`))
-	wantSetting(t, n, "file", "delay", "0s explicit")
-	wantSetting(t, n, "file", "max_messages", "0 explicit")
+	wantSetting(t, n, "file", "delay", "0s file")
+	wantSetting(t, n, "file", "max_messages", "0 file")
 }
 
 // An application that repeats its CreateQueue call at every start must survive a new policy, even if it requests the
@@ -106,15 +106,6 @@ func TestCreateQueueOfExistingQueueUnderAPolicy(t *testing.T) {
 	noError(t, create("plain", map[string]string{"DelaySeconds": "0"}))
 	wantSetting(t, n, "plain", "delay", "0s explicit")
 	wantSetting(t, n, "plain", "retention", "1h0m0s policy >")
-}
-
-func TestReloadRejectsForwardingToQueueThatItCannotCreate(t *testing.T) {
-	n := run(t, broker.Set("queues", "{old: {}}"))
-	noError(t, reloadPolicies(t, n, "[{match: a, copy_to: [old]}]"))
-	c := n.Config()
-	noError(t, c.Set("queues", "{added: {}}"))
-	noError(t, c.Set("policies", "[{match: a, copy_to: [added]}]"))
-	wantError(t, n.Reload(c), "policies[0]: forwarding to added needs a restart")
 }
 
 func TestSQSSeesEffectiveSettings(t *testing.T) {

@@ -1,16 +1,13 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -21,22 +18,6 @@ import (
 // maxConcurrentCreates limits how many queues or bindings are created at once. Creating them concurrently is faster,
 // because one fsync then covers several of them.
 const maxConcurrentCreates = 64
-
-// provisioner creates the queues and bindings that the configuration declares.
-type provisioner struct {
-	client *core.Client
-	policy plugins.QueuePolicy
-	log    *slog.Logger
-}
-
-func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	for _, queues := range targetsFirst(c.Queues) {
-		if err := concurrently(len(queues), func(i int) error { return p.createQueue(ctx, queues[i]) }); err != nil {
-			return err
-		}
-	}
-	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
-}
 
 // targetsFirst divides the queues into groups, so that each queue follows its dead-letter queue and the targets of its
 // forwarding rules. The last group holds the queues that depend on a cycle.
@@ -64,18 +45,6 @@ func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
 		groups, queues = append(groups, ready), later
 	}
 	return groups
-}
-
-// permanentQueues returns the names of the queues that the configuration declares.
-//
-// A policy's idle_expiry setting must not delete these queues. The node creates declared queues and their bindings only
-// when it starts serving, so a deleted queue would stay missing.
-func permanentQueues(c configs.Config) map[string]bool {
-	names := make(map[string]bool, len(c.Queues))
-	for _, q := range c.Queues {
-		names[q.Name] = true
-	}
-	return names
 }
 
 // concurrently calls f(i) for each i from 0 to n-1 and returns the joined errors. At most maxConcurrentCreates calls
@@ -184,46 +153,4 @@ func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
 		rules = append(rules, rule)
 	}
 	return rules, nil
-}
-
-// createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.
-func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
-	settings := queuesettings.Declared(q)
-	cfg, err := settings.NewConfig(q.Name, p.policy.SetAttributes)
-	if err != nil {
-		return fmt.Errorf("create queue %s: %w", q.Name, err)
-	}
-	present, created, err := p.client.Declare(ctx, q.Name, cfg)
-	if errors.Is(err, core.ErrDeadLetterQueue) || errors.Is(err, core.ErrNoShard) || errors.Is(err, core.ErrCrossShard) ||
-		errors.Is(err, core.ErrShardUnavailable) {
-		// These errors depend on the broker's state. For example, a client may have changed the RedriveAllowPolicy of the
-		// dead-letter queue, or a shard may not have been added yet. Only log them, so that they cannot prevent startup.
-		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("create queue %s: %w", q.Name, err)
-	}
-	if created {
-		p.log.Info("queue created", "queue", q.Name)
-		return nil
-	}
-	if found := settings.Differences(present.Config, cfg); len(found) > 0 {
-		p.log.Warn("existing queue differs from the configuration; leaving it unchanged", "queue", q.Name, "differences", strings.Join(found, "; "))
-	}
-	return nil
-}
-
-func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error {
-	err := p.client.Bind(ctx, core.Binding{
-		Filter: b.Filter, Queue: b.Queue, Origin: core.OriginCore, Options: core.BindingOptions{Selector: b.Selector},
-	})
-	switch {
-	case errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrTooManyBindings), errors.Is(err, core.ErrCrossShard):
-		// A client may have deleted or moved the queue, or used up the binding limit. That must not prevent startup.
-		p.log.Error("cannot create configured binding", "filter", b.Filter, "queue", b.Queue, "error", err)
-	case err != nil:
-		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)
-	}
-	return nil
 }

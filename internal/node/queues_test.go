@@ -123,7 +123,7 @@ func TestSQSAttributesAreValidated(t *testing.T) {
 	}
 }
 
-func TestExistingQueueIsNotModified(t *testing.T) {
+func TestDeclaredSettingsApplyAtStartup(t *testing.T) {
 	dir := t.TempDir()
 	var first, second, third logs
 	queue := configs.Queue{Name: "a", Delay: new(time.Second), Tags: map[string]string{"k": "v"}}
@@ -136,6 +136,7 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 	}
 	_, err = node.Client().Configure(t.Context(), "a", func(c *settings.QueueConfig) error {
 		c.VisibilityTimeout = time.Hour // change a setting that the node's configuration does not specify
+		c.Tags = map[string]string{"k": "v", "team": "shop"}
 		return nil
 	})
 	if err != nil {
@@ -158,19 +159,22 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Restart with settings that differ from those of the existing queue. The node logs a warning but does not modify
-	// the queue.
+	// Restart with settings that differ from those of the existing queue. All but the kind of the queue change.
 	queue.Delay, queue.Priority, queue.Tags = new(5*time.Second), new(true), map[string]string{"k": "w"}
 	queue.DeadLetter = configs.DeadLetter{Queue: "dead", MaxReceives: new(3)}
 	node = run(t, withQueues(dir, &third, queue, configs.Queue{Name: "dead"})...)
-	warned := strings.Join(third.lines("level=WARN"), "")
-	for _, want := range []string{"queue=a", "priority is false, not true", "delay is 1s, not 5s", "dead_letter.queue is not set, not dead", "dead_letter.max_receives is 0, not 3", "tags is {k: v}, not {k: w}"} {
-		if !strings.Contains(warned, want) {
-			t.Errorf("the warnings lack %q: %s", want, warned)
+	for _, want := range []string{
+		"priority value=false declared=true", "delay old=1s new=5s", `dead_letter.queue old="not set" new=dead`,
+		"dead_letter.max_receives old=0 new=3", `tags old="{k: v, team: shop}" new="{k: w, team: shop}"`,
+	} {
+		if len(third.lines("queue=a setting="+want)) != 1 {
+			t.Errorf("the log lacks %q: %s", want, &third)
 		}
 	}
+	awaitHealth(t, node, "queue a: priority is false and cannot be changed to true")
 	want := settings.DefaultQueueConfig(settings.KindStandard)
-	want.Delay, want.VisibilityTimeout, want.Tags = time.Second, time.Hour, map[string]string{"k": "v"}
+	want.Delay, want.VisibilityTimeout, want.Tags = 5*time.Second, time.Hour, map[string]string{"k": "w", "team": "shop"}
+	want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 3}
 	if diff := cmp.Diff(want, config(t, node, "a")); diff != "" {
 		t.Errorf("settings of queue a differ (-want +got):\n%s", diff)
 	}

@@ -83,6 +83,7 @@ const secretDigest = "cluster.secret"
 func (n *Node) shardDigests() map[string]string {
 	digests := map[string]string{secretDigest: n.digest(secretDigest, nil)}
 	maps.Copy(digests, n.accessDigests())
+	delete(digests, "queues") // only the home shard applies them
 	return digests
 }
 

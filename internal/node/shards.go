@@ -29,20 +29,24 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 			return status.FailuresTolerated, status.Problems
 		},
 		Provision: func(ctx context.Context) {
-			if err := t.provision(ctx); err != nil {
-				n.log.Error("creating the configured queues failed", "error", err)
+			if _, err := t.provision(ctx, false); err != nil {
+				n.log.Error("applying the declared queues failed", "error", err)
 			}
 		},
 	})
 	return err
 }
 
-// provision creates the queues and bindings that the configuration declares. Only the home shard does so, and it does
+// provisions reports whether the term can apply the declared queues now.
+func (t *term) provisions() bool {
+	return t.engine.Shard() == core.HomeShard && (t.router == nil || t.router.Suspended() == nil)
+}
+
+// provision applies the queues and bindings that the configuration declares. Only the home shard does so, and it does
 // not wait for the other shards, which may not be running yet.
-func (t *term) provision(ctx context.Context) error {
-	n := t.node
+func (t *term) provision(ctx context.Context, reload bool) (changes []string, err error) {
 	if t.engine.Shard() != core.HomeShard {
-		return nil
+		return nil, nil
 	}
-	return provisioner{t.engine.Client(core.Principal{Broker: true}).Local(), n.plugins.policy(), n.log}.provision(ctx, n.config)
+	return t.node.queues.apply(ctx, t.engine.Client(core.Principal{Broker: true}).Local(), reload)
 }

@@ -33,11 +33,13 @@ type term struct {
 	failed    chan error // receives the error of each frontend that stops early; buffered so that none blocks
 }
 
-// openTerm opens the engine and creates the configured queues. After an error nothing is left open.
+// openTerm opens the engine and applies the declared queues. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
-	o.PermanentQueues = permanentQueues(n.config)
+	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
+	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
+	o.Configured = n.queues.review
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	db := n.store.db.Load()
 	o.Quotas, o.Space, o.AwaitStore = n.quotas.Load, db.Space, db.AwaitCompaction
@@ -49,8 +51,10 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	n.store.setEngine(engine)
 	t := &term{node: n, engine: engine, failed: make(chan error, len(n.plugins.enabled))}
-	if err = t.openRouter(ctx); err == nil && (t.router == nil || t.router.Suspended() == nil) {
-		err = t.provision(ctx)
+	if err = t.openRouter(ctx); err == nil {
+		if n.queues.term.Store(t); t.provisions() {
+			_, err = t.provision(ctx, false)
+		}
 	}
 	if err != nil {
 		return nil, errors.Join(err, t.close())
@@ -197,6 +201,8 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 func (t *term) close() error {
 	t.node.policies.detach(t.engine)
 	t.node.term.CompareAndSwap(t, nil)
+	t.node.queues.term.CompareAndSwap(t, nil)
+	defer t.node.queues.problems.clear() // only the primary knows whether they still exist
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)
 	err := t.closeEngine()

@@ -1,7 +1,6 @@
 package node_test
 
 import (
-	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -11,7 +10,6 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io"
-	"log/slog"
 	"math/big"
 	"net"
 	"net/http"
@@ -24,7 +22,6 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	sqsplugin "github.com/leasemq/broker/frontends/sqs"
-	internal "github.com/leasemq/broker/internal/node"
 )
 
 // authority signs certificates for a test.
@@ -243,45 +240,20 @@ func TestMutualTLSRequiresTrustedCertificate(t *testing.T) {
 func TestChangedCertificatesAreReloaded(t *testing.T) {
 	a := newAuthority(t, "ours")
 	files := tlsFiles(t, a, 1)
-	var log bytes.Buffer
-	current, err := internal.WatchCertificates(files, slog.New(slog.NewTextHandler(&log, nil)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	first := current()
-	if current() != first {
-		t.Error("a new tls.Config was created although the certificate files did not change; clients could not resume their TLS sessions")
-	}
-	newer := time.Now()
-	change := func() {
-		newer = newer.Add(time.Second) // a full second, so that even coarse file timestamps change
-		if err := os.Chtimes(files.CertFile, newer, newer); err != nil {
-			t.Fatal(err)
+	n := run(t, withListeners(files, "127.0.0.1"))
+	wantSerial := func(want int64) {
+		t.Helper()
+		if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != want || err != nil {
+			t.Errorf("certificate serial is %d (error %v), want %d", serial, err, want)
 		}
 	}
-	if err := os.WriteFile(files.CertFile, []byte("half a cert"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	change()
-	for range 3 {
-		if current() != first {
-			t.Error("the TLS configuration was replaced although the new certificate is invalid")
-		}
-	}
-	if n := strings.Count(log.String(), "certificate reload failed"); n != 1 {
-		t.Errorf("the reload failure was logged %d times, want once: %s", n, log.String())
-	}
-	if err := os.Remove(files.KeyFile); err != nil {
-		t.Fatal(err)
-	}
-	if current() != first {
-		t.Error("the certificate changed although its key is missing")
-	}
-	writeTLS(t, files, a, 2)
-	change()
-	if current() == first {
-		t.Error("the new certificate was not loaded")
-	}
+	cert, key := a.issue(t, 2)
+	noError(t, os.WriteFile(files.CertFile, cert, 0o600))
+	awaitHealth(t, n, "tls.cert_file: "+files.CertFile+" is missing or invalid")
+	wantSerial(1)
+	noError(t, os.WriteFile(files.KeyFile, key, 0o600))
+	awaitHealth(t, n, "configuration: in effect")
+	wantSerial(2)
 }
 
 func TestInvalidTLSFailsStartup(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -17,7 +16,6 @@ import (
 type policySet struct {
 	list        []*policy
 	deadLetters []string
-	declared    map[string]Settings  // settings of the queues declared in the configuration file, by queue name
 	standard    settings.QueueConfig // the defaults of a standard queue, kept here to save an allocation in Apply
 	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. So
 	// that one lookup finds every candidate, each entry also includes the policies with shorter prefixes. For example,
@@ -35,14 +33,11 @@ type policy struct {
 
 // CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
 // error starts with a configuration key, such as "policies[0].match".
-func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttributes AttributeSetter) (settings.Policies, error) {
+func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (settings.Policies, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
-	set := &policySet{declared: map[string]Settings{}, standard: settings.DefaultQueueConfig(settings.KindStandard)}
-	for _, q := range queues {
-		set.declared[q.Name] = Declared(q)
-	}
+	set := &policySet{standard: settings.DefaultQueueConfig(settings.KindStandard)}
 	var errs []error
 	check := func(i int, key string, err error) {
 		if err != nil {
@@ -199,7 +194,6 @@ func (s *policySet) ChooseKind(q settings.PolicyTarget, c *settings.QueueConfig)
 
 // Apply implements settings.Policies.
 func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
-	s.markDeclared(q.Name, c)
 	own := *c
 	defaults := &s.standard
 	if c.Defaults != nil || c.Kind != settings.KindStandard {
@@ -224,21 +218,6 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 		slices.ContainsFunc(c.Inherited, func(s settings.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
 		s.Apply(q, c)
-	}
-}
-
-// markDeclared keeps policies from overriding the settings that the configuration file declares for a queue. It marks a
-// setting as explicit if the queue's value equals the value in the file.
-//
-// A declared setting is normally marked as explicit when the queue is created. The mark is missing if the setting was
-// added to the file later.
-func (s *policySet) markDeclared(name string, c *settings.QueueConfig) {
-	if declared := s.declared[name]; len(declared) > 0 {
-		for key, value := range Of(*c) {
-			if reflect.DeepEqual(value, declared[key]) {
-				c.SetExplicit(key)
-			}
-		}
 	}
 }
 

@@ -21,7 +21,7 @@ func TestEverySettingHasAnOrigin(t *testing.T) {
 
 func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	changes := configs.Queue{Retention: new(time.Hour), VisibilityTimeout: new(time.Minute), CopyTo: []string{"q", "audit"}}
-	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: changes}}, nil, nil)
+	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: changes}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/*", "a/>", ">", "a.*.c", "ab.>", "/>", "/a/*", "a//>", "a/", "a.>", "a.b.c", "a*", "a.b*", "a/x*", "*c"} {
 		list = append(list, configs.Policy{Match: pattern})
 	}
-	policies, err := CompilePolicies(list, nil, nil)
+	policies, err := CompilePolicies(list, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 
 func TestPolicyForStandardQueuesSkipsFIFOQueues(t *testing.T) {
 	policy := configs.Policy{Match: ">", ApplyTo: []string{"standard"}, Queue: configs.Queue{Retention: new(time.Hour)}}
-	policies, err := CompilePolicies([]configs.Policy{policy}, nil, nil)
+	policies, err := CompilePolicies([]configs.Policy{policy}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func TestPolicyForStandardQueuesSkipsFIFOQueues(t *testing.T) {
 		}
 	}
 	policy.FIFO = new(true)
-	if _, err := CompilePolicies([]configs.Policy{policy}, nil, nil); err == nil {
+	if _, err := CompilePolicies([]configs.Policy{policy}, nil); err == nil {
 		t.Error("a policy for standard queues was allowed to set fifo")
 	}
 }
@@ -84,7 +84,7 @@ func BenchmarkApply(b *testing.B) {
 		p.Delay, p.DeadLetter.Queue, p.DeadLetter.MaxReceives = new(time.Second), "DLQ", new(7)
 		list = append(list, p)
 	}
-	policies, err := CompilePolicies(append(list, configs.Policy{Match: ">", Queue: configs.Queue{Retention: new(time.Hour)}}), nil, nil)
+	policies, err := CompilePolicies(append(list, configs.Policy{Match: ">", Queue: configs.Queue{Retention: new(time.Hour)}}), nil)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -176,13 +176,30 @@ func (s Settings) Apply(c *settings.QueueConfig, setAttributes AttributeSetter) 
 // Only the settings present in s are compared. Their requested values are read from want, not from s, because want
 // holds the SQS attributes in the same normalized form as have.
 func (s Settings) Differences(have, want settings.QueueConfig) (out []string) {
-	haveValues, wantValues := Of(have), Of(want)
+	for _, c := range s.Changes(have, want) {
+		out = append(out, fmt.Sprintf("%s is %s, not %s", c.Key, c.Old, c.New))
+	}
+	return out
+}
+
+// A Change holds two different values of a setting, formatted for display.
+type Change struct{ Key, Old, New string }
+
+// Changes is like [Settings.Differences], but returns the parts of each difference.
+func (s Settings) Changes(have, want settings.QueueConfig) []Change {
+	wanted := Of(want)
+	maps.DeleteFunc(wanted, func(key string, _ any) bool { return s[key] == nil })
+	return changes(Of(have), wanted)
+}
+
+// changes compares the settings that are present in want.
+func changes(have, want Settings) (out []Change) {
 	for _, f := range queueFields() {
-		if s[f.Key] == nil {
+		if want[f.Key] == nil {
 			continue
 		}
-		if a, b := f.Format(haveValues[f.Key]), f.Format(wantValues[f.Key]); a != b {
-			out = append(out, fmt.Sprintf("%s is %s, not %s", f.Key, cmp.Or(a, "not set"), cmp.Or(b, "empty")))
+		if a, b := f.Format(have[f.Key]), f.Format(want[f.Key]); a != b {
+			out = append(out, Change{f.Key, cmp.Or(a, "not set"), cmp.Or(b, "empty")})
 		}
 	}
 	return out

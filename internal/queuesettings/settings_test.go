@@ -79,7 +79,7 @@ func TestShardsInRequests(t *testing.T) {
 
 func TestShardsPolicyAppliesOnlyToOrdinaryQueues(t *testing.T) {
 	policy := configs.Policy{Match: ">", Queue: configs.Queue{Shards: &configs.ShardSet{All: true}}}
-	policies, err := CompilePolicies([]configs.Policy{policy}, nil, nil)
+	policies, err := CompilePolicies([]configs.Policy{policy}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestShardsPolicyAppliesOnlyToOrdinaryQueues(t *testing.T) {
 		}
 	}
 	policy.ApplyTo = []string{"topics"}
-	if _, err := CompilePolicies([]configs.Policy{policy}, nil, nil); err == nil {
+	if _, err := CompilePolicies([]configs.Policy{policy}, nil); err == nil {
 		t.Error("a policy for topics can set shards")
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -39,6 +41,9 @@ const (
 
 	fingerprintIterations = 50_000 // PBKDF2 iterations in addPassword
 )
+
+// ErrNoUsers is returned for a password file without users, which is more likely to be truncated than intended.
+var ErrNoUsers = errors.New("the file contains no users")
 
 // Users is a parsed password file. It is safe for concurrent use.
 //
@@ -97,7 +102,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 	case err != nil:
 		return nil, err
 	case len(u.accounts) == 0:
-		return nil, errors.New("the file contains no users")
+		return nil, ErrNoUsers
 	}
 	return u, nil
 }
@@ -150,6 +155,9 @@ func Line(name, password string) (string, error) {
 
 // Len returns the number of users.
 func (u *Users) Len() int { return len(u.accounts) }
+
+// Names returns the sorted names of the users.
+func (u *Users) Names() []string { return slices.Sorted(maps.Keys(u.accounts)) }
 
 // Verify reports whether the user's password is correct. It blocks while computing the hash.
 func (u *Users) Verify(name, password string) bool {

@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --new-shard|--lost-shard
+//        console.mjs CHROMIUM URL --new-shard|--lost-shard|--configuration
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
@@ -154,6 +154,23 @@ async function checkLostShard() {
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await metric("Ready", "≥ 0");
   await accessible("the overview without a shard");
+}
+
+// checkConfiguration changes a declared setting and reloads a standby; see configuration_test.go.
+async function checkConfiguration() {
+  await page.goto(`${url}/console/#/queues/orders/settings`);
+  const timeout = page.getByLabel("Visibility timeout");
+  await page.locator(".field", { has: timeout }).getByText("Declared in the configuration file").waitFor();
+  await timeout.fill("5s");
+  await button("Save").click();
+  await page.locator(".warning", { hasText: "which declares visibility_timeout: 10m" }).waitFor();
+  await accessible("the settings of a declared queue");
+  await page.goto(`${url}/console/#/`);
+  await button("Reload configuration").click();
+  await submit("Reload", "reload");
+  await page.getByRole("status").getByText(/Reloaded the configuration of node .*Restart to apply: drain.timeout/).waitFor();
+  await page.locator(".warning", { hasText: "restart to apply drain.timeout; queue orders: visibility_timeout differs" }).waitFor();
+  await accessible("the overview with configuration problems");
 }
 
 // checkBacklogs explains the queues of explain_test.go, names the holder of a message, and pauses a queue.
@@ -458,7 +475,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--backlogs": checkBacklogs, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

@@ -1,9 +1,9 @@
 // The Overview page shows node health, message totals, rates and resource usage.
 
-import { get, ready } from './api.js';
+import { get, ready, request } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { link, metric, partialWarning, queueLink, row, table } from './components.js';
+import { button, dialog, link, metric, partialWarning, queueLink, row, table } from './components.js';
 import { age, atLeast, count, plural, rate } from './format.js';
 import { resourcePanels } from './resources.js';
 import { snippets } from './snippets.js';
@@ -17,6 +17,8 @@ export function overviewPage(_, __, { node }) {
   const checks = el('ul');
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
+  const unapplied = el('p', { class: 'warning', hidden: true });
+  const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
   const metrics = el('dl', { class: 'metrics' });
   const charts = messageCharts();
   const resources = resourcePanels();
@@ -33,7 +35,7 @@ export function overviewPage(_, __, { node }) {
   const incomplete = partialWarning();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, degraded, shardsDegraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
+  const rest = el('div', { class: 'stack' }, unapplied, degraded, shardsDegraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
   const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -52,6 +54,11 @@ export function overviewPage(_, __, { node }) {
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
+    // The health details cover only this node, which may be a standby.
+    const own = state.checks.find((c) => c.name === 'configuration')?.detail.match(/^needs attention: (.*)/)?.[1] ?? '';
+    const pending = [own, ...(all.unapplied ?? []).filter((p) => !own.includes(p))].filter(Boolean);
+    unapplied.hidden = !pending.length;
+    setText(unapplied, `The configuration needs attention: ${pending.join('; ')}.`);
     const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
     const others = shards.problems.filter((p) => !cluster.problems.some((own) => p === `shard ${cluster.shard}: ${own}`));
     shardsDegraded.hidden = !others.length;
@@ -89,6 +96,25 @@ export function overviewPage(_, __, { node }) {
     if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
   }
   return { title: 'Overview', node: el('div', {}, health, rest), poll };
+}
+
+function reloadDialog(node) {
+  dialog({
+    title: 'Reload configuration',
+    about: `${node.name ? `Only node ${node.name}` : 'The broker'} reads its configuration again. Queue settings that the file declares replace any changes made here.`,
+    label: 'Reload',
+    command: () => 'broker reload',
+    async run() {
+      const r = await request('POST', 'reload');
+      return [
+        `Reloaded the configuration${r.node ? ` of node ${r.node}` : ''}`,
+        r.changed.length && `Changed: ${r.changed.join(', ')}`,
+        r.queue_changes.slice(0, maxListed).join('; ') + (r.queue_changes.length > maxListed ? '; and more' : ''),
+        r.need_restart.length && `Restart to apply: ${r.need_restart.join(', ')}`,
+        r.warnings.length && `Not applied: ${r.warnings.slice(0, maxListed).join('; ')}`,
+      ].filter(Boolean).map((s) => `${s}.`).join(' ');
+    },
+  });
 }
 
 function check(c) {

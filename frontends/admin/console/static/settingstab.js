@@ -27,16 +27,17 @@ export function settingsTab(name, app) {
   let drawn = '';
   return { node, poll(_, q) {
     // Redraw only if the queue or its policies changed, so that polling does not discard the user's edits.
-    const current = JSON.stringify([q.modified_at, q.created_at, q.settings, Object.entries(q.origins ?? {}).sort()]);
+    const current = JSON.stringify([q.modified_at, q.created_at, q.settings, Object.entries(q.origins ?? {}).sort(), Object.entries(q.overridden ?? {}).sort()]);
     if (drawn === current) return;
     drawn = current;
-    fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), inherited(q), all(q));
+    fill(node, el('h2', { class: 'hidden' }, 'Settings'), overridden(q), el('div', { class: 'needs-operator' }, edit(q, app)), inherited(q), all(q));
   } };
 }
 
 const valueAt = (settings, key) => key.split('.').reduce((v, part) => v?.[part], settings);
 
-// originOf returns "explicit", "default" or "policy PATTERN". The entries of a map, such as the tags, share one origin.
+// originOf returns "file", "explicit", "default" or "policy PATTERN". The entries of a map, such as the tags, share one
+// origin.
 const originOf = (q, key) => q.origins?.[key] ?? q.origins?.[key.split('.')[0]] ?? '';
 
 // policyOf returns the pattern of the policy that supplies a setting, or undefined if no policy does.
@@ -53,6 +54,9 @@ function edit(q, app) {
   tagged.value = tags;
   const changed = () => inputs.filter((e) => e.input.value !== e.was);
   function setting(key, label, input, detail = '') {
+    if (originOf(q, key) === 'file' || q.overridden?.[key]) {
+      return field(label, input, [el('span', { class: 'origin' }, 'Declared in the configuration file. A change here lasts until the next start, failover or reload.'), ' ', detail]);
+    }
     const policy = policyOf(q, key);
     return field(label, input, policy ? [el('span', { class: 'origin' }, 'From policy ', el('code', {}, policy)), ' ', detail] : detail);
   }
@@ -79,6 +83,13 @@ function edit(q, app) {
       app.refresh();
     },
   });
+}
+
+// overridden warns about the settings that differ from the configuration file.
+function overridden(q) {
+  const declared = Object.entries(q.overridden ?? {}).sort().map(([key, value], i) => [i ? ', ' : '', el('code', {}, `${key}: ${value}`)]);
+  return declared.length > 0 && el('p', { class: 'warning' }, 'This queue differs from the configuration file, which declares ', declared.flat(),
+    '. Settings that can be changed get the declared value again at the next start, failover or reload.');
 }
 
 // inherited lists the settings that come from policies, including those that the form does not have.

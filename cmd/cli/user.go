@@ -1,0 +1,265 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/internal/atomicfile"
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// maxPasswordBytes limits how many bytes "broker user add" reads from standard input. It is not the maximum length of a
+// password: package passwd enforces a lower limit for that.
+const maxPasswordBytes = 1 << 10
+
+// usersFile is the password file that the "user" commands work on.
+type usersFile struct {
+	path   string
+	config configs.Config
+	listed []passwd.User // the "users" setting
+}
+
+func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
+	f := new(usersFile)
+	cmd := &cobra.Command{
+		Use:   "user",
+		Short: "Add, remove and list the users in the password file",
+		Long: "Edits users_file on this machine. A running broker applies the change by itself. In a cluster, copy the\n" +
+			"file to every node.",
+		Example: "  broker user add lamp-7 --generate --config /etc/leasemq/broker.yaml\n  broker user rm lamp-7 --users-file users",
+		Args:    onlyCommands,
+		RunE:    action(needSubcommand),
+	}
+	cmd.PersistentFlags().AddFlag(settings.flags.Lookup("config"))
+	cmd.PersistentFlags().StringVar(&f.path, "users-file", "", "password `FILE` (default: users_file from the configuration)")
+	with := func(sub *cobra.Command, run func(ctx context.Context, args []string) error) {
+		sub.RunE = action(func(sub *cobra.Command, args []string) error {
+			if err := f.find(std, settings); err != nil {
+				return err
+			}
+			return run(sub.Context(), args)
+		})
+		cmd.AddCommand(sub)
+	}
+
+	add := &cobra.Command{
+		Use:   "add NAME",
+		Short: "Add a user, or change a password",
+		Long: "Prompts for the password, or reads it from standard input and ignores a trailing newline. If it is\n" +
+			"empty, a random password is generated and printed. A missing password file is created.",
+		Args: cobra.ExactArgs(1),
+	}
+	generate := add.Flags().Bool("generate", false, "generate and print a password without asking for one")
+	replace := add.Flags().Bool("replace", false, "change the password if the user exists, which closes the user's connections")
+	with(add, func(ctx context.Context, args []string) error { return f.add(ctx, std, args[0], *generate, *replace) })
+
+	remove := &cobra.Command{Use: "rm NAME", Short: "Remove a user, which closes the user's connections", Args: cobra.ExactArgs(1)}
+	with(remove, func(ctx context.Context, args []string) error { return f.remove(ctx, std, args[0]) })
+
+	list := &cobra.Command{Use: "ls", Short: "List the users", Args: cobra.NoArgs}
+	out := addOutput(list, std.out, "table")
+	with(list, func(context.Context, []string) error { return f.list(out) })
+	return cmd
+}
+
+// find locates the file. Errors elsewhere in the configuration are only warnings, so that they cannot delay a revocation.
+func (f *usersFile) find(std streams, settings *settingFlags) error {
+	loaded, err := settings.load(new(cobra.Command)) // the commands have no flags for single settings
+	f.config = loaded.Config
+	if c, ok := f.config.Section("passwd").(*passwd.Config); ok {
+		f.path, f.listed = cmp.Or(f.path, c.UsersFile), c.Users
+	}
+	if f.path == "" {
+		return fail(exitUsage, cmp.Or(err, errors.New("no users_file is configured; use --config or --users-file, or after 'broker init DIR', run '. DIR/admin.env'")))
+	}
+	if err != nil {
+		printEscaped(std.err, "warning: %s\n", err)
+	}
+	return nil
+}
+
+func (f *usersFile) isListed(name string) bool {
+	return slices.ContainsFunc(f.listed, func(u passwd.User) bool { return u.Name == name })
+}
+
+// replace puts a new line, which may be empty, in the place of the user's line, or at the end of the file. The check
+// callback learns whether the user exists, and can refuse the edit.
+func (f *usersFile) replace(ctx context.Context, name, line string, check func(exists bool) error) error {
+	return atomicfile.Edit(ctx, f.path, func(old []byte) (text []byte, err error) {
+		exists := false
+		for l := range strings.Lines(string(old)) {
+			if user, _, _ := strings.Cut(strings.TrimSpace(l), ":"); user == name && !strings.HasPrefix(name, "#") {
+				text, line, exists = append(text, line...), "", true
+			} else {
+				text = append(text, strings.TrimSuffix(l, "\n")+"\n"...)
+			}
+		}
+		if err := check(exists); err != nil {
+			return nil, err
+		}
+		text = append(text, line...)
+		if _, err := passwd.ParseUsers(bytes.NewReader(text)); errors.Is(err, passwd.ErrNoUsers) {
+			return nil, failf(exitConflict, "cannot remove the last user; add another first, or lock this one out with 'broker user add %s --replace --generate'", name)
+		} else if err != nil {
+			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
+		}
+		return text, nil
+	})
+}
+
+func (f *usersFile) add(ctx context.Context, std streams, name string, generate, replace bool) (err error) {
+	if f.isListed(name) {
+		return failf(exitConflict, "user %q is defined by the users setting; change it there", name)
+	}
+	var password string
+	if !generate {
+		if password, err = readPassword(ctx, std); err != nil {
+			return err
+		}
+	}
+	if generate = password == ""; generate {
+		password = rand.Text()
+	}
+	line, err := passwd.Line(name, password)
+	if err != nil {
+		return fail(exitUsage, err)
+	}
+	err = f.replace(ctx, name, line+"\n", func(exists bool) error {
+		if exists && !replace {
+			return failf(exitConflict, "user %q already exists; use --replace to change the password", name)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	printEscaped(std.err, "saved user %s in %s\n", name, f.path)
+	if text, err := os.ReadFile(f.config.ACLFile); err == nil {
+		if acl, err := access.Parse(bytes.NewReader(text)); err == nil && !acl.Of(name, name).Queue(0, access.AnyResource) {
+			printEscaped(std.err, "warning: the ACL allows this user no queue or topic; add rules to %s, such as:\n", f.config.ACLFile)
+			printEscaped(std.err, "  user %[1]s\n  topic readwrite devices/%[1]s/#\n", name)
+		}
+	}
+	if generate {
+		fmt.Fprintln(std.err, "the generated password is shown only once")
+		_, err = fmt.Fprintln(std.out, password)
+	}
+	return err
+}
+
+func (f *usersFile) remove(ctx context.Context, std streams, name string) error {
+	err := f.replace(ctx, name, "", func(exists bool) error {
+		switch {
+		case exists:
+			return nil
+		case f.isListed(name):
+			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload'", name)
+		}
+		return failf(exitNotFound, "user %q is not in %s; see 'broker user ls'", name, f.path)
+	})
+	if err != nil {
+		return err
+	}
+	printEscaped(std.err, "removed user %s from %s\n", name, f.path)
+	warnIf := func(admits bool, what string) {
+		if admits {
+			printEscaped(std.err, "warning: %s can still log in with %s\n", name, what)
+		}
+	}
+	const fix = "; remove it from the configuration and run 'broker reload'"
+	if c, ok := f.config.Section("sqs").(*sqs.Config); ok {
+		warnIf(slices.ContainsFunc(c.AccessKeys, func(k sqs.AccessKey) bool { return k.ID == name }), "its key in sqs.access_keys"+fix)
+	}
+	warnIf(slices.ContainsFunc(f.config.Admin.Tokens, func(t configs.AdminToken) bool { return t.Name == name }), "its token in admin.tokens"+fix)
+	for _, field := range f.config.Fields() {
+		if slices.Contains([]string{"jwt.issuer", "httpauth.url", "tls.client_ca_file"}, field.Key) {
+			warnIf(field.Text(f.config) != "", "any credentials that it has for "+field.Key)
+		}
+	}
+	for _, listener := range sortedKeys(f.config.Listeners) {
+		warnIf(f.config.Listeners[listener].ClientCAFile != "", "any client certificate that it has for the listener "+listener)
+		warnIf(f.config.AllowsAnonymous(listener), "no credentials, as an anonymous client of the listener "+listener)
+	}
+	return nil
+}
+
+func (f *usersFile) list(out *output) error {
+	text, err := os.ReadFile(f.path)
+	if err != nil {
+		return fail(exitUsage, err)
+	}
+	users, err := passwd.ParseUsers(bytes.NewReader(text))
+	if err != nil {
+		return failf(exitUsage, "%s: %v", f.path, err)
+	}
+	names, t := users.Names(), table{header: []string{"NAME", "SOURCE"}}
+	for _, name := range names {
+		t.add(name, "users_file")
+	}
+	for _, u := range f.listed {
+		names = append(names, u.Name)
+		t.add(u.Name, "users")
+	}
+	return out.show(names, t, names...)
+}
+
+func readPassword(ctx context.Context, std streams) (string, error) {
+	if !isTerminal(std.in) {
+		b, err := io.ReadAll(io.LimitReader(std.in, maxPasswordBytes))
+		return strings.TrimRight(string(b), "\r\n"), err
+	}
+	var typed [2]string
+	for i, prompt := range []string{"Password (empty to generate one): ", "Again: "} {
+		fmt.Fprint(std.err, prompt)
+		var err error
+		typed[i], err = readHidden(ctx, int(std.in.(*os.File).Fd()))
+		fmt.Fprintln(std.err)
+		if err != nil || typed[0] == "" {
+			return "", err
+		}
+	}
+	if typed[0] != typed[1] {
+		return "", errors.New("the passwords do not match")
+	}
+	return typed[0], nil
+}
+
+// readHidden reads a line from a terminal without showing what is typed.
+//
+// If ctx is canceled, it restores the terminal and returns. The goroutine that does the reading stays blocked until the
+// process exits.
+func readHidden(ctx context.Context, terminal int) (string, error) {
+	before, err := term.GetState(terminal)
+	if err != nil {
+		return "", err
+	}
+	type line struct {
+		text []byte
+		err  error
+	}
+	read := make(chan line, 1)
+	go func() {
+		text, err := term.ReadPassword(terminal)
+		read <- line{text, err}
+	}()
+	select {
+	case l := <-read:
+		return string(l.text), l.err
+	case <-ctx.Done():
+		return "", errors.Join(ctx.Err(), term.Restore(terminal, before))
+	}
+}

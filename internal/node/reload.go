@@ -1,0 +1,326 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/filewatch"
+	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/plugins"
+)
+
+// reloadState tracks which settings and files are in effect.
+type reloadState struct {
+	reloadable map[string]bool          // keys of the settings that a reload applies
+	startSums  map[string]filewatch.Sum // the files at startup
+	paths      atomic.Pointer[[]string] // the paths of the files below, for reading without mu
+	problems   problems
+
+	mu sync.Mutex // held during a reload
+	// applied holds the settings in effect. A changed file is applied together with these settings, so that it cannot
+	// bring in an unfinished edit of the configuration file.
+	applied     configs.Config
+	files       []configs.File           // the watched files
+	sums        map[string]filewatch.Sum // each file as it was last loaded or rejected
+	rejected    map[string]bool          // paths of the files whose previous version is in effect
+	needRestart []string                 // keys of the restart-only settings that the last reload found changed
+}
+
+// start records the configuration at startup. Call it before reading the files, so that no change is missed.
+func (r *reloadState) start(c configs.Config, s *pluginSet) {
+	reloads := map[string]bool{"": true} // by section; the empty name stands for the node's own settings
+	for p := range implementing[plugins.Reloader](s.all) {
+		e, optional := p.impl.(plugins.Enabler)
+		reloads[p.name] = !optional || e.Enabled()
+	}
+	r.reloadable, r.rejected = map[string]bool{}, map[string]bool{}
+	for _, f := range c.Fields() {
+		r.reloadable[f.Key] = f.Reload && reloads[f.Section]
+	}
+	r.setApplied(c.With())
+	r.startSums = filewatch.Read(r.watched())
+	r.sums = maps.Clone(r.startSums)
+}
+
+func (r *reloadState) watched() []string { return *r.paths.Load() }
+
+func (r *reloadState) setApplied(c configs.Config) {
+	r.applied = c
+	r.files = slices.DeleteFunc(c.Files(), func(f configs.File) bool {
+		return !r.reloadable[f.Setting.Key] && f.Setting.Key != "acl_file" && !isTLSFile(f) && !isClusterFile(f)
+	})
+	var paths []string
+	for _, f := range r.files {
+		paths = append(paths, f.Path)
+	}
+	r.paths.Store(&paths)
+}
+
+func isTLSFile(f configs.File) bool {
+	return f.Setting.Key == "listeners" || strings.HasPrefix(f.Setting.Key, "tls.")
+}
+
+// isClusterFile reports whether f holds a credential for the traffic between nodes. Such a file needs a restart, because
+// connections that were authenticated with the old secret would stay open.
+func isClusterFile(f configs.File) bool { return strings.HasPrefix(f.Setting.Key, "cluster.") }
+
+// reportRestart records and returns the keys of the changed settings and files that need a restart.
+func (r *reloadState) reportRestart() (keys []string, changed bool) {
+	keys = slices.Clone(r.needRestart)
+	for _, f := range r.files {
+		if isClusterFile(f) && r.sums[f.Path] != r.startSums[f.Path] && !slices.Contains(keys, f.Setting.Key) {
+			keys = append(keys, f.Setting.Key)
+		}
+	}
+	text := ""
+	if keys != nil {
+		text = "restart to apply " + strings.Join(keys, ", ")
+	}
+	return keys, r.problems.set("restart", text)
+}
+
+// Reload validates c and, if it is valid, does the following:
+//   - It rereads the TLS and ACL files from the paths that the node was started with.
+//   - It passes each plugin its section of c.
+//   - It applies the quotas, the admin roles and tokens, the policies, and the declared queues and bindings.
+//
+// Other settings in c do not take effect.
+func (n *Node) Reload(c configs.Config) error {
+	_, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil })
+	return err
+}
+
+// ReloadFrom is like Reload for the configuration that load returns, and describes the outcome.
+func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Reloaded, err error) {
+	r := &n.reloads
+	sums := filewatch.Read(r.watched())
+	loaded, err := load()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		result, err = n.reload(loaded.Config.With())
+		err = loaded.Locate(err)
+	}
+	// Keep the error's text out of the audit log and the health details, because it could quote a secret.
+	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
+	if err == nil {
+		maps.Copy(r.sums, sums)
+		clear(r.rejected)
+		r.problems.clear()
+	} else {
+		entry.Reason = "some settings were not applied"
+		r.problems.set("reload", "the last reload failed: see the log, or run 'broker reload' again")
+	}
+	result.Node = n.config.Cluster.Node
+	result.NeedRestart, _ = r.reportRestart()
+	n.audit.Record(entry)
+	return result, err
+}
+
+func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
+	for _, p := range n.plugins.all {
+		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
+			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
+		}
+	}
+	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
+		checkReservedNames(c, n.plugins)); err != nil {
+		return result, err
+	}
+	defer n.accessChanged() // even a reload that partly fails may have removed credentials
+	n.setQuotas(c.Quotas)
+	failed, err := n.plugins.reload(c.With())
+	err = errors.Join(n.files.reloadCertificates(), n.files.loadACL(), err)
+
+	r := &n.reloads
+	applied := r.applied.With()
+	r.needRestart = nil
+	for _, f := range applied.Fields() {
+		switch differs := f.Differs(applied, c); {
+		case !r.reloadable[f.Key] && differs:
+			r.needRestart = append(r.needRestart, f.Key)
+		case r.reloadable[f.Key] && !failed[f.Section]:
+			if applied.Adopt(f, c); differs {
+				result.Changed = append(result.Changed, f.Key)
+			}
+		}
+	}
+	r.setApplied(applied)
+
+	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
+	n.queues.set(c, n.plugins.policy())
+	err = errors.Join(err, n.policies.set(c.Policies, n.plugins))
+	var queuesErr error
+	if t := n.queues.term.Load(); t != nil && t.provisions() {
+		result.QueueChanges, queuesErr = t.provision(n.ctx, true)
+		result.Warnings = n.queues.problems.list()
+	} else if len(c.Queues) > 0 && !n.config.Cluster.Witness {
+		result.Warnings = []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
+	}
+	return result, errors.Join(err, queuesErr)
+}
+
+// accessChanged applies the current users, ACL, roles and tokens to the clients that are already connected.
+func (n *Node) accessChanged() {
+	settings := n.reloads.applied.Admin
+	n.admin.SetAccess(settings)
+	if t := n.term.Load(); t != nil {
+		t.engine.Reauthorize()
+	}
+	n.updateDigests(settings)
+	n.conns.closeRevoked()
+}
+
+// watchFiles applies changes to the watched files until the returned function is called.
+func (n *Node) watchFiles() (stop func()) {
+	ctx, cancel := context.WithCancel(n.ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if n.opts.listen == nil { // a node without real sockets runs on fake time, which a wait for notifications would stop
+			filewatch.Run(ctx, n.log, n.reloads.watched, n.applyFiles)
+		}
+	}()
+	return func() {
+		cancel()
+		select {
+		case <-done:
+		case <-time.After(time.Second): // an unresponsive file system or plugin must not block shutdown
+		}
+	}
+}
+
+// applyFiles loads the files whose sums have changed. It then also retries the rejected files, because one file can
+// depend on another, as a certificate does on its key.
+func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
+	r := &n.reloads
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	changed := maps.Clone(sums)
+	maps.DeleteFunc(changed, func(path string, sum filewatch.Sum) bool { old, ok := r.sums[path]; return ok && old == sum })
+	if len(changed) == 0 {
+		return
+	}
+	maps.Copy(r.sums, changed)
+	if keys, isNew := r.reportRestart(); isNew && keys != nil {
+		n.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
+	}
+	retried := maps.Clone(r.rejected)
+	var outcomes []func()
+	for _, f := range r.files {
+		_, isChanged := changed[f.Path]
+		if isClusterFile(f) || !isChanged && !retried[f.Path] {
+			continue
+		}
+		// Many programs truncate a file before they write it, and an empty ACL would deny everything.
+		err := errors.New("the file is empty")
+		if !r.sums[f.Path].Empty {
+			err = n.loadFile(f)
+		}
+		if isChanged || err == nil {
+			outcomes = append(outcomes, func() { n.reportFile(f, err) })
+		}
+	}
+	n.accessChanged()
+	for _, report := range outcomes { // only now, so that whoever sees the log line can rely on the change
+		report()
+	}
+}
+
+// loadFile puts the current version of one file into effect, except for connected clients; see accessChanged.
+func (n *Node) loadFile(f configs.File) error {
+	switch {
+	case f.Setting.Key == "acl_file":
+		return n.files.loadACL()
+	case isTLSFile(f):
+		return n.files.reloadCertificates()
+	}
+	old := n.reloads.applied
+	c, err := old.Reread(f)
+	if err == nil && slices.ContainsFunc(c.Fields(), func(f configs.Field) bool { return f.Differs(old, c) }) {
+		err = c.Check(n.plugins.frontends)
+	}
+	if err == nil {
+		err = n.plugins.reloadSection(c.With(), f.Setting.Section)
+	}
+	if err == nil {
+		n.reloads.setApplied(c)
+	}
+	return err
+}
+
+func (n *Node) reportFile(f configs.File, err error) {
+	r, problem := &n.reloads, ""
+	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "file.reload", Resource: f.Path}
+	if r.rejected[f.Path] = err != nil; err != nil {
+		problem = fmt.Sprintf("%s: %s is missing or invalid, so its previous version is in effect: see the log", f.Setting.Key, f.Path)
+	}
+	r.problems.set("file "+f.Path, problem)
+	if err != nil {
+		n.log.Error("file reload failed; keeping the previous version", "setting", f.Setting.Key, "file", f.Path, "error", err)
+		return
+	}
+	n.audit.Record(entry)
+	n.log.Info("file reloaded", "setting", f.Setting.Key, "file", f.Path)
+}
+
+// checkConfiguration lists where the node differs from its configuration. It never fails, because the node still serves
+// clients, and all nodes of a cluster would fail together.
+func (n *Node) checkConfiguration() (string, error) {
+	all := append(n.reloads.problems.list(), n.queues.problems.list()...)
+	if len(all) == 0 {
+		return "in effect", nil
+	}
+	return "needs attention: " + printable.Escape(strings.Join(all, "; "), ""), nil
+}
+
+// problems holds descriptions of current problems by subject. Health checks show them without authentication, so they
+// must not quote a file's contents. The zero value is empty, and is safe for concurrent use.
+type problems struct {
+	mu    sync.Mutex
+	texts map[string]string
+}
+
+// set replaces the problem with a subject, and reports whether it changed. An empty text removes it.
+func (p *problems) set(subject, text string) (changed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.texts == nil {
+		p.texts = map[string]string{}
+	}
+	changed, p.texts[subject] = p.texts[subject] != text, text
+	if text == "" {
+		delete(p.texts, subject)
+	}
+	return changed
+}
+
+func (p *problems) clear() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.texts = nil
+}
+
+// maxListedProblems limits the length of the health details.
+const maxListedProblems = 20
+
+func (p *problems) list() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	all := slices.Sorted(maps.Values(p.texts))
+	if len(all) > maxListedProblems {
+		all = append(all[:maxListedProblems], fmt.Sprintf("and %d more", len(all)-maxListedProblems))
+	}
+	return all
+}
