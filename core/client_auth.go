@@ -143,14 +143,14 @@ func (c *Client) authorizeBind(filter, name string) error {
 	return c.checkSubscribe(filter)
 }
 
-// authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
+// authorizeMove checks that c may start a move task. A task without a destination or filter returns dead letters to their
 // original queues, and needs only the Manage permission on the source queue. Any other task also needs Read on the
-// source and Write on the destination.
+// source, since even a filter's count reveals content, and Write on the destination if it has one.
 func (c *Client) authorizeMove(o *MoveOptions) error {
-	if o.Destination == "" {
+	if o.Destination == "" && o.Filter.IsZero() {
 		return c.authorize(access.Manage, o.Source)
 	}
-	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil {
+	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil || o.Destination == "" {
 		return err
 	}
 	return c.authorize(access.Write, o.Destination)

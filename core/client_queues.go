@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
@@ -178,11 +180,12 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 	return c.engine.deadLetterNames(ctx, c, after, max)
 }
 
-// StartMove starts a task that moves the currently ready messages, oldest first. They go to o.Destination or, if that
-// is empty, back to the queues they were dead-lettered from.
+// StartMove starts a task that moves or deletes messages, in the order of [Client.Peek]. They go to o.Destination or, if
+// that is empty, back to the queues they were dead-lettered from. The task leaves later arrivals alone.
 //
-// A moved message gets a new ID, a new enqueue time and a receive count of zero. In-flight and delayed messages stay
-// where they are. So do the messages behind them in a FIFO group.
+// A moved message gets a new ID, a new enqueue time and a receive count of zero. Without a filter, in-flight and delayed
+// messages stay where they are, as do the messages behind them in a FIFO group. A filter takes them too. For a consumer
+// that holds such a message, it is then as if the message had been purged.
 //
 // StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the source),
 // ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
@@ -193,18 +196,28 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if r := c.router(); r != nil {
 		return r.StartMove(ctx, c, o)
 	}
-	if err := c.checkMove(&o); err != nil {
+	if err := c.CheckMove(o); err != nil {
 		return MoveTask{}, err
 	}
 	return c.engine.startMove(ctx, c, o)
 }
 
-// checkMove checks the options of a new task and the client's permissions.
-func (c *Client) checkMove(o *MoveOptions) error {
-	if o.Rate < 0 || o.Rate > MaxMoveRate {
+// CheckMove checks the options of a task and the client's permissions, as StartMove does, without starting the task.
+func (c *Client) CheckMove(o MoveOptions) error {
+	switch f := &o.Filter; {
+	case o.Rate < 0 || o.Rate > MaxMoveRate:
 		return ErrInvalidArgument
+	case o.Limit < 0:
+		return fmt.Errorf("%w: the number of messages must not be negative", ErrInvalidArgument)
+	case o.Delete && (f.IsZero() || o.Destination != ""):
+		return fmt.Errorf("%w: a deletion needs message IDs or a filter, and takes no destination", ErrInvalidArgument)
+	case !utf8.ValidString(strings.Join(append([]string{f.Text, f.Selector, f.Group, f.Source, f.Cause}, f.IDs...), " ")):
+		return fmt.Errorf("%w: the filter of a task must be valid UTF-8", ErrInvalidArgument) // it is stored as JSON
 	}
-	if err := c.authorizeMove(o); err != nil || o.Destination == "" {
+	if _, err := o.Filter.Compile(0); err != nil {
+		return err
+	}
+	if err := c.authorizeMove(&o); err != nil || o.Destination == "" {
 		return err
 	}
 	return c.engine.checkMoveTarget(o.Source, o.Destination)

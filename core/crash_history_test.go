@@ -46,6 +46,7 @@ type sentMessage struct {
 	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
+	selected    bool         // a task may remove the message at any time, so it counts as superseded from now on
 
 	// sessionRun records when a session last received the message, as the number of the engine run. The first run is 1,
 	// and each restart begins a new run. sessionRun is 0 if no session has received the message since it entered its

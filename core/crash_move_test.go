@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,6 +32,11 @@ func (w *crashDriver) move(awaited bool) {
 	to := w.anyQueue()
 	if w.chance(50) {
 		o.Destination = to.name
+	}
+	if w.chance(50) {
+		y = w.anyQueue()
+		o.Source = y.name
+		w.selectMessages(&o)
 	}
 	c := w.client
 	var t core.MoveTask
@@ -58,6 +64,24 @@ func (w *crashDriver) move(awaited bool) {
 				}
 				w.failf("the engine acknowledged a move task for queue %s, but the task is not in storage", y.name)
 			})
+		}
+	})
+}
+
+// selectMessages restricts a task to some of its source's messages, in any state, and may make it delete them.
+func (w *crashDriver) selectMessages(o *core.MoveOptions) {
+	remove := o.Destination == "" && w.chance(70)
+	w.tap.withLedgers(func(_, head *ledger) {
+		w.history.mu.Lock()
+		defer w.history.mu.Unlock()
+		for _, p := range w.history.order {
+			ref, stored := p.where(head)
+			settling := slices.ContainsFunc(p.leases, func(h *heldLease) bool { return h.pending })
+			if !stored || ref.QID != head.names[o.Source] || settling || len(o.Filter.IDs) == 50 || w.chance(50) {
+				continue
+			}
+			p.selected, p.superseded, p.dropOK = true, true, p.dropOK || remove
+			o.Filter.IDs, o.Delete = append(o.Filter.IDs, head.queue(ref.QID).bodies[ref].id.String()), remove
 		}
 	})
 }
@@ -132,7 +156,7 @@ func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 // returns the message to its origin, the queue from which it was dead-lettered.
 func (m *sourceMoves) goesTo(target, origin string) bool {
 	for _, t := range m.tasks {
-		if t.Destination == target || t.Destination == "" && origin == target {
+		if t.Destination == target || !t.Delete && t.Destination == "" && origin == target {
 			return true
 		}
 	}
@@ -143,6 +167,9 @@ func (m *sourceMoves) goesTo(target, origin string) bool {
 func (m *sourceMoves) checkCount(before *ledger) error {
 	counted := int64(0)
 	for name, t := range m.tasks {
+		if t.Delete {
+			continue
+		}
 		counted += t.Moved
 		if old := before.records[name]; old != nil {
 			was, err := core.DecodeMoveTask(old)

@@ -334,7 +334,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 		sentMessage: p, queue: r.driverQueue.name, batch: r, receipt: d.Receipt, deadline: d.State.VisibleAt, owner: r.o.Owner, at: w.engine.Now(),
 		handle: string(w.client.AppendHandle(nil, d.Receipt)),
 	}
-	p.superseded = p.superseded && r.racy
+	p.superseded = p.superseded && r.racy || p.selected
 	if d.State.Receives < p.minReceives {
 		h.ended = true // a newer delivery was already seen, so this lease is over
 		p.leases = slices.Insert(p.leases, 0, h)

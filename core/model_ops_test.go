@@ -27,7 +27,7 @@ func (r *modelRun) actions() map[string]func(*rapid.T) {
 		"advance": r.opAdvance, "advance 2": r.opAdvance, "advance far": r.opAdvanceFar,
 		"declare": r.opDeclare, "configure": r.opConfigure, "purge": r.opPurge, "drop": r.opDrop,
 		"bind": r.opBind, "bind all": r.opBindAll, "unbind": r.opUnbind, "publish": r.opPublish, "publish 2": r.opPublish,
-		"tx": r.opTx, "session": r.opSession, "restart": r.opRestart,
+		"select": r.opSelect, "tx": r.opTx, "session": r.opSession, "restart": r.opRestart,
 		"trim": func(*rapid.T) {
 			core.Trim(r.n.engine)
 			for _, q := range r.queues {

@@ -267,10 +267,10 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 		r.failf("%s holds %q, which was never sent or was removed", to.name, s.Body)
 	}
 	if m.seq != 0 || m.q != to {
-		if hop := r.dlqOf(m.q); hop != to {
+		if hop := r.dlqOf(m.q); hop != to || m.q != to && s.DeadLetter.Source == to.name {
 			// The model has the message in m.q, whose dead-letter queue is hop. But the message appeared in a different
 			// queue. This is valid only if it was dead-lettered twice: it moved to hop, expired there, and then moved
-			// on.
+			// on. If hop is its own dead-letter queue, the message is still there.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
 				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}

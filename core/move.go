@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -15,20 +16,26 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
-// MoveOptions configures a move task. See MoveTask for the fields.
+// MoveOptions configures a move task.
 type MoveOptions struct {
-	Source      string
-	Destination string
-	Rate        int // messages per second, up to MaxMoveRate; 0 means no limit
-	// SkipUnroutable applies only if Destination is empty, so that each message returns to the queue it was
-	// dead-lettered from. A message that cannot return there normally fails the task. With SkipUnroutable, the task
-	// skips that message.
+	Source      string // queue name
+	Destination string // queue name; if empty, each message returns to the queue it was dead-lettered from
+	Rate        int    // messages per second, up to MaxMoveRate; 0 means no limit
+	// SkipUnroutable applies only if Destination is empty. A message that cannot return to its queue normally fails the
+	// task. With SkipUnroutable, the task skips that message.
 	SkipUnroutable bool
+	// Filter selects the messages, whatever their state. Ages are measured when the task begins. A task without a filter
+	// takes only the messages that are waiting for a consumer.
+	Filter inspect.Filter
+	Limit  int64 // most messages to take; 0 means no limit
+	// Delete makes the task delete the messages instead of moving them. It needs a Filter and no Destination.
+	Delete bool
 }
 
 // MoveState is the state of a move task. The values are persisted.
@@ -37,7 +44,7 @@ type MoveState uint8
 // Move task states. If a task is canceled or fails, the messages that it already moved stay at their destination.
 const (
 	MoveRunning    MoveState = 0
-	MoveCompleted  MoveState = 1 // all messages that were ready when the task began have left the source
+	MoveCompleted  MoveState = 1 // the task has reached the end of the source, or its limit
 	MoveCancelling MoveState = 2 // the task stops after the current step
 	MoveCancelled  MoveState = 3
 	MoveFailed     MoveState = 4 // see MoveTask.Failure
@@ -59,27 +66,45 @@ const (
 	MoveFailureTime          MoveFailure = 5 // the task exceeded MaxMoveTime
 )
 
-// MoveTask describes a task that moves messages from one queue to others.
+// MoveTask describes a task that moves messages from one queue to others, or deletes them.
 type MoveTask struct {
-	ID          Seq    // increases with each task
-	Source      string // queue name
-	Destination string // queue name; if empty, each message returns to the queue it was dead-lettered from
-	Rate        int    // messages per second; 0 means no limit
-	State       MoveState
-	Failure     MoveFailure
-	StartedAt   int64 // Unix milliseconds
-	// ToMove is the number of messages that were ready when the task began. The task moves at most that many.
-	ToMove         int64
-	Moved          int64
-	Expired        int64 // expired messages that were dropped or dead-lettered instead of moved
-	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
+	MoveOptions
+	ID        Seq // increases with each task
+	State     MoveState
+	Failure   MoveFailure
+	StartedAt int64 // Unix milliseconds
+	MoveProgress
 	// By is the user who started the task, or nil if the ACL does not restrict the task. The task is canceled when that
 	// user loses the permissions to start it.
 	By *access.User
 }
 
-// left returns how many more messages the task may take from the source queue before it reaches ToMove.
-func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
+// MoveProgress holds the counters of a task.
+type MoveProgress struct {
+	// ToMove is the number of messages that were ready when the task began. The task moves at most that many. For a task
+	// with a filter, it is the number of matches found so far.
+	ToMove    int64
+	Moved     int64 // or deleted
+	Expired   int64 // expired messages that were dropped or dead-lettered instead of moved
+	Skipped   int64 // see MoveOptions.SkipUnroutable
+	Examined  int64 // messages that the task has passed, whether or not it took them
+	ToExamine int64 // messages in the source when the task began
+}
+
+// Add adds the counters of o.
+func (p *MoveProgress) Add(o MoveProgress) {
+	p.ToMove, p.Moved, p.Expired = p.ToMove+o.ToMove, p.Moved+o.Moved, p.Expired+o.Expired
+	p.Skipped, p.Examined, p.ToExamine = p.Skipped+o.Skipped, p.Examined+o.Examined, p.ToExamine+o.ToExamine
+}
+
+// left returns how many more messages the task may take from the source queue.
+func (t *MoveTask) left() int64 {
+	most := t.ToMove
+	if !t.Filter.IsZero() {
+		most = cmp.Or(t.Limit, math.MaxInt64)
+	}
+	return most - t.Moved - t.Expired
+}
 
 // Move task limits.
 const (
@@ -97,6 +122,8 @@ type moveTask struct {
 	// incarnation is the QID that the source queue had when the task began. A purge changes the queue's QID, which ends
 	// the task.
 	incarnation QID
+	last        Seq     // newest sequence number when the task began; later messages are left alone
+	next        PeekPos // where the scan of the source continues
 	// forgotten is set once the task has been deleted from storage. It keeps a later update from storing the task
 	// again.
 	forgotten bool
@@ -117,17 +144,22 @@ func (t *moveTask) stopLocked() {
 
 const moveTaskVersion = 1
 
-// append encodes the version, state, failure and SkipUnroutable as bytes, the numbers as uvarints, the queue
-// names, and the user if there is one.
+// append encodes the task as storage/FORMAT.md describes.
 func (t *moveTask) append(b []byte) []byte {
 	b = change.AppendBool(append(b, moveTaskVersion, byte(t.State), byte(t.Failure)), t.SkipUnroutable)
+	b = append(change.AppendBool(b, t.Delete), byte(t.next.Place.Kind))
 	for _, v := range [...]uint64{
 		uint64(t.ID), uint64(t.source), uint64(t.incarnation), uint64(t.Rate), uint64(t.StartedAt),
-		uint64(t.ToMove), uint64(t.Moved), uint64(t.Expired),
+		uint64(t.ToMove), uint64(t.Moved), uint64(t.Expired), uint64(t.Skipped), uint64(t.Examined), uint64(t.ToExamine),
+		uint64(t.Limit), uint64(t.last), t.next.Place.N, uint64(t.next.Seq),
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	if b = change.AppendString(change.AppendString(b, t.Source), t.Destination); t.By != nil {
+	var filter []byte
+	if !t.Filter.IsZero() {
+		filter, _ = json.Marshal(&t.Filter) // plain data cannot fail
+	}
+	if b = change.AppendBytes(change.AppendString(change.AppendString(b, t.Source), t.Destination), filter); t.By != nil {
 		b = t.By.Append(b)
 	}
 	return b
@@ -140,14 +172,20 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	}
 	t := &moveTask{stop: make(chan struct{})}
 	t.State, t.Failure, t.SkipUnroutable = MoveState(r.Byte()), MoveFailure(r.Byte()), r.Byte() == 1
+	t.Delete, t.next.Place.Kind = r.Byte() == 1, PlaceKind(r.Byte())
 	t.ID, t.source, t.incarnation = Seq(r.Uvarint()), QID(r.Uvarint()), QID(r.Uvarint())
-	t.Rate, t.StartedAt = int(r.Uvarint32()), int64(r.Uvarint())
-	t.ToMove, t.Moved, t.Expired = int64(r.Uvarint()), int64(r.Uvarint()), int64(r.Uvarint())
+	t.Rate = int(r.Uvarint32())
+	for _, n := range []*int64{&t.StartedAt, &t.ToMove, &t.Moved, &t.Expired, &t.Skipped, &t.Examined, &t.ToExamine, &t.Limit} {
+		*n = int64(r.Uvarint())
+	}
+	t.last, t.next.Place.N, t.next.Seq = Seq(r.Uvarint()), r.Uvarint(), Seq(r.Uvarint())
 	t.Source, t.Destination = string(r.Bytes()), string(r.Bytes())
+	filter := r.Bytes()
+	badFilter := len(filter) > 0 && (json.Unmarshal(filter, &t.Filter) != nil || t.Filter.IsZero()) || len(filter) == 0 && t.Delete
 	if len(r.Rest) > 0 {
 		t.By = new(access.ReadUser(&r))
 	}
-	if r.Failed || len(r.Rest) != 0 || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MaxMoveRate {
+	if r.Failed || len(r.Rest) != 0 || badFilter || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MaxMoveRate {
 		return nil, fmt.Errorf("decode move task: %w", ErrCorrupt)
 	}
 	return t, nil
@@ -171,15 +209,16 @@ func (m *moveTable) addLocked(t *moveTask) {
 	}
 }
 
-// beginLocked checks that a new task may start. It fails if the source queue already has an active task, or if the node
-// or the user, which may be nil, has too many active tasks.
-func (m *moveTable) beginLocked(source QID, by *access.User) error {
+// beginLocked checks that a new task may start. It fails if the node or the user has too many active tasks.
+//
+// A queue can have one task that moves and one that deletes. Two moves could reorder a FIFO group between them.
+func (m *moveTable) beginLocked(source QID, task *MoveTask) error {
 	for _, t := range m.bySource[source] {
-		if t.State.Active() {
+		if t.State.Active() && t.Delete == task.Delete {
 			return ErrMoveActive
 		}
 	}
-	own := 0
+	own, by := 0, task.By
 	for t := range m.active {
 		if by != nil && t.By != nil && t.By.Name == by.Name {
 			own++
@@ -203,13 +242,14 @@ func (m *moveTable) find(source QID, id Seq) *moveTask {
 	return nil
 }
 
-// trimLocked deletes all but the newest MoveTasksKept tasks of a source queue.
+// trimLocked deletes the oldest finished tasks of a source queue that has more than MoveTasksKept.
 func (m *moveTable) trimLocked(batch *commitBatch, source QID) {
 	tasks := m.bySource[source]
 	for len(tasks) > MoveTasksKept {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: tasks[0].key()})
-		tasks[0].forgotten = true
-		tasks = slices.Delete(tasks, 0, 1)
+		i := max(0, slices.IndexFunc(tasks, func(t *moveTask) bool { return !t.State.Active() }))
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: tasks[i].key()})
+		tasks[i].forgotten = true
+		tasks = slices.Delete(tasks, i, i+1)
 	}
 	m.bySource[source] = tasks
 }
@@ -279,14 +319,14 @@ func (e *Engine) loadMoves() error {
 				t.stopLocked()
 			}
 			if t.State.Active() {
-				e.life.Background(func() { e.runMove(t) })
+				e.life.Background(func() { e.runMove(t, nil) })
 			}
 		}
 	}
 	return nil
 }
 
-// startMove starts a task that has passed Client.checkMove, and waits until it is durable.
+// startMove starts a task that has passed Client.CheckMove, and waits until it is durable.
 func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error) {
 	var started MoveTask
 	var done *commit
@@ -303,10 +343,8 @@ func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveT
 
 // newMove describes a task that c starts now. It has no ID yet.
 func (e *Engine) newMove(c *Client, o MoveOptions) MoveTask {
-	return MoveTask{
-		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
-		SkipUnroutable: o.SkipUnroutable && o.Destination == "", By: c.user(),
-	}
+	o.SkipUnroutable = o.SkipUnroutable && o.Destination == ""
+	return MoveTask{MoveOptions: o, StartedAt: e.clock.Now(), By: c.user()}
 }
 
 // checkMoveTarget checks that the destination exists and differs from the source.
@@ -335,24 +373,27 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 func (q *queue) startMoveLocked(task MoveTask) (MoveTask, *commit, error) {
 	e := q.engine
 	if q.memory != nil {
-		return MoveTask{}, nil, fmt.Errorf("%w: the move source cannot be a memory queue", ErrInvalidArgument)
+		return MoveTask{}, nil, fmt.Errorf("%w: messages cannot be moved or deleted from a memory queue", ErrInvalidArgument)
 	}
 	delayed, err := q.countDelayedLocked()
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
-	task.ToMove, task.Moved, task.Expired = max(q.journal.state.Messages-q.leases.Held()-delayed, 0), 0, 0
+	if task.MoveProgress = (MoveProgress{ToExamine: q.journal.state.Messages}); task.Filter.IsZero() {
+		task.ToMove = min(max(task.ToExamine-q.leases.Held()-delayed, 0), cmp.Or(task.Limit, math.MaxInt64))
+	}
 	t, done, err := q.storeMoveLocked(&task)
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
-	e.life.Background(func() { e.runMove(t) })
+	pending := e.seq.commitOf(q.journal.lastBatch)
+	e.life.Background(func() { e.runMove(t, pending) })
 	return task, done, nil
 }
 
 // storeMoveLocked registers and stores a new task.
 func (q *queue) storeMoveLocked(task *MoveTask) (*moveTask, *commit, error) {
-	e := q.engine
+	e, last := q.engine, q.engine.seq.lastSeq()
 	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, nil, err
@@ -360,13 +401,13 @@ func (q *queue) storeMoveLocked(task *MoveTask) (*moveTask, *commit, error) {
 	defer e.seq.end()
 	e.moves.mu.Lock()
 	defer e.moves.mu.Unlock()
-	if err := e.moves.beginLocked(q.id, task.By); err != nil {
+	if err := e.moves.beginLocked(q.id, task); err != nil {
 		return nil, nil, err
 	}
 	if task.ID == 0 {
 		task.ID = e.seq.takeSeq()
 	}
-	t := &moveTask{MoveTask: *task, source: q.id, incarnation: q.journal.qid, stop: make(chan struct{})}
+	t := &moveTask{MoveTask: *task, source: q.id, incarnation: q.journal.qid, last: last, stop: make(chan struct{})}
 	if t.State == MoveCancelling {
 		t.stopLocked()
 	}
@@ -431,54 +472,49 @@ func (e *Engine) moveTasks(ctx context.Context, source string, limit int) ([]Mov
 
 // Limits of a running move task.
 const (
-	moveBatch = 256 // messages per step
-	// moveBatchBytes limits the bytes that a task moves in one step. The step's last message may exceed the limit.
-	moveBatchBytes  = 1 << 20
-	maxMoveTargets  = 16 // destination queues per step
+	moveBatch       = 256 // messages per step; maxBatchBytes limits their size
+	maxMoveTargets  = 16  // destination queues per step
 	moveTick        = 100 * time.Millisecond
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
-	// unroutableHideTime applies when a task skips a message that has no queue to return to. The message is hidden for
-	// this long, so that the task can reach the messages behind it.
-	unroutableHideTime = 30 * time.Second
-	// maxUnroutable bounds the memory that a task uses to remember skipped messages. A task may skip at most this many
-	// messages within one unroutableHideTime.
-	maxUnroutable = 10_000
 )
 
 // mover executes one move task in its own goroutine.
 type mover struct {
 	*moveTask
-	engine *Engine
-	// targets lists the destination queues that the task has needed most recently. Each step locks all of these queues,
-	// and can move messages only to them.
-	targets []string
-	// missing names the destination queue that was most recently found to be deleted or of an incompatible kind. With
-	// SkipUnroutable, the task skips the messages that would go to this queue.
-	missing         string
-	unroutable      int // messages skipped since unroutableSince
-	unroutableSince int64
-	hidden          map[Seq]int64 // when each skipped message becomes visible again
-	flushed         bool          // no message was ready, so the task has waited for pending commits before a last try
+	engine  *Engine
+	matcher *inspect.Matcher
 }
 
 // moveStep is the result of one step of a task.
 type moveStep struct {
 	done    *commit // nil if the step wrote nothing
 	taken   int
-	end     bool // the task ends with the state and failure below
-	state   MoveState
+	dead    []Seq // expired messages that the caller must dead-letter
+	end     bool  // the task ends with the failure below, if any
 	failure MoveFailure
 }
 
-func moveEnds(s MoveState, f MoveFailure) moveStep { return moveStep{end: true, state: s, failure: f} }
-
-// runMove runs a move task until the task ends or the engine stops. An unfinished task resumes after a restart.
+// runMove runs a move task until the task ends or the engine stops. An unfinished task resumes after a restart. The task
+// first waits for the pending commit, which may be nil, because a scan sees only durable messages.
 //
-// Each step atomically updates the source queue, the destination queues and the task's counters.
-func (e *Engine) runMove(t *moveTask) {
-	r := &mover{moveTask: t, engine: e, hidden: map[Seq]int64{}}
+// Each step scans a part of the source queue without its lock. It then atomically updates the source queue, the
+// destination queues, and the task's counters and position.
+func (e *Engine) runMove(t *moveTask, pending *commit) {
+	r := &mover{moveTask: t, engine: e}
+	if pending != nil && pending.wait() != nil {
+		return
+	}
+	filter := t.Filter
+	if filter.IsZero() {
+		filter.States = inspect.States() // see planLocked
+	}
+	var err error
+	if r.matcher, err = filter.Compile(t.StartedAt); err != nil {
+		r.finish(MoveFailed, r.unreadable(t.Source, err).failure)
+		return
+	}
 	for r.shouldContinue() {
-		if e.producersBlocked() != nil {
+		if !t.Delete && e.producersBlocked() != nil { // a deletion frees space
 			e.life.Sleep(moveBlockedPoll, r.stop)
 			continue
 		}
@@ -486,16 +522,18 @@ func (e *Engine) runMove(t *moveTask) {
 		endTurn := e.budget.Moves.Take(cmp.Or(r.By, new(access.User)).Name, nil)
 		e.seq.admit(0)
 		began := time.Now()
-		s := r.step(r.batch())
+		s := r.step(int(min(int64(r.batch()), t.left())))
 		failed := s.done != nil && s.done.wait() != nil
-		if endTurn(); failed {
+		switch endTurn(); {
+		case failed:
 			return
-		}
-		if s.end {
-			r.finish(s.state, s.failure)
+		case s.failure != MoveFailureNone:
+			r.finish(MoveFailed, s.failure)
 			return
-		}
-		if t.Rate > 0 && s.taken > 0 && t.left() > 0 {
+		case s.end || t.left() <= 0:
+			r.finish(MoveCompleted, MoveFailureNone)
+			return
+		case t.Rate > 0 && s.taken > 0:
 			e.life.Sleep(time.Duration(s.taken)*time.Second/time.Duration(t.Rate)-time.Since(began), r.stop)
 		}
 	}
@@ -516,7 +554,7 @@ func (r *mover) shouldContinue() bool {
 	if r.engine.life.Stopped() {
 		return false
 	}
-	if isClosed(r.stop) || r.By != nil && r.engine.actAs(*r.By).authorizeMove(&MoveOptions{Source: r.Source, Destination: r.Destination}) != nil {
+	if isClosed(r.stop) || r.By != nil && r.engine.actAs(*r.By).authorizeMove(&r.MoveOptions) != nil {
 		r.finish(MoveCancelled, MoveFailureNone)
 		return false
 	}
@@ -529,7 +567,6 @@ func (r *mover) shouldContinue() bool {
 
 // finish stores the task's final state and failure reason. If cancellation was requested, the task ends as canceled.
 func (r *mover) finish(s MoveState, f MoveFailure) {
-	r.releaseUnroutable()
 	e := r.engine
 	batch, err := e.seq.begin()
 	if err != nil {
@@ -545,127 +582,90 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 	})
 }
 
-// step finds the destination queue of the next message, and then moves up to limit messages.
+// step scans the source for up to limit more messages, and moves them.
 func (r *mover) step(limit int) moveStep {
 	e := r.engine
-	q, name, s := r.peek()
-	if s.end || q == nil {
-		return s
-	}
-	if name != "" {
-		switch s := r.addTarget(name); {
-		case s.end && r.canSkip() && s.failure == MoveFailureNoDestination:
-			r.missing = name
-		case s.end:
-			return s
+	var q *queue
+	err := e.withQueue(r.Source, func(source *queue) error {
+		if source.id != r.source || source.journal.qid != r.incarnation || limit <= 0 {
+			return ErrNoQueue
 		}
+		q = source
+		q.dispatch.Selectors.BeginScan()
+		return nil
+	})
+	if err != nil {
+		return r.unreadable(r.Source, err)
 	}
-	s, dead := r.move(q, deadLetterTarget{q}.takesExpired(), min(int64(limit), r.left()))
-	if len(dead) > 0 {
-		if err := e.deadLetter(q, dead); err != nil {
+	scan := search{engine: e, name: r.Source, matcher: r.matcher, page: SearchPage{Next: r.next}, batchSize: limit, task: r.moveTask}
+	scan.page.Next.Shard = uint16(e.shard)
+	err = scan.runBatch()
+	keepExpired := deadLetterTarget{q}.takesExpired()
+	s := r.withTargets(q, scan.batch, func(targets map[string]*moveTarget, targetErr error) moveStep {
+		deleted := q.dispatch.Selectors.EndScan()
+		if err = cmp.Or(err, targetErr, q.usableLocked()); err != nil || q.journal.qid != r.incarnation {
+			return r.unreadable(r.Source, cmp.Or(err, ErrNoQueue))
+		}
+		p := r.planLocked(q, &scan, deleted, targets)
+		return r.commitLocked(q, &p, keepExpired)
+	})
+	if len(s.dead) > 0 {
+		if err := e.deadLetter(q, s.dead); err != nil {
 			e.life.LogError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
 	return s
 }
 
-// peek finds the next message to move, reading from storage if needed. It returns the source queue and the name of the
-// message's destination. The name is empty if the message has expired or has no queue to return to.
-//
-// If source is nil and s.end is false, no message was ready, and the caller should try again.
-func (r *mover) peek() (source *queue, to string, s moveStep) {
-	e := r.engine
-	err := e.withQueue(r.Source, func(q *queue) error {
-		for {
-			if err := q.usableLocked(); err != nil {
-				return err
-			}
-			if q.id != r.source || q.journal.qid != r.incarnation || r.left() <= 0 {
-				s = moveEnds(MoveCompleted, MoveFailureNone)
-				return nil
-			}
-			now := e.clock.Now()
-			// This does not take the message; r.move does that later.
-			c, f := q.dispatch.NextInOrder(&lanes.Search{Now: now})
-			switch f {
-			case lanes.FoundNone:
-				return nil
-			case lanes.NeedPage:
-				if err := q.pagerLocked().ReadMore(&c, nil); err != nil {
-					return err
-				}
-				continue
-			}
-			source = q
-			rec, err := q.recordOfLocked(&c)
-			if err == nil && !q.config().Expired(rec, now) {
-				to, s, err = r.target(rec)
-			}
-			return err
-		}
-	})
+// unreadable decides what happens to the task after an error. Normally the task fails. It completes if its source was
+// purged or deleted. If the engine is stopping, the task stays active and resumes after a restart.
+func (r *mover) unreadable(queue string, err error) moveStep {
 	switch {
 	case errors.Is(err, ErrNoQueue):
-		s = moveEnds(MoveCompleted, MoveFailureNone) // the task was deleted with its queue
-	case err != nil:
-		s = r.unreadable(r.Source, err)
-	case source != nil || s.end:
-		r.flushed = false
-	case r.flushed:
-		s = moveEnds(MoveCompleted, MoveFailureNone)
-	default:
-		// No message is ready, but one may be soon: a FIFO group is blocked until the deletion of its previous message
-		// is durable. Wait for pending commits and look once more before ending the task.
-		e.seq.flush()
-		r.flushed = true
-	}
-	return source, to, s
-}
-
-// target returns the name of a message's destination queue.
-func (r *mover) target(rec []byte) (string, moveStep, error) {
-	if r.Destination != "" {
-		return r.Destination, moveStep{}, nil
-	}
-	var s Stored
-	if err := message.Decode(rec, &s); err != nil {
-		return "", moveStep{}, err
-	}
-	if s.DeadLetter.Source == "" && !r.canSkip() {
-		return "", moveEnds(MoveFailed, MoveFailureNoOrigin), nil
-	}
-	return s.DeadLetter.Source, moveStep{}, nil
-}
-
-// unreadable decides what happens to the task after a storage error. Normally the task fails. If the error only means
-// that the engine is stopping, the task stays active and resumes after a restart.
-func (r *mover) unreadable(queue string, err error) moveStep {
-	if errors.Is(err, ErrStopped) {
-		return moveStep{}
+		return moveStep{end: true}
+	case errors.Is(err, ErrStopped), err == errEvicted:
+		return moveStep{} // the caller tries again
 	}
 	r.engine.life.LogError("move task failed to read queue", err, "queue", queue)
-	return moveEnds(MoveFailed, MoveFailureUnreadable)
+	return moveStep{end: true, failure: MoveFailureUnreadable}
 }
 
-// addTarget checks that the named queue can receive the moved messages, and adds it to r.targets. If that list is full,
-// its oldest entry is dropped.
-func (r *mover) addTarget(name string) moveStep {
-	to, err := r.engine.queue(name)
-	switch {
-	case errors.Is(err, ErrNoQueue):
-		return moveEnds(MoveFailed, MoveFailureNoDestination)
-	case err != nil:
-		return r.unreadable(name, err)
-	case to.isDeleted():
-		return moveEnds(MoveFailed, MoveFailureNoDestination)
+// destination returns the name of the queue that a message goes to, or "" if there is none.
+func (r *mover) destination(c *candidate) string {
+	if r.Delete {
+		return ""
 	}
-	if !slices.Contains(r.targets, name) {
-		if len(r.targets) == maxMoveTargets {
-			r.targets = slices.Delete(r.targets, 0, 1)
+	return cmp.Or(r.Destination, c.DeadLetter.Source)
+}
+
+// withTargets calls f with q and the first maxMoveTargets destinations of the messages locked. In the map that f gets,
+// a destination that does not exist is nil.
+func (r *mover) withTargets(q *queue, msgs []candidate, f func(map[string]*moveTarget, error) moveStep) moveStep {
+	targets, locked := map[string]*moveTarget{"": nil}, []*queue{q}
+	var failure error
+	for i := range msgs {
+		name := r.destination(&msgs[i])
+		if _, known := targets[name]; known || msgs[i].gone || len(targets) > maxMoveTargets {
+			continue
 		}
-		r.targets = append(r.targets, name)
+		to, err := r.engine.queue(name)
+		if targets[name] = nil; err == nil {
+			targets[name], locked = &moveTarget{q: to}, append(locked, to)
+		} else if !errors.Is(err, ErrNoQueue) {
+			failure = err
+		}
 	}
-	return moveStep{}
+	slices.SortFunc(locked, func(a, b *queue) int { return cmp.Compare(a.id, b.id) })
+	for _, l := range slices.Compact(locked) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if err := l.usableLocked(); err == ErrNoQueue {
+			targets[l.name] = nil
+		} else if err != nil {
+			failure = err
+		}
+	}
+	return f(targets, failure)
 }
 
 // moveTarget counts the messages headed for one queue in the current step.
@@ -684,194 +684,156 @@ func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
 	return t.q == source || t.q.rec.Config.Overflow != settings.OverflowReject || !t.q.wouldExceedLocked(t.n+1, t.bytes+size)
 }
 
-// movePick is a message taken from the source queue.
+// movePick is a message to take from the source queue.
 type movePick struct {
-	rec    []byte
-	index  int32
-	stored Stored
-	size   int64
-	to     *queue // nil if the message has expired and is dropped
+	*candidate
+	to *queue // nil if the message is deleted or has expired
 }
 
-// move atomically moves up to limit messages from q to their destinations. It locks all the queues in ID order.
-//
-// Expired messages are not moved. They are normally dropped. If keepExpired is set, move returns their sequence numbers
-// instead, and the caller must dead-letter them.
-func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) {
-	locked := []*queue{q}
-	for _, name := range r.targets {
-		if to, err := r.engine.queue(name); err == nil {
-			locked = append(locked, to)
-		}
-	}
-	slices.SortFunc(locked, func(a, b *queue) int { return cmp.Compare(a.id, b.id) })
-	locked = slices.Compact(locked)
-	for _, l := range locked {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-	}
-	if q.usableLocked() != nil || q.journal.qid != r.incarnation {
-		return moveStep{}, nil // an empty step makes the caller try again
-	}
-	targets := make(map[string]*moveTarget, len(locked))
-	for _, to := range locked {
-		err := to.usableLocked()
-		switch {
-		case err == nil:
-			targets[to.name] = &moveTarget{q: to}
-		case !errors.Is(err, ErrNoQueue) && err != errEvicted:
-			return r.unreadable(to.name, err), nil
-		}
-	}
-	picks, records, dead, failure := r.takeLocked(q, targets, keepExpired, limit)
-	if len(picks)+len(records)+len(dead) == 0 {
-		if failure != MoveFailureNone {
-			return moveEnds(MoveFailed, failure), nil
-		}
-		// Nothing could be moved yet. The next step reads more messages from storage, or adds the next message's
-		// destination to r.targets.
-		return moveStep{}, nil
-	}
-	done, err := r.write(q, picks, records, len(dead))
-	if err != nil {
-		return moveStep{}, nil // the engine is stopping
-	}
-	q.ArmLocked() // set the timer that makes skipped messages visible again
-	return moveStep{done: done, taken: len(picks)}, dead
+// movePlan describes a step before anything has changed.
+type movePlan struct {
+	picks    []movePick
+	progress MoveProgress
+	next     PeekPos
+	end      bool
+	failure  MoveFailure
 }
 
-// takeLocked takes messages in delivery order. It stops at the first message that is unreadable, or whose
-// destination queue is full or missing from the targets map.
-func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired bool, limit int64) (picks []movePick, records []pick, dead []Seq, f MoveFailure) {
-	now := r.engine.clock.Now()
-	size := int64(0)
-	for int64(len(picks)+len(records)+len(dead)) < limit && size < moveBatchBytes {
-		c, found := q.dispatch.NextInOrder(&lanes.Search{Now: now})
-		if found != lanes.FoundOne {
-			break
-		}
-		rec, err := q.recordOfLocked(&c)
-		var s Stored
-		if err == nil {
-			err = message.Decode(rec, &s)
-		}
-		if err != nil {
-			q.degradeLocked(err)
-			return picks, records, dead, MoveFailureUnreadable
-		}
-		p := movePick{stored: s, rec: rec, size: message.CountedBytes(rec)}
-		expired := q.config().Expired(rec, now)
-		if !expired {
-			name := r.Destination
-			if name == "" {
-				name = s.DeadLetter.Source
-			}
-			to := targets[name]
-			if to == nil && r.canSkip() && (name == "" || name == r.missing) {
-				size += p.size
-				if now-r.unroutableSince >= unroutableHideTime.Milliseconds() {
-					r.unroutable, r.unroutableSince = 0, now // start a new period for the maxUnroutable limit
-					maps.DeleteFunc(r.hidden, func(_ Seq, until int64) bool { return until <= now })
-				}
-				record, seq := q.hideUnroutableLocked(&c, now)
-				records = append(records, record)
-				r.hidden[seq] = now + unroutableHideTime.Milliseconds()
-				r.unroutable++
-				continue
-			}
-			if to == nil {
-				break
-			}
-			if !to.hasCapacity(q, p.size) {
-				return picks, records, dead, MoveFailureFull
-			}
-			to.n, to.bytes, p.to = to.n+1, to.bytes+p.size, to.q
-		}
-		size += p.size
-		p.index = q.takeLocked(&c)
-		if expired && keepExpired && !expiredBefore(rec) {
-			dead = append(dead, q.reserveDeadLetterLocked(p.index, now, &records))
-		} else {
-			q.leases.Slab[p.index].Status = lanes.LeaseDeleting
-			picks = append(picks, p)
-		}
-		q.dispatch.Rotate(&c, true)
-	}
-	return picks, records, dead, MoveFailureNone
-}
-
-// canSkip reports whether the task may skip one more message that has no queue to return to.
-func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUnroutable }
-
-// hideUnroutableLocked hides a message that a move task has skipped. The message stays hidden for unroutableHideTime.
-// In a FIFO queue, the rest of the message's group is blocked during that time.
-func (q *queue) hideUnroutableLocked(c *lanes.Candidate, now int64) (pick, Seq) {
-	i := q.takeLocked(c)
-	le := &q.leases.Slab[i]
-	until := now + unroutableHideTime.Milliseconds()
-	q.leases.Hold(le, lanes.LeaseHidden)
-	q.leases.Schedule(i, until)
-	q.lanes.BlockGroup(le)
-	q.dispatch.Rotate(c, true)
-	return pick{index: i, state: le.StateAt(until)}, le.Seq
-}
-
-// releaseUnroutable makes the skipped messages visible again when the task ends.
-func (r *mover) releaseUnroutable() {
-	if len(r.hidden) == 0 {
-		return
-	}
-	// An error can be ignored, because the skipped messages reappear anyway once unroutableHideTime has passed.
-	_ = r.engine.withQueue(r.Source, func(q *queue) error {
-		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
-			return nil
-		}
-		return q.requeueLocked(slices.Sorted(maps.Keys(r.hidden)), func(le *lanes.Lease) bool {
-			return le.Status == lanes.LeaseHidden && le.Deadline == r.hidden[le.Seq]
-		})
-	})
-}
-
-// write appends the moves and the task's updated counters to the open batch.
-func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*commit, error) {
-	e := r.engine
-	batch, err := e.seq.begin()
-	if err != nil {
-		return nil, err
-	}
-	defer e.seq.end()
-	now := e.clock.Now()
-	moved := 0
-	for i := range picks {
-		p := &picks[i]
-		le := &q.leases.Slab[p.index]
-		q.journal.putDrop(batch, le)
-		q.leases.ReleaseCursor(le)
-		q.journal.touchLane(batch, le.Lane)
-		q.lanes.BlockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
-		if p.to == nil {
-			q.meter.Expired.Add(1)
-			e.discards.Add(discard.Expired, q.name, 1)
-			e.recordEvent(batch, event.Expired, q.name, p.rec)
+// planLocked decides which of the scanned messages to take. It stops before the first one that cannot go to its
+// destination in this step.
+func (r *mover) planLocked(q *queue, scan *search, deleted map[Seq]struct{}, targets map[string]*moveTarget) movePlan {
+	p := movePlan{next: scan.page.Next, end: !scan.page.More, progress: MoveProgress{Examined: int64(scan.page.Examined)}}
+	now, filtered := r.engine.clock.Now(), !r.Filter.IsZero()
+	var blocked *candidate // the rest of this message's FIFO group stays in the queue
+	for i := range scan.batch {
+		c := &scan.batch[i]
+		_, le := q.leases.Find(c.Seq)
+		if _, gone := deleted[c.Seq]; gone || c.gone || le != nil && le.Status == lanes.LeaseDeleting {
 			continue
 		}
-		moved++
-		s := &p.stored
-		s.ID, s.EnqueuedAt = NewMessageID(), now
+		c.Expired = q.config().Expired(c.rec, now)
+		switch {
+		case max(c.EnqueuedAt, c.DeadLetter.FirstAt) > r.StartedAt: // it arrived before this shard began its share
+			continue
+		case len(r.Filter.States) > 0 && !(q.annotateLocked(&c.Peeked) && slices.Contains(r.Filter.States, c.Status.State)):
+			continue // its state has changed since the scan
+		case !filtered && (blocked != nil && blocked.Place == c.Place || !q.waitingLocked(c, le, now)):
+			if q.lanes.FIFO() {
+				blocked = c
+			}
+			continue
+		}
+		name := r.destination(c)
+		to, known := targets[name]
+		switch size := message.CountedBytes(c.rec); {
+		case r.Delete, c.Expired:
+			p.picks = append(p.picks, movePick{candidate: c})
+			continue
+		case to != nil && to.hasCapacity(q, size):
+			to.n, to.bytes, p.picks = to.n+1, to.bytes+size, append(p.picks, movePick{candidate: c, to: to.q})
+			continue
+		case known && to == nil && r.SkipUnroutable:
+			p.progress.Skipped++
+			continue
+		case !known || len(p.picks) > 0: // the next step starts with this message
+		case to != nil:
+			p.failure = MoveFailureFull
+		case name == "":
+			p.failure = MoveFailureNoOrigin
+		default:
+			p.failure = MoveFailureNoDestination
+		}
+		p.next, p.end, p.progress.Examined = PeekPos{Place: c.Place, Seq: c.Seq}, false, int64(c.examined-1)
+		break
+	}
+	if blocked != nil && blocked.Place == p.next.Place {
+		p.next.Seq = r.last + 1
+	}
+	return p
+}
+
+// waitingLocked reports whether a message is neither held nor delayed. Its lease le may be nil.
+func (q *queue) waitingLocked(c *candidate, le *lanes.Lease, now int64) bool {
+	switch l := q.lanes.Get(c.Place); {
+	case le != nil:
+		return le.Status == lanes.LeaseReturned
+	case l == nil:
+		return int64(c.Place.N) <= now
+	default:
+		return !q.lanes.FIFO() || c.Seq < l.Pos || c.EnqueuedAt+q.rec.Config.Delay.Milliseconds() <= now
+	}
+}
+
+// commitLocked carries out a plan, and stores the task's progress in the same batch.
+//
+// Expired messages are not moved. They are dropped, or returned for dead-lettering if keepExpired is set.
+func (r *mover) commitLocked(q *queue, p *movePlan, keepExpired bool) moveStep {
+	e, s := r.engine, moveStep{taken: len(p.picks), end: p.end, failure: p.failure}
+	advance := func(t *moveTask) bool {
+		if !t.Filter.IsZero() {
+			p.progress.ToMove = int64(len(p.picks)) + p.progress.Skipped
+		}
+		t.Add(p.progress)
+		t.next = p.next
+		return len(p.picks) > 0 // otherwise the next write stores the progress
+	}
+	batch, err := e.seq.begin()
+	if err != nil {
+		return moveStep{} // the engine is stopping
+	}
+	var last *lanes.Lane
+	for i := range p.picks {
+		c := &p.picks[i]
+		index := q.dispatch.Seize(c.Place, c.Seq, c.rec, c.State)
+		q.markDeletingLocked(index)
+		le := &q.leases.Slab[index]
+		if last = le.Lane; c.to != nil || r.Delete {
+			p.progress.Moved++
+		} else {
+			p.progress.Expired++
+		}
+		if c.to == nil && !r.Delete && keepExpired && !expiredBefore(c.rec) {
+			le.Status, s.dead = lanes.LeaseDead, append(s.dead, c.Seq)
+			if !le.Recorded { // see reserveDeadLetterLocked
+				q.journal.putState(batch, le, le.StateAt(e.clock.Now()))
+			}
+		} else {
+			r.removeLocked(batch, q, le, c)
+		}
+		q.journal.touchLane(batch, last)
+	}
+	if len(p.picks) > 0 {
+		q.journal.snapshot(batch)
+		s.done = batch.done
+	}
+	e.moves.update(batch, r.moveTask, advance)
+	e.seq.end()
+	if last != nil {
+		q.prefetchLocked(last) // the lane's stored cursor advances only past messages that were cached
+	}
+	if q.dispatch.SkipBlocked(); len(p.picks) > 0 && q.lanes.Available() {
+		q.wakeAllLocked() // the messages may have kept receives at a limit, or in front of a consumer's own group
+	}
+	return s
+}
+
+// removeLocked deletes a message from q, and enqueues it at its destination if it has one.
+func (r *mover) removeLocked(batch *commitBatch, q *queue, le *lanes.Lease, c *movePick) {
+	e := r.engine
+	q.journal.putDrop(batch, le)
+	q.leases.ReleaseCursor(le)
+	q.dispatch.Removed(le.Lane)
+	switch s := &c.Stored; {
+	case c.to != nil:
+		s.ID, s.EnqueuedAt = NewMessageID(), e.clock.Now()
 		s.DeadLetter, s.PriorReceives = DeadLetter{}, 0
-		p.to.putMovedLocked(batch, s, p.size, p.to.rec.Config.Delay)
+		c.to.putMovedLocked(batch, s, int64(le.Size), c.to.rec.Config.Delay)
+	case r.Delete:
+		e.discards.Add(discard.Deleted, q.name, 1)
+		e.recordEvent(batch, event.Discarded, q.name, c.rec)
+	default:
+		q.meter.Expired.Add(1)
+		e.discards.Add(discard.Expired, q.name, 1)
+		e.recordEvent(batch, event.Expired, q.name, c.rec)
 	}
-	for i := range records {
-		le := &q.leases.Slab[records[i].index]
-		q.journal.putState(batch, le, records[i].state)
-		q.journal.touchLane(batch, le.Lane)
-	}
-	q.journal.snapshot(batch)
-	q.dispatch.SkipBlocked()
-	e.moves.update(batch, r.moveTask, func(t *moveTask) bool {
-		t.Moved += int64(moved)
-		t.Expired += int64(len(picks) - moved + dead)
-		return true
-	})
-	return batch.done, nil
 }

@@ -2,27 +2,39 @@ package core
 
 import (
 	"errors"
+	"reflect"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/inspect"
 )
 
 // sampleMoveTask returns a task with a distinct value in each field.
 func sampleMoveTask() *moveTask {
 	return &moveTask{
-		source: 1<<40 + 1, incarnation: 1<<40 + 2,
+		source: 1<<40 + 1, incarnation: 1<<40 + 2, last: 1<<40 + 4, next: PeekPos{Place: Place{Kind: PlaceGroup, N: 1 << 63}, Seq: 1<<40 + 5},
 		MoveTask: MoveTask{
-			ID: 1<<40 + 3, Source: "dead letters", Destination: "örders", Rate: 500, State: MoveFailed, Failure: MoveFailureFull,
-			StartedAt: 1_700_000_000_000, ToMove: 7, Moved: 5, Expired: 1,
+			ID: 1<<40 + 3, State: MoveFailed, Failure: MoveFailureFull, StartedAt: 1_700_000_000_000,
+			MoveOptions: MoveOptions{
+				Source: "dead letters", Destination: "örders", Rate: 500, Limit: 9, Delete: true,
+				Filter: inspect.Filter{IDs: []string{"ID:a"}, Text: "ü", States: []inspect.State{inspect.Ready}, MinAge: time.Hour},
+			},
+			MoveProgress: MoveProgress{ToMove: 7, Moved: 5, Expired: 1, Skipped: 2, Examined: 11, ToExamine: 12},
 		},
 	}
 }
 
+func sameTask(a, b *moveTask) bool {
+	return reflect.DeepEqual(a.MoveTask, b.MoveTask) && a.source == b.source && a.incarnation == b.incarnation && a.last == b.last && a.next == b.next
+}
+
 func TestMoveTaskRoundTrip(t *testing.T) {
-	for _, want := range []*moveTask{sampleMoveTask(), {}, {MoveTask: MoveTask{ToMove: 1 << 62, Rate: 1, SkipUnroutable: true}}} {
+	large := MoveTask{MoveOptions: MoveOptions{Rate: 1, SkipUnroutable: true}, MoveProgress: MoveProgress{ToMove: 1 << 62}}
+	for _, want := range []*moveTask{sampleMoveTask(), {}, {MoveTask: large}} {
 		b := want.append(nil)
 		got, err := decodeMoveTask(b)
-		if err != nil || got.MoveTask != want.MoveTask || got.source != want.source || got.incarnation != want.incarnation {
+		if err != nil || !sameTask(got, want) {
 			t.Errorf("%+v decodes as %+v, %v; want the original task", want, got, err)
 		}
 		for n := range b {
@@ -38,11 +50,12 @@ func TestInvalidMoveTasksAreRejected(t *testing.T) {
 	tooFast := sampleMoveTask()
 	tooFast.Rate = MaxMoveRate + 1
 	for name, b := range map[string][]byte{
-		"a newer version": with(func(b []byte) []byte { b[0] = 3; return b }),
-		"a newer state":   with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),
-		"a newer failure": with(func(b []byte) []byte { b[2] = byte(MoveFailureTime) + 1; return b }),
-		"trailing bytes":  with(func(b []byte) []byte { return append(b, 0) }),
-		"rate too high":   tooFast.append(nil),
+		"a newer version":   with(func(b []byte) []byte { b[0] = 3; return b }),
+		"a newer state":     with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),
+		"a newer failure":   with(func(b []byte) []byte { b[2] = byte(MoveFailureTime) + 1; return b }),
+		"trailing bytes":    with(func(b []byte) []byte { return append(b, 0) }),
+		"delete everything": (&moveTask{MoveTask: MoveTask{MoveOptions: MoveOptions{Delete: true}}}).append(nil),
+		"rate too high":     tooFast.append(nil),
 	} {
 		if _, err := decodeMoveTask(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v, want ErrCorrupt", name, err)
@@ -71,7 +84,7 @@ func FuzzMoveTask(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if m, err := decodeMoveTask(b); err == nil {
 			again, err := decodeMoveTask(m.append(nil))
-			if err != nil || again.MoveTask != m.MoveTask || again.source != m.source || again.incarnation != m.incarnation {
+			if err != nil || !sameTask(again, m) {
 				t.Errorf("move task %+v decodes as %+v, %v; want the original value", m, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {

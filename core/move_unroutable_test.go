@@ -18,7 +18,10 @@ import (
 func deadLetters(t *testing.T, n *node, kind settings.QueueKind) {
 	t.Helper()
 	send := func(queue, body string) {
-		m := core.Message{Body: []byte(body), Group: "of " + body, DedupID: body}
+		m := core.Message{Body: []byte(body), DedupID: body}
+		if kind == settings.KindFIFO {
+			m.Group = "of " + body
+		}
 		if _, err := n.client.Publish(t.Context(), queue, []core.Message{m}, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -115,13 +118,11 @@ func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	})
 }
 
-// A move task keeps every skipped message in memory, so the task fails if it skips too many. A message that is skipped
-// repeatedly counts only once toward that limit.
-func TestMoveLimitsSkippedMessages(t *testing.T) {
+// A move task counts each skipped message once, however many there are and however long it runs.
+func TestMoveCountsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
 		unroutable, letters, rate int
-		want                      core.MoveState
-	}{{10_001, 0, 0, core.MoveFailed}, {1000, 400, 1, core.MoveCompleted}} {
+	}{{10_001, 0, 0}, {1000, 400, 1}} {
 		onNode(t, new(node), func(t *testing.T, n *node) {
 			deadLetters(t, n, settings.KindStandard)
 			for _, queue := range []struct {
@@ -149,7 +150,7 @@ func TestMoveLimitsSkippedMessages(t *testing.T) {
 			}
 			mustStartMove(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
 			time.Sleep(time.Duration(c.letters+60) * time.Second)
-			if task := newestMove(t, n, "dead"); task.State != c.want || task.Moved < int64(c.letters) {
+			if task := newestMove(t, n, "dead"); task.State != core.MoveCompleted || task.Moved != int64(c.letters+2) || task.Skipped != int64(c.unroutable+2) {
 				t.Errorf("with %d unroutable messages, the task has the wrong state or count: %+v", c.unroutable, task)
 			}
 		})

@@ -86,6 +86,9 @@ type search struct {
 	page    SearchPage
 	work    int
 	bytes   int // of the messages in page
+	// task is set if a move task runs a single batch. The result is then the batch itself: its records are whole, and
+	// those that do not match are marked as gone. The task must find out which were deleted during the scan.
+	task *moveTask
 
 	qid       QID // the queue's incarnation when the batch was read
 	batch     []candidate
@@ -186,6 +189,9 @@ func (s *search) read() error {
 	if s.page.More = len(seqs) > 0; err != nil {
 		return err
 	}
+	if s.task != nil {
+		last = min(last, s.task.last)
+	}
 	if !inMemory {
 		return s.readStore(start, first, last)
 	}
@@ -252,7 +258,10 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	if ok {
 		if !inMemory {
 			from := len(s.headers)
-			s.headers = append(s.headers, rec[:len(rec)-len(m.Body)]...)
+			if s.task == nil {
+				rec = rec[:len(rec)-len(m.Body)]
+			}
+			s.headers = append(s.headers, rec...)
 			rec = s.headers[from:]
 		}
 		s.batch = append(s.batch, candidate{Peeked: Peeked{Place: p}, rec: rec, examined: s.page.Examined})
@@ -290,10 +299,11 @@ func (s *search) accept(c *candidate) (err error) {
 		}
 	}
 	if ok, err := s.matcher.Delivery(&c.Stored, c.Status.State, c.State.Receives); c.gone || !ok {
+		c.gone = true
 		return err
 	}
-	v := c.Peeked
-	if stored && !s.Count {
+	v, returned := c.Peeked, !s.Count && s.task == nil
+	if stored && returned {
 		v.Receipt.Receives, v.Receipt.Nonce = v.State.Receives, v.State.Nonce
 		// Reading the message again also shows that it still existed when its state was recorded.
 		rec, err := store.Message(v.Receipt.Ref)
@@ -304,7 +314,7 @@ func (s *search) accept(c *candidate) (err error) {
 			return err
 		}
 	}
-	if v.blocker != 0 && !s.Count {
+	if v.blocker != 0 && returned {
 		if v.blocker != s.blocker {
 			ref := Ref{QID: s.qid, Place: v.Place, Seq: v.blocker}
 			if s.blockerID, _, err = s.engine.firstAt(ref, ref.Seq+1); err != nil {
@@ -313,10 +323,14 @@ func (s *search) accept(c *candidate) (err error) {
 		}
 		s.blocker, v.Status.BlockedBy = v.blocker, s.blockerID
 	}
-	if v.BodyRef() != nil && (!s.Count || s.matcher.NeedsBody()) {
+	if v.BodyRef() != nil && (returned || s.matcher.NeedsBody()) {
 		if found, err := s.engine.readBody(&v.Stored); !found || !s.matcher.Body(v.Body) {
+			c.gone = true
 			return err
 		}
+	}
+	if s.task != nil {
+		return nil
 	}
 	if s.page.Matched++; s.Count {
 		s.page.Failures.AddMessage(&v.Stored)

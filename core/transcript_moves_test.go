@@ -6,12 +6,21 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 )
 
-// startMove implements the command "move SOURCE [to=QUEUE] [rate=N]", which starts a move task.
+// startMove implements the command "move SOURCE [to=QUEUE] [rate=N] [limit=N] [delete] [skip]", which starts a move task.
+// The arguments text, group, state and older give it a filter.
 func startMove(c *call) string {
 	o := core.MoveOptions{Source: c.arg(0), Rate: c.number("rate", 0)}
 	o.Destination, _ = c.take("to")
+	o.Limit, o.Delete, o.SkipUnroutable = int64(c.number("limit", 0)), c.flag("delete"), c.flag("skip")
+	o.Filter.Text, _ = c.take("text")
+	o.Filter.Group, _ = c.take("group")
+	o.Filter.MinAge = c.duration("older", 0)
+	if state, ok := c.take("state"); ok {
+		o.Filter.States = []inspect.State{inspect.State(state)}
+	}
 	_, err := c.s.n.client.StartMove(c.ctx, o)
 	return errorText(err)
 }
@@ -38,6 +47,9 @@ func moveTask(t *core.MoveTask) string {
 	out := fmt.Sprintf("%s%s moved=%d/%d", states[t.State], failures[t.Failure], t.Moved, t.ToMove)
 	if t.Expired != 0 {
 		out += fmt.Sprintf(" expired=%d", t.Expired)
+	}
+	if t.Skipped != 0 {
+		out += fmt.Sprintf(" skipped=%d", t.Skipped)
 	}
 	if t.Destination != "" {
 		out += " to=" + t.Destination

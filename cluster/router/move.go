@@ -25,6 +25,8 @@ type cancelMoveCall struct {
 type runMoveCall struct {
 	Source queueRef
 	Task   core.MoveTask
+	// Elapsed is the task's age in milliseconds. A share measures from there, because the shards' clocks differ.
+	Elapsed int64
 }
 
 // movePrefix starts the name of the record that stores a moveRecord.
@@ -36,26 +38,21 @@ const moveCallTimeout = time.Second
 // moveRecord is a move task whose source queue has partitions on other shards. Each partition runs an ordinary task
 // with the same ID, called its share, so every message moves within its shard.
 type moveRecord struct {
-	ID             core.Seq    `json:"id"`
-	UID            core.QID    `json:"uid"` // of the source queue
-	Source         string      `json:"source"`
-	Destination    string      `json:"destination,omitzero"`
-	Rate           int         `json:"rate,omitzero"`
-	SkipUnroutable bool        `json:"skip_unroutable,omitzero"`
-	StartedAt      int64       `json:"started_at"`
-	Canceled       bool        `json:"canceled,omitzero"`
-	Shares         []moveShare `json:"shares"`
+	ID        core.Seq         `json:"id"`
+	UID       core.QID         `json:"uid"` // of the source queue
+	Options   core.MoveOptions `json:"options"`
+	StartedAt int64            `json:"started_at"`
+	Canceled  bool             `json:"canceled,omitzero"`
+	Shares    []moveShare      `json:"shares"`
 }
 
 // moveShare is the last known progress of a task on one shard.
 type moveShare struct {
-	Shard   int              `json:"shard"`
-	Started bool             `json:"started,omitzero"`
-	State   core.MoveState   `json:"state"`
-	Failure core.MoveFailure `json:"failure,omitzero"`
-	ToMove  int64            `json:"to_move"`
-	Moved   int64            `json:"moved"`
-	Expired int64            `json:"expired,omitzero"`
+	Shard    int               `json:"shard"`
+	Started  bool              `json:"started,omitzero"`
+	State    core.MoveState    `json:"state"`
+	Failure  core.MoveFailure  `json:"failure,omitzero"`
+	Progress core.MoveProgress `json:"progress"`
 }
 
 func movesOf(uid core.QID) string { return fmt.Sprintf("%s%016x/", movePrefix, uint64(uid)) }
@@ -73,12 +70,10 @@ func (m *moveRecord) active() bool {
 
 // task sums the shares.
 func (m *moveRecord) task() core.MoveTask {
-	t := core.MoveTask{
-		ID: m.ID, Source: m.Source, Destination: m.Destination, Rate: m.Rate, SkipUnroutable: m.SkipUnroutable, StartedAt: m.StartedAt,
-	}
+	t := core.MoveTask{ID: m.ID, MoveOptions: m.Options, StartedAt: m.StartedAt}
 	var failure core.MoveFailure
 	for _, s := range m.Shares {
-		t.ToMove, t.Moved, t.Expired = t.ToMove+s.ToMove, t.Moved+s.Moved, t.Expired+s.Expired
+		t.Add(s.Progress)
 		failure = cmp.Or(failure, s.Failure)
 	}
 	switch active := m.active(); {
@@ -96,11 +91,19 @@ func (m *moveRecord) task() core.MoveTask {
 	return t
 }
 
-// due returns the indexes of the shares that should be running or stopping now. A share moves at least one message per
-// second, so the shares take turns if the task's rate is lower than their number.
+// parallel returns how many shares may run at once. A share moves at least one message per second, so the shares take
+// turns if the task's rate is lower than their number. With a limit, each share needs to know what the others have left.
+func (m *moveRecord) parallel() int {
+	if m.Options.Limit > 0 {
+		return 1
+	}
+	return min(cmp.Or(m.Options.Rate, len(m.Shares)), len(m.Shares))
+}
+
+// due returns the indexes of the shares that should be running or stopping now.
 func (m *moveRecord) due() (indexes []int) {
 	for i, s := range m.Shares {
-		if s.State.Active() && (m.Canceled || m.Rate == 0 || len(indexes) < m.Rate) {
+		if s.State.Active() && (m.Canceled || len(indexes) < m.parallel()) {
 			indexes = append(indexes, i)
 		}
 	}
@@ -109,8 +112,8 @@ func (m *moveRecord) due() (indexes []int) {
 
 // rateOf returns the rate of the share with the given index.
 func (m *moveRecord) rateOf(i int) int {
-	if n := len(m.Shares); m.Rate > 0 {
-		return max(1, (m.Rate+i)/n) // the quotients add up to m.Rate
+	if n := m.parallel(); m.Options.Rate > 0 {
+		return (m.Options.Rate + i%n) / n // the quotients add up to the rate
 	}
 	return 0
 }
@@ -138,7 +141,7 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 	defer v.added.broadcast()
 	// Start the shares now, so that the result has the number of messages to move. After an error, mover.run retries.
 	if started, err := v.advance(ctx, m.key()); err == nil && started != nil {
-		task.ToMove = started.task().ToMove
+		task.ToMove, task.ToExamine = started.task().ToMove, started.task().ToExamine
 	}
 	return task, nil
 }
@@ -169,7 +172,7 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	switch {
 	case err != nil:
 		return task, nil, err
-	case slices.ContainsFunc(earlier, (*moveRecord).active):
+	case slices.ContainsFunc(earlier, func(m *moveRecord) bool { return m.active() && m.Options.Delete == o.Delete }):
 		return task, nil, core.ErrMoveActive
 	case source.Placement.HomeOnly():
 		task, err = c.StartMove(ctx, o)
@@ -177,14 +180,12 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	case len(v.active) >= core.MaxMoveTasks:
 		return task, nil, core.ErrTooManyMoves
 	}
-	m = &moveRecord{
-		ID: task.ID, UID: route.UID, Source: task.Source, Destination: task.Destination, Rate: task.Rate,
-		SkipUnroutable: task.SkipUnroutable, StartedAt: task.StartedAt,
-	}
+	m = &moveRecord{ID: task.ID, UID: route.UID, Options: task.MoveOptions, StartedAt: task.StartedAt}
 	for _, shard := range source.Placement.Partitions {
 		m.Shares = append(m.Shares, moveShare{Shard: shard})
 	}
-	if err := v.drop(earlier[:max(0, len(earlier)+1-core.MoveTasksKept)]); err != nil {
+	excess := max(0, len(earlier)+1-core.MoveTasksKept)
+	if err := v.drop(slices.DeleteFunc(earlier, (*moveRecord).active)[:excess]); err != nil {
 		return task, nil, err
 	}
 	c.Audit(audit.Changed, "move.start", o.Source)
@@ -334,7 +335,7 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 }
 
 func (v *mover) sourceDeleted(m *moveRecord) bool {
-	d, _, err := v.router.definitions.Get(m.Source)
+	d, _, err := v.router.definitions.Get(m.Options.Source)
 	return err == core.ErrNoQueue || err == nil && d.UID != m.UID
 }
 
@@ -377,7 +378,8 @@ func (v *mover) advance(ctx context.Context, key string) (*moveRecord, error) {
 	return v.update(ctx, key, func(m *moveRecord) (changed bool) {
 		for n, i := range due {
 			// A concurrent call may already have stored a later state.
-			if old, s := m.Shares[i], shares[n]; errs[n] == nil && s != old && old.State.Active() && s.Moved+s.Expired >= old.Moved+old.Expired {
+			if old, s := m.Shares[i], shares[n]; errs[n] == nil && s != old && old.State.Active() &&
+				s.Progress.Moved+s.Progress.Expired >= old.Progress.Moved+old.Progress.Expired {
 				m.Shares[i], changed = s, true
 			}
 		}
@@ -390,22 +392,28 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	r := v.router
 	share, task := m.Shares[i], m.task()
 	task.Rate = m.rateOf(i)
+	if task.Limit > 0 && !share.Started {
+		if task.Limit -= task.Moved + task.Expired; task.Limit <= 0 {
+			share.State = core.MoveCompleted
+			return share, nil
+		}
+	}
 	switch shard := share.Shard; {
 	case r.Suspended() != nil:
 		err = r.Suspended()
 	case shard == r.shard:
-		task, err = core.PartitionOf(r.broker, m.Source).RunMove(ctx, task)
-	case r.Reaches(shard) && (share.Started || r.peers.all()[shard].copier.has(m.Destination)):
+		task, err = core.PartitionOf(r.broker, task.Source).RunMove(ctx, task)
+	case r.Reaches(shard) && (share.Started || r.peers.all()[shard].copier.has(task.Destination)):
 		ctx, cancel := context.WithTimeout(ctx, moveCallTimeout)
 		defer cancel()
-		task, err = runMoveMethod.call(ctx, r, shard, r.broker, runMoveCall{queueRef{m.Source, m.UID}, task})
+		task, err = runMoveMethod.call(ctx, r, shard, r.broker, runMoveCall{queueRef{task.Source, m.UID}, task, r.options.Engine.Now() - m.StartedAt})
 	case r.shards.state(shard) == Retired: // the shard is empty, so nothing is left to move
 		share.State = core.MoveCompleted
 		return share, nil
 	default:
 		err = unavailable(shard)
 	}
-	return moveShare{share.Shard, true, task.State, task.Failure, task.ToMove, task.Moved, task.Expired}, err
+	return moveShare{share.Shard, true, task.State, task.Failure, task.MoveProgress}, err
 }
 
 func handleMoves(h handlers) {
@@ -422,6 +430,7 @@ func handleMoves(h handlers) {
 		if _, err := s.route(in.Source); err != nil {
 			return core.MoveTask{}, err
 		}
+		in.Task.StartedAt = s.router.options.Engine.Now() - in.Elapsed + 1 // either clock may have rounded down
 		return core.PartitionOf(c, in.Source.Name).RunMove(ctx, in.Task)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 )
 
 func (f *fixture) startMove(via int, o core.MoveOptions) core.MoveTask {
@@ -162,4 +163,31 @@ func TestRedriveEmptiesDeadLettersOfDrainingShard(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDeletionSharesItsLimitBetweenPartitions(t *testing.T) {
+	f := newRedriveFixture(t, 4)
+	f.receive(2, "dead", 2)
+	f.startMove(1, core.MoveOptions{Source: "dead", Delete: true, Filter: inspect.Filter{Source: "q"}, Limit: 6})
+	if got := f.awaitMove(2, "dead", core.MoveCompleted); got.Moved != 6 || !got.Delete {
+		t.Errorf("got %+v", got)
+	}
+	f.wantStored("dead", 0, 2, 4)
+	f.wantStored("q", 0, 0, 0)
+}
+
+func TestShareThatStartsLateLeavesNewerMessages(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("dead", standard(0, 1))
+	f.send(0, "dead", numbered("m", 300)...)
+	f.send(1, "dead", "match")
+	f.startMove(1, core.MoveOptions{Source: "dead", Delete: true, Filter: inspect.Filter{Text: "m"}, Rate: 1})
+	f.eventually("the task has run for a second", func() bool { return f.local(0, "dead").Messages < 299 })
+	f.send(1, "dead", "match that came later")
+	f.must(f.Client(0).Local().Purge(t.Context(), "dead")) // ends the first share
+	f.awaitMove(1, "dead", core.MoveCompleted)
+	if got := f.consume(1, "dead", 1); got[0] != "match that came later" {
+		t.Errorf("got %q, want only the later message", got)
+	}
+	f.wantStored("dead", 0, 0)
 }

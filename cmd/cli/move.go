@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -13,58 +15,124 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// movePoll is the interval at which --wait polls a move task.
-const movePoll = 200 * time.Millisecond
+// maxMovePoll is the longest interval at which --wait polls a move task.
+const maxMovePoll = 200 * time.Millisecond
 
-// mover starts move tasks for the "redrive" and "move" commands.
+// mover starts the tasks of the "redrive", "move" and "rm-message" commands.
 type mover struct {
-	c    *client
-	out  *output
-	err  io.Writer
-	rate int
-	wait bool
+	c      *client
+	out    *output
+	std    streams
+	req    admin.MoveRequest
+	filter *admin.MessageFilter
+	wait   bool
+	yes    bool
 }
 
-// addMover adds the flags that the "redrive" and "move" commands share.
+// addMover adds the flags that those commands share.
 func addMover(cmd *cobra.Command, std streams, c *client) *mover {
-	m := &mover{c: c, out: addOutput(cmd, std.out, "table"), err: std.err}
-	cmd.Flags().IntVar(&m.rate, "rate", 0, "messages per second, up to 500; 0: no limit")
-	cmd.Flags().BoolVar(&m.wait, "wait", false, "wait for the task to finish; exit with 1 if it fails")
+	m := &mover{c: c, out: addOutput(cmd, std.out, "table"), std: std, filter: addFilter(cmd)}
+	cmd.Flags().IntVar(&m.req.Rate, "rate", 0, "messages per second, up to 500; 0: no limit")
+	cmd.Flags().Int64Var(&m.req.Count, "count", 0, "take at most this many messages")
+	cmd.Flags().BoolVar(&m.req.DryRun, "dry-run", false, "only count the messages")
+	cmd.Flags().BoolVar(&m.wait, "wait", false, "wait for the task to finish, and exit with 1 if it fails; the default with a filter")
+	cmd.Flags().BoolVarP(&m.yes, "yes", "y", false, "skip the confirmation prompt")
 	return m
 }
 
-func (m *mover) run(ctx context.Context, source, destination string) error {
-	var move admin.Move
-	req := admin.MoveRequest{Destination: destination, Rate: m.rate}
-	if err := m.c.do(ctx, http.MethodPost, admin.QueuePath(source, "moves"), req, &move); err != nil {
+// checkFlags rejects a flag that is empty or zero, as from an unset shell variable. It would widen the selection.
+func (m *mover) checkFlags(cmd *cobra.Command) error {
+	f := m.filter
+	for name, empty := range map[string]bool{
+		"id": len(f.IDs) == 0, "text": f.Text == "", "selector": strings.TrimSpace(f.Selector) == "", "state": len(f.States) == 0,
+		"group": f.Group == "", "older-than": f.OlderThan == 0, "newer-than": f.NewerThan == 0, "source": f.Source == "",
+		"cause": f.Cause == "", "count": m.req.Count == 0, "to": m.req.Destination == "",
+	} {
+		if empty && cmd.Flags().Changed(name) {
+			return failf(exitUsage, "--%s must not be empty or zero", name)
+		}
+	}
+	return nil
+}
+
+func (m *mover) run(cmd *cobra.Command, source string) error {
+	if err := m.checkFlags(cmd); err != nil {
 		return err
 	}
-	for m.wait && isActive(move) {
-		if !wait.For(ctx.Done(), movePoll) {
-			return ctx.Err()
-		}
-		moves, err := listMoves(ctx, m.c, source)
-		if err != nil {
+	if !m.filter.IsZero() {
+		m.req.Filter, m.wait = m.filter, m.wait || !cmd.Flags().Changed("wait")
+	}
+	ctx, path := cmd.Context(), admin.QueuePath(source, "moves")
+	// A move loses no message, so a script needs no --yes for it.
+	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
+		var preview admin.MovePreview
+		dryRun := m.req
+		dryRun.DryRun = true
+		if err := m.c.do(ctx, http.MethodPost, path, dryRun, &preview); err != nil {
 			return err
 		}
-		found := false
-		for _, other := range moves {
-			if other.ID == move.ID {
-				move, found = other, true
+		switch what := m.describe(source, preview); {
+		case m.req.DryRun && m.out.format != "table":
+			return m.out.show(preview, table{}, fmt.Sprint(preview.Matched))
+		case m.req.DryRun:
+			printEscaped(m.std.out, "would %s\n", what)
+			return nil
+		default:
+			if err := confirm(m.std, what); err != nil {
+				return err
 			}
 		}
-		if !found {
-			return failf(exitNotFound, "the move task no longer exists")
-		}
 	}
-	if err := showMoves(m.out, move); err != nil {
+	var move admin.Move
+	if err := m.c.do(ctx, http.MethodPost, path, m.req, &move); err != nil {
 		return err
 	}
-	if left := move.ToMove - move.Moved - move.Expired; left > 0 && move.State == "completed" && destination == "" {
-		printEscaped(m.err, "messages left: %d; they have no source queue or were received during the move. Inspect them with 'broker queue peek %s -o json', or use --to\n", left, source)
+	for poll := time.Millisecond; m.wait && isActive(move); poll = min(2*poll, maxMovePoll) {
+		wait.For(ctx.Done(), poll)
+		moves, err := listMoves(ctx, m.c, source)
+		if err != nil {
+			return fmt.Errorf("%w; the task continues, see 'broker queue moves %s'", err, source)
+		}
+		i := slices.IndexFunc(moves, func(other admin.Move) bool { return other.ID == move.ID })
+		if i < 0 {
+			return failf(exitNotFound, "the move task no longer exists")
+		}
+		move = moves[i]
 	}
-	if move.State == "failed" {
-		return failf(exitError, "the move task failed: %s", move.Failure)
+	return cmp.Or(showMoves(m.out, move), m.outcome(move))
+}
+
+// describe says what the task would do.
+func (m *mover) describe(source string, preview admin.MovePreview) string {
+	n := fmt.Sprintf("%d messages", preview.Matched)
+	if preview.Partial {
+		n = "at least " + n
+	} else if preview.Matched == 1 {
+		n = "1 message"
+	}
+	switch {
+	case m.req.Delete:
+		return fmt.Sprintf("delete %s from %s", n, source)
+	case m.req.Destination == "":
+		return fmt.Sprintf("redrive %s from %s", n, source)
+	}
+	return fmt.Sprintf("move %s from %s to %s", n, source, m.req.Destination)
+}
+
+// outcome returns an error if a finished task has failed, or has left messages that the user selected.
+func (m *mover) outcome(move admin.Move) error {
+	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. Use --to to choose a queue"
+	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
+	switch {
+	case move.State == "failed":
+		return failf(exitError, "the move task failed: %s; the remaining messages are still in %s", move.Failure, move.Source)
+	case move.State != "completed":
+	case move.Skipped > 0 && move.Filtered:
+		return failf(exitError, skipped, move.Skipped)
+	case move.Skipped > 0:
+		printEscaped(m.std.err, skipped+"\n", move.Skipped)
+	case move.Moved < min(ids, cmp.Or(m.req.Count, ids)):
+		return failf(exitNotFound, "only %d of the %d messages were still in %s", move.Moved, ids, move.Source)
 	}
 	return nil
 }
@@ -83,8 +151,13 @@ func showMoves(out *output, moves ...admin.Move) error {
 	var ids []string
 	for _, m := range moves {
 		to, rate, state := m.Destination, "-", m.State
-		if to == "" {
+		if m.Delete {
+			to = "(deleted)"
+		} else if to == "" {
 			to = "(original queues)"
+		}
+		if m.Filtered && isActive(m) {
+			state += fmt.Sprintf(": examined %d/%d", m.Examined, m.ToExamine)
 		}
 		if m.Rate > 0 {
 			rate = fmt.Sprint(m.Rate)
@@ -98,18 +171,21 @@ func showMoves(out *output, moves ...admin.Move) error {
 	return out.show(moves, t, ids...)
 }
 
+// selectionHelp describes the filter flags of the commands that move messages.
+const selectionHelp = "Without a filter, the task takes the ready messages. A filter, such as --id or --text, selects messages\n" +
+	"in any state, even in flight. They arrive as new messages."
+
 func newQueueRedriveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "redrive NAME",
 		Short: "Return dead-lettered messages to their source queues",
-		Long: "Starts a task that moves the ready messages of a dead-letter queue to their source queues, or to the\n" +
-			"queue given by --to. They arrive as new messages. Messages without a source queue are left in place.",
+		Long: "Starts a task that moves the messages of a dead-letter queue to their source queues, or to the queue\n" +
+			"given by --to. Messages without a source queue are left in place.\n" + selectionHelp,
 		Args: cobra.ExactArgs(1),
 	}
 	m := addMover(cmd, std, c)
-	var to string
-	cmd.Flags().StringVar(&to, "to", "", "`QUEUE` to move all messages to")
-	cmd.RunE = action(func(cmd *cobra.Command, args []string) error { return m.run(cmd.Context(), args[0], to) })
+	cmd.Flags().StringVar(&m.req.Destination, "to", "", "`QUEUE` to move the messages to")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error { return m.run(cmd, args[0]) })
 	return cmd
 }
 
@@ -117,16 +193,33 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move NAME DESTINATION",
 		Short: "Move messages from one queue to another",
-		Long: "Starts a task that moves the ready messages.\n" +
-			"The messages arrive as new messages.",
-		Args: cobra.ExactArgs(2),
+		Long:  selectionHelp,
+		Args:  cobra.ExactArgs(2),
 	}
 	m := addMover(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if args[1] == "" {
+		if m.req.Destination = args[1]; args[1] == "" {
 			return failf(exitUsage, "the destination must not be empty")
 		}
-		return m.run(cmd.Context(), args[0], args[1])
+		return m.run(cmd, args[0])
+	})
+	return cmd
+}
+
+func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rm-message NAME [ID...]",
+		Short: "Delete messages by ID or with a filter",
+		Long: "Deletes messages in any state, even in flight or in the middle of a FIFO group. 'queue peek' shows the IDs,\n" +
+			"and takes the same filter. If an ID matches no message, nothing is deleted.",
+		Args: cobra.MinimumNArgs(1),
+	}
+	m := addMover(cmd, std, c)
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if m.req.Delete, m.filter.IDs = true, append(m.filter.IDs, args[1:]...); m.filter.IsZero() {
+			return failf(exitUsage, "give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
+		}
+		return m.run(cmd, args[0])
 	})
 	return cmd
 }
@@ -159,10 +252,11 @@ func newQueueCancelMoveCommand(std streams, c *client) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if len(moves) == 0 || !isActive(moves[0]) {
+			i := slices.IndexFunc(moves, isActive)
+			if i < 0 {
 				return failf(exitNotFound, "no move task is running for %s", args[0])
 			}
-			id = moves[0].ID
+			id = moves[i].ID
 		}
 		var res admin.MoveCancelled
 		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "moves", id), nil, &res); err != nil {

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -214,77 +212,6 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 		return out.show(list, t, causes...)
 	})
 	return cmd
-}
-
-func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
-	var yes bool
-	cmd := &cobra.Command{
-		Use:   "rm-message NAME ID...",
-		Short: "Delete individual messages by the IDs that peek shows",
-		Long: "In-flight messages can be deleted too. In a FIFO queue, only in-flight messages can be deleted;\n" +
-			"receive the others first.",
-		Args: cobra.MinimumNArgs(2),
-	}
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		queue, ids := args[0], map[string]bool{}
-		for _, id := range args[1:] {
-			ids[id] = true
-		}
-		if !yes {
-			if err := confirm(std, fmt.Sprintf("delete %s from %s", strings.Join(args[1:], ", "), queue)); err != nil {
-				return err
-			}
-		}
-		var found []admin.Message
-		s := search{std: std, client: c, filter: &admin.MessageFilter{}, pageSize: peekPage}
-		if err := s.run(cmd.Context(), queue, func(query string) (step, error) {
-			var page admin.MessageList
-			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(queue, "messages")+query, nil, &page)
-			for _, m := range page.Messages {
-				if ids[m.ID] {
-					delete(ids, m.ID)
-					found = append(found, m)
-				}
-			}
-			return step{next: page.Next}, err
-		}); err != nil {
-			return err
-		}
-		if len(ids) > 0 {
-			return failf(exitNotFound, "nothing was deleted: %s has no message %s", queue, strings.Join(slices.Sorted(maps.Keys(ids)), ", "))
-		}
-		for batch := range slices.Chunk(found, pubBatch) {
-			if err := deleteMessages(cmd.Context(), c, queue, batch); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	return cmd
-}
-
-// deleteMessages deletes messages that an earlier call to peek returned. It sends them all in one request, so the list
-// must not be longer than pubBatch, the maximum batch size.
-func deleteMessages(ctx context.Context, c *client, queue string, list []admin.Message) error {
-	var req admin.SettleRequest
-	for _, m := range list {
-		req.Settlements = append(req.Settlements, admin.Settlement{Receipt: m.Receipt, Action: "delete"})
-	}
-	var res admin.SettleResponse
-	if err := c.do(ctx, http.MethodPost, admin.QueuePath(queue, "settle"), req, &res); err != nil {
-		return err
-	}
-	for i, r := range res.Results {
-		switch {
-		case r.Error == nil:
-		case r.Error.Code == "receipt_expired":
-			return failf(exitConflict, "%s is in a FIFO queue and must be received before it can be deleted; use 'broker sub'", list[i].ID)
-		default:
-			return failf(exitError, "delete %s: %s", list[i].ID, r.Error.Message)
-		}
-	}
-	return nil
 }
 
 // lineWidth is the number of body characters shown in a table.

@@ -62,8 +62,8 @@ const (
 	Deleted      = "deleted"       // a consumer acknowledged a message
 	DeadLettered = "dead-lettered" // a message was moved to the queue's dead-letter queue
 	Expired      = "expired"       // a message was discarded because its TTL or retention period ended
-	// Discarded means that a full durable queue dropped a message, or that a failed message was dropped because
-	// its queue has no dead-letter queue.
+	// Discarded means that a full durable queue dropped a message, that a failed message was dropped because its queue
+	// has no dead-letter queue, or that an operator deleted a message.
 	Discarded    = "discarded"
 	QueueCreated = "queue-created" // a durable queue was created
 	QueuePurged  = "queue-purged"  // a durable queue was emptied; no per-message events are emitted

@@ -40,10 +40,10 @@ func (s *Server) recordChange(c *caller, rt route, status int) {
 		// Record nothing. If this node relayed the request, the primary writes the audit log entry. A route that needs
 		// only the monitor role changes nothing worth recording: at most, it logs the user out.
 	case status < http.StatusBadRequest:
-		s.options.Audit.Record(c.entry(audit.Changed, rt.action, ""))
+		s.options.Audit.Record(c.entry(audit.Changed, c.action, ""))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:
 		// An interrupted request can still take effect, so record it too. If it were not recorded, a client could hide
 		// a change by disconnecting early.
-		s.options.Audit.Record(c.entry(audit.Changed, rt.action, fmt.Sprintf("outcome unknown (status %d)", status)))
+		s.options.Audit.Record(c.entry(audit.Changed, c.action, fmt.Sprintf("outcome unknown (status %d)", status)))
 	}
 }

@@ -1,34 +1,116 @@
 package admin
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"maps"
+	"math"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/settings"
 )
+
+// maxPreviewTime limits the count of a dry run, so that the response arrives before a relay or client gives up.
+const maxPreviewTime = 20 * time.Second
 
 func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	var req MoveRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	if req.Rate < 0 || req.Rate > core.MaxMoveRate {
-		return 0, nil, fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
+	o := core.MoveOptions{
+		Source: r.PathValue("queue"), Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
 	}
-	source := r.PathValue("queue")
-	if req.Destination == "" {
-		if err := a.checkDeadLetters(r, source); err != nil {
-			return 0, nil, err
+	if req.Filter != nil {
+		o.Filter = req.Filter.filter()
+	}
+	auditMove(r, &req)
+	var err error
+	switch {
+	case req.Rate < 0 || req.Rate > core.MaxMoveRate:
+		err = fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
+	case req.Filter != nil && o.Filter.IsZero():
+		err = fmt.Errorf("%w: the filter has no condition", core.ErrInvalidArgument)
+	case req.Destination == "" && !req.Delete && req.Filter == nil:
+		err = a.checkDeadLetters(r, o.Source)
+	}
+	if err = cmp.Or(err, a.client.CheckMove(o)); err != nil {
+		return 0, nil, err
+	}
+	if req.DryRun || len(o.Filter.IDs) > 0 {
+		if preview, err := a.previewMove(r.Context(), &o); err != nil || req.DryRun {
+			return http.StatusOK, preview, err
 		}
-	} else {
-		auditResource(r, source+" -> "+req.Destination)
 	}
-	t, err := a.client.StartMove(r.Context(), core.MoveOptions{Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true})
+	t, err := a.client.StartMove(r.Context(), o)
 	if err != nil {
 		return 0, nil, err
 	}
 	return http.StatusCreated, apiMove(&t), nil
+}
+
+// auditMove describes the request for the audit log.
+func auditMove(r *http.Request, req *MoveRequest) {
+	c := callerOf(r)
+	if c.dryRun = req.DryRun; req.Delete {
+		c.action = "message.delete"
+	}
+	if req.Destination != "" {
+		c.resource += " -> " + req.Destination
+	}
+	if req.Filter != nil {
+		filter, _ := json.Marshal(req.Filter) // it was just decoded from JSON
+		c.resource += " " + string(filter)
+	}
+}
+
+// previewMove counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
+func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions) (preview MovePreview, _ error) {
+	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
+	if o.Filter.IsZero() {
+		q, err := a.client.Queue(ctx, o.Source)
+		if err != nil {
+			return preview, err
+		}
+		if search.Filter.States = []inspect.State{inspect.Ready, inspect.Paused}; q.Config.Kind != settings.KindFIFO {
+			search.Filter.States = append(search.Filter.States, inspect.Blocked)
+		}
+	}
+	missing := map[string]*inspect.Matcher{}
+	for _, id := range o.Filter.IDs {
+		missing[id], _ = (&inspect.Filter{IDs: []string{id}}).Compile(0) // CheckMove has validated the IDs
+	}
+	limit := cmp.Or(o.Limit, math.MaxInt64)
+	for began, more := time.Now(), true; more && (preview.Matched < limit || len(missing) > 0); {
+		if preview.Partial = time.Since(began) > maxPreviewTime; preview.Partial {
+			return preview, nil
+		}
+		page, err := a.client.Search(ctx, o.Source, search)
+		if err != nil {
+			return preview, err
+		}
+		for i := range page.Messages {
+			maps.DeleteFunc(missing, func(_ string, m *inspect.Matcher) bool {
+				found, _ := m.Headers(&page.Messages[i].Stored) // only a selector can fail
+				return found
+			})
+		}
+		preview.Matched, search.After, more = min(preview.Matched+int64(page.Matched), limit), page.Next, page.More
+	}
+	if len(missing) > 0 {
+		return preview, fmt.Errorf("%w: nothing was changed, because no message in %s matches the ID %s",
+			core.ErrNoMessage, o.Source, strings.Join(slices.Sorted(maps.Keys(missing)), ", "))
+	}
+	return preview, nil
 }
 
 // checkDeadLetters checks that the named queue is another queue's dead-letter queue. As in SQS, a move task may omit
@@ -77,6 +159,8 @@ func apiMove(t *core.MoveTask) Move {
 		ID:          strconv.FormatUint(uint64(t.ID), 16),
 		Source:      t.Source,
 		Destination: t.Destination,
+		Delete:      t.Delete,
+		Filtered:    !t.Filter.IsZero(),
 		Rate:        t.Rate,
 		State:       enumName(t.State, moveStateNames()),
 		Failure:     enumName(t.Failure, moveFailureNames()),
@@ -84,6 +168,9 @@ func apiMove(t *core.MoveTask) Move {
 		ToMove:      t.ToMove,
 		Moved:       t.Moved,
 		Expired:     t.Expired,
+		Skipped:     t.Skipped,
+		Examined:    t.Examined,
+		ToExamine:   t.ToExamine,
 	}
 }
 

@@ -2,9 +2,14 @@ package admin_test
 
 import (
 	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
@@ -53,11 +58,46 @@ func TestInvalidMoveRequests(t *testing.T) {
 		{400, "invalid_argument", "POST", moves, fmt.Sprintf(`{"rate":%d}`, core.MaxMoveRate+1)},
 		{400, "invalid_argument", "POST", moves, `{"rate":-1}`},
 		{400, "bad_request", "POST", moves, `{"to":"x"}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true,"count":1,"dry_run":true}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true,"filter":{"id":[],"text":"","selector":" "}}`},
+		{400, "invalid_argument", "POST", moves, `{"destination":"none","filter":{}}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true,"filter":{"id":[""]}}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true,"filter":{"selector":"a ="}}`},
+		{400, "invalid_argument", "POST", moves, `{"delete":true,"filter":{"text":"a"},"count":-1}`},
+		{400, "bad_request", "POST", moves, `{"delete":true,"filter":{"text":"a","grop":"b"}}`},
+		{404, "no_message", "POST", moves, `{"delete":true,"filter":{"id":["00000000-0000-4000-8000-000000000000"]}}`},
+		{404, "no_move_target", "POST", moves, `{"destination":"none","dry_run":true}`},
 		{400, "bad_request", "GET", moves + "?limit=11", ""},
 		{404, "no_move", "DELETE", moves + "/1", ""},
 		{404, "no_move", "DELETE", moves + "/nothing", ""},
 		{404, "no_route", "PUT", moves, `{}`},
 	} {
 		n.wantError(c.status, c.code, c.method, c.path, c.body)
+	}
+}
+
+func TestDeletionIsAuditedButItsDryRunIsNot(t *testing.T) {
+	file, err := os.Create(filepath.Join(t.TempDir(), "audit"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	n := start(t, func(o *admin.Options) { o.Audit = audit.New(slog.NewTextHandler(file, nil)) })
+	n.create("q", "")
+	n.want(200, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
+	moves := admin.QueuePath("q", "moves")
+	var preview admin.MovePreview
+	if n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview); preview.Matched != 2 {
+		t.Errorf("the dry run returned %+v, want 2 matches", preview)
+	}
+	var task admin.Move
+	if n.want(201, "POST", moves, `{"delete":true,"filter":{"text":"secret"}}`, &task); !task.Delete || !task.Filtered || task.ToExamine != 3 {
+		t.Errorf("got %+v, want a filtered deletion that examines 3 messages", task)
+	}
+	n.want(200, "GET", moves, "", nil) // the audit log entry follows the response
+	log, err := os.ReadFile(file.Name())
+	if err != nil || strings.Count(string(log), "message.delete") != 1 || !strings.Contains(string(log), "secret") || strings.Contains(string(log), "move.start") {
+		t.Errorf("audit log (error %v):\n%swant one deletion with its filter", err, log)
 	}
 }

@@ -451,8 +451,10 @@ paths:
       operationId: startMove
       tags: [moves]
       x-required-role: operator
-      summary: Start moving messages out of a queue
-      description: A queue can have one active task. A task fails after 36 hours.
+      summary: Start moving, redriving or deleting messages
+      description: >-
+        A queue can have one active task that moves and one that deletes. A task fails after 36 hours. If one of the
+        filter's IDs matches no message, the request fails with no_message and changes nothing.
       requestBody:
         required: true
         content:
@@ -461,6 +463,9 @@ paths:
             example: {destination: archive, rate: 100}
       responses:
         <<: *errors
+        "200":
+          description: The result of a dry run.
+          content: {application/json: {schema: {$ref: "#/components/schemas/MovePreview"}}}
         "201":
           description: The new task.
           content: {application/json: {schema: {$ref: "#/components/schemas/Move"}}}
@@ -1694,14 +1699,47 @@ components:
           maximum: 500
           nullable: true
           description: Messages per second. The default is 0, which means unlimited.
+        filter: {$ref: "#/components/schemas/MessageFilter"}
+        count: {type: integer, format: int64, minimum: 0, nullable: true, description: Most messages to take. The default is all.}
+        delete: {type: boolean, nullable: true, description: Delete the messages. Needs a filter and no destination.}
+        dry_run: {type: boolean, nullable: true, description: Only count the messages.}
+    MessageFilter:
+      type: object
+      nullable: true
+      additionalProperties: false
+      description: >-
+        Selects messages in any state, with the conditions of a search. At least one is required. Without a filter,
+        the task moves the ready messages.
+      properties:
+        id: {type: array, items: {type: string}, maxItems: 1000, nullable: true}
+        text: {type: string, nullable: true}
+        selector: {type: string, nullable: true}
+        state:
+          type: array
+          items: {type: string, enum: [ready, in_flight, delayed, backoff, blocked, paused, expired]}
+          nullable: true
+        group: {type: string, nullable: true}
+        older_than: {type: string, pattern: *duration, nullable: true}
+        newer_than: {type: string, pattern: *duration, nullable: true}
+        source: {type: string, nullable: true}
+        cause: {type: string, nullable: true}
+    MovePreview:
+      type: object
+      description: The result of a dry run.
+      required: [matched]
+      properties:
+        matched: {type: integer, format: int64, description: Messages that the task would select now.}
+        partial: {type: boolean, description: "The count stopped after 20 seconds, so more messages may match."}
     Move:
       type: object
-      description: A background task that moves messages between queues.
+      description: A background task that moves messages between queues, or deletes them.
       required: [id, source, state, started_at, to_move, moved]
       properties:
         id: {type: string}
         source: {type: string}
-        destination: {type: string, description: Absent if messages return to their source queues.}
+        destination: {type: string, description: Absent if messages return to their source queues or are deleted.}
+        delete: {type: boolean, description: The task deletes messages.}
+        filtered: {type: boolean, description: The task has a filter.}
         rate: {type: integer, description: Messages per second. Absent if unlimited.}
         state: {type: string, enum: [running, completed, cancelling, cancelled, failed]}
         failure:
@@ -1709,8 +1747,11 @@ components:
           enum: [no_destination, no_origin, destination_full, unreadable, time_over]
           description: Why the task failed.
         started_at: {type: string, format: date-time}
-        to_move: {type: integer, format: int64, description: Ready messages in the source queue when the task started.}
-        moved: {type: integer, format: int64, description: Messages moved so far.}
+        to_move: {type: integer, format: int64, description: "Ready messages when the task started. With a filter, the matches found so far."}
+        moved: {type: integer, format: int64, description: Messages moved or deleted so far.}
+        skipped: {type: integer, format: int64, description: Messages that have no source queue to return to.}
+        examined: {type: integer, format: int64, description: Messages examined so far.}
+        to_examine: {type: integer, format: int64, description: Messages in the source queue when the task started.}
         expired: {type: integer, format: int64, description: Messages that expired instead of being moved.}
     MoveList:
       type: object

@@ -177,7 +177,18 @@ func (c *conn) commit(t *transaction, done func(error)) error {
 	return c.tryCommit(t, done)
 }
 
-func (c *conn) tryCommit(t *transaction, done func(error)) (err error) {
+// tryCommit commits t even if an operator has removed one of its messages. The client would otherwise redeliver that
+// message to itself and fail every commit, until it gave up on all messages of the transaction. A lease ends in no other
+// way while its connection is open, except that the loss of a shard first interrupts the connection.
+func (c *conn) tryCommit(t *transaction, done func(error)) error {
+	err := c.commitWith(t, (*core.Tx).SettleHeld, done)
+	if errors.Is(err, core.ErrNotHeld) && !c.Client.Interrupted() {
+		return c.commitWith(t, (*core.Tx).Settle, done)
+	}
+	return err
+}
+
+func (c *conn) commitWith(t *transaction, settle func(*core.Tx, string, core.Settlement) error, done func(error)) (err error) {
 	tx := c.Client.Begin()
 	for i := range t.sends {
 		if err == nil {
@@ -189,7 +200,7 @@ func (c *conn) tryCommit(t *transaction, done func(error)) (err error) {
 		receipts := k.unacked.receiptsOf(t)
 		c.Unlock()
 		for _, r := range receipts {
-			err = cmp.Or(err, tx.SettleHeld(k.subscription.Queue, core.Settlement{Receipt: r, Action: core.SettleDelete}))
+			err = cmp.Or(err, settle(tx, k.subscription.Queue, core.Settlement{Receipt: r, Action: core.SettleDelete}))
 		}
 	}
 	if err != nil {

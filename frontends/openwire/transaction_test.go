@@ -2,7 +2,10 @@ package openwire_test
 
 import (
 	"testing"
+	"time"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -87,4 +90,31 @@ func TestTransactionAfterReconnectNeedsItsMessagesRedelivered(t *testing.T) {
 	}
 	f.wantMessages("q", 0, 0)
 	f.wantMessages("out", 1, 0)
+}
+
+func TestCommitSucceedsAfterAnOperatorDeletesItsMessage(t *testing.T) {
+	f, in := start(t), openwiretest.Queue("in")
+	c := f.connect()
+	c.send(in, "poison", "good")
+	c.consume(in, 2)
+	c.do(c.tx(1, wire.TxBegin))
+	m := c.Text(openwiretest.Queue("out"), "result")
+	m.TransactionID = c.txID(1)
+	got := c.expect("poison", "good")
+	c.do(m)
+	c.do(rangeAck(wire.AckStandard, m.TransactionID, got...))
+	if _, err := f.core.StartMove(t.Context(), core.MoveOptions{Source: "in", Delete: true, Filter: inspect.Filter{Text: "poison"}}); err != nil {
+		t.Fatal(err)
+	}
+	for deadline := time.Now().Add(openwiretest.Timeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		if s, err := f.core.Stats(t.Context(), "in"); err != nil || s.Messages == 1 {
+			break
+		}
+	}
+	f.wantMessages("in", 1, 1)
+	c.do(c.tx(1, wire.TxCommitOnePhase))
+	f.wantMessages("in", 0, 0)
+	f.wantMessages("out", 1, 0)
+	f.connect().send(in, "1", "2")
+	c.expect("1", "2")
 }

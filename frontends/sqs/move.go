@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -238,10 +239,12 @@ func listMessageMoveTasks(req *request) error {
 	if err != nil {
 		return err
 	}
-	tasks, err := req.client.MoveTasks(uncancelable(), source.Name, limit)
+	tasks, err := req.client.MoveTasks(uncancelable(), source.Name, core.MoveTasksKept)
 	if err != nil {
 		return mapNoQueue(err, "SourceArn")
 	}
+	tasks = slices.DeleteFunc(tasks, func(t core.MoveTask) bool { return t.Delete }) // SQS has no such task
+	tasks = tasks[:min(len(tasks), limit)]
 	w := &req.response
 	w.open(action)
 	w.beginList("Results")

@@ -4,8 +4,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -158,5 +160,48 @@ func TestOnlyPoisonMessageIsDeadLettered(t *testing.T) {
 		if st, err := client.Stats(t.Context(), queue); err != nil || st.Messages != want {
 			t.Errorf("stats of queue %s = %+v, error %v; want %d messages", queue, st, err, want)
 		}
+	}
+}
+
+// A consumer can still acknowledge or reject a message that an operator has deleted, and gets its prefetch slot back.
+func TestSettlingAMessageThatAnOperatorDeleted(t *testing.T) {
+	address, client := listenAndServe(t)
+	p, err := subscribeTo(address, "id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", "1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.HangUp()
+	send := func(command string, pairs ...string) {
+		t.Helper()
+		if err := p.write(&frame.Frame{Command: command, Headers: headers(pairs...)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, command := range []string{frame.Ack, frame.Nack, frame.Ack, frame.Nack, frame.Ack} {
+		send(frame.Send, "destination", "/queue/q", "JMSXGroupID", "g")
+		m, err := p.read()
+		if err != nil || m.Command != frame.Message {
+			t.Fatalf("delivery %d: got %v, %v", i, m, err)
+		}
+		o := core.MoveOptions{Source: "q", Delete: true, Filter: inspect.Filter{IDs: []string{m.Get("message-id")}}}
+		if _, err := client.StartMove(t.Context(), o); err != nil {
+			t.Fatal(err)
+		}
+		for ; ; time.Sleep(time.Millisecond) {
+			tasks, err := client.MoveTasks(t.Context(), "q", 1)
+			if err == nil && tasks[0].State.Active() {
+				continue
+			} else if err != nil || tasks[0].Moved != 1 {
+				t.Fatalf("got %+v, %v; want one deletion", tasks, err)
+			}
+			break
+		}
+		if i < 2 {
+			send(command, "id", m.Get("ack"))
+			continue
+		}
+		send(frame.Begin, "transaction", "t")
+		send(command, "id", m.Get("ack"), "transaction", "t")
+		send(frame.Commit, "transaction", "t")
 	}
 }

@@ -146,6 +146,43 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 	return i
 }
 
+// Seize prepares the removal of a stored message, whatever its state. It returns the index of the message's lease, and
+// creates that lease if necessary, from the delivery record st if the lease was spilled. The message must exist and must
+// not be in the process of being deleted. The caller must set the lease's status, and call Removed after the deletion.
+func (dp *Dispatcher) Seize(p change.Place, s change.Seq, rec []byte, st change.MessageState) int32 {
+	i, le := dp.lanes.Leases.Find(s)
+	if le == nil {
+		l := dp.lanes.Get(p)
+		if l != nil && s < l.Pos {
+			i, le = dp.lanes.Leases.restore(change.Ref{Place: p, Seq: s}, l, st) // the lease was spilled
+		} else {
+			dp.lanes.takeAt(&Candidate{Lane: l, Index: -1, Entry: entry{Seq: s, Due: dueOf(p)}})
+			i, le = dp.lanes.Leases.Add(s)
+			le.Place, le.Lane = p, l
+		}
+	}
+	le.SetRecordInfo(rec)
+	// If a crash undoes the removal, the rest of a FIFO group must not have overtaken the message.
+	dp.lanes.BlockGroup(le)
+	return i
+}
+
+func dueOf(p change.Place) uint64 {
+	if p.Kind == change.PlaceDelayed {
+		return p.N
+	}
+	return 0
+}
+
+// Removed is called after the deletion of a message from Seize. If that has emptied a group or priority, its lane has
+// nothing left to read from storage, and can be freed without waiting for a receive to find that out.
+func (dp *Dispatcher) Removed(l *Lane) {
+	if l != nil && l != dp.lanes.Tail && l.Count == 0 {
+		l.AtTail, l.Spill = true, 0
+		l.Recent.reset()
+	}
+}
+
 // Take removes c, the message chosen for delivery, from the ready messages.
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil

@@ -61,6 +61,18 @@ type selectorSet struct {
 	steps   int  // work that selectors may still do under the lock, until the next commit or receive
 }
 
+// BeginScan must precede a scan of storage that runs without the queue lock.
+func (ss *selectorSet) BeginScan() { ss.Scans++ }
+
+// EndScan returns the messages that the scan may have found although they have been deleted since BeginScan.
+func (ss *selectorSet) EndScan() map[change.Seq]struct{} {
+	deleted := ss.Deleted
+	if ss.Scans--; ss.Scans == 0 {
+		ss.Deleted = nil
+	}
+	return deleted
+}
+
 // tryMatch tests the message in env, if that takes little work. Otherwise it returns known=false.
 func (ss *selectorSet) tryMatch(env *message.SelectorEnv, sel *selector.Selector) (matches, known bool) {
 	limit := min(ss.steps, lockedMessageSteps)

@@ -263,16 +263,13 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 		page.keep = cursorPageBytes
 	}
 	cl.Paging, cl.dueDuringRead = true, false
-	pg.Dispatch.Selectors.Scans++
+	pg.Dispatch.Selectors.BeginScan()
 	pg.Paged.L.Unlock()
 	err := page.read(pg.Store, qid)
 	pg.Paged.L.Lock()
 	cl.Paging = false
 	pg.Paged.Broadcast()
-	deleted := pg.Dispatch.Selectors.Deleted
-	if pg.Dispatch.Selectors.Scans--; pg.Dispatch.Selectors.Scans == 0 {
-		pg.Dispatch.Selectors.Deleted = nil
-	}
+	deleted := pg.Dispatch.Selectors.EndScan()
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.Name, err)
 	}

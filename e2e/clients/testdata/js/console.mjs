@@ -101,6 +101,34 @@ async function checkCharts() {
   await page.unroute(history);
 }
 
+// checkSelection deletes a waiting message from a FIFO group, and moves the in-flight message that blocks the group.
+async function checkSelection() {
+  await api("queues", { name: "steps.fifo" });
+  await api("queues", { name: "parked.fifo" });
+  await api("queues/steps.fifo/messages", { messages: ["m1", "m2", "m3"].map((body) => ({ body, group: "g", dedup_id: body })) });
+  await api("queues/steps.fifo/receive", { max: 1, visibility: "1h" });
+  const bodies = async (queue) => (await api(`queues/${queue}/messages`)).messages.map((m) => m.body);
+  await page.goto(`${url}/console/#/queues/steps.fifo`);
+  await button("m2").click();
+  await accessible("a waiting FIFO message");
+  await button("Delete this message").click();
+  await page.getByText("1 message will be deleted.").waitFor();
+  await button("Delete messages").click();
+  await page.getByText("1 message deleted.").waitFor();
+  await button("m2").waitFor({ state: "detached" });
+  assert.deepEqual(await bodies("steps.fifo"), ["m1", "m3"]);
+  await button("m1").click();
+  await button("Move this message").click();
+  await field("Destination queue").fill("parked.fifo");
+  await page.getByText("1 message will be moved.").waitFor();
+  await submit("Move messages", "move message");
+  assert.deepEqual(await bodies("parked.fifo"), ["m1"]);
+  assert.equal((await api("queues/steps.fifo/receive", {})).messages[0].body, "m3");
+  await page.goto(`${url}/console/#/queues/steps.fifo/moves`);
+  await page.getByRole("cell", { name: "none (deletion)" }).waitFor();
+  if (screenshots) await accessible("the moves of a selection");
+}
+
 // checkCluster uses the console of a standby, and removes the broker that holds no log replica.
 async function checkCluster() {
   for (let i = 0; i < 1200 && !existsSync(clusterPorts); i++) await sleep(100);
@@ -303,7 +331,8 @@ async function checkAllPages() {
   assert.deepEqual(both.map((m) => [m.body, m.attributes]), [0, 1].map(() => [body, [{ name: "markup", type: "String", value: hostile }]]));
   await message.click();
   await button("Delete this message").click();
-  await submit("Delete message", "delete message");
+  await page.getByText("1 message will be deleted.").waitFor();
+  await submit("Delete messages", "delete message");
   await rows(1);
   step("copy published and one message deleted");
 
@@ -357,6 +386,9 @@ async function checkAllPages() {
   await submit("Delete", "delete session");
   await page.getByText("No sessions found").waitFor();
   step("client disconnected and its session deleted");
+
+  await checkSelection();
+  step("waiting FIFO message deleted");
 
   await checkCharts();
   step("charts show an hour of history");

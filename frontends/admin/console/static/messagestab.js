@@ -1,13 +1,13 @@
 // The Messages tab lists and searches a queue without leasing messages or changing their receive counts.
 
-import { request, get, path, queryString } from './api.js';
+import { get, path, queryString } from './api.js';
 import { el, fill, set, setText } from './dom.js';
-import { button, code, dialog, empty, problem, queueHash, queueLink, reason, row, table } from './components.js';
+import { button, code, empty, problem, queueHash, queueLink, reason, row, table } from './components.js';
 import { filterForm } from './filter.js';
-import { selectionActions } from './selection.js';
+import { messageActions, selectionActions } from './selection.js';
 import { sendDialog } from './send.js';
 import { exportDialog, importDialog } from './transfer.js';
-import { age, bytes, cli, count, plural, timestamp, pretty, until } from './format.js';
+import { age, bytes, count, plural, timestamp, pretty, until } from './format.js';
 
 const perPage = 20;
 const maxBodyChars = 64 << 10; // longer bodies are truncated for display
@@ -157,8 +157,7 @@ export function message(queue, m, refresh) {
     m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, a.name), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
     queue && el('div', { class: 'buttons' },
       !m.body_base64 && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
-      m.receipt && button('Delete this message', () => remove(queue.name, m, refresh))),
-    queue && !m.receipt && el('p', { class: 'empty' }, 'In a FIFO queue, only in-flight messages can be deleted.'));
+      messageActions(queue.name, m, refresh)));
 }
 
 function body(m) {
@@ -197,15 +196,3 @@ function hex(raw) {
   }
   return lines.join('\n');
 }
-
-const remove = (queue, m, refresh) => dialog({
-  title: 'Delete message', about: `Message ${m.id} will be deleted from ${queue}, even if it is in flight.`,
-  label: 'Delete message', danger: true,
-  command: () => cli('queue rm-message', [queue, m.id]),
-  async run() {
-    const { results: [{ error }] } = await request('POST', path('queues', queue, 'settle'), { settlements: [{ receipt: m.receipt, action: 'delete' }] });
-    if (error) throw new Error(error.message);
-    refresh();
-    return 'Message deleted.';
-  },
-});

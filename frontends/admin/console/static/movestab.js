@@ -1,4 +1,4 @@
-// The Moves tab lists tasks that move messages to another queue or redrive them to their source queues.
+// The Moves tab lists tasks that move messages to another queue, redrive them to their source queues or delete them.
 
 import { request, get, path } from './api.js';
 import { el, set, sync } from './dom.js';
@@ -6,7 +6,8 @@ import { button, choice, dialog, empty, field, notice, problem, queueHash, queue
 import { age, cli, count } from './format.js';
 
 const columns = ['Started', 'Destination', 'State', 'Progress', '#Moved', ''];
-const failures = {
+export const active = (task) => task.state === 'running' || task.state === 'cancelling';
+export const failures = {
   no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue',
   destination_full: 'the destination queue is full', unreadable: 'a message cannot be read', time_over: 'timed out after 36 hours',
 };
@@ -39,14 +40,15 @@ function moveRow(queue, m, app, failed) {
       failed.setText(err);
     }
   }, 'needs-operator');
-  const r = row(['', m.destination ? queueLink(m.destination) : 'source queues', '', bar, '', cancel], columns);
+  const r = row(['', m.destination ? queueLink(m.destination) : m.delete ? 'none (deletion)' : 'source queues', '', bar, '', cancel], columns);
   return { node: r.node, update(next) {
     r.setText(0, `${age(next.started_at)} ago`);
     const done = next.state === 'completed';
-    const left = done && !next.destination && next.to_move > next.moved + (next.expired ?? 0);
-    r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : left ? 'completed; messages without a source queue were skipped' : next.state);
-    set(bar, 'max', Math.max(next.to_move, next.moved, 1));
-    set(bar, 'value', done ? Math.max(next.to_move, next.moved, 1) : next.moved);
+    r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : next.skipped ? `${next.state}; skipped ${count(next.skipped)} without a source queue` : next.state);
+    // The number of matches of a filter is known only at the end.
+    const [value, max] = next.filtered ? [next.examined ?? 0, next.to_examine ?? 0] : [next.moved, next.to_move];
+    set(bar, 'max', Math.max(max, value, 1));
+    set(bar, 'value', done ? Math.max(max, value, 1) : value);
     r.setText(4, `${count(next.moved)} of ${count(Math.max(next.to_move, next.moved))}`);
     cancel.hidden = next.state !== 'running';
   } };
@@ -58,7 +60,7 @@ export function moveDialog(name, back = false) {
   const way = choice([['to', 'Another queue'], ['back', 'Source queues (redrive)']], back ? 'back' : 'to');
   const to = text();
   const rate = el('input', { type: 'number', min: 0, max: 500, value: 0 });
-  const target = field('Queue', to, 'A FIFO queue accepts messages only from other FIFO queues.');
+  const target = field('Queue', to);
   const flags = () => ({ rate: rate.value === '0' ? '' : rate.value });
   dialog({
     title: `Move messages out of ${name}`, about: 'Ready messages are moved in the background and enqueued as new messages. The task continues if you close this page.',

@@ -1,4 +1,55 @@
-// Actions on the messages that are selected in the Messages tab.
+// Deletes, moves or redrives selected messages. A selection is a filter; see filter.js.
 
-// selectionActions returns the buttons that act on the result of selection().
-export const selectionActions = () => [];
+import { request, get, path } from './api.js';
+import { el, setText } from './dom.js';
+import { button, dialog, field, link, notice, queueHash, reason, text } from './components.js';
+import { filterFlags } from './filter.js';
+import { cli, plural } from './format.js';
+import { active, failures } from './movestab.js';
+
+const longestWait = 3000; // milliseconds for which a dialog waits for its task
+const messages = (n) => plural(n, 'message');
+const actions = {
+  Redrive: { command: 'queue redrive', done: 'redriven', about: 'Each dead letter returns to its source queue as a new message.' },
+  Move: { command: 'queue move', done: 'moved', about: 'The messages arrive as new messages, without their remaining delay.' },
+  Delete: { command: 'queue rm-message', done: 'deleted', about: 'A deletion cannot be undone.' },
+};
+
+// selectionActions returns the buttons that act on a selection. selection() returns an object with the filter.
+export const selectionActions = (queue, selection, refresh) => Object.keys(actions)
+  .map((verb) => button(verb, () => act(verb, queue, selection().filter, refresh)));
+
+// messageActions returns the buttons that act on one message. Copies of a topic message share its ID, so the filter also
+// names a dead letter's source.
+export function messageActions(queue, m, refresh) {
+  const filter = { id: [m.id], ...(m.dead_letter && { source: m.dead_letter.source }), ...(m.state === 'expired' && { state: [m.state] }) };
+  return Object.keys(actions).filter((verb) => verb !== 'Redrive' || m.dead_letter)
+    .map((verb) => button(`${verb} this message`, () => act(verb, queue, filter, refresh)));
+}
+
+// act opens the dialog of an action. It shows the result of a dry run, which also finds a missing message early.
+function act(verb, queue, filter, refresh) {
+  const moves = path('queues', queue, 'moves');
+  const to = verb === 'Move' && text({ required: true });
+  const counted = el('strong', { role: 'status' }, 'Counting the messages…');
+  // A filter selects the same messages for every action, and only a deletion needs no destination.
+  request('POST', moves, { filter, delete: true, dry_run: true }).then(({ matched, partial }) => setText(counted, `${partial ? 'At least ' : ''}${messages(matched)} will be ${actions[verb].done}.`),
+    (err) => setText(counted, reason(err)));
+  dialog({
+    title: `${verb} messages from ${queue}`, about: [counted, `${actions[verb].about} A message is taken even if a consumer holds it.`],
+    label: `${verb} messages`, danger: verb === 'Delete', fields: to ? [field('Destination queue', to)] : [],
+    command: () => (!to || to.value) && cli(actions[verb].command, to ? [queue, to.value] : [queue], filterFlags(filter)),
+    async run() {
+      let task = await request('POST', moves, { filter, delete: verb === 'Delete', ...(to && { destination: to.value }) });
+      for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
+        await new Promise((resolve) => { setTimeout(resolve, 50); });
+        task = (await get(moves)).moves.find(({ id }) => id === task.id) ?? task;
+      }
+      refresh();
+      const done = `${messages(task.moved)} ${actions[verb].done}`;
+      if (task.failure) throw new Error(`${done}, and then the task failed: ${failures[task.failure]}.`);
+      if (task.skipped) throw new Error(`${done}. ${messages(task.skipped)} stayed for lack of a source queue; use Move instead.`);
+      notice(active(task) ? [`${done} so far. `, link(queueHash(queue, 'moves'), 'Follow or cancel the task')] : `${done}.`);
+    },
+  });
+}
