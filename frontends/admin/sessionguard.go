@@ -37,7 +37,7 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 		if bindings, err := a.client.Bindings(ctx, name, "", 1); err != nil || len(bindings) == 0 && !belongsToSession(q) {
 			return err
 		}
-	case "queue.send", "binding.create", "binding.delete":
+	case "queue.send", "queue.import", "binding.create", "binding.delete":
 	default:
 		if !belongsToSession(q) {
 			return nil // a member of a shared subscription cannot know which messages the other members take
@@ -60,7 +60,7 @@ func internalError(q core.Queue, action string) error {
 	case !belongsToSession(q):
 		owner, advice = "several clients", "empty it with 'broker queue purge', or end their sessions with 'broker session rm' and 'broker connection close'"
 	}
-	if action == "queue.send" {
+	if action == "queue.send" || action == "queue.import" {
 		advice = "to reach subscribers, use 'broker topic pub'"
 	}
 	return fmt.Errorf("%w: %s is the internal queue of %s, which would not be told about this change; %s", core.ErrForbidden, q.Name, owner, advice)

@@ -261,7 +261,7 @@ async function checkTopics() {
   await button("Stop").click();
   await page.getByText("Stopped.").waitFor();
 
-  await page.getByRole("link", { name: "Retained messages", exact: true }).click();
+  await page.getByRole("link", { name: "Retained", exact: true }).click();
   await page.getByRole("row", { name: "doors/front closed" }).waitFor();
   await accessible("the retained messages");
   await page.getByLabel("Topic filter").fill("lamps/#");
@@ -283,7 +283,7 @@ async function checkQueueList() {
   await page.getByLabel("Search by name").fill("EAD");
   await firstRow("dead");
   await page.locator("tbody").getByRole("link", { name: "dead", exact: true }).click();
-  await page.getByText("It is the dead-letter queue of").getByRole("link", { name: hostile }).waitFor();
+  await page.getByText("A standard dead-letter queue. It receives").getByRole("link", { name: hostile }).waitFor();
   await accessible("a dead-letter queue");
 }
 
@@ -307,7 +307,7 @@ async function checkAllPages() {
 
   await create("dead");
   await create(hostile, "dead");
-  await page.getByText("The queue is empty").waitFor();
+  await page.getByText("The queue is empty. Publish").waitFor();
   await button("Publish message").click();
   await field("Body").fill(body);
   await field("Attributes").fill(`markup=${hostile}`);
@@ -436,7 +436,7 @@ async function checkAllPages() {
   for (const part of ["bindings", "connect"]) {
     await page.goto(`${url}/console/#/${queue}/${part}`);
     await heading(hostile);
-    await page.locator({ bindings: ".empty", connect: "pre" }[part]).first().waitFor();
+    await page.locator({ bindings: ".empty", connect: ".snippets pre" }[part]).first().waitFor();
     await accessible(`the ${part} of a queue`);
   }
   await page.goto(`${url}/console/#/${missing}`);

@@ -17,7 +17,7 @@ const connections = {
   columns: ['Address', 'Protocol', 'User', 'Client ID', 'Subscriptions', '#Unacknowledged', '#Age', ''],
   cells: (c) => [c.remote, c.protocol, c.user, c.client_id, summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions), count(c.unacked), age(c.connected_at)],
   orders: { User: 'user', 'Client ID': 'client_id', '#Unacknowledged': 'unacked', '#Age': 'age' },
-  searches: 'Search clients, addresses and subscriptions',
+  searches: 'Search clients and subscriptions',
   action: 'Disconnect',
   confirm: (c) => ({
     title: `Disconnect ${c.remote}`,

@@ -57,7 +57,7 @@ export function queuePage(name, at = '', query, app) {
     const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives + q.dead_letter_sources;
     if (about.key !== key) {
       about.key = key;
-      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
+      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
     await Promise.all([chosen.charts && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }
@@ -70,11 +70,13 @@ export function queuePage(name, at = '', query, app) {
   return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
 }
 
+const role = (q) => (q.dead_letter_sources ? 'dead-letter ' : '');
+
 // roleText says what a dead-letter queue or an internal queue is for.
 function roleText({ internal, dead_letter_sources: sources }) {
   const maxNamed = 10;
   if (internal) return ['It is an internal queue, which the broker manages for a ', link('#/sessions', 'session'), ', a subscription or delayed messages. '];
-  return sources && ['It is the dead-letter queue of ', el('span', { class: 'list' }, sources.slice(0, maxNamed).map((name) => el('span', {}, queueLink(name)))),
+  return sources && ['It receives the failed messages of ', el('span', { class: 'list' }, sources.slice(0, maxNamed).map((name) => el('span', {}, queueLink(name)))),
     sources.length > maxNamed ? ' and others. ' : '. '];
 }
 

@@ -13,7 +13,7 @@ const forOperators = (open) => (...args) => (canReadMessages() ? open(...args) :
 const tabs = [
   { at: '', name: 'Bindings', open: (query, app) => bindingsTab('', query, app) },
   { at: 'subscriptions', name: 'Subscriptions', open: subscriptionsTab },
-  { at: 'retained', name: 'Retained messages', open: forOperators(retainedTab) },
+  { at: 'retained', name: 'Retained', open: forOperators(retainedTab) },
   { at: 'live', name: 'Live', open: forOperators(liveTab) },
 ];
 
