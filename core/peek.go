@@ -134,8 +134,9 @@ func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ Se
 	return s.page, nil
 }
 
+// full reports whether the page can take no more. Ending a count before its groups are merged keeps them exact.
 func (s *search) full() bool {
-	return !s.Count && len(s.page.Messages) >= max(s.Limit, 1) || s.bytes >= MaxPeekBytes
+	return s.page.Failures.Full() || !s.Count && len(s.page.Messages) >= max(s.Limit, 1) || s.bytes >= MaxPeekBytes
 }
 
 func (s *search) exhausted() bool { return !s.Browse && s.work >= maxSearchWork }

@@ -43,9 +43,12 @@ func (f Failures) AddMessage(s *message.Stored) {
 	f.Add(FailureGroup{key, 1, s.DeadLetter.FirstAt})
 }
 
+// Full reports whether new explanations no longer get a group of their own.
+func (f Failures) Full() bool { return len(f) >= maxFailureGroups }
+
 // Add counts the messages of a group.
 func (f Failures) Add(g FailureGroup) {
-	if _, ok := f[g.FailureKey]; !ok && len(f) >= maxFailureGroups && g.Explanation != "" {
+	if _, ok := f[g.FailureKey]; !ok && f.Full() && g.Explanation != "" {
 		g.Explanation, g.Other = "", true
 	}
 	sum := f[g.FailureKey]

@@ -45,6 +45,7 @@ func New() (*Validator, error) {
 	for _, s := range doc.Components.Schemas {
 		forbidUnknownFields(s.Value)
 	}
+	openapi3filter.RegisterBodyDecoder(admin.LinesContentType, openapi3filter.PlainBodyDecoder)
 	v := &Validator{mux: http.NewServeMux(), untested: map[string]bool{}}
 	for path, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {

@@ -287,6 +287,53 @@ async function checkQueueList() {
   await accessible("a dead-letter queue");
 }
 
+// checkSearch imports 100,000 dead letters, finds one by its content, exports it and redrives only it.
+async function checkSearch() {
+  await api("queues", { name: "failed" });
+  await api("queues", { name: "invoices", settings: { dead_letter: { queue: "failed", max_receives: 3 } } });
+  const letters = Array.from({ length: 100_000 }, (_, i) => JSON.stringify({
+    body: `invoice ${i}.`, dead_letter: { source: "invoices", reason: i % 4 ? "max_receives" : "rejected" },
+    attributes: i % 4 ? [] : [{ name: "dlqDeliveryFailureCause", value: hostile }],
+  }));
+  await page.goto(`${url}/console/#/queues/failed`);
+  await button("Import").click();
+  await field("File").setInputFiles({ name: "failed.jsonl", mimeType: "text/plain", buffer: Buffer.from(letters.toSpliced(1500, 0, "oops").join("\n")) });
+  await button("Import", page.getByRole("dialog")).click();
+  await page.getByText("Line 1501: ").waitFor();
+  await page.getByText("Imported 1,500 messages.").waitFor();
+  await field("Start at line").fill("1502");
+  await submit("Import", "import");
+
+  await page.getByRole("link", { name: "Dead letters", exact: true }).click();
+  await page.getByRole("link", { name: "75,000 exceeded max receives" }).waitFor();
+  await accessible("the failures of a large queue");
+  await page.getByRole("link", { name: "25,000 rejected by a consumer" }).click();
+  await page.getByText("20 matches in 77 of 100,000 messages examined so far.").waitFor();
+
+  // Hold back the second step of a search, so that there is time to cancel it.
+  const laterSteps = /\/messages\?.*after=/;
+  await page.route(laterSteps, () => {});
+  await page.getByLabel("Text in the body").fill("invoice 98764.");
+  await button("Search").click();
+  await page.getByText(/^0 matches in [1-9][\d,]+ of 100,000 messages\.$/).waitFor();
+  await button("Cancel").click();
+  await page.unroute(laterSteps);
+  await button("Continue the search").click();
+  await page.getByText("1 match in all 100,000 messages.").waitFor();
+  await page.getByRole("checkbox", { name: "Select message" }).check();
+  await accessible("a search");
+
+  await button("Export").click();
+  const download = page.waitForEvent("download");
+  await submit("Download", "export");
+  assert.equal(JSON.parse(readFileSync(await (await download).path(), "utf8")).body, "invoice 98764.");
+  await button("Redrive").click();
+  await page.getByText("1 message will be redriven.").waitFor();
+  await button("Redrive messages").click();
+  await page.getByText("0 matches in all 99,999 messages.").waitFor();
+  assert.deepEqual((await api("queues/invoices/messages")).messages.map((m) => m.body), ["invoice 98764."]);
+}
+
 async function create(name, deadLetterQueue = "") {
   await page.goto(`${url}/console/#/queues`);
   await button("Add a new queue").click();
@@ -469,6 +516,9 @@ async function checkAllPages() {
   await page.getByRole("link", { name: "dead", exact: true }).waitFor();
   assert.equal(await page.getByRole("link", { name: hostile, exact: true }).count(), 0, "the deleted queue is still listed");
   step("the queue is purged and deleted");
+
+  await checkSearch();
+  step("one of 100,000 dead letters is found and redriven");
 
   const logIn = async (token) => {
     await page.getByLabel("Password or token").fill(token);

@@ -38,7 +38,7 @@ export function messagesTab(name, app, queue, query) {
   // selection returns the checked messages, or else all that match. Their count is undefined while it is unknown.
   function selection() {
     const id = search.rows.filter((r) => r.box.checked).map((r) => r.id);
-    if (id.length) return { filter: { id, ...(filter.state?.includes('expired') && { state: filter.state }) }, count: id.length, all: false };
+    if (id.length) return { filter: { ...filter, id }, count: id.length, all: false };
     return { filter, count: search.cursor === undefined ? search.rows.length : undefined, all: true };
   }
   function describeSelection() {

@@ -1,0 +1,187 @@
+package admin_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+func (n *node) importLines(queue string, lines ...string) (res admin.ImportResult) {
+	n.t.Helper()
+	_, body := n.expect(http.StatusOK, "POST "+admin.QueuePath(queue, "import")+" "+strings.Join(lines, "\n"),
+		"Content-Type: "+admin.LinesContentType, bearer("operator"))
+	if err := json.Unmarshal([]byte(body), &res); err != nil {
+		n.t.Fatal(err)
+	}
+	return res
+}
+
+func (n *node) stored(queue string) []core.Peeked {
+	n.t.Helper()
+	all, _, err := n.engine.Client(core.Principal{}).Peek(n.t.Context(), queue, core.PeekPos{}, 100)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return all
+}
+
+func TestImportRestoresEveryStoredField(t *testing.T) {
+	n := start(t, secured)
+	for _, name := range []string{"from", "to"} {
+		n.expect(http.StatusCreated, `POST /api/v1/queues {"name":"`+name+`"}`, bearer("operator"))
+	}
+	full := core.Message{
+		Body: []byte{0, 0xff}, Group: "g\xfe", DedupID: "d", ContentType: "a/b", Priority: 7, Delay: time.Hour, TTL: 2 * time.Hour,
+		Origin: core.OriginOpenWire, Topic: "a/b",
+		Imported: &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: "orders", Reason: core.DeadLetterRejected, FirstAt: 1234}, PriorReceives: 3},
+		Attributes: []core.Attribute{
+			{Kind: core.AttributeSystem, Name: "jms", Type: "Binary", Value: []byte{0xff}},
+			{Kind: core.AttributeProperty, Name: message.PropertyReplyTo, Value: []byte("replies")},
+			{Name: "twice", Type: "Number.int", Value: []byte("1")},
+			{Name: "twice"},
+			{Name: "not UTF-8 \xff", Value: []byte("\x00")},
+		},
+	}
+	msgs := []core.Message{full, {Priority: core.PriorityLowest}}
+	for origin := range core.OriginOpenWire {
+		msgs = append(msgs, core.Message{Body: []byte("text <\u2028>\n"), Origin: origin})
+	}
+	msgs[1].Origin = core.OriginPlugin
+	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "from", msgs, nil); err != nil {
+		t.Fatal(err)
+	}
+	var page admin.ExportList
+	if _, body := n.expect(http.StatusOK, "GET /api/v1/queues/from/export", bearer("operator")); json.Unmarshal([]byte(body), &page) != nil {
+		t.Fatalf("invalid export: %s", body)
+	}
+	var lines []string
+	for _, m := range page.Messages {
+		line, _ := json.Marshal(m)
+		lines = append(lines, string(line))
+	}
+	if res := n.importLines("to", lines...); res.Imported != len(msgs) {
+		t.Fatalf("import: %+v, %+v", res, res.Error)
+	}
+	want, got := n.stored("from"), n.stored("to")
+	last := len(msgs) - 1 // the delayed message
+	for field, value := range reflect.ValueOf(want[last].Stored).Fields() {
+		if value.IsZero() && field.Name != "ref" { // which says only where the body is stored
+			t.Errorf("Stored.%s is not set in this test, so it may be missing from exports", field.Name)
+		}
+	}
+	if delay := got[last].Status.DueAt - got[last].EnqueuedAt; delay > time.Hour.Milliseconds() || got[last].Status.DueAt < want[last].Status.DueAt {
+		t.Errorf("the imported message has a delay of %d ms, want the rest of an hour", delay)
+	}
+	for i := range want {
+		got[i].Seq, got[i].EnqueuedAt = want[i].Seq, want[i].EnqueuedAt
+		if diff := cmp.Diff(want[i].Stored, got[i].Stored, cmp.AllowUnexported(core.Stored{})); diff != "" {
+			t.Errorf("message %d differs (-exported +imported):\n%s", i, diff)
+		}
+	}
+}
+
+func TestImportStopsAtTheFirstBadLine(t *testing.T) {
+	n := start(t, secured)
+	n.expect(http.StatusCreated, `POST /api/v1/queues {"name":"q.fifo","settings":{"fifo":true,"max_message_size":"1KiB"}}`, bearer("operator"))
+	count := 0
+	good := func() string {
+		count++
+		return fmt.Sprintf(`{"body":"%d","group":"g","dedup_id":"%[1]d"}`, count)
+	}
+	var want []string
+	for bad, reason := range map[string]string{
+		`{"body":`: "invalid JSON", `null`: "null", `{"sequence":1}`: "not of a peek", `{"id":"7"}`: "UUID", `{"protocol":"x"}`: "unknown protocol",
+		`{"priority":10}`: "priority", `{"delay":"1s"}`: "delay", `{"dedup_id":"x"}`: "group", `{"group":7}`: "/group",
+		`{"dead_letter":{"source":"a","reason":""}}`: "reason", `{"attributes":[{"name":"a b","value":"c"}]}`: "invalid name",
+		`{"group":"g","dedup_id":"x","body":"` + strings.Repeat("x", 2000) + `"}`: "exceeds",
+	} {
+		res := n.importLines("q.fifo", good(), "\r", good(), good(), bad, good())
+		if res.Imported != 3 || res.FailedLine != 5 || res.Error == nil || !strings.Contains(res.Error.Message, reason) {
+			t.Errorf("%.50s: got %+v with error %+v, want 3 imported and %q in line 5", bad, res, res.Error, reason)
+		}
+		want = append(want, fmt.Sprint(count-3), fmt.Sprint(count-2), fmt.Sprint(count-1))
+	}
+	var got []string
+	for _, p := range n.stored("q.fifo") {
+		got = append(got, string(p.Body))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the queue holds %q, want %q", got, want)
+	}
+	res := n.importLines("q.fifo", good(), `{"group":"g","dedup_id":"1"}`, `{"group":"g","dedup_id":"y","expires_at":"2001-01-01T00:00:00Z"}`)
+	if diff := cmp.Diff(admin.ImportResult{Imported: 2, Duplicates: []int{2}, Expired: []int{3}}, res); diff != "" {
+		t.Errorf("result differs (-want +got):\n%s", diff)
+	}
+}
+
+// Every message is counted, even if there are too many explanations to list, and each group's filter finds that group.
+func TestFailuresCoverTheWholeQueue(t *testing.T) {
+	n := start(t, secured)
+	n.expect(http.StatusCreated, `POST /api/v1/queues {"name":"dead"}`, bearer("operator"))
+	letter := func(source, explanation string) string {
+		return fmt.Sprintf(`{"dead_letter":{"source":%q,"reason":"rejected"},"attributes":[{"name":%q,"value":%q}]}`, source, message.HeaderFailureCause, explanation)
+	}
+	lines := []string{`{}`, `{"dead_letter":{"source":"a","reason":"rejected"}}`, letter("a", "secret"), letter("a", "secret"), letter("a", "secret 2")}
+	for i := range 1200 {
+		lines = append(lines, letter("b", fmt.Sprint("order ", i)))
+	}
+	n.importLines("dead", lines...)
+	get := func(role, path string, out any) string {
+		_, body := n.expect(http.StatusOK, "GET /api/v1/queues/dead/"+path, bearer(role))
+		if err := json.Unmarshal([]byte(body), out); err != nil {
+			t.Fatal(err)
+		}
+		return body
+	}
+	var list admin.FailureList
+	get("operator", "failures", &list)
+	sum := 0
+	for _, f := range list.Failures {
+		if sum += f.Messages; f.Source == "b" {
+			continue
+		}
+		var found admin.MessageList
+		if get("operator", "messages?"+url.Values{"source": {f.Source}, "cause": {f.Cause}}.Encode(), &found); len(found.Messages) != f.Messages {
+			t.Errorf("the search for %+v found %d messages", f, len(found.Messages))
+		}
+	}
+	if sum != len(lines) || list.Messages != sum || len(list.Failures) != 1001 || !list.Failures[0].Other {
+		t.Errorf("%d groups count %d of %d messages, want 1001 groups and %d", len(list.Failures), sum, list.Messages, len(lines))
+	}
+	if body := get("monitor", "failures", &list); len(list.Failures) != 3 || list.Failures[1].Messages != 4 || strings.Contains(body, "secret") {
+		t.Errorf("a monitor got %s, want 3 groups without explanations", body)
+	}
+}
+
+func TestSearchRejectsInvalidParameters(t *testing.T) {
+	n := start(t)
+	n.create("q", "")
+	n.wantError(http.StatusBadRequest, "bad_request", "GET", "/api/v1/queues/q/messages?older_than=soon", "")
+	n.wantError(http.StatusBadRequest, "bad_request", "GET", "/api/v1/queues/q/export?text=a&text=b", "")
+	n.wantError(http.StatusBadRequest, "invalid_argument", "GET", "/api/v1/queues/q/messages?state=ready&state=lost", "")
+}
+
+// A record can hold later times than JSON can.
+func TestPeekShowsTheLatestExpiryTime(t *testing.T) {
+	n := start(t)
+	n.create("q", "")
+	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{{ExpiresAt: message.MaxTime}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	var list admin.MessageList
+	if n.want(http.StatusOK, "GET", "/api/v1/queues/q/messages", "", &list); list.Messages[0].ExpiresAt.Year() != 9999 {
+		t.Errorf("got the expiry time %v", list.Messages[0].ExpiresAt)
+	}
+}
