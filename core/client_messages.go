@@ -195,6 +195,7 @@ func (c *Client) Search(ctx context.Context, name string, o SearchOptions) (Sear
 			return SearchPage{Next: o.After}, ctx.Err()
 		}
 		defer endTurn()
+		defer c.engine.store.HoldCache()()
 	}
 	return c.engine.search(ctx, name, o)
 }

@@ -30,6 +30,7 @@ type DB struct {
 	opts     Options
 	log      *slog.Logger
 	pebble   *pebble.DB
+	cache    blockCache
 	guard    *guardFS
 	lock     *pebble.Lock
 	openedAt time.Time
@@ -192,7 +193,9 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 // open opens Pebble and starts the background goroutines.
 func (d *DB) open() (change.Boot, error) {
 	p := d.opts.pebbleOptions()
-	p.FS, p.Lock = d.guard, d.lock
+	d.cache.Cache = pebble.NewCache(p.CacheSize)
+	defer d.cache.Unref() // Pebble takes its own reference
+	p.FS, p.Lock, p.Cache = d.guard, d.lock, d.cache.Cache
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
 	p.Experimental.SpanPolicyFunc = d.backlogs.spanPolicy

@@ -22,6 +22,9 @@ type Store interface {
 	// Lanes walks the lane records (the values stored by EditPutLane) of queue q in order. It starts with the first
 	// lane whose Place is greater than "after". Pass Place{} to start at the beginning.
 	Lanes(q QID, after Place, visit func(p Place, value []byte) bool) error
+	// HoldCache keeps the store's cache from growing until release is called. A walk of a whole queue would otherwise
+	// fill the cache with data that is not read again.
+	HoldCache() (release func())
 }
 
 // Bodies is the part of a Store that reads individual messages and shared bodies.

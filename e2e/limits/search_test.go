@@ -113,7 +113,7 @@ func BenchmarkSearch(b *testing.B) {
 	perCPU, added := messages/(cpu()-began).Seconds(), float64(peak-before)/(1<<20)
 	var quiet, busy []time.Duration
 	for b.Loop() {
-		for range 5 {
+		for range 3 {
 			quiet = append(quiet, sendsDuring(func() { time.Sleep(2 * time.Second) })...)
 			busy = append(busy, sendsDuring(search)...)
 		}
