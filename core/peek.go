@@ -326,7 +326,9 @@ func (s *search) accept(c *candidate) (err error) {
 	}
 	if v.BodyRef() != nil && (returned || s.matcher.NeedsBody()) {
 		if found, err := s.engine.readBody(&v.Stored); !found || !s.matcher.Body(v.Body) {
-			c.gone = true
+			if c.gone = true; s.Browse { // as for a damaged record
+				return nil
+			}
 			return err
 		}
 	}

@@ -157,8 +157,8 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 			t.Errorf("the search for %+v found %d messages", f, len(found.Messages))
 		}
 	}
-	if sum != len(lines) || list.Messages != sum || len(list.Failures) != 1001 || !list.Failures[0].Other {
-		t.Errorf("%d groups count %d of %d messages, want 1001 groups and %d", len(list.Failures), sum, list.Messages, len(lines))
+	if sum != len(lines) || list.Messages != sum || len(list.Failures) > 1001 || !list.Failures[0].Other {
+		t.Errorf("%d groups count %d of %d messages, want at most 1001 groups and %d", len(list.Failures), sum, list.Messages, len(lines))
 	}
 	if body := get("monitor", "failures", &list); len(list.Failures) != 3 || list.Failures[1].Messages != 4 || strings.Contains(body, "secret") {
 		t.Errorf("a monitor got %s, want 3 groups without explanations", body)

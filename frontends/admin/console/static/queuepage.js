@@ -33,7 +33,7 @@ export function queuePage(name, at = '', query, app) {
   const about = el('p', { class: 'about' });
   const incomplete = partialWarning();
   const chosen = parts.find((p) => p.at === at) ?? parts[0];
-  const charts = chosen.charts?.() ?? [];
+  const charts = (!query.size && chosen.charts?.()) || []; // a link to a search shows its results instead
   const pollHistory = historyPoller(path('queues', name, 'history'), charts);
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const findings = findingsPanel(queue);
@@ -59,7 +59,7 @@ export function queuePage(name, at = '', query, app) {
       about.key = key;
       fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
-    await Promise.all([chosen.charts && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
+    await Promise.all([charts.length > 0 && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }
   const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
@@ -67,7 +67,7 @@ export function queuePage(name, at = '', query, app) {
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
-  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, charts.length > 0 && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
 }
 
 const role = (q) => (q.dead_letter_sources ? 'dead-letter ' : '');
