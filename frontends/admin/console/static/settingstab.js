@@ -55,7 +55,7 @@ function edit(q, app) {
   const changed = () => inputs.filter((e) => e.input.value !== e.was);
   function setting(key, label, input, detail = '') {
     if (originOf(q, key) === 'file' || q.overridden?.[key]) {
-      return field(label, input, [el('span', { class: 'origin' }, 'Declared in the configuration file. A change here lasts until the next start, failover or reload.'), ' ', detail]);
+      return field(label, input, [el('span', { class: 'origin' }, 'Declared in the configuration file; a change here is temporary.'), ' ', detail]);
     }
     const policy = policyOf(q, key);
     return field(label, input, policy ? [el('span', { class: 'origin' }, 'From policy ', el('code', {}, policy)), ' ', detail] : detail);
@@ -88,7 +88,7 @@ function edit(q, app) {
 // overridden warns about the settings that differ from the configuration file.
 function overridden(q) {
   const declared = Object.entries(q.overridden ?? {}).sort().map(([key, value], i) => [i ? ', ' : '', el('code', {}, `${key}: ${value}`)]);
-  return declared.length > 0 && el('p', { class: 'warning' }, 'This queue differs from the configuration file, which declares ', declared.flat(),
+  return declared.length > 0 && el('p', { class: 'warning overridden' }, 'This queue differs from the configuration file, which declares ', declared.flat(),
     '. Settings that can be changed get the declared value again at the next start, failover or reload.');
 }
 
