@@ -26,39 +26,8 @@ import (
 //
 //	go test -run '^$' -bench Search -benchtime 1x ./e2e/limits
 func BenchmarkSearch(b *testing.B) {
-	const messages, perRequest = 1_000_000, 1000
-	ports := filepath.Join(b.TempDir(), "ports.json")
-	n := harness.SpawnCommand(b, []string{
-		os.Getenv(harness.BrokerVariable), "--data", b.TempDir(), "--frontends", "sqs", "--sqs-listen", "127.0.0.1:0",
-		"--admin-listen", "127.0.0.1:0", "--log-level", "warn", "--ports-file", ports,
-	})
-	defer n.Kill()
-	n.AwaitListeners(ports)
-	call := func(method, path string, body []byte, out any) error {
-		req, _ := http.NewRequestWithContext(b.Context(), method, "http://"+n.Admin+"/api/v1/"+path, bytes.NewReader(body))
-		req.Header.Set("Content-Type", "application/json")
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			return err
-		}
-		defer res.Body.Close()
-		text, err := io.ReadAll(res.Body)
-		if err != nil || res.StatusCode >= 300 {
-			return fmt.Errorf("%s: %s %s (%w)", path, res.Status, text, err)
-		}
-		return json.Unmarshal(text, out)
-	}
-	must(b, call("POST", "queues", []byte(`{"name":"big"}`), new(any)))
-	must(b, call("POST", "queues", []byte(`{"name":"other"}`), new(any)))
-	r := rand.New(rand.NewPCG(1, 2))
-	text := strings.NewReplacer(`"`, "q", `\`, "b").Replace(harness.RandomText(r, 16<<20))
-	for first := 0; first < messages; first += perRequest {
-		var lines []byte
-		for i := first; i < first+perRequest; i++ {
-			lines = fmt.Appendf(lines, `{"body":"%s order-%07d"}`+"\n", text[r.IntN(len(text)-1010):][:1010], i)
-		}
-		must(b, call("POST", "queues/big/import", lines, new(any)))
-	}
+	const messages = 1_000_000
+	n, call := startWithBacklog(b, messages)
 	cpu := func() time.Duration {
 		d, err := harness.ProcessCPU(n.PID())
 		must(b, err)
@@ -124,4 +93,43 @@ func BenchmarkSearch(b *testing.B) {
 	b.ReportMetric(p99(quiet), "quiet-p99-ms")
 	b.ReportMetric(p99(busy), "search-p99-ms")
 	b.ReportMetric(p99(busy)/p99(quiet), "ratio")
+}
+
+// startWithBacklog starts a broker with an empty queue "other", and a queue "big" whose messages have 1 KiB each. It also
+// returns a function that calls the broker's REST API.
+func startWithBacklog(b *testing.B, messages int) (n *harness.Node, call func(method, path string, body []byte, out any) error) {
+	const perRequest = 1000
+	ports := filepath.Join(b.TempDir(), "ports.json")
+	n = harness.SpawnCommand(b, []string{
+		os.Getenv(harness.BrokerVariable), "--data", b.TempDir(), "--frontends", "sqs", "--sqs-listen", "127.0.0.1:0",
+		"--admin-listen", "127.0.0.1:0", "--log-level", "warn", "--ports-file", ports,
+	})
+	b.Cleanup(n.Kill)
+	n.AwaitListeners(ports)
+	call = func(method, path string, body []byte, out any) error {
+		req, _ := http.NewRequestWithContext(b.Context(), method, "http://"+n.Admin+"/api/v1/"+path, bytes.NewReader(body))
+		req.Header.Set("Content-Type", "application/json")
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		text, err := io.ReadAll(res.Body)
+		if err != nil || res.StatusCode >= 300 {
+			return fmt.Errorf("%s: %s %s (%w)", path, res.Status, text, err)
+		}
+		return json.Unmarshal(text, out)
+	}
+	must(b, call("POST", "queues", []byte(`{"name":"big"}`), new(any)))
+	must(b, call("POST", "queues", []byte(`{"name":"other"}`), new(any)))
+	r := rand.New(rand.NewPCG(1, 2))
+	text := strings.NewReplacer(`"`, "q", `\`, "b").Replace(harness.RandomText(r, 16<<20))
+	for first := 0; first < messages; first += perRequest {
+		var lines []byte
+		for i := first; i < first+perRequest; i++ {
+			lines = fmt.Appendf(lines, `{"body":"%s order-%07d"}`+"\n", text[r.IntN(len(text)-1010):][:1010], i)
+		}
+		must(b, call("POST", "queues/big/import", lines, new(any)))
+	}
+	return n, call
 }
