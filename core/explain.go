@@ -98,7 +98,7 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		if q.lanes.FIFO() && n > 0 {
 			f.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
-		f.PolledAt, f.Poller = q.backlog.polledAt.Load(), q.backlog.poller.Load()
+		f.PolledAt, f.Poller, f.AckedAt = q.backlog.polledAt.Load(), q.backlog.poller.Load(), q.backlog.ackedAt
 		refs, qid, delayed = q.dispatch.Explain(&f), q.journal.qid, n > 0 && !q.lanes.FIFO()
 		st := &q.journal.state
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))

@@ -390,6 +390,9 @@ func (q *queue) detachLocked(i int32) {
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 	if len(decisions) > 0 {
 		q.use.touch(q, batch)
+		if decisions[0].action == SettleDelete {
+			q.backlog.ackedAt = q.engine.clock.Now()
+		}
 	}
 	for i := range decisions {
 		d := &decisions[i]

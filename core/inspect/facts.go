@@ -44,6 +44,7 @@ type Facts struct {
 	// zero if there has been none since the queue was loaded into memory.
 	PolledAt int64
 	Poller   *Receiver
+	AckedAt  int64 // when a consumer last deleted a message; 0 if none has since then
 
 	Holders     []Holder // the receivers that have held a message longest
 	MoreHolders int      // number of receivers that Holders omits

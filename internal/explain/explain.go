@@ -55,11 +55,17 @@ type Subscription struct {
 // a message before that is worth an operator's attention.
 const recent = 60_000
 
+// brief is how long after an acknowledgement a queue or a consumer counts as busy. In a busy queue, it is normal that
+// consumers are at their limit and that groups wait for this long.
+const brief = 3000
+
 // explainer collects the findings for a queue.
 type explainer struct {
 	*Queue
 	subscriptions []Subscription // of all shards
 	findings      []Finding
+	busy          bool // a message has just been acknowledged
+	normal        int  // number of findings that are normal in a busy queue
 }
 
 // Explain returns at least one finding, the most important first.
@@ -67,6 +73,7 @@ func Explain(q *Queue) []Finding {
 	x := explainer{Queue: q}
 	for i := range q.Shards {
 		x.subscriptions = append(x.subscriptions, q.Shards[i].Subscriptions...)
+		x.busy = x.busy || q.Now-q.Shards[i].AckedAt < brief
 	}
 	if q.Config.Paused() {
 		x.add("paused", "Resume the queue to deliver them.", x.command("resume"),
@@ -79,7 +86,9 @@ func Explain(q *Queue) []Finding {
 	if q.Ready+q.Blocked > 0 && !q.Config.Paused() {
 		x.noConsumer()
 		x.fullConsumers()
+		from := len(x.findings)
 		x.precedence()
+		x.normalIf(true, from)
 		x.eachShard(x.deliveryLimits)
 	}
 	x.eachShard(x.groups)
@@ -93,6 +102,15 @@ func Explain(q *Queue) []Finding {
 func (x *explainer) add(code, advice, command, format string, args ...any) {
 	if f := (Finding{code, fmt.Sprintf(format, args...), advice, command}); !slices.Contains(x.findings, f) {
 		x.findings = append(x.findings, f)
+	}
+}
+
+// normalIf marks the findings from the given index on as normal, and removes their advice, if the queue is busy and the
+// condition holds.
+func (x *explainer) normalIf(condition bool, from int) {
+	for i := from; x.busy && condition && i < len(x.findings); i++ {
+		x.findings[i].Advice, x.findings[i].Command = "", ""
+		x.normal++
 	}
 }
 
@@ -146,7 +164,7 @@ func (x *explainer) fullConsumers() {
 	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return !s.AtLimit && !s.Stalled })
 	slices.SortStableFunc(full, func(a, b Subscription) int { return cmp.Compare(a.AckedAt, b.AckedAt) })
 	for _, s := range full[:min(len(full), inspect.MaxExamples)] {
-		acked := "It has not acknowledged any message."
+		from, acked := len(x.findings), "It has not acknowledged any message."
 		if s.AckedAt != 0 {
 			acked = fmt.Sprintf("Its last acknowledgement was %s.", x.ago(s.AckedAt))
 		}
@@ -166,9 +184,11 @@ func (x *explainer) fullConsumers() {
 			x.add("prefetch_limit", advice, command, "The consumer on %v is at its prefetch limit, with %s unacknowledged and a limit of %d. %s",
 				&s.Receiver, messages(int64(s.Unacked)), s.Prefetch, acked)
 		}
+		x.normalIf(x.Now-s.AckedAt < brief, from)
 	}
 	if more := len(full) - inspect.MaxExamples; more > 0 {
 		x.add("prefetch_limit", "", x.command("consumers"), "Other consumers that take no more messages: %d.", more)
+		x.normalIf(x.Now-full[inspect.MaxExamples].AckedAt < brief, len(x.findings)-1)
 	}
 }
 
@@ -208,6 +228,7 @@ func (x *explainer) deliveryLimits(s *Shard) {
 	if x.Ready == 0 {
 		return
 	}
+	from := len(x.findings)
 	for _, text := range s.Unmatched {
 		which := "any ready message"
 		if x.Config.Kind == settings.KindFIFO {
@@ -216,6 +237,7 @@ func (x *explainer) deliveryLimits(s *Shard) {
 		x.add("selector_no_match", "Compare the selector with the messages' attributes, or add a consumer without a selector.", x.command("peek -o json"),
 			"A consumer is waiting with the selector %.200q, which does not match %s%s.", text, which, x.on(s))
 	}
+	x.normalIf(slices.ContainsFunc(x.subscriptions, func(s Subscription) bool { return s.Description.Selector == "" }), from)
 }
 
 func (x *explainer) groups(s *Shard) {
@@ -223,7 +245,7 @@ func (x *explainer) groups(s *Shard) {
 		if g.Message == (message.ID{}) && g.Reason != inspect.GroupConsumer {
 			continue // the message has just been deleted
 		}
-		group := "A group"
+		from, group := len(x.findings), "A group"
 		if g.Name != "" {
 			group = fmt.Sprintf("Group %q", g.Name)
 		}
@@ -252,9 +274,12 @@ func (x *explainer) groups(s *Shard) {
 			x.add("group_selector_mismatch", "Add a consumer that accepts it."+skip, remove,
 				"%s, because no waiting consumer's selector matches its first message, %v.", group, g.Message)
 		}
+		// If a group's consumer is stuck, fullConsumers says so.
+		x.normalIf(g.Reason == inspect.GroupConsumer || g.Reason == inspect.GroupInFlight && x.Now-g.Holder.Since < brief, from)
 	}
 	if s.MoreGroups > 0 {
 		x.add("more_groups", "", x.command("peek --state blocked"), "Other groups that are waiting%s: %d.", x.on(s), s.MoreGroups)
+		x.normalIf(true, len(x.findings)-1)
 	}
 }
 
@@ -294,7 +319,9 @@ func (x *explainer) producers(s *Shard) {
 func (x *explainer) conclude() {
 	slow := slices.ContainsFunc(x.Shards, func(s Shard) bool { return len(s.Holders) > 0 && x.Now-s.Holders[0].Since >= recent })
 	switch at, by := x.LastPoll(); {
-	case len(x.findings) > 0 || slow:
+	case len(x.findings) > x.normal || slow:
+	case x.normal > 0:
+		x.findings = slices.Insert(x.findings, 0, Finding{Code: "ok", Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue."})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
 		x.add("ok", "", "", "Nothing is wrong: the queue is empty.")
 	case x.Ready+x.Blocked == 0:

@@ -38,6 +38,14 @@ func TestFindings(t *testing.T) {
 		{"prefetch_limit", "was 10m0s ago", func(q *Queue, _ *Shard) {
 			subscribe(q, plugins.Subscription{AtLimit: true, Prefetch: 5, Unacked: 5, AckedAt: now - 600_000})
 		}},
+		{"ok prefetch_limit group_blocked", "messages are moving", func(q *Queue, s *Shard) {
+			s.AckedAt, s.Groups = now, []inspect.Group{{Message: message.NewID(), Holder: inspect.Holder{Since: now}}}
+			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now})
+		}},
+		{"prefetch_limit prefetch_limit", "broker connection close 7", func(q *Queue, s *Shard) {
+			s.AckedAt = now
+			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now}, plugins.Subscription{AtLimit: true})
+		}},
 		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) { q.Internal = true; subscribe(q, plugins.Subscription{Stalled: true}) }},
 		{"exclusive_consumer", "stomp connection 7 of user ann at 10.0.0.1:5", func(q *Queue, s *Shard) { s.Exclusive = ann; subscribe(q, idle, idle) }},
 		{"consumer_priority", "priority 3", func(q *Queue, _ *Shard) {
