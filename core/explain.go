@@ -124,7 +124,10 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		if refs[i].QID = qid; g.Reason == inspect.GroupInFlight || g.Reason == inspect.GroupBackoff {
 			end = refs[i].Seq + 1 // never blame the next message if this one has just been deleted
 		}
-		g.Message, g.Name, err = e.firstAt(refs[i], end)
+		var id MessageID
+		if id, g.Name, err = e.firstAt(refs[i], end); id != (MessageID{}) {
+			g.Message = id.String()
+		}
 	}
 	return f, err
 }

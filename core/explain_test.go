@@ -145,7 +145,7 @@ func TestBlockedFIFOGroupNamesMessageAndReceiver(t *testing.T) {
 		if s := n.status(99); s.State != inspect.Blocked || s.BlockedBy != first || s.Receiver.User != "ann" || s.ReceivedAt != n.engine.Now() {
 			t.Errorf("the last message has the status %+v", s)
 		}
-		if g := n.facts().Groups; len(g) != 1 || g[0].Name != "g" || g[0].Waiting != 98 || g[0].Message != first || g[0].Holder.Receiver.User != "ann" {
+		if g := n.facts().Groups; len(g) != 1 || g[0].Name != "g" || g[0].Waiting != 98 || g[0].Message != first.String() || g[0].Holder.Receiver.User != "ann" {
 			t.Errorf("got the groups %+v", g)
 		}
 		_, err := n.client.Settle(t.Context(), "q", []core.Settlement{
@@ -175,7 +175,7 @@ func TestExplainFindsGroupsThatWaitForTheirConsumer(t *testing.T) {
 		}
 		o.Selector, o.Watch = n.selector("color = 'red'"), core.NewWatch(func() {})
 		n.take("ann", o, 0)
-		if g := n.facts().Groups[0]; g.Reason != inspect.GroupSelector || g.Message != sent[1].ID {
+		if g := n.facts().Groups[0]; g.Reason != inspect.GroupSelector || g.Message != sent[1].ID.String() {
 			t.Errorf("got the group %+v, want a selector that does not match message %v", g, sent[1].ID)
 		}
 	})
@@ -186,7 +186,7 @@ func TestExplainFindsUnmatchedFIFOGroup(t *testing.T) {
 		sent := n.fill("g", 2)
 		n.take("", core.ReceiveOptions{Selector: n.selector("color = 'red'"), Watch: core.NewWatch(func() {})}, 0)
 		f := n.facts()
-		if !slices.Equal(f.Unmatched, []string{"color = 'red'"}) || len(f.Groups) != 1 || f.Groups[0].Message != sent[0].ID {
+		if !slices.Equal(f.Unmatched, []string{"color = 'red'"}) || len(f.Groups) != 1 || f.Groups[0].Message != sent[0].ID.String() {
 			t.Errorf("got the facts %+v", f)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -78,6 +79,28 @@ func deliveryText(q admin.Queue) string {
 		reasons = append(reasons, count(n)+" waiting for their group")
 	}
 	return strings.Join(reasons, ", ")
+}
+
+// deliveryNote names a peeked message's group, and says what the message waits for. It returns "" if there is nothing to
+// add to its state.
+func deliveryNote(m admin.Message) string {
+	var parts []string
+	if m.Group != "" {
+		parts = append(parts, "group "+m.Group)
+	}
+	switch state := inspect.State(m.State); {
+	case m.BlockedBy != "":
+		parts = append(parts, "behind "+m.BlockedBy)
+	case state == inspect.InFlight && !m.ReceivedAt.IsZero():
+		parts = append(parts, "held by "+m.Receiver.String()+" for "+age(m.ReceivedAt))
+	case state == inspect.InFlight:
+		parts = append(parts, "held by "+m.Receiver.String())
+	case m.Receiver != nil:
+		parts = append(parts, "waiting for "+m.Receiver.String())
+	case !m.VisibleAt.IsZero():
+		parts = append(parts, "due at "+m.VisibleAt.Format(time.RFC3339))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // limitCells returns the prefetch limit and the last acknowledgement of each of a connection's subscriptions.

@@ -113,6 +113,9 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 		if err == nil && out.format == "table" && (len(t.rows) > 0 || s.filter.IsZero()) {
 			// Pad the cells to the header's widths, so that the columns of all pages line up.
 			for _, row := range t.rows {
+				if len(row) > len(t.header) && t.header != nil {
+					t.header = append(t.header, "DELIVERY")
+				}
 				for i, title := range messageColumns()[:len(row)-1] {
 					row[i] = fmt.Sprintf("%-*s", len(title), row[i])
 				}
@@ -133,7 +136,11 @@ func messageColumns() []string {
 }
 
 func messageRow(m admin.Message) []string {
-	return []string{m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m)}
+	row := []string{m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m)}
+	if note := deliveryNote(m); note != "" {
+		row = append(row, note)
+	}
+	return row
 }
 
 func newQueuePeekCommand(std streams, c *client) *cobra.Command {

@@ -3,8 +3,6 @@ package inspect
 import (
 	"cmp"
 	"fmt"
-
-	"github.com/leasemq/broker/core/message"
 )
 
 // Receiver identifies a client that receives messages. It is never modified.
@@ -39,6 +37,7 @@ func (r *Receiver) String() string {
 const MaxExamples = 5
 
 // Facts describes what keeps the messages of one partition of a queue from moving. Times are in Unix milliseconds.
+// It travels between shards as JSON.
 type Facts struct {
 	// PolledAt is the time of the last receive that did not belong to a subscription, and Poller is its client. They are
 	// zero if there has been none since the queue was loaded into memory.
@@ -94,8 +93,9 @@ type Group struct {
 	Name    string
 	Reason  GroupReason
 	Waiting int64
-	// Message is the message that blocks the group, or else the group's next message.
-	Message  message.ID
+	// Message is the ID of the message that blocks the group, or else of the group's next message. It is empty if that
+	// message has just been deleted.
+	Message  string
 	Holder   Holder // who has that message or the group; Messages is not set
 	Selector string // for GroupSelector
 }

@@ -113,7 +113,7 @@ func importRules() []importRule {
 		{"internal/loglimit", nil, nil},
 		{"internal/printable", nil, nil},
 		{"internal/status", nil, nil},
-		{"internal/explain", []string{"core/event", "core/inspect", "core/message", "core/settings", "plugins"}, nil},
+		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},

@@ -86,7 +86,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
 	st := described.Stats
 	in := &explain.Queue{
-		Name: name, Config: &q.Config, Internal: a.client.ReservedQueue(name) || q.Config.Kind == settings.KindMemory, Now: a.engine.Now(),
+		Name: name, Config: &q.Config, Now: a.engine.Now(),
 		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
 	}
 	for _, shard := range q.Placement.Partitions {
@@ -116,7 +116,8 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 		for _, sub := range info.Subscriptions {
 			if sub.Queue == name && !(listed && sub.Description.ID == "") && len(out.Subscriptions) < maxExplainedSubscriptions {
 				receiver := inspect.Receiver{Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, Remote: info.Remote}
-				out.Subscriptions, listed = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver}), true
+				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool { return a.client.ReservedQueue(o.Queue) })
+				out.Subscriptions, listed = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver, Volatile: volatile}), true
 			}
 		}
 	}

@@ -42,3 +42,22 @@ func TestPauseIsNotASetting(t *testing.T) {
 		}
 	}
 }
+
+func TestExplainAndPauseReachOtherShards(t *testing.T) {
+	c := startShards(t, 2)
+	n := c.nodes[0]
+	n.create("q.fifo", `"shards":[1],"content_dedup":true`)
+	const q = "/api/v1/queues/q.fifo/"
+	var got admin.MessageList
+	var x admin.Explanation
+	n.want(200, "POST", q+"messages", `{"messages":[{"body":"1","group":"g"},{"body":"2","group":"g"},{"body":"3","group":"h"}]}`, nil)
+	n.want(200, "POST", q+"receive", `{"visibility":"1h"}`, &got)
+	n.want(200, "GET", q+"explain", "", &x)
+	if f := x.Findings[0]; f.Code != "group_blocked" || !strings.HasSuffix(f.Command, got.Messages[0].ID) || x.Pollers[0].InFlight != 1 {
+		t.Errorf("got %+v", x)
+	}
+	c.nodes[1].want(200, "POST", q+"pause", "", nil)
+	if n.want(200, "POST", q+"receive", "{}", &got); len(got.Messages) > 0 {
+		t.Errorf("received %+v from a paused queue", got)
+	}
+}

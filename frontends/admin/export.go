@@ -45,6 +45,7 @@ type ExportedMessage struct {
 	ExpiresAt     time.Time   `json:"expires_at,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 	PriorReceives uint32      `json:"prior_receives,omitzero"` // before the message was dead-lettered
+	State         string      `json:"state,omitempty"`         // at the time of the export; not imported
 }
 
 // ExportedAttribute is like [Attribute], but can also be one of the attributes in which protocols keep their own data.
@@ -123,7 +124,7 @@ func (a *backend) exportMessages(r *http.Request) (int, any, error) {
 			ID: p.ID.String(), Protocol: protocols[p.Origin], Topic: string(p.Topic), Priority: new(int(p.Priority)),
 			Group: RawText(p.Group), DedupID: RawText(p.DedupID), ContentType: RawText(p.ContentType),
 			EnqueuedAt: fromMillis(p.EnqueuedAt), ExpiresAt: fromMillis(p.ExpiresAt),
-			DeadLetter: apiDeadLetter(&p.DeadLetter), PriorReceives: p.PriorReceives,
+			DeadLetter: apiDeadLetter(&p.DeadLetter), PriorReceives: p.PriorReceives, State: string(p.Status.State),
 		}
 		m.Body, m.BodyBase64 = compactText(p.Body)
 		for x := range p.Attributes {

@@ -291,6 +291,10 @@ func (a *backend) peekedMessage(p *core.Peeked) Message {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
 	m.State, m.VisibleAt = string(p.Status.State), fromMillis(p.Status.DueAt)
+	m.Receiver, m.ReceivedAt = p.Status.Receiver, fromMillis(p.Status.ReceivedAt)
+	if id := p.Status.BlockedBy; id != (core.MessageID{}) {
+		m.BlockedBy = id.String()
+	}
 	return m
 }
 

@@ -1502,6 +1502,7 @@ components:
         expires_at: {type: string, format: date-time}
         dead_letter: {$ref: "#/components/schemas/DeadLetter"}
         prior_receives: {type: integer, format: int64, description: Receives before the message was dead-lettered.}
+        state: {type: string, description: The state at the time of the export. An import ignores it.}
     ExportList:
       type: object
       description: A page of exported messages.
@@ -1610,6 +1611,14 @@ components:
           type: string
           format: date-time
           description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
+        blocked_by:
+          type: string
+          description: ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.
+        receiver: {$ref: "#/components/schemas/Receiver"}
+        received_at:
+          type: string
+          format: date-time
+          description: When the receiver got this message, or the one that blocks it.
     DeadLetter:
       type: object
       description: Why and from which queue a message was dead-lettered.
@@ -1898,7 +1907,9 @@ components:
         selector: {type: string}
     Receiver:
       type: object
-      description: A client that has received messages.
+      description: >-
+        A client that receives messages. In a peeked message, it holds that message or its group. It is absent there if
+        the message was received before a restart or failover.
       properties:
         connection: {type: integer, format: int64, description: ID of the connection. Absent for SQS and this API.}
         protocol: {type: string, example: stomp}

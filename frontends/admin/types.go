@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -171,10 +172,14 @@ type Message struct {
 	// receiving it.
 	Receipt     string `json:"receipt,omitempty"`
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
-	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
+	State       string `json:"state,omitempty"`       // set only in peek responses; see inspect.State
 	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
 	// responses, and only if the message has a pending delay or visibility timeout.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
+	// These fields are set only in peek responses; see [inspect.Status].
+	BlockedBy  string            `json:"blocked_by,omitempty"`
+	Receiver   *inspect.Receiver `json:"receiver,omitzero"`
+	ReceivedAt time.Time         `json:"received_at,omitzero"`
 }
 
 // DeadLetter records why and from which queue a message was dead-lettered.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/inspect"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
@@ -26,10 +25,9 @@ type Finding struct {
 
 // Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
 type Queue struct {
-	Name     string
-	Config   *settings.QueueConfig
-	Internal bool // the queue belongs to a session or a subscription
-	Now      int64
+	Name   string
+	Config *settings.QueueConfig
+	Now    int64
 
 	Ready, Blocked, InFlight, Delayed int64
 	Consumers                         int   // subscriptions and waiting long polls
@@ -49,6 +47,7 @@ type Shard struct {
 type Subscription struct {
 	plugins.Subscription
 	Receiver inspect.Receiver
+	Volatile bool // the connection consumes an internal queue, which closing it may delete
 }
 
 // recent is how long a polling client counts as a consumer after its last receive, and how long a consumer may take for
@@ -169,8 +168,8 @@ func (x *explainer) fullConsumers() {
 			acked = fmt.Sprintf("Its last acknowledgement was %s.", x.ago(s.AckedAt))
 		}
 		advice, command := "If the application is stuck, close its connection, which returns its messages to the queue.", "close"
-		if x.Internal {
-			advice, command = "Check the application.", "show" // closing the connection can delete the queue
+		if s.Volatile {
+			advice, command = "Check the application.", "show"
 		}
 		if x.Now-s.AckedAt < recent {
 			advice = "Messages move only as fast as it acknowledges them, so more consumers may help. " + advice
@@ -242,7 +241,7 @@ func (x *explainer) deliveryLimits(s *Shard) {
 
 func (x *explainer) groups(s *Shard) {
 	for _, g := range s.Groups {
-		if g.Message == (message.ID{}) && g.Reason != inspect.GroupConsumer {
+		if g.Message == "" && g.Reason != inspect.GroupConsumer {
 			continue // the message has just been deleted
 		}
 		from, group := len(x.findings), "A group"
@@ -250,7 +249,7 @@ func (x *explainer) groups(s *Shard) {
 			group = fmt.Sprintf("Group %q", g.Name)
 		}
 		group += fmt.Sprintf(" has %s waiting", messages(g.Waiting))
-		remove := x.command("rm-message", g.Message.String())
+		remove := x.command("rm-message", g.Message)
 		const skip = " To give up on that message, delete it."
 		switch h := g.Holder; g.Reason {
 		case inspect.GroupInFlight:

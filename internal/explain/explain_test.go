@@ -6,7 +6,6 @@ import (
 
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/inspect"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -17,7 +16,7 @@ func TestFindings(t *testing.T) {
 	subscribe := func(q *Queue, subs ...plugins.Subscription) {
 		for _, s := range subs {
 			q.Consumers++
-			q.Shards[0].Subscriptions = append(q.Shards[0].Subscriptions, Subscription{s, *ann})
+			q.Shards[0].Subscriptions = append(q.Shards[0].Subscriptions, Subscription{Subscription: s, Receiver: *ann})
 		}
 	}
 	idle := plugins.Subscription{}
@@ -39,14 +38,17 @@ func TestFindings(t *testing.T) {
 			subscribe(q, plugins.Subscription{AtLimit: true, Prefetch: 5, Unacked: 5, AckedAt: now - 600_000})
 		}},
 		{"ok prefetch_limit group_blocked", "messages are moving", func(q *Queue, s *Shard) {
-			s.AckedAt, s.Groups = now, []inspect.Group{{Message: message.NewID(), Holder: inspect.Holder{Since: now}}}
+			s.AckedAt, s.Groups = now, []inspect.Group{{Message: "id", Holder: inspect.Holder{Since: now}}}
 			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now})
 		}},
 		{"prefetch_limit prefetch_limit", "broker connection close 7", func(q *Queue, s *Shard) {
 			s.AckedAt = now
 			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now}, plugins.Subscription{AtLimit: true})
 		}},
-		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) { q.Internal = true; subscribe(q, plugins.Subscription{Stalled: true}) }},
+		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) {
+			subscribe(q, plugins.Subscription{Stalled: true})
+			q.Shards[0].Subscriptions[0].Volatile = true
+		}},
 		{"exclusive_consumer", "stomp connection 7 of user ann at 10.0.0.1:5", func(q *Queue, s *Shard) { s.Exclusive = ann; subscribe(q, idle, idle) }},
 		{"consumer_priority", "priority 3", func(q *Queue, _ *Shard) {
 			subscribe(q, idle, plugins.Subscription{Description: event.Consumer{Priority: 3}})
@@ -56,7 +58,7 @@ func TestFindings(t *testing.T) {
 			subscribe(q, idle)
 		}},
 		{"group_blocked", "unknown receiver", func(q *Queue, s *Shard) {
-			s.Groups = []inspect.Group{{Waiting: 9, Message: message.NewID()}}
+			s.Groups = []inspect.Group{{Waiting: 9, Message: "id"}}
 			subscribe(q, idle)
 		}},
 		{"backoff delayed queue_full producers_blocked", "1970-01-01T01:01:00Z (in 1m0s)", func(q *Queue, s *Shard) {

@@ -212,7 +212,7 @@ async function checkBacklogs() {
   await metric("Waiting for their group", "99");
   await page.getByRole("row", { name: /order 1 .*waiting.for.its.group.*customer-7/ }).getByRole("button").click();
   await page.locator(".properties").getByText(blocker).waitFor();
-  await accessible("a blocked group");
+  await review("a blocked group");
 
   await page.goto(`${url}/console/#/queues/stuck`);
   await finding("prefetch_limit", "broker connection close");
@@ -221,7 +221,7 @@ async function checkBacklogs() {
   await review("a message in flight");
   await page.getByRole("link", { name: "Consumers", exact: true }).click();
   await page.getByRole("row", { name: "5 (at limit) never" }).nth(1).waitFor();
-  await review("consumers at their limit");
+  await accessible("consumers at their limit");
   await page.goto(`${url}/console/#/queues/polled/consumers`);
   await page.getByRole("row", { name: /^sqs client at \S+ 10 / }).waitFor();
   await review("polling clients");

@@ -16,15 +16,15 @@ export function findingsPanel(queue) {
       if (began < next) return;
       queue.explanation = await get(path('queues', queue.name, 'explain'), {}, signal);
       next = began + Math.min(10 * (performance.now() - began), 10_000); // the request is slow with very many connections
-      sync(list, queue.explanation.findings.map((f, i) => ({ ...f, key: `${f.code} ${i}` })), (f) => f.key, finding);
+      sync(list, queue.explanation.findings.map((f, i) => ({ ...f, number: i + 1 })), (f) => `${f.code} ${f.number}`, finding);
     },
   };
 }
 
-function finding({ code: kind }) {
+function finding({ code: kind, number }) {
   const text = el('span');
   const advice = el('span', { class: 'advice' });
-  const command = code('');
+  const command = code('', `Command for finding ${number}`);
   return {
     node: el('li', { 'data-code': kind }, el('p', {}, text, ' ', advice), command.node),
     update(f) {

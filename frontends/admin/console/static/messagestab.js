@@ -3,16 +3,17 @@
 import { get, path, queryString } from './api.js';
 import { el, fill, set, setText } from './dom.js';
 import { button, code, empty, problem, queueHash, queueLink, reason, row, table } from './components.js';
+import { stateProperties, stateText } from './explain.js';
 import { filterForm } from './filter.js';
 import { messageActions, selectionActions } from './selection.js';
 import { sendDialog } from './send.js';
 import { exportDialog, importDialog } from './transfer.js';
-import { age, bytes, count, plural, timestamp, pretty, until } from './format.js';
+import { age, bytes, count, plural, timestamp, pretty } from './format.js';
 
 const perPage = 20;
 const maxBodyChars = 64 << 10; // longer bodies are truncated for display
 const maxPrettyChars = 1 << 20; // longer JSON bodies are not pretty-printed
-const columns = ['Message', 'State', '#Receives', '#Age', '#Size'];
+const columns = ['Message', 'State', 'Group', '#Receives', '#Age', '#Size'];
 
 export function messagesTab(name, app, queue, query) {
   const list = table('Messages', columns);
@@ -128,7 +129,6 @@ export function messagesTab(name, app, queue, query) {
 function messageRow(queue, m, refresh) {
   const text = m.body ?? '';
   const preview = m.body_base64 ? `${count(atob(m.body_base64).length)} bytes of binary data` : text.slice(0, 200).replace(/\s+/g, ' ') || 'no body';
-  const state = () => (m.state.replace('_', ' ') + (m.visible_at ? `, ${until(m.visible_at)} left` : '')).replaceAll(' ', '\u00a0');
   const size = m.body_base64 ? atob(m.body_base64).length : new Blob([text]).size;
   let details = null;
   const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick() {
@@ -138,8 +138,8 @@ function messageRow(queue, m, refresh) {
     open.setAttribute('aria-expanded', String(!!details));
   } }, preview);
   const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${m.id}` });
-  const r = row([el('div', { class: 'pick' }, box, open), '', count(m.receives), '', bytes(size)], columns);
-  return { id: m.id, box, node: r.node, update() { r.setText(1, state()); r.setText(3, age(m.enqueued_at)); } };
+  const r = row([el('div', { class: 'pick' }, box, open), '', m.group ?? '', count(m.receives), '', bytes(size)], columns);
+  return { id: m.id, box, node: r.node, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
 }
 
 // message renders a message's details and action buttons. A retained message belongs to no queue: pass null as the
@@ -147,7 +147,7 @@ function messageRow(queue, m, refresh) {
 export function message(queue, m, refresh) {
   const properties = [
     ['ID', m.id], ['Sequence', m.sequence || ''], ['Published', timestamp(m.enqueued_at)], ['Expires', timestamp(m.expires_at)],
-    ['First received', timestamp(m.first_received)], ['Topic', m.topic], ['Group', m.group], ['Deduplication ID', m.dedup_id],
+    ['First received', timestamp(m.first_received)], ['Topic', m.topic], ['Group', m.group], ...stateProperties(m), ['Deduplication ID', m.dedup_id],
     ['Content type', m.content_type], ['Priority', m.priority === 4 ? '' : m.priority],
     ['Dead letter', m.dead_letter && [`${m.dead_letter.reason.replace('_', ' ')}, `, timestamp(m.dead_letter.at), ', from ', queueLink(m.dead_letter.source)]],
   ].filter(([, v]) => v !== undefined && v !== '');

@@ -1,7 +1,7 @@
 // The Queues page lists and creates queues.
 
 import { request } from './api.js';
-import { el } from './dom.js';
+import { el, setText } from './dom.js';
 import { button, choice, dialog, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
 import { pagedList } from './list.js';
 import { age, atLeast, bytes, cli, count, deadLetterQueue, rate } from './format.js';
@@ -30,8 +30,10 @@ export function queuesPage(query, { refresh }) {
 
 function queueRow(q) {
   const dead = el('span');
-  const r = row([queueLink(q.name), ...columns.slice(2).map(() => ''), dead], columns);
-  return { node: r.node, update({ kind, stats, settings, placement, consumers = 0 }) {
+  const held = el('small', { class: 'origin' });
+  const r = row([[queueLink(q.name), held], ...columns.slice(2).map(() => ''), dead], columns);
+  return { node: r.node, update({ kind, stats, settings, placement, consumers = 0, paused_at: pausedAt }) {
+    setText(held, [pausedAt && 'paused', stats.blocked && `${count(stats.blocked)} waiting for their group`].filter(Boolean).join(', '));
     const counts = [count(stats.messages), count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
     [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), rate(stats.in_rate), rate(stats.out_rate), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
     const name = deadLetterQueue({ name: q.name, settings });

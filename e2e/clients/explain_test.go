@@ -1,0 +1,158 @@
+package clients
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// backlogs fills queues whose messages do not move for different reasons. The flags apply to each queue. The result is
+// the ID of the message that blocks the group in "blocked.fifo".
+func backlogs(t *testing.T, n *harness.Node, flags ...string) (blocker string) {
+	sqs := harness.DialSQS(t, n)
+	for queue, count := range map[string]int{"blocked.fifo": 100, "stuck": 12, "polled": 10, "unread": 1} {
+		harness.CLI(t, n, append([]string{"queue", "create", queue, "--visibility-timeout", "1h"}, flags...)...)
+		for first := 0; first < count; first += 10 {
+			var batch []harness.SQSSend
+			for i := first; i < min(first+10, count); i++ {
+				m := harness.SQSSend{Id: strconv.Itoa(i), MessageBody: fmt.Sprint("order ", i)}
+				if queue == "blocked.fifo" {
+					m.MessageGroupId, m.MessageDeduplicationId = "customer-7", m.Id
+				}
+				batch = append(batch, m)
+			}
+			if err := sqs.Call("SendMessageBatch", map[string]any{"QueueUrl": queueURL(n, queue), "Entries": batch}, new(struct{})); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for range 2 {
+		c := harness.DialSTOMP(t, n.STOMP)
+		c.Subscribe(t, "stuck", "client-individual", "prefetch-count", "5")
+		for range 5 {
+			c.Next(t)
+		}
+	}
+	all, err := sqs.Receive(queueURL(n, "polled"), 10, 0)
+	if err != nil || len(all) != 10 {
+		t.Fatalf("received %d messages and error %v, want 10 messages", len(all), err)
+	}
+	one, err := sqs.Receive(queueURL(n, "blocked.fifo"), 1, 0)
+	if err != nil || len(one) != 1 {
+		t.Fatalf("received %d messages and error %v, want one message", len(one), err)
+	}
+	return one[0].MessageId
+}
+
+func queueURL(n *harness.Node, queue string) string { return n.URL() + "/000000000000/" + queue }
+
+// awaitOutput repeats "broker queue VERB QUEUE" until its output matches all patterns.
+func awaitOutput(t *testing.T, n *harness.Node, verb, queue string, patterns ...string) {
+	t.Helper()
+	var out string
+	err := harness.Eventually(time.Minute, func() (bool, error) {
+		out = harness.CLI(t, n, "queue", verb, queue)
+		return !slices.ContainsFunc(patterns, func(p string) bool { return !regexp.MustCompile(p).MatchString(out) }), nil
+	})
+	if err != nil {
+		t.Fatalf("broker queue %s %s printed\n%s\nwant %q", verb, queue, out, patterns)
+	}
+}
+
+// explainBacklogs checks what the command line says about the result of backlogs, and leaves "unread" paused.
+func explainBacklogs(t *testing.T, n *harness.Node, blocker string) {
+	const address = ` at 127\.0\.0\.1:\d+`
+	awaitOutput(t, n, "explain", "unread", "1 message waiting, but no consumer")
+	awaitOutput(t, n, "explain", "blocked.fifo",
+		`Group "customer-7" has 99 messages waiting behind message `+blocker+", which is held by sqs client"+address+" since ",
+		"broker queue rm-message blocked.fifo "+blocker)
+	awaitOutput(t, n, "ls", "blocked", `100 +0 +1 .* 99 waiting for their group`)
+	awaitOutput(t, n, "show", "blocked.fifo", `100 \(0 ready, 99 waiting for their group, 1 in flight`)
+	awaitOutput(t, n, "peek", "blocked.fifo", `blocked .*customer-7, behind `+blocker)
+	awaitOutput(t, n, "explain", "stuck", `(?s)(stomp connection \d+`+address+` is at its prefetch limit, with 5 messages.*broker connection close \d+.*){2}`)
+	awaitOutput(t, n, "peek", "stuck", `in_flight .*held by stomp connection \d+`+address+` for \d`)
+	awaitOutput(t, n, "consumers", "stuck", `5 \(at limit\) +never`)
+	awaitOutput(t, n, "consumers", "polled", "sqs client"+address+" +10 ")
+
+	awaitOutput(t, n, "pause", "unread")
+	sqs := harness.DialSQS(t, n)
+	attributes := map[string]string{"VisibilityTimeout": "60"}
+	if err := sqs.Call("SetQueueAttributes", map[string]any{"QueueUrl": queueURL(n, "unread"), "Attributes": attributes}, nil); err != nil {
+		t.Fatal(err)
+	}
+	sqs.CreateQueue(t, "unread", attributes)
+	checkPaused(t, n)
+}
+
+func checkPaused(t *testing.T, n *harness.Node) {
+	t.Helper()
+	awaitOutput(t, n, "explain", "unread", "Delivery was paused", "1 message waiting", "broker queue resume unread")
+	awaitOutput(t, n, "ls", "unread", "paused for")
+	if got, err := harness.DialSQS(t, n).Receive(queueURL(n, "unread"), 1, 0); err != nil || len(got) > 0 {
+		t.Fatalf("received %d messages and error %v from a paused queue", len(got), err)
+	}
+}
+
+// checkResume resumes "unread" while a consumer waits.
+func checkResume(t *testing.T, n *harness.Node) {
+	c := harness.DialSTOMP(t, n.STOMP)
+	c.Subscribe(t, "unread", "client-individual")
+	awaitOutput(t, n, "resume", "unread")
+	c.Must(t, "ACK", "", "id", c.Next(t).Headers["ack"])
+	awaitOutput(t, n, "consumers", "unread", `\ds ago`)
+	awaitOutput(t, n, "explain", "unread", "Nothing is wrong: the queue is empty")
+}
+
+func TestCommandLineExplainsBacklogs(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	config := writeConsoleConfig(t, "queues: { unread: { visibility_timeout: 1h } }\n")
+	n := harness.StartNode(t, "--data", data, "--config", config)
+	explainBacklogs(t, n, backlogs(t, n))
+
+	device := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "lamp", Expiry: 3600, ReceiveMax: 1})
+	device.Subscribe(t, "lamps", 1)
+	awaitOutput(t, n, "pause", "mqtt/lamp")
+	harness.CLI(t, n, "topic", "pub", "lamps", "on")
+	harness.CLI(t, n, "topic", "pub", "lamps", "off")
+	awaitOutput(t, n, "show", "mqtt/lamp", `2 ready, 0 in flight`)
+	awaitOutput(t, n, "resume", "mqtt/lamp")
+	device.NextUnacked(t)
+	awaitOutput(t, n, "explain", "mqtt/lamp", `mqtt connection \d+ .* is at its prefetch limit`, "broker connection show")
+
+	n.Kill()
+	n = harness.StartNode(t, "--data", data, "--config", writeConsoleConfig(t, "queues: { unread: { visibility_timeout: 2h } }\n"))
+	awaitOutput(t, n, "explain", "blocked.fifo", "held by an unknown receiver")
+	awaitOutput(t, n, "explain", "mqtt/lamp", `session of client "lamp", which is offline`)
+	checkPaused(t, n)
+	checkResume(t, n)
+}
+
+// The clients use a standby of shard 0, and the queues are on shard 1.
+func TestCommandLineExplainsBacklogsAcrossShards(t *testing.T) {
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	n := c.Shards[0].Standby().Node
+	explainBacklogs(t, n, backlogs(t, n, "--shards", "1"))
+	awaitOutput(t, c.Shards[1].Standby().Node, "explain", "stuck", `stomp connection \d+ .* is at its prefetch limit`)
+
+	lost := c.Shards[1].Primary()
+	lost.Kill()
+	c.Shards[1].Primary(lost)
+	checkPaused(t, n)
+	checkResume(t, n)
+	c.Shards[1].Kill()
+	awaitOutput(t, n, "explain", "stuck", "Shard 1 has a partition of this queue, but is unreachable")
+}
+
+func TestConsoleExplainsBacklogs(t *testing.T) {
+	t.Parallel()
+	browse := consoleScript(t)
+	n := harness.StartNode(t, "--memory")
+	browse(n, "--backlogs", backlogs(t, n))
+}
