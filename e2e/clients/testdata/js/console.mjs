@@ -124,6 +124,17 @@ async function checkSelection() {
   await submit("Move messages", "move message");
   assert.deepEqual(await bodies("parked.fifo"), ["m1"]);
   assert.equal((await api("queues/steps.fifo/receive", {})).messages[0].body, "m3");
+  await api("queues/parked.fifo/messages", { messages: ["x1", "x2", "x3"].map((body) => ({ body, group: "g", dedup_id: body })) });
+  await page.goto(`${url}/console/#/queues/parked.fifo?text=x`);
+  await page.getByRole("row", { name: "x2" }).getByRole("checkbox").check();
+  for (const [matches, left] of [["1 message", ["m1", "x1", "x3"]], ["2 messages", ["m1"]]]) { // the checked row, then all matches
+    await button("Delete", page.locator(".selection")).click();
+    await page.getByText(`${matches} will be deleted.`).waitFor();
+    await button("Delete messages").click();
+    await page.getByText(`${matches} deleted.`).waitFor();
+    await button("x2").waitFor({ state: "detached" });
+    assert.deepEqual(await bodies("parked.fifo"), left);
+  }
   await page.goto(`${url}/console/#/queues/steps.fifo/moves`);
   await page.getByRole("cell", { name: "none (deletion)" }).waitFor();
   if (screenshots) await accessible("the moves of a selection");
