@@ -483,6 +483,8 @@ type mover struct {
 	*moveTask
 	engine  *Engine
 	matcher *inspect.Matcher
+	// The size of the previous scan's result predicts the next. Keeping the buffers would tie up memory in waiting tasks.
+	scanned, scannedBytes int
 }
 
 // moveStep is the result of one step of a task.
@@ -599,7 +601,9 @@ func (r *mover) step(limit int) moveStep {
 	}
 	scan := search{engine: e, name: r.Source, matcher: r.matcher, page: SearchPage{Next: r.next}, batchSize: limit, task: r.moveTask}
 	scan.page.Next.Shard = uint16(e.shard)
+	scan.batch, scan.headers = make([]candidate, 0, r.scanned), make([]byte, 0, r.scannedBytes+r.scannedBytes/8)
 	err = scan.runBatch()
+	r.scanned, r.scannedBytes = len(scan.batch), min(len(scan.headers), maxBatchBytes)
 	keepExpired := deadLetterTarget{q}.takesExpired()
 	s := r.withTargets(q, scan.batch, func(targets map[string]*moveTarget, targetErr error) moveStep {
 		deleted := q.dispatch.Selectors.EndScan()
@@ -703,6 +707,7 @@ type movePlan struct {
 // destination in this step.
 func (r *mover) planLocked(q *queue, scan *search, deleted map[Seq]struct{}, targets map[string]*moveTarget) movePlan {
 	p := movePlan{next: scan.page.Next, end: !scan.page.More, progress: MoveProgress{Examined: int64(scan.page.Examined)}}
+	p.picks = make([]movePick, 0, len(scan.batch))
 	now, filtered := r.engine.clock.Now(), !r.Filter.IsZero()
 	var blocked *candidate // the rest of this message's FIFO group stays in the queue
 	for i := range scan.batch {
@@ -712,9 +717,10 @@ func (r *mover) planLocked(q *queue, scan *search, deleted map[Seq]struct{}, tar
 			continue
 		}
 		c.Expired = q.config().Expired(c.rec, now)
-		switch {
-		case max(c.EnqueuedAt, c.DeadLetter.FirstAt) > r.StartedAt: // it arrived before this shard began its share
-			continue
+		// An imported dead letter has a time from another broker's clock, which may be ahead.
+		switch at := c.DeadLetter.FirstAt; {
+		case c.EnqueuedAt > r.StartedAt, at > r.StartedAt && at <= now:
+			continue // it arrived after the task began, but before this shard began its share
 		case len(r.Filter.States) > 0 && !(q.annotateLocked(&c.Peeked) && slices.Contains(r.Filter.States, c.Status.State)):
 			continue // its state has changed since the scan
 		case !filtered && (blocked != nil && blocked.Place == c.Place || !q.waitingLocked(c, le, now)):

@@ -69,7 +69,7 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 		}
 		return dp.nextOrdered(s)
 	}
-	c, f := dp.NextInOrder(s)
+	c, f := dp.nextInOrder(s)
 	if f != FoundOne || s.strict || !dp.lanes.isPoison(&c) {
 		return c, f
 	}
@@ -81,12 +81,12 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 	return c, f
 }
 
-// NextInOrder returns the next message to deliver, even if it is a poison message. The search must have no selector.
+// nextInOrder returns the next message to deliver, even if it is a poison message. The search must have no selector.
 //
 // Unless the search is ordered, requeued messages come first, then messages whose delay has ended, then new messages.
 // On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
 // therefore alternates between the delayed lane and the other lanes.
-func (dp *Dispatcher) NextInOrder(s *Search) (Candidate, FindResult) {
+func (dp *Dispatcher) nextInOrder(s *Search) (Candidate, FindResult) {
 	if ls := dp.lanes; ls.Config.Kind == settings.KindStandard && !ls.MultiLane() && !ls.Due.available() {
 		return ls.NextInLane(ls.Tail) // the common case: there is only one order
 	} else if s.Ordered || ls.Config.Kind == settings.KindPriority {
