@@ -62,7 +62,8 @@ func newTopicSubCommand(std streams, c *client) *cobra.Command {
 	cmd.Flags().BoolVar(&w.retained, "retained", false, "first print the retained messages")
 	addDuration(cmd, &w.wait, "wait", "exit when no message has arrived for this long")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if w.filter = args[0]; w.count < 0 || w.wait < 0 {
+		w.filter = args[0]
+		if w.count < 0 || w.wait < 0 {
 			return failf(exitUsage, "--count and --wait must not be negative")
 		}
 		return w.run(cmd.Context())
@@ -166,7 +167,8 @@ func (w *topicWatcher) restartWait() {
 }
 
 func (w *topicWatcher) print(e admin.WatchEvent) error {
-	if w.got++; w.idle != nil {
+	w.got++
+	if w.idle != nil {
 		w.idle.Stop()
 	}
 	defer w.restartWait()

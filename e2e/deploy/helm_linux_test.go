@@ -286,6 +286,19 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 	}
 }
 
+func TestHelmChartRestartsPodsUnlessTheBrokerReloadsTheChange(t *testing.T) {
+	render := func(values string) string {
+		return toolOutput(t, "helm", "template", "mq", chartDir, "--set", chartValues, "--show-only", "templates/statefulset.yaml",
+			"--set", "config.acl_file=/etc/leasemq/acl,config.users_file=/etc/leasemq/users,files.acl=a,files.users=a,files.schema=a", "--set", values)
+	}
+	before := render("files.acl=a")
+	for values, want := range map[string]bool{"files.acl=b": false, "files.users=b": false, "files.schema=b": true, "config.log.level=warn": true} {
+		if restarts := render(values) != before; restarts != want {
+			t.Errorf("--set %s: restarts the pods = %v, want %v", values, restarts, want)
+		}
+	}
+}
+
 func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.repository=":                   "image.repository",

@@ -143,7 +143,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	if p.stored && p.after.text != "" {
+	if p.defaultOrder && p.after.text != "" {
 		id, err := strconv.ParseUint(p.after.text, 10, 64)
 		if err != nil {
 			return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
@@ -160,7 +160,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool { return p.search != "" && !p.matches(searchTexts(c)...) })
 	list, shard := ConnectionList{Total: len(matching)}, a.ownShard()
 	for _, c := range matching {
-		if p.stored && (&Connection{ID: c.ID()}).key(p.sort).text <= p.after.text {
+		if p.defaultOrder && (&Connection{ID: c.ID()}).key(p.sort).text <= p.after.text {
 			continue
 		}
 		out, err := describeConnection(c, filter.queue)

@@ -25,13 +25,13 @@ type pager[T any] struct {
 	search  string // in lower case
 	sort    string
 	reverse bool
-	// stored is true if the list is in its default order. The caller then offers each source's items in that order,
-	// and can start at after.text.
-	stored bool
-	after  listKey
-	keys   []listKey
-	items  []T
-	more   bool // a source has left out items that belong on later pages
+	// defaultOrder is true if the list is not sorted by request. The caller then offers each source's items in their
+	// default order, and can start at after.text.
+	defaultOrder bool
+	after        listKey
+	keys         []listKey
+	items        []T
+	more         bool // a source has left out items that belong on later pages
 }
 
 // newPager parses the parameters limit, after, search, sort and reverse. The first of the orders is the default.
@@ -47,7 +47,7 @@ func newPager[T any](r *http.Request, maxLimit int, orders ...string) (p *pager[
 	if !slices.Contains(orders, p.sort) {
 		return nil, fmt.Errorf("%w: invalid sort %.100q: use one of %s", errBadRequest, p.sort, strings.Join(orders, ", "))
 	}
-	if p.stored = p.sort == orders[0] && !p.reverse; !p.stored && p.after.text != "" {
+	if p.defaultOrder = p.sort == orders[0] && !p.reverse; !p.defaultOrder && p.after.text != "" {
 		score, text, _ := strings.Cut(p.after.text, ":")
 		if p.after.score, err = strconv.ParseFloat(score, 64); err != nil || text == "" {
 			return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a response with the same order", errBadRequest)
@@ -68,7 +68,7 @@ func queryFlag(r *http.Request, name string) (bool, error) {
 
 // start returns the cursor after which the caller must read its source.
 func (p *pager[T]) start() string {
-	if p.stored {
+	if p.defaultOrder {
 		return p.after.text
 	}
 	return ""
@@ -95,7 +95,7 @@ func (p *pager[T]) add(key listKey, item T) (more bool) {
 	if n := min(len(p.keys), p.limit); i <= p.limit {
 		p.keys, p.items = slices.Insert(p.keys[:n], i, key), slices.Insert(p.items[:n], i, item)
 	}
-	return !p.stored || i < p.limit
+	return !p.defaultOrder || i < p.limit
 }
 
 // page returns the items, and the cursor of the next page if there is one.
@@ -104,7 +104,7 @@ func (p *pager[T]) page() (items []T, next string) {
 	if n == 0 || n == len(p.items) && !p.more {
 		return p.items, ""
 	}
-	if next = p.keys[n-1].text; !p.stored {
+	if next = p.keys[n-1].text; !p.defaultOrder {
 		next = strconv.FormatFloat(p.keys[n-1].score, 'f', -1, 64) + ":" + next
 	}
 	return p.items[:n], next

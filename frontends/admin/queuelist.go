@@ -56,7 +56,7 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 		scores.merge(others, p.sort)
 	}
 	size := scanPage
-	if p.stored && p.search == "" {
+	if p.defaultOrder && p.search == "" {
 		size = p.limit + 1
 	}
 	err = a.eachQueue(r.Context(), prefix, p.start(), size, internal, func(name string) bool {

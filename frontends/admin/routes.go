@@ -116,7 +116,7 @@ func (s *Server) engineRoutes() []route {
 		{"POST /api/v1/topics/messages", roleOperator, "topic.publish", s.api(maxPublishBytes, (*backend).publishTopic)},
 		{"GET /api/v1/topics/retained", roleOperator, "retained.list", noBody((*backend).listRetained)},
 		{"DELETE /api/v1/topics/retained", roleOperator, "retained.delete", s.atHome(noBody((*backend).deleteRetained))},
-		{"GET /api/v1/topics/watch", roleOperator, "topic.watch", endless(s.atHome(http.HandlerFunc(s.watchTopics)))},
+		{"GET /api/v1/topics/watch", roleOperator, "topic.watch", streaming(s.atHome(http.HandlerFunc(s.watchTopics)))},
 		{"GET /api/v1/shards", roleMonitor, "shard.list", noBody((*backend).listShards)},
 		{"POST /api/v1/shards", roleAdmin, "shard.add", s.atHome(withBody((*backend).addShard))},
 		{"POST /api/v1/shards/{shard}/drain", roleAdmin, "shard.drain", s.atHome(noBody((*backend).drainShard))},

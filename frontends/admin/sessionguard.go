@@ -14,8 +14,9 @@ import (
 )
 
 // This file holds one rule: an operator must not change a client's session in a way that the client cannot see. No
-// protocol can tell a client that it has lost one subscription or some messages, so the API refuses such changes. The
-// error names the command that ends the whole session or connection, which every protocol can report.
+// protocol can tell a client that it has lost one subscription, so the API refuses such changes. The error names the
+// command that ends the whole session or connection, which every protocol can report. Removing stored messages is
+// allowed: as when they expire, the session stays what its client believes it to be.
 
 // checkInternal returns ErrForbidden if an action, as the route table names it, must not be applied to the named queue
 // because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
@@ -30,8 +31,12 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 	switch action {
 	case "queue.update", "queue.pause", "queue.resume", "move.cancel":
 		return nil // these lose nothing; see also checkInternalSettings
+	case "queue.purge", "move.start":
+		if q.Config.Kind != settings.KindMemory {
+			return nil
+		}
 	case "queue.delete":
-		if q.Config.Kind != settings.KindMemory && q.Config.Charge != settings.ChargeQueue {
+		if q.Config.Kind != settings.KindMemory && belongsToSession(q) {
 			return nil // deleteQueue ends the whole session
 		}
 		if bindings, err := a.client.Bindings(ctx, name, "", 1); err != nil || len(bindings) == 0 && !belongsToSession(q) {

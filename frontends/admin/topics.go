@@ -30,7 +30,7 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 		return 0, nil, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription", errBadRequest, kind)
 	}
 	size := scanPage
-	if p.stored && p.search == "" && kind == "" {
+	if p.defaultOrder && p.search == "" && kind == "" {
 		size = p.limit + 1
 	}
 	for after, more := p.start(), true; more; {

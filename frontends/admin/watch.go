@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -30,9 +31,9 @@ type WatchEvent struct {
 	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
 }
 
-// endless wraps a handler whose response has no end, whether this node serves or relays it. The response has no time
+// streaming wraps a handler whose response has no end, whether this node serves or relays it. The response has no time
 // limit. It is cut off when the listener closes or the user loses access, even if the client is not reading.
-func endless(h http.Handler) http.Handler {
+func streaming(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := callerOf(r)
 		ctx, cancel := context.WithCancelCause(r.Context())
@@ -43,13 +44,13 @@ func endless(h http.Handler) http.Handler {
 		}
 		w.Header().Set("Connection", "close") // the deadline below must not affect a later request
 		_ = c.source.conn.SetWriteDeadline(time.Time{})
-		defer context.AfterFunc(ctx, func() { cutOff(r) })()
+		defer context.AfterFunc(ctx, func() { expireWrites(r) })()
 		h.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 
-// cutOff makes the writes of r's response fail unless they finish soon.
-func cutOff(r *http.Request) {
+// expireWrites makes the writes of r's response fail unless they finish soon.
+func expireWrites(r *http.Request) {
 	_ = callerOf(r).source.conn.SetWriteDeadline(time.Now().Add(lastLineWait)) // fails only if the connection is closed
 }
 
@@ -81,15 +82,17 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	}
 	defer t.Close()
 	ctx, cancel := context.WithCancelCause(r.Context())
+	var stopper sync.WaitGroup
+	defer stopper.Wait()
 	defer cancel(nil)
-	go func() { // ends with the request
+	stopper.Go(func() {
 		select {
 		case <-t.Draining():
 			cancel(core.ErrDraining)
-			cutOff(r)
+			expireWrites(r)
 		case <-ctx.Done():
 		}
-	}()
+	})
 	out := watcher{backend: a, w: w, r: r.WithContext(ctx)}
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("Cache-Control", "no-store")

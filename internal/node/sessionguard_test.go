@@ -62,6 +62,20 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	if len(advice) != 9 {
 		t.Fatalf("found the queues %v, want also those of three plain subscriptions", advice)
 	}
+	// Each connected client holds an unacknowledged message while the operator acts.
+	publish := func(body string) {
+		t.Helper()
+		callAdmin(t, n, "POST", "/api/v1/topics/messages", `{"topic":"t","messages":[{"body":"`+body+`"}]}`)
+		for _, c := range raw {
+			c.exchange("", body)
+		}
+		for range 2 {
+			if d, err := jms.Receive(time.Minute); d == nil {
+				t.Fatalf("a JMS subscriber got no message: %v", err)
+			}
+		}
+	}
+	publish("before")
 	for _, op := range []struct {
 		method, path, body string
 		allowed            []string // the kinds of queue that accept the operation
@@ -72,10 +86,10 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 		{"PATCH", "queues/NAME", `{"delay":"1m"}`, nil},
 		{"PATCH", "queues/NAME", `{"idle_expiry":"1m"}`, nil},
 		{"PATCH", "queues/NAME", `{"max_messages":5}`, []string{session, shared}},
-		{"POST", "queues/NAME/purge", "", []string{shared}},
+		{"POST", "queues/NAME/purge", "", []string{session, shared}},
 		{"POST", "queues/NAME/receive", `{}`, []string{shared}},
 		{"POST", "queues/NAME/settle", `{"settlements":[{"receipt":"x","action":"delete"}]}`, []string{shared}},
-		{"POST", "queues/NAME/moves", `{"destination":"orders"}`, []string{shared}},
+		{"POST", "queues/NAME/moves", `{"destination":"orders"}`, []string{session, shared}},
 	} {
 		for queue, kind := range advice {
 			path, body := strings.Replace(op.path, "NAME", url.QueryEscape(queue), 1), strings.Replace(op.body, "NAME", queue, 1)
@@ -96,16 +110,12 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	deleteAdmin(t, n, "topics/bindings?filter=t&queue=named", 403)
 
 	// Every subscription still works.
-	awaitAdmin(t, n, "/api/v1/queues/share%2Fg%2Ft/moves", 200, `"state":"completed"`)
-	callAdmin(t, n, "POST", "/api/v1/topics/messages", `{"topic":"t","messages":[{"body":"hello"}]}`)
-	for _, c := range raw {
-		c.exchange("", "hello")
-	}
-	for range 2 {
-		if d, err := jms.Receive(time.Minute); d == nil {
-			t.Fatalf("a JMS subscriber got no message: %v", err)
+	for queue, kind := range advice {
+		if kind != memory {
+			awaitAdmin(t, n, admin.QueuePath(queue, "moves"), 200, `"state":"completed"`)
 		}
 	}
+	publish("after")
 
 	// The named commands end a session in a way that its client sees.
 	for _, queue := range []string{"mqtt/dev", "mqtt/off", "dsub/app/s", "dsub/jms/s"} {

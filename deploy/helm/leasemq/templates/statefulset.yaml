@@ -37,8 +37,9 @@ spec:
       labels:
         {{- merge (include "leasemq.shardLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        # A changed configuration changes this checksum, which restarts the pods.
-        checksum/config: {{ list .Values.config .Values.files | toJson | sha256sum | quote }}
+        # A changed configuration changes this checksum, which restarts the pods. The broker reloads two files itself.
+        {{- $files := omit .Values.files (dig "acl_file" "" .Values.config | base) (dig "users_file" "" .Values.config | base) }}
+        checksum/config: {{ list .Values.config $files | toJson | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -64,22 +64,22 @@ async function send(method, endpoint, body, signal, wait) {
   throw responseError(response, text);
 }
 
-// lines opens an endless response, and returns an iterator over its JSON lines. The broker sends heartbeats, so a long
+// lines opens a streaming response, and returns an iterator over its JSON lines. The broker sends heartbeats, so a long
 // silence ends the iteration with an error.
 export async function lines(endpoint, query, signal) {
   const silent = new AbortController();
-  const patiently = (promise) => {
+  const withIdleTimeout = (promise) => {
     const timer = setTimeout(() => silent.abort(), readTimeout);
     return promise.finally(() => clearTimeout(timer));
   };
-  const response = await patiently(fetch(new URL(`api/v1/${endpoint}?${new URLSearchParams(query)}`, base), {
+  const response = await withIdleTimeout(fetch(new URL(`api/v1/${endpoint}?${new URLSearchParams(query)}`, base), {
     cache: 'no-store', signal: AbortSignal.any([signal, silent.signal]), headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' },
   }));
   if (!response.ok) throw responseError(response, await response.text());
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   return (async function* read() {
     for (let rest = ''; ;) {
-      const { value, done } = await patiently(reader.read());
+      const { value, done } = await withIdleTimeout(reader.read());
       if (done) return;
       const parts = value.split('\n');
       parts[0] = rest + parts[0];
