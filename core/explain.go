@@ -40,10 +40,11 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 		v.Status.State = inspect.Backoff
 	case v.Status.DueAt != 0:
 		v.Status.State = inspect.Delayed
-	case q.rec.Config.Paused():
-		v.Status.State = inspect.Paused
 	case len(v.Group) > 0:
 		q.annotateGroupLocked(v)
+	}
+	if v.Status.State == inspect.Ready && q.rec.Config.Paused() {
+		v.Status.State = inspect.Paused
 	}
 	return true
 }
@@ -51,7 +52,8 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 // annotateGroupLocked marks v as blocked if it waits for another message of its group, or for the group's consumer.
 func (q *queue) annotateGroupLocked(v *Peeked) {
 	if le := q.lanes.Blocker(q.lanes.Get(v.Place), v.Seq); le != nil {
-		if v.Status.State, v.blocker = inspect.Blocked, le.Seq; le.Status == lanes.LeaseInFlight {
+		v.Status.State, v.blocker = inspect.Blocked, le.Seq
+		if le.Status == lanes.LeaseInFlight {
 			v.Status.Receiver, v.Status.ReceivedAt = le.Receiver, le.ReceivedAt
 		}
 	} else if q.dispatch.Sticky != nil {

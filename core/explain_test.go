@@ -164,6 +164,21 @@ func TestBlockedFIFOGroupNamesMessageAndReceiver(t *testing.T) {
 	})
 }
 
+func TestPausedMessagesKeepTheirOtherStates(t *testing.T) {
+	withExplained(t, settings.QueueConfig{Kind: settings.KindFIFO}, func(t *testing.T, n explained) {
+		n.fill("held", 3)
+		n.take("ann", core.ReceiveOptions{}, 1)
+		n.fill("free", 4)
+		n.setPausedAt(1)
+		for state, want := range map[inspect.State]int{inspect.InFlight: 1, inspect.Blocked: 2, inspect.Paused: 4, inspect.Ready: 4} {
+			page, err := n.client.Search(t.Context(), "q", core.SearchOptions{Filter: inspect.Filter{States: []inspect.State{state}}, Count: true})
+			if err != nil || page.Matched != want {
+				t.Errorf("%d messages are %s (%v), want %d", page.Matched, state, err, want)
+			}
+		}
+	})
+}
+
 func TestExplainFindsGroupsThatWaitForTheirConsumer(t *testing.T) {
 	withExplained(t, settings.QueueConfig{}, func(t *testing.T, n explained) {
 		sent := n.fill("g", 3)

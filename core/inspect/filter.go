@@ -190,6 +190,9 @@ func (m *Matcher) Body(body []byte) bool {
 
 // Delivery tests the conditions on the state of a message, which has been received the given number of times.
 func (m *Matcher) Delivery(s *message.Stored, state State, receives uint32) (bool, error) {
+	if state == Paused && slices.Contains(m.filter.States, Ready) {
+		state = Ready // so that an operator can pause a queue and then move its ready messages
+	}
 	if states := m.filter.States; !slices.Contains(states, state) && (len(states) > 0 || state == Expired) {
 		return false, nil
 	}

@@ -13,7 +13,7 @@ const (
 	Delayed  State = "delayed"   // published with a delay that has not elapsed
 	Backoff  State = "backoff"   // released with a delay that has not elapsed
 	Blocked  State = "blocked"   // behind another message of its group, or waiting for its group's consumer
-	Paused   State = "paused"    // delivery from its queue is paused
+	Paused   State = "paused"    // would be ready, but delivery from its queue is paused
 	Expired  State = "expired"   // expired, but not removed yet
 )
 

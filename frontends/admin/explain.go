@@ -43,7 +43,9 @@ func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
 	return func(a *backend, r *http.Request) (int, any, error) {
 		name := r.PathValue("queue")
 		_, err := a.client.Configure(r.Context(), name, func(c *settings.QueueConfig) error {
-			if c.PausedAt = cmp.Or(c.PausedAt, a.engine.Now()); !pause {
+			if pause {
+				c.PausedAt = cmp.Or(c.PausedAt, a.engine.Now())
+			} else {
 				c.PausedAt = 0
 			}
 			return nil
@@ -56,7 +58,7 @@ func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
 	}
 }
 
-// explainQueue collects the facts of all shards. A request that another shard repeats gets only this shard's facts.
+// explainQueue collects the facts of all shards. A fan-out request from another shard gets only this shard's facts.
 func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	ctx, name := r.Context(), r.PathValue("queue")
 	own, err := s.shardFacts(ctx, a, name)
@@ -73,7 +75,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		}
 	}
 	if isRepeated(r) {
-		return http.StatusOK, own, nil
+		return http.StatusOK, shards[len(shards)-1], nil
 	}
 	q, err := a.client.Queue(ctx, name)
 	if err != nil {
@@ -107,7 +109,7 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 	}
 	internal := a.client.ReservedQueue(name)
 	if err == nil && !internal && a.engine.Consumers(name) == 0 {
-		return out, nil // save a pass over all connections
+		return out, nil // no connection can have a subscription
 	}
 	for _, c := range s.conns.matching(clientFilter{}) {
 		info, _ := c.Info() // a connection that cannot be described has no subscriptions

@@ -13,15 +13,17 @@ import (
 
 // maxExamined limits the leases, and the lanes, that one report examines under the queue's lock. With more, its counts
 // are inexact.
-const maxExamined = MaxLeases
+const maxExamined = 16 << 10
 
-// Blocker returns the lease that keeps message s of lane l from being delivered, or nil. The lane may be nil.
+// Blocker returns the lease that keeps message s of lane l from being delivered, or nil. The lane may be nil. A message
+// that is being deleted does not count, because it blocks its group only until the next commit.
 func (ls *Set) Blocker(l *Lane, s change.Seq) *Lease {
-	if l == nil || len(l.InFlight) == 0 || s <= l.InFlight[0] {
-		return nil
+	for i := 0; l != nil && i < len(l.InFlight) && l.InFlight[i] < s; i++ {
+		if _, le := ls.Leases.Find(l.InFlight[i]); le != nil && le.Status != LeaseDeleting {
+			return le
+		}
 	}
-	_, le := ls.Leases.Find(l.InFlight[0])
-	return le
+	return nil
 }
 
 // examined yields up to maxExamined leases.
@@ -55,22 +57,21 @@ func (dp *Dispatcher) BlockedGroups() map[*Lane]int64 {
 	}
 	for le := range ls.Leases.examined() {
 		l := le.Lane
-		if l == nil || len(l.InFlight) == 0 && l.Holder == nil {
-			continue
+		if l == nil || le.Status == LeaseDeleting || len(l.InFlight) == 0 && l.Holder == nil {
+			continue // Lane.Count already excludes a message that is being deleted
 		}
 		if _, known := waiting[l]; !known {
 			waiting[l] = l.Count
 		}
-		// Lane.Count already excludes a message that is being deleted.
-		if le.Status != LeaseDeleting && (le.Status != LeaseReturned || l.Holder == nil && le.Seq < l.InFlight[0]) {
+		if le.Status != LeaseReturned || l.Holder == nil && le.Seq < l.InFlight[0] {
 			waiting[l]--
 		}
 	}
 	return waiting
 }
 
-// Explain fills in the facts that the lanes and leases provide, and changes no state of theirs. The groups lack their
-// name and message. For each of f.Groups, the result gives the position at or after which that message is stored.
+// Explain fills in the facts that the lanes and leases provide, without affecting delivery. The groups lack their name
+// and message. For each of f.Groups, the result gives the position at or after which that message is stored.
 func (dp *Dispatcher) Explain(f *inspect.Facts) []change.Ref {
 	ls := dp.lanes
 	ls.Leases.explain(f)
@@ -97,32 +98,26 @@ func (dp *Dispatcher) Explain(f *inspect.Facts) []change.Ref {
 }
 
 func (t *LeaseTable) explain(f *inspect.Facts) {
-	holders := make(map[*inspect.Receiver]inspect.Holder)
+	// The key is a value, because a client has several equal descriptions if it uses the REST API or another shard.
+	holders := make(map[inspect.Receiver]inspect.Holder)
 	for le := range t.examined() {
 		switch le.Status {
 		case LeaseHidden:
 			f.Backoff++
 			f.BackoffUntil = clock.Earliest(f.BackoffUntil, le.Deadline)
 		case LeaseInFlight:
-			h := holders[le.Receiver]
-			holders[le.Receiver] = inspect.Holder{
+			key := *cmp.Or(le.Receiver, &inspect.Receiver{Protocol: "unknown"})
+			h := holders[key]
+			holders[key] = inspect.Holder{
 				Receiver: le.Receiver, Messages: h.Messages + 1,
 				Since: clock.Earliest(h.Since, le.ReceivedAt), Until: clock.Earliest(h.Until, le.Deadline),
 			}
 		}
 	}
-	// One client has several descriptions if it uses the REST API, or if it receives through another shard.
-	merged := make(map[inspect.Receiver]inspect.Holder)
-	for r, h := range holders {
-		key := *cmp.Or(r, &inspect.Receiver{Protocol: "?"})
-		o := merged[key]
-		h.Messages, h.Since, h.Until = h.Messages+o.Messages, clock.Earliest(h.Since, o.Since), clock.Earliest(h.Until, o.Until)
-		merged[key] = h
-	}
-	f.Holders = firstExamples(maps.Values(merged), func(a, b inspect.Holder) int {
+	f.Holders = firstExamples(maps.Values(holders), func(a, b inspect.Holder) int {
 		return cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(b.Messages, a.Messages))
 	})
-	f.MoreHolders = len(merged) - len(f.Holders)
+	f.MoreHolders = len(holders) - len(f.Holders)
 }
 
 func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
@@ -142,7 +137,8 @@ func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
 		next, _ := ls.head(l)
 		if le := ls.Blocker(l, ls.DurableTail+1); le != nil {
 			g.Reason, next = inspect.GroupInFlight, le.Seq
-			if g.Holder = (inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}); le.Status == LeaseHidden {
+			g.Holder = inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}
+			if le.Status == LeaseHidden {
 				g.Reason = inspect.GroupBackoff
 			}
 		} else if c := l.Holder; c != nil {
