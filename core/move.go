@@ -379,7 +379,8 @@ func (q *queue) startMoveLocked(task MoveTask) (MoveTask, *commit, error) {
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
-	if task.MoveProgress = (MoveProgress{ToExamine: q.journal.state.Messages}); task.Filter.IsZero() {
+	task.MoveProgress = MoveProgress{ToExamine: q.journal.state.Messages}
+	if task.Filter.IsZero() {
 		task.ToMove = min(max(task.ToExamine-q.leases.Held()-delayed, 0), cmp.Or(task.Limit, math.MaxInt64))
 	}
 	t, done, err := q.storeMoveLocked(&task)
@@ -485,6 +486,7 @@ type mover struct {
 	matcher *inspect.Matcher
 	// The size of the previous scan's result predicts the next. Keeping the buffers would tie up memory in waiting tasks.
 	scanned, scannedBytes int
+	tookAny               bool // in the current pass over the source
 }
 
 // moveStep is the result of one step of a task.
@@ -508,11 +510,11 @@ func (e *Engine) runMove(t *moveTask, pending *commit) {
 	}
 	filter := t.Filter
 	if filter.IsZero() {
-		filter.States = inspect.States() // see planLocked
+		filter.States = inspect.States() // planLocked must see a held message, because its FIFO group stays with it
 	}
 	var err error
 	if r.matcher, err = filter.Compile(t.StartedAt); err != nil {
-		r.finish(MoveFailed, r.unreadable(t.Source, err).failure)
+		r.finish(MoveFailed, r.afterError(t.Source, err).failure)
 		return
 	}
 	for r.shouldContinue() {
@@ -586,10 +588,13 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 
 // step scans the source for up to limit more messages, and moves them.
 func (r *mover) step(limit int) moveStep {
+	if limit <= 0 {
+		return moveStep{end: true}
+	}
 	e := r.engine
 	var q *queue
 	err := e.withQueue(r.Source, func(source *queue) error {
-		if source.id != r.source || source.journal.qid != r.incarnation || limit <= 0 {
+		if source.id != r.source || source.journal.qid != r.incarnation {
 			return ErrNoQueue
 		}
 		q = source
@@ -597,7 +602,7 @@ func (r *mover) step(limit int) moveStep {
 		return nil
 	})
 	if err != nil {
-		return r.unreadable(r.Source, err)
+		return r.afterError(r.Source, err)
 	}
 	scan := search{engine: e, name: r.Source, matcher: r.matcher, page: SearchPage{Next: r.next}, batchSize: limit, task: r.moveTask}
 	scan.page.Next.Shard = uint16(e.shard)
@@ -608,7 +613,7 @@ func (r *mover) step(limit int) moveStep {
 	s := r.withTargets(q, scan.batch, func(targets map[string]*moveTarget, targetErr error) moveStep {
 		deleted := q.dispatch.Selectors.EndScan()
 		if err = cmp.Or(err, targetErr, q.usableLocked()); err != nil || q.journal.qid != r.incarnation {
-			return r.unreadable(r.Source, cmp.Or(err, ErrNoQueue))
+			return r.afterError(r.Source, cmp.Or(err, ErrNoQueue))
 		}
 		p := r.planLocked(q, &scan, deleted, targets)
 		return r.commitLocked(q, &p, keepExpired)
@@ -621,9 +626,9 @@ func (r *mover) step(limit int) moveStep {
 	return s
 }
 
-// unreadable decides what happens to the task after an error. Normally the task fails. It completes if its source was
+// afterError decides what happens to the task after an error. Normally the task fails. It completes if its source was
 // purged or deleted. If the engine is stopping, the task stays active and resumes after a restart.
-func (r *mover) unreadable(queue string, err error) moveStep {
+func (r *mover) afterError(queue string, err error) moveStep {
 	switch {
 	case errors.Is(err, ErrNoQueue):
 		return moveStep{end: true}
@@ -645,7 +650,7 @@ func (r *mover) destination(c *candidate) string {
 // withTargets calls f with q and the first maxMoveTargets destinations of the messages locked. In the map that f gets,
 // a destination that does not exist is nil.
 func (r *mover) withTargets(q *queue, msgs []candidate, f func(map[string]*moveTarget, error) moveStep) moveStep {
-	targets, locked := map[string]*moveTarget{"": nil}, []*queue{q}
+	targets, locked := map[string]*moveTarget{"": nil}, []*queue{q} // "" stands for no destination
 	var failure error
 	for i := range msgs {
 		name := r.destination(&msgs[i])
@@ -721,7 +726,7 @@ func (r *mover) planLocked(q *queue, scan *search, deleted map[Seq]struct{}, tar
 		switch at := c.DeadLetter.FirstAt; {
 		case c.EnqueuedAt > r.StartedAt, at > r.StartedAt && at <= now:
 			continue // it arrived after the task began, but before this shard began its share
-		case len(r.Filter.States) > 0 && !(q.annotateLocked(&c.Peeked) && slices.Contains(r.Filter.States, c.Status.State)):
+		case len(r.Filter.States) > 0 && !(q.annotateLocked(&c.Peeked) && r.matcher.State(c.Status.State)):
 			continue // its state has changed since the scan
 		case !filtered && (blocked != nil && blocked.Place == c.Place || !q.waitingLocked(c, le, now)):
 			if q.lanes.FIFO() {
@@ -753,7 +758,13 @@ func (r *mover) planLocked(q *queue, scan *search, deleted map[Seq]struct{}, tar
 		break
 	}
 	if blocked != nil && blocked.Place == p.next.Place {
-		p.next.Seq = r.last + 1
+		p.next.Seq = r.last + 1 // skip the rest of the blocked group
+	}
+	// A message that was in flight when the scan passed it may be ready again. A task without a filter therefore makes
+	// another pass, unless it would count skipped messages twice.
+	r.tookAny = r.tookAny || len(p.picks) > 0
+	if p.end && r.tookAny && !filtered && r.Skipped+p.progress.Skipped == 0 {
+		p.next, p.end, r.tookAny = PeekPos{}, false, false
 	}
 	return p
 }
@@ -818,7 +829,7 @@ func (r *mover) commitLocked(q *queue, p *movePlan, keepExpired bool) moveStep {
 		q.prefetchLocked(last) // the lane's stored cursor advances only past messages that were cached
 	}
 	if q.dispatch.SkipBlocked(); len(p.picks) > 0 && q.lanes.Available() {
-		q.wakeAllLocked() // the messages may have kept receives at a limit, or in front of a consumer's own group
+		q.wakeAllLocked() // the removed messages may have filled the in-flight limit, or a consumer's lookahead
 	}
 	return s
 }

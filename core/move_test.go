@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -366,6 +367,34 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 		if string(d.Body) != "body" || string(d.Group) != "g" || d.Priority != 7 || d.ExpiresAt != b.ExpiresAt || string(d.ContentType) != "text/plain" ||
 			d.Origin != core.OriginSTOMP || len(slices.Collect(d.Attributes)) != 1 {
 			t.Errorf("moved message = %+v, want the body and properties of the original %+v", d.Stored, b)
+		}
+	})
+}
+
+func TestMoveReturnsForAMessageThatWasBrieflyInFlight(t *testing.T) {
+	withExplained(t, settings.QueueConfig{}, func(t *testing.T, n explained) {
+		declareAll(t, n.node, "to")
+		n.fill("", 5)
+		mustStartMove(t, n.node, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
+		synctest.Wait()
+		n.take("ann", core.ReceiveOptions{Visibility: 2500 * time.Millisecond}, 1)
+		time.Sleep(time.Minute)
+		if task := newestMove(t, n.node, "q"); task.State != core.MoveCompleted || task.Moved != 5 {
+			t.Errorf("got the task %+v, want all five messages moved", task)
+		}
+	})
+}
+
+func TestMoveTakesTheReadyMessagesOfAPausedQueue(t *testing.T) {
+	withExplained(t, settings.QueueConfig{}, func(t *testing.T, n explained) {
+		declareAll(t, n.node, "to")
+		n.fill("", 5)
+		n.take("ann", core.ReceiveOptions{}, 1)
+		n.setPausedAt(1)
+		mustStartMove(t, n.node, core.MoveOptions{Source: "q", Destination: "to", Filter: inspect.Filter{States: []inspect.State{inspect.Ready}}})
+		synctest.Wait()
+		if task := newestMove(t, n.node, "q"); task.State != core.MoveCompleted || task.Moved != 4 {
+			t.Errorf("got the task %+v, want four messages moved", task)
 		}
 	})
 }

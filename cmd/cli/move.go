@@ -77,9 +77,14 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 		case m.req.DryRun:
 			printEscaped(m.std.out, "would %s\n", what)
 			return nil
+		case preview.Matched == 0 && !preview.Partial:
+			return failf(exitNotFound, "no message in %s matches", source)
 		default:
 			if err := confirm(m.std, what); err != nil {
 				return err
+			}
+			if !preview.Partial {
+				m.req.Count = preview.Matched // never take more than the user has confirmed
 			}
 		}
 	}
@@ -211,7 +216,7 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 		Use:   "rm-message NAME [ID...]",
 		Short: "Delete messages by ID or with a filter",
 		Long: "Deletes messages in any state, even in flight or in the middle of a FIFO group. 'queue peek' shows the IDs,\n" +
-			"and takes the same filter. If an ID matches no message, nothing is deleted.",
+			"and takes the same filter. An ID that matches no message is an error.",
 		Args: cobra.MinimumNArgs(1),
 	}
 	m := addMover(cmd, std, c)

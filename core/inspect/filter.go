@@ -19,7 +19,8 @@ import (
 // Limits of a Filter.
 const (
 	MaxIDs       = 1000
-	maxTextBytes = 2 << 10 // of each ID, and of Text, Group, Source and Cause
+	maxIDBytes   = 128 << 10 // of all IDs together, which a move task stores with each step
+	maxTextBytes = 2 << 10   // of Text, Group, Source and Cause
 )
 
 // NoCause is the value of Filter.Cause that selects the messages that were never dead-lettered.
@@ -71,8 +72,8 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		return nil, fmt.Errorf("%w: %s", change.ErrInvalidArgument, fmt.Sprintf(format, args...))
 	}
 	switch {
-	case len(f.IDs) > MaxIDs:
-		return invalid("got %d message IDs, want at most %d", len(f.IDs), MaxIDs)
+	case len(f.IDs) > MaxIDs || len(strings.Join(f.IDs, "")) > maxIDBytes:
+		return invalid("got %d message IDs, want at most %d, with at most %d bytes in all", len(f.IDs), MaxIDs, maxIDBytes)
 	case max(len(f.Text), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
 		return invalid("a filter's text, group, source and cause are each limited to %d bytes", maxTextBytes)
 	case f.MinAge < 0 || f.MaxAge < 0:
@@ -83,7 +84,7 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	for _, text := range f.IDs {
 		if id, ok := ParseID(text); ok {
 			m.ids[id] = true
-		} else if strings.HasPrefix(text, "ID:") && len(text) <= maxTextBytes {
+		} else if strings.HasPrefix(text, "ID:") {
 			m.jmsIDs[text] = true
 		} else {
 			return invalid("invalid message ID %.100q: use a whole UUID, or a JMSMessageID that starts with ID:", text)
@@ -188,12 +189,16 @@ func (m *Matcher) Body(body []byte) bool {
 	return !m.NeedsBody() || slices.ContainsFunc(m.texts, func(text []byte) bool { return bytes.Contains(body, text) })
 }
 
+// State reports whether the filter admits a message in the given state. Ready also admits Paused, so that an operator
+// can pause a queue and then move its ready messages.
+func (m *Matcher) State(state State) bool {
+	states := m.filter.States
+	return len(states) == 0 && state != Expired || slices.Contains(states, state) || state == Paused && slices.Contains(states, Ready)
+}
+
 // Delivery tests the conditions on the state of a message, which has been received the given number of times.
 func (m *Matcher) Delivery(s *message.Stored, state State, receives uint32) (bool, error) {
-	if state == Paused && slices.Contains(m.filter.States, Ready) {
-		state = Ready // so that an operator can pause a queue and then move its ready messages
-	}
-	if states := m.filter.States; !slices.Contains(states, state) && (len(states) > 0 || state == Expired) {
+	if !m.State(state) {
 		return false, nil
 	}
 	if state == InFlight && receives > 0 {

@@ -38,16 +38,14 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	switch {
 	case req.Rate < 0 || req.Rate > core.MaxMoveRate:
 		err = fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
-	case req.Filter != nil && o.Filter.IsZero():
-		err = fmt.Errorf("%w: the filter has no condition", core.ErrInvalidArgument)
 	case req.Destination == "" && !req.Delete && req.Filter == nil:
 		err = a.checkDeadLetters(r, o.Source)
 	}
-	if err = cmp.Or(err, a.client.CheckMove(o)); err != nil {
+	if err = cmp.Or(err, checkSelection(b, &req), a.client.CheckMove(o)); err != nil {
 		return 0, nil, err
 	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
-		if preview, err := a.previewMove(r.Context(), &o); err != nil || req.DryRun {
+		if preview, err := a.previewMove(r.Context(), &o, req.DryRun); err != nil || req.DryRun {
 			return http.StatusOK, preview, err
 		}
 	}
@@ -58,10 +56,35 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusCreated, apiMove(&t), nil
 }
 
+// checkSelection refuses a request whose body has an empty condition, such as the "id": [] of a script whose search
+// found nothing. Ignoring the condition would widen the selection.
+func checkSelection(body []byte, req *MoveRequest) error {
+	var given, effective map[string]any
+	encoded, _ := json.Marshal(req) // omits the empty members
+	if err := cmp.Or(json.Unmarshal(body, &given), json.Unmarshal(encoded, &effective)); err != nil {
+		return nil // the body is empty
+	}
+	givenFilter, _ := given["filter"].(map[string]any)
+	effectiveFilter, _ := effective["filter"].(map[string]any)
+	for name := range givenFilter {
+		if text, ok := effectiveFilter[name].(string); effectiveFilter[name] == nil || ok && name == "selector" && strings.TrimSpace(text) == "" {
+			return fmt.Errorf("%w: the filter's %s must not be empty or zero", core.ErrInvalidArgument, name)
+		}
+	}
+	if _, ok := given["filter"]; ok && len(givenFilter) == 0 {
+		return fmt.Errorf("%w: the filter has no condition", core.ErrInvalidArgument)
+	}
+	if _, ok := given["count"]; ok && req.Count == 0 {
+		return fmt.Errorf("%w: count must be positive; omit it to take all messages", core.ErrInvalidArgument)
+	}
+	return nil
+}
+
 // auditMove describes the request for the audit log.
 func auditMove(r *http.Request, req *MoveRequest) {
 	c := callerOf(r)
-	if c.dryRun = req.DryRun; req.Delete {
+	c.dryRun = req.DryRun
+	if req.Delete {
 		c.action = "message.delete"
 	}
 	if req.Destination != "" {
@@ -74,14 +97,16 @@ func auditMove(r *http.Request, req *MoveRequest) {
 }
 
 // previewMove counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
-func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions) (preview MovePreview, _ error) {
+// Unless countAll is set, it stops once it has found every ID.
+func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions, countAll bool) (preview MovePreview, _ error) {
 	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
 	if o.Filter.IsZero() {
 		q, err := a.client.Queue(ctx, o.Source)
 		if err != nil {
 			return preview, err
 		}
-		if search.Filter.States = []inspect.State{inspect.Ready, inspect.Paused}; q.Config.Kind != settings.KindFIFO {
+		search.Filter.States = []inspect.State{inspect.Ready}
+		if q.Config.Kind != settings.KindFIFO {
 			search.Filter.States = append(search.Filter.States, inspect.Blocked)
 		}
 	}
@@ -90,7 +115,7 @@ func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions) (preview
 		missing[id], _ = (&inspect.Filter{IDs: []string{id}}).Compile(0) // CheckMove has validated the IDs
 	}
 	limit := cmp.Or(o.Limit, math.MaxInt64)
-	for began, more := time.Now(), true; more && (preview.Matched < limit || len(missing) > 0); {
+	for began, more := time.Now(), true; more && (countAll && preview.Matched < limit || len(missing) > 0); {
 		if preview.Partial = time.Since(began) > maxPreviewTime; preview.Partial {
 			return preview, nil
 		}

@@ -1709,7 +1709,7 @@ components:
           nullable: true
           description: Messages per second. The default is 0, which means unlimited.
         filter: {$ref: "#/components/schemas/MessageFilter"}
-        count: {type: integer, format: int64, minimum: 0, nullable: true, description: Most messages to take. The default is all.}
+        count: {type: integer, format: int64, minimum: 1, description: Most messages to take. The default is all.}
         delete: {type: boolean, nullable: true, description: Delete the messages. Needs a filter and no destination.}
         dry_run: {type: boolean, nullable: true, description: Only count the messages.}
     MessageFilter:

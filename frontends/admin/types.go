@@ -234,7 +234,7 @@ type MoveRequest struct {
 	Rate        int    `json:"rate,omitzero"` // messages per second, up to 500; 0 means unlimited
 	// Filter selects messages in any state, and must have a condition. Without it, the task moves the ready messages.
 	Filter *MessageFilter `json:"filter,omitzero"`
-	Count  int64          `json:"count,omitzero"`   // most messages to take; 0 means all
+	Count  int64          `json:"count,omitzero"`   // most messages to take; if omitted, all
 	Delete bool           `json:"delete,omitzero"`  // delete the messages; needs a Filter
 	DryRun bool           `json:"dry_run,omitzero"` // start no task, and respond with a MovePreview
 }

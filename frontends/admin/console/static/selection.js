@@ -33,14 +33,18 @@ function act(verb, queue, filter, refresh) {
   const to = verb === 'Move' && text({ required: true });
   const counted = el('strong', { role: 'status' }, 'Counting the messages…');
   // A filter selects the same messages for every action, and only a deletion needs no destination.
-  request('POST', moves, { filter, delete: true, dry_run: true }).then(({ matched, partial }) => setText(counted, `${partial ? 'At least ' : ''}${messages(matched)} will be ${actions[verb].done}.`),
+  const preview = request('POST', moves, { filter, delete: true, dry_run: true });
+  preview.then(({ matched, partial }) => setText(counted, `${partial ? 'At least ' : ''}${messages(matched)} will be ${actions[verb].done}.`),
     (err) => setText(counted, reason(err)));
   dialog({
     title: `${verb} messages from ${queue}`, about: [counted, `${actions[verb].about} A message is taken even if a consumer holds it.`],
     label: `${verb} messages`, danger: verb === 'Delete', fields: to ? [field('Destination queue', to)] : [],
     command: () => (!to || to.value) && cli(actions[verb].command, to ? [queue, to.value] : [queue], filterFlags(filter)),
     async run() {
-      let task = await request('POST', moves, { filter, delete: verb === 'Delete', ...(to && { destination: to.value }) });
+      const { matched, partial } = await preview;
+      if (!matched && !partial) throw new Error('No message matches.');
+      // The count keeps the task from taking more messages than the dialog has announced.
+      let task = await request('POST', moves, { filter, ...(!partial && { count: matched }), delete: verb === 'Delete', ...(to && { destination: to.value }) });
       for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
         await new Promise((resolve) => { setTimeout(resolve, 50); });
         task = (await get(moves)).moves.find(({ id }) => id === task.id) ?? task;
