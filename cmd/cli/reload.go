@@ -1,13 +1,13 @@
 package cli
 
 import (
-	"context"
 	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 func newReloadCommand(std streams) *cobra.Command {
@@ -25,10 +25,10 @@ func newReloadCommand(std streams) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/reload", nil, &res); err != nil {
 			return err
 		}
-		if res.Node == "" {
-			printEscaped(std.err, "configuration reloaded\n")
-		} else {
+		if res.Node != "" {
 			printEscaped(std.err, "configuration reloaded on node %s; other nodes were not reloaded\n", res.Node)
+		} else if len(res.Errors) == 0 {
+			printEscaped(std.err, "configuration reloaded\n")
 		}
 		for _, warning := range res.Warnings {
 			printEscaped(std.err, "warning: %s\n", warning)
@@ -43,39 +43,19 @@ func newReloadCommand(std streams) *cobra.Command {
 		for _, change := range res.QueueChanges {
 			t.add(change)
 		}
-		return out.show(res, t, res.Changed...)
+		if err := out.show(res, t, res.Changed...); err != nil || len(res.Errors) == 0 {
+			return err
+		}
+		return failf(exitUsage, "only part of the configuration was applied: %s", strings.Join(res.Errors, "; "))
 	})
 	return cmd
-}
-
-// reloadRequests carries requests from the admin API to the goroutine that also handles SIGHUP, so that reloads never
-// overlap. Each request is a buffered channel for the result.
-type reloadRequests chan chan reloadResult
-
-type reloadResult struct {
-	admin.Reloaded
-	err error
-}
-
-func (requests reloadRequests) send(ctx context.Context) (admin.Reloaded, error) {
-	result := make(chan reloadResult, 1)
-	for {
-		select {
-		case requests <- result:
-			requests = nil
-		case r := <-result:
-			return r.Reloaded, r.err
-		case <-ctx.Done():
-			return admin.Reloaded{}, ctx.Err()
-		}
-	}
 }
 
 // warnOverridden prints a warning for each setting in which a queue differs from the configuration file.
 func warnOverridden(std streams, q admin.Queue) {
 	for _, key := range sortedKeys(q.Overridden) {
 		outlook := "applies again at the next start, failover or reload; edit the file to keep this change"
-		if key == "fifo" || key == "priority" || key == "shards" && q.Kind == "fifo" {
+		if queuesettings.Fixed(key, q.Kind == "fifo") {
 			outlook = "cannot be applied to an existing queue"
 		}
 		printEscaped(std.err, "warning: the configuration file declares %s: %s, which %s\n", key, q.Overridden[key], outlook)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
@@ -94,9 +95,9 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	systemd := newNotifier(cfg.Cluster, log)
 	systemd.starting()
 	b := thisBuild()
-	requests := make(reloadRequests)
-	node, err := broker.Run(ctx,
-		func(o *node.Options) { o.Reload = requests.send },
+	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log}
+	running, err := broker.Run(ctx,
+		func(o *node.Options) { o.Reload = reloads.reload },
 		broker.FromConfig(cfg),
 		broker.WithPlugins(list...),
 		broker.WithLogger(log),
@@ -112,29 +113,26 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 		return err
 	}
 	if portsFile != "" {
-		if err := writePorts(portsFile, node.Addrs()); err != nil {
-			_ = node.Close() // report the original error rather than an error from Close
+		if err := writePorts(portsFile, running.Addrs()); err != nil {
+			_ = running.Close() // report the original error rather than an error from Close
 			return err
 		}
 	}
-	printBanner(stderr, cfg, list, node.Addrs())
-	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(node)...)...)
+	printBanner(stderr, cfg, list, running.Addrs())
+	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(running)...)...)
 	systemd.ready()
 	context.AfterFunc(ctx, func() {
 		systemd.stopping()
 		log.Info("draining; a second signal exits immediately")
 	})
-	stopped := make(chan struct{})
-	reloaded := make(chan struct{})
-	go func() {
-		defer close(reloaded)
-		reload(node, hangups, requests, stopped, load, systemd, log)
-	}()
-	err = node.Wait()
+	reloads.idle <- (*node.Node)(running)
+	serving, stopped := context.WithCancel(context.Background())
+	go reloads.onSignal(serving, hangups)
+	err = running.Wait()
 	systemd.stopping() // the node can also stop without a signal, after a failure
-	close(stopped)
+	stopped()
 	select {
-	case <-reloaded:
+	case <-reloads.idle:
 	case <-time.After(reloadWait):
 		log.Warn("exiting with a configuration reload still in progress")
 	}
@@ -147,30 +145,45 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 // reloadWait bounds how long shutdown waits for a reload, which can hang on an unresponsive file system.
 const reloadWait = time.Second
 
-// reload reloads the configuration on each signal or request until the node has stopped. If the new configuration is
-// invalid, the current one stays in effect.
-func reload(running *broker.Node, signals <-chan os.Signal, requests reloadRequests, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
+// reloader runs the reloads that SIGHUP and the admin API request, one at a time.
+type reloader struct {
+	idle    chan *node.Node // holds the node while it is running and no reload is in progress
+	load    func() (*configs.Loaded, error)
+	systemd *notifier
+	log     *slog.Logger
+}
+
+func (r reloader) onSignal(ctx context.Context, signals <-chan os.Signal) {
 	for {
-		result := make(chan reloadResult, 1) // nobody reads the result of a signal
 		select {
 		case <-signals:
-		case result = <-requests:
-		case <-stopped:
+			_, _ = r.reload(ctx) // logs the outcome
+		case <-ctx.Done():
 			return
 		}
-		systemd.reloading()
-		outcome, err := (*node.Node)(running).ReloadFrom(load)
-		if err != nil {
-			log.Error("configuration reload failed", "error", err)
-		} else {
-			log.Info("configuration reloaded", "changed", strings.Join(outcome.Changed, ", "))
-		}
-		if keys := outcome.NeedRestart; err == nil && len(keys) > 0 {
-			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
-		}
-		systemd.reloaded(err, outcome.NeedRestart)
-		result <- reloadResult{outcome, err}
 	}
+}
+
+// reload reloads the configuration. If the new one is invalid, the current one stays in effect.
+func (r reloader) reload(ctx context.Context) (outcome admin.Reloaded, err error) {
+	select {
+	case n := <-r.idle:
+		defer func() { r.idle <- n }()
+		r.systemd.reloading()
+		outcome, err = n.ReloadFrom(r.load)
+	case <-ctx.Done():
+		return outcome, ctx.Err()
+	}
+	if err != nil {
+		r.log.Error("configuration reload failed", "error", err)
+	} else {
+		r.log.Info("configuration reloaded", "changed", strings.Join(outcome.Changed, ", "))
+	}
+	if keys := outcome.NeedRestart; err == nil && len(keys) > 0 {
+		r.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
+	}
+	r.systemd.reloaded(err, outcome.NeedRestart)
+	return outcome, err
 }
 
 func newLogger(cfg configs.Log, w io.Writer) *slog.Logger {

@@ -15,9 +15,6 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/internal/atomicfile"
 	"github.com/leasemq/broker/plugins/passwd"
 )
@@ -26,10 +23,13 @@ import (
 // password: package passwd enforces a lower limit for that.
 const maxPasswordBytes = 1 << 10
 
+// noUsersComment is what remains of a file without users, because the broker treats an empty file as truncated.
+const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
+
 // usersFile is the password file that the "user" commands work on.
 type usersFile struct {
 	path   string
-	config configs.Config
+	acl    string        // the "acl_file" setting
 	listed []passwd.User // the "users" setting
 }
 
@@ -79,8 +79,8 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 // find locates the file. Errors elsewhere in the configuration are only warnings, so that they cannot delay a revocation.
 func (f *usersFile) find(std streams, settings *settingFlags) error {
 	loaded, err := settings.load(new(cobra.Command)) // the commands have no flags for single settings
-	f.config = loaded.Config
-	if c, ok := f.config.Section("passwd").(*passwd.Config); ok {
+	f.acl = loaded.Config.ACLFile
+	if c, ok := loaded.Config.Section("passwd").(*passwd.Config); ok {
 		f.path, f.listed = cmp.Or(f.path, c.UsersFile), c.Users
 	}
 	if f.path == "" {
@@ -113,7 +113,7 @@ func (f *usersFile) replace(ctx context.Context, name, line string, check func(e
 		}
 		text = append(text, line...)
 		if _, err := passwd.ParseUsers(bytes.NewReader(text)); errors.Is(err, passwd.ErrNoUsers) {
-			return nil, failf(exitConflict, "cannot remove the last user; add another first, or lock this one out with 'broker user add %s --replace --generate'", name)
+			return []byte(noUsersComment), nil
 		} else if err != nil {
 			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
 		}
@@ -148,11 +148,8 @@ func (f *usersFile) add(ctx context.Context, std streams, name string, generate,
 		return err
 	}
 	printEscaped(std.err, "saved user %s in %s\n", name, f.path)
-	if text, err := os.ReadFile(f.config.ACLFile); err == nil {
-		if acl, err := access.Parse(bytes.NewReader(text)); err == nil && !acl.Of(name, name).Queue(0, access.AnyResource) {
-			printEscaped(std.err, "warning: the ACL allows this user no queue or topic; add rules to %s, such as:\n", f.config.ACLFile)
-			printEscaped(std.err, "  user %[1]s\n  topic readwrite devices/%[1]s/#\n", name)
-		}
+	if f.acl != "" && !replace {
+		printEscaped(std.err, "the user can do only what the rules in %s allow; see 'broker acl test --help'\n", f.acl)
 	}
 	if generate {
 		fmt.Fprintln(std.err, "the generated password is shown only once")
@@ -175,25 +172,7 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 		return err
 	}
 	printEscaped(std.err, "removed user %s from %s\n", name, f.path)
-	warnIf := func(admits bool, what string) {
-		if admits {
-			printEscaped(std.err, "warning: %s can still log in with %s\n", name, what)
-		}
-	}
-	const fix = "; remove it from the configuration and run 'broker reload'"
-	if c, ok := f.config.Section("sqs").(*sqs.Config); ok {
-		warnIf(slices.ContainsFunc(c.AccessKeys, func(k sqs.AccessKey) bool { return k.ID == name }), "its key in sqs.access_keys"+fix)
-	}
-	warnIf(slices.ContainsFunc(f.config.Admin.Tokens, func(t configs.AdminToken) bool { return t.Name == name }), "its token in admin.tokens"+fix)
-	for _, field := range f.config.Fields() {
-		if slices.Contains([]string{"jwt.issuer", "httpauth.url", "tls.client_ca_file"}, field.Key) {
-			warnIf(field.Text(f.config) != "", "any credentials that it has for "+field.Key)
-		}
-	}
-	for _, listener := range sortedKeys(f.config.Listeners) {
-		warnIf(f.config.Listeners[listener].ClientCAFile != "", "any client certificate that it has for the listener "+listener)
-		warnIf(f.config.AllowsAnonymous(listener), "no credentials, as an anonymous client of the listener "+listener)
-	}
+	fmt.Fprintln(std.err, "this does not revoke an SQS access key, an admin token, a JWT or a client certificate that the user may have")
 	return nil
 }
 

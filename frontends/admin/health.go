@@ -19,6 +19,23 @@ type Check struct {
 	// Run returns an error if the node cannot serve clients. Otherwise it returns a short status text, which
 	// /readyz?verbose shows. Run must not block.
 	Run func() (detail string, err error)
+	// Public, if set, replaces Run for callers that lack the monitor role. It must fail whenever Run fails.
+	Public func() (detail string, err error)
+}
+
+// checksFor returns Options.Checks in the form that the caller may see. Only a verbose request is authenticated.
+func (s *Server) checksFor(r *http.Request) []Check {
+	c := callerOf(r)
+	if r.URL.Query().Has("verbose") && !c.source.metrics && s.identify(r, c) == nil && s.access.callerRole(c) >= roleMonitor {
+		return s.options.Checks
+	}
+	checks := slices.Clone(s.options.Checks)
+	for i, check := range checks {
+		if check.Public != nil {
+			checks[i].Run = check.Public
+		}
+	}
+	return checks
 }
 
 // engineCheck returns a health check that fails if the engine could not commit a write.
@@ -46,7 +63,7 @@ func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 
 // readyz serves the readiness check, which fails if this node cannot serve clients.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
-	writeChecks(w, r, slices.Concat([]Check{s.engineCheck()}, s.options.Checks, s.shardChecks()))
+	writeChecks(w, r, slices.Concat([]Check{s.engineCheck()}, s.checksFor(r), s.shardChecks()))
 }
 
 // shardChecks returns a check that names the unreachable shards, or nil unless this node is a primary in a sharded
@@ -82,7 +99,7 @@ func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
 		}
 		return "this node serves clients directly", a.engine.Err()
 	}}
-	writeChecks(w, r, append([]Check{primary}, s.options.Checks...))
+	writeChecks(w, r, append([]Check{primary}, s.checksFor(r)...))
 }
 
 // ServeStarting handles HTTP requests on ln while the node is still starting. It serves /livez, and responds to API

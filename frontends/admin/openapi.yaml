@@ -784,11 +784,11 @@ paths:
       tags: [node]
       x-required-role: admin
       summary: Reload this node's configuration
-      description: The effect is that of SIGHUP. The status is 400 if a file or setting is invalid.
+      description: The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was applied.
       responses:
         <<: *errors
         "200":
-          description: The configuration was reloaded.
+          description: The configuration was reloaded, except for what `errors` lists.
           content: {application/json: {schema: {$ref: "#/components/schemas/Reloaded"}}}
         "404": *notFound
   /api/v1/backups:
@@ -2012,6 +2012,7 @@ components:
         sync: {type: string, description: The cluster.sync setting.}
         listeners: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
         users: {type: boolean, description: Whether an authentication plugin is configured.}
+        unapplied: {type: array, items: {type: string}, description: Where this node differs from its configuration.}
     Backup:
       type: object
       description: A snapshot of the store. A standalone broker can use a copy as its data directory.
@@ -2027,12 +2028,13 @@ components:
         shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
     Reloaded:
       type: object
-      required: [changed, queue_changes, need_restart, warnings]
+      required: [changed, queue_changes, need_restart, warnings, errors]
       properties:
         node: {type: string, description: Name of the node that reloaded. Absent on a standalone node.}
         changed: {type: array, items: {type: string}, description: Keys of the settings that have a new value.}
         queue_changes: {type: array, items: {type: string}, description: What happened to queues and bindings.}
         warnings: {type: array, items: {type: string}, description: Declared queues and bindings that were not applied.}
+        errors: {type: array, items: {type: string}, description: Why a part of the configuration was not applied.}
         need_restart: {type: array, items: {type: string}, description: Keys of the changed settings that need a restart.}
     BackupRequest:
       type: object

@@ -15,6 +15,7 @@ type Reloaded struct {
 	QueueChanges []string `json:"queue_changes"`  // what happened to queues and bindings, in sentences
 	NeedRestart  []string `json:"need_restart"`   // keys of the changed settings that did not take effect
 	Warnings     []string `json:"warnings"`       // declared queues and bindings that were not applied
+	Errors       []string `json:"errors"`         // why a part of the configuration was not applied
 }
 
 func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
@@ -25,7 +26,7 @@ func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error
 		return 0, nil, err
 	}
 	result, err := s.options.Reload(r.Context())
-	if err != nil {
+	if err != nil && result.Errors == nil { // a partial reload has made changes, which must be shown and audited
 		if result.Node != "" {
 			err = fmt.Errorf("node %s: %w", result.Node, err)
 		}

@@ -73,6 +73,8 @@ type Node struct {
 	Sync      string            `json:"sync,omitempty"` // the cluster.sync setting
 	Listeners map[string]string `json:"listeners"`      // address of each listener, keyed by listener name
 	Users     bool              `json:"users"`          // whether an authentication plugin is configured
+	// Unapplied describes where this node differs from its configuration.
+	Unapplied []string `json:"unapplied,omitempty"`
 	// Plugins holds the plugin settings that a client needs in order to connect, keyed by plugin name. In JSON, each
 	// entry becomes a field of the Node object.
 	Plugins map[string]any `json:",embed"`

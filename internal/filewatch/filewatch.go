@@ -75,8 +75,10 @@ func Run(ctx context.Context, log *slog.Logger, paths func() []string, report fu
 			maps.DeleteFunc(settled, func(path string, s Sum) bool { old, ok := previous[path]; return !ok || old != s })
 			report(settled)
 			previous, settling = current, len(settled) < len(current)
-			if timer.Reset(pollInterval); settling {
+			if settling {
 				timer.Reset(settleTime)
+			} else {
+				timer.Reset(pollInterval)
 			}
 			continue
 		case e := <-w.events:
@@ -107,7 +109,8 @@ type watcher struct {
 func (w *watcher) watch(paths []string) {
 	if w.notify == nil && !w.failed && len(paths) > 0 {
 		notify, err := fsnotify.NewWatcher()
-		if w.failed = err != nil; w.failed {
+		if err != nil {
+			w.failed = true
 			w.log.Warn("cannot watch files for changes; polling them instead", "interval", pollInterval, "error", err)
 			return
 		}

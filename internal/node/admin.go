@@ -49,7 +49,7 @@ func (n *Node) openAdmin() (err error) {
 			{Name: "storage", Run: n.store.checkCommits},
 			{Name: "listeners", Run: n.checkListening},
 			{Name: "cluster", Run: n.checkCluster},
-			{Name: "configuration", Run: n.checkConfiguration},
+			{Name: "configuration", Run: n.checkConfiguration, Public: n.summarizeConfiguration},
 		},
 	}
 	if len(n.plugins.auth) > 0 {
@@ -129,7 +129,7 @@ func (n *Node) serveAdmin() (stop func() error) {
 
 func (n *Node) describe() (d admin.Node, err error) {
 	c := n.config.Cluster
-	d = admin.Node{Version: n.opts.Version, Name: c.Node, Listeners: n.addrs, Users: len(n.plugins.auth) > 0}
+	d = admin.Node{Version: n.opts.Version, Name: c.Node, Listeners: n.addrs, Users: len(n.plugins.auth) > 0, Unapplied: n.unapplied()}
 	if c.On() {
 		d.Sync = c.Sync
 	}

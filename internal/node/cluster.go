@@ -52,6 +52,7 @@ func (n *Node) openReplica() error {
 	if hasStore(dir) && replica.CheckStandalone(dir) == nil {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
 	}
+	n.queues.openVersion(dir)
 	o := replica.Options{
 		Cluster: c.Name, Node: c.Node, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Join: c.Join, Postgres: string(c.Postgres), NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,

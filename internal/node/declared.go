@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -31,27 +33,30 @@ type declarations struct {
 	version  declaredVersion
 }
 
-// declaredVersion identifies a version of the declarations. A cluster stores the one that it applied last.
+// declaredVersion identifies a version of the declarations.
 type declaredVersion struct {
 	Digest   string `json:"digest"`
-	LoadedAt int64  `json:"loaded_at"` // when a node read the configuration, in Unix milliseconds
+	LoadedAt int64  `json:"loaded_at"` // when a node found that its declarations had changed, in Unix milliseconds
 }
 
-const declaredVersionRecord = "config/queues"
+const (
+	declaredVersionRecord = "config/queues" // the replicated record of the version that the cluster applied last
+	declaredVersionFile   = "declared.json" // the file in which a cluster node keeps its own version
+)
 
 // declaredQueues makes the stored queues and bindings match the configuration. It never deletes anything.
 type declaredQueues struct {
-	log       *slog.Logger
-	clustered bool
-	current   atomic.Pointer[declarations]
-	term      atomic.Pointer[term] // the term that a reload applies to; set before the term has started
-	problems  problems
+	log      *slog.Logger
+	dir      string // the data directory of a cluster node; empty on a standalone node
+	current  atomic.Pointer[declarations]
+	term     atomic.Pointer[term] // the term that a reload applies to; set before the term has started
+	problems problems
 
 	applying sync.Mutex
 }
 
-// set replaces the declarations with those of c, which must be valid.
-func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) {
+// set replaces the declarations with those of c, which must be valid. It reports whether they have changed.
+func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) (edited bool) {
 	next := &declarations{groups: targetsFirst(c.Queues), byName: map[string]*queuesettings.Declaration{}, bindings: c.Topics.Bindings}
 	var entries []string
 	for _, q := range c.Queues {
@@ -63,7 +68,38 @@ func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) {
 	}
 	slices.Sort(entries)
 	next.version = declaredVersion{fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, entries))), time.Now().UnixMilli()}
+	if old := d.current.Load(); old != nil && old.version.Digest == next.version.Digest {
+		return false
+	}
 	d.current.Store(next)
+	d.saveVersion()
+	return true
+}
+
+// openVersion gives unchanged declarations the age that they had before the node was restarted. A cluster node calls
+// it once it has locked its data directory.
+func (d *declaredQueues) openVersion(dir string) {
+	d.dir = dir
+	declared := *d.current.Load()
+	var saved declaredVersion
+	b, _ := os.ReadFile(filepath.Join(dir, declaredVersionFile)) // without the file, the declarations count as new
+	if json.Unmarshal(b, &saved) != nil || saved.Digest != declared.version.Digest {
+		d.saveVersion()
+		return
+	}
+	declared.version = saved
+	d.current.Store(&declared)
+}
+
+// saveVersion only logs a failure, because a node must be able to start on a full disk.
+func (d *declaredQueues) saveVersion() {
+	if d.dir == "" {
+		return
+	}
+	b, err := json.Marshal(d.current.Load().version)
+	if err = errors.Join(err, writeLine(d.dir, declaredVersionFile, string(b))); err != nil {
+		d.log.Warn("cannot save the version of the declared queues", "error", err)
+	}
 }
 
 // Unapplied implements admin.DeclaredQueues.
@@ -75,17 +111,15 @@ func (d *declaredQueues) LookUp(name string) *queuesettings.Declaration {
 }
 
 // apply creates and updates the declared queues and bindings, and describes what it changed. Failures that depend on
-// the broker's state are recorded as problems instead of returned, so that they cannot prevent startup.
-func (d *declaredQueues) apply(ctx context.Context, client *core.Client, reload bool) (changes []string, err error) {
+// the broker's state are recorded as problems instead of returned, so that they cannot prevent startup. See
+// claimLatest for edited.
+func (d *declaredQueues) apply(ctx context.Context, client *core.Client, edited bool) (changes []string, err error) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
 	d.problems.clear()
 	p := &provisioner{queues: d, declared: d.current.Load(), client: client}
-	if len(p.declared.byName) == 0 {
-		return nil, nil
-	}
-	if d.clustered {
-		if latest, err := p.claimLatest(ctx, reload); err != nil || !latest {
+	if d.dir != "" {
+		if latest, err := p.claimLatest(ctx, edited); err != nil || !latest {
 			return nil, err
 		}
 	}
@@ -101,16 +135,17 @@ func (d *declaredQueues) review(q core.Queue) {
 	if declared == nil {
 		return
 	}
-	var texts []string
+	var texts, keys []string
 	changes := declared.Changes(q.Config)
 	for _, c := range changes {
 		text := "differs from the configuration, which applies again at the next start, failover or reload"
-		if queuesettings.Fixed(c.Key, q.Config.Kind) {
+		if queuesettings.Fixed(c.Key, q.Config.Kind == settings.KindFIFO) {
 			text = fmt.Sprintf("is %s and cannot be changed to %s: correct the configuration, or delete the queue and reload", c.Old, c.New)
 		}
 		texts = append(texts, fmt.Sprintf("queue %s: %s %s", q.Name, c.Key, text))
+		keys = append(keys, "queues.*."+c.Key)
 	}
-	if d.problems.set("queue "+q.Name, strings.Join(texts, "; ")) {
+	if d.problems.set("queue "+q.Name, strings.Join(texts, "; "), keys...) {
 		for _, c := range changes {
 			d.log.Warn("queue setting differs from the configuration", "queue", q.Name, "setting", c.Key, "value", c.Old, "declared", c.New)
 		}
@@ -128,25 +163,27 @@ type provisioner struct {
 	refused []configs.Queue
 }
 
-// claimLatest records that these declarations apply to the cluster. It returns false if other declarations were loaded
-// later and have been applied. Otherwise, a failover during a rolling update would bring back the old settings. A reload
-// always wins, so that a wrong clock cannot block a change.
-func (p *provisioner) claimLatest(ctx context.Context, reload bool) (bool, error) {
+// claimLatest records that these declarations apply to the cluster. It returns false if newer ones have been applied,
+// so that a node with an outdated file does not bring back old settings. A rollback counts as newer, because it changes
+// the node's declarations. If a reload has just edited them, they always win, so that a wrong clock cannot block a change.
+func (p *provisioner) claimLatest(ctx context.Context, edited bool) (bool, error) {
 	var stored declaredVersion
 	b, err := p.client.Record(ctx, declaredVersionRecord)
 	if err != nil {
 		return false, err
 	}
 	_ = json.Unmarshal(b, &stored) // a missing record counts as the oldest version
-	switch own := p.declared.version; {
-	case stored.Digest == own.Digest && stored.LoadedAt >= own.LoadedAt:
+	own := p.declared.version
+	switch {
+	case stored.Digest == own.Digest && stored.LoadedAt >= own.LoadedAt, stored.Digest == "" && len(p.declared.byName) == 0:
 		return true, nil
-	case stored.LoadedAt > own.LoadedAt && !reload:
+	case stored.LoadedAt > own.LoadedAt && !edited:
 		p.queues.log.Warn("declared queues not applied, because another node has applied a newer configuration")
-		p.queues.problems.set("version", "another node has applied newer queues and bindings: update this node's configuration and reload")
+		p.queues.problems.set("version", "another node has applied newer queues and bindings: update this node's configuration and reload", "queues")
 		return false, nil
 	}
-	b, err = json.Marshal(p.declared.version)
+	own.LoadedAt = max(own.LoadedAt, stored.LoadedAt+1)
+	b, err = json.Marshal(own)
 	tx := p.client.Begin()
 	if err = errors.Join(err, tx.PutRecord(declaredVersionRecord, b)); err == nil {
 		_, err = tx.Commit(ctx)
@@ -205,7 +242,7 @@ func isRefusal(err error) bool {
 func (p *provisioner) report(err error, subject string, attrs ...any) error {
 	if isRefusal(err) {
 		p.queues.log.Error("cannot apply the configuration", append(attrs, "error", err)...)
-		p.queues.problems.set(subject, fmt.Sprintf("%s: %v", subject, err))
+		p.queues.problems.set(subject, fmt.Sprintf("%s: %v", subject, err), "queues")
 	} else if err != nil {
 		return fmt.Errorf("%s: %w", subject, err)
 	}
@@ -258,7 +295,7 @@ func (p *provisioner) update(ctx context.Context, name string, except ...string)
 	after, err := p.client.Configure(ctx, name, func(c *settings.QueueConfig) error {
 		old, wanted := c.Clone(), declared.For(*c)
 		maps.DeleteFunc(wanted, func(key string, _ any) bool {
-			return queuesettings.Fixed(key, c.Kind) || slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+			return queuesettings.Fixed(key, c.Kind == settings.KindFIFO) || slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 		})
 		// A value that is already right must still become explicit, so that no policy overrides it.
 		if err := wanted.Apply(c, nil); err != nil || !slices.Equal(old.Explicit, c.Explicit) || wanted.Differences(old, *c) != nil {

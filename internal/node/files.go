@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -95,17 +96,20 @@ func (f *files) loadACL() error {
 	if f.aclPath == "" {
 		return nil
 	}
-	file, err := os.Open(f.aclPath)
+	if info, err := os.Stat(f.aclPath); err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("acl_file: %s is not a file", f.aclPath)
+	}
+	text, err := os.ReadFile(f.aclPath)
 	if err != nil {
 		return fmt.Errorf("acl_file: %w", err)
 	}
-	defer file.Close()
-	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
-		return fmt.Errorf("acl_file: %s is not a file", f.aclPath)
-	}
-	policy, err := access.Parse(file)
+	policy, err := access.Parse(bytes.NewReader(text))
 	if err != nil {
 		return fmt.Errorf("acl_file: %s: %w", f.aclPath, err)
+	}
+	// Many programs truncate a file before they write it, and an empty ACL would deny everything.
+	if old := f.acl.Load(); old != nil && len(text) == 0 && old.Digest() != policy.Digest() {
+		return fmt.Errorf("acl_file: %s is empty; to deny everything, leave a comment in it", f.aclPath)
 	}
 	f.acl.Store(policy)
 	return nil

@@ -83,7 +83,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
 		return nil, err
 	}
-	n.queues.log, n.queues.clustered = n.log, n.config.Cluster.On()
+	n.queues.log = n.log
 	n.queues.set(n.config, n.plugins.policy())
 	n.reloads.start(n.config, n.plugins)
 	if n.files, err = openFiles(n.config, n.plugins); err != nil {

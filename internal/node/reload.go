@@ -33,7 +33,6 @@ type reloadState struct {
 	applied     configs.Config
 	files       []configs.File           // the watched files
 	sums        map[string]filewatch.Sum // each file as it was last loaded or rejected
-	rejected    map[string]bool          // paths of the files whose previous version is in effect
 	needRestart []string                 // keys of the restart-only settings that the last reload found changed
 }
 
@@ -44,7 +43,7 @@ func (r *reloadState) start(c configs.Config, s *pluginSet) {
 		e, optional := p.impl.(plugins.Enabler)
 		reloads[p.name] = !optional || e.Enabled()
 	}
-	r.reloadable, r.rejected = map[string]bool{}, map[string]bool{}
+	r.reloadable = map[string]bool{}
 	for _, f := range c.Fields() {
 		r.reloadable[f.Key] = f.Reload && reloads[f.Section]
 	}
@@ -87,7 +86,7 @@ func (r *reloadState) reportRestart() (keys []string, changed bool) {
 	if keys != nil {
 		text = "restart to apply " + strings.Join(keys, ", ")
 	}
-	return keys, r.problems.set("restart", text)
+	return keys, r.problems.set("restart", text, keys...)
 }
 
 // Reload validates c and, if it is valid, does the following:
@@ -101,7 +100,8 @@ func (n *Node) Reload(c configs.Config) error {
 	return err
 }
 
-// ReloadFrom is like Reload for the configuration that load returns, and describes the outcome.
+// ReloadFrom is like Reload for the configuration that load returns, and describes the outcome. If only a
+// part of the configuration was applied, the error is also in the result.
 func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Reloaded, err error) {
 	r := &n.reloads
 	sums := filewatch.Read(r.watched())
@@ -116,11 +116,10 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Re
 	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
 	if err == nil {
 		maps.Copy(r.sums, sums)
-		clear(r.rejected)
 		r.problems.clear()
 	} else {
 		entry.Reason = "some settings were not applied"
-		r.problems.set("reload", "the last reload failed: see the log, or run 'broker reload' again")
+		r.problems.set("reload", "the last reload failed: see the log, or run 'broker reload' again", "last reload")
 	}
 	result.Node = n.config.Cluster.Node
 	result.NeedRestart, _ = r.reportRestart()
@@ -151,7 +150,8 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 		case !r.reloadable[f.Key] && differs:
 			r.needRestart = append(r.needRestart, f.Key)
 		case r.reloadable[f.Key] && !failed[f.Section]:
-			if applied.Adopt(f, c); differs {
+			applied.Adopt(f, c)
+			if differs {
 				result.Changed = append(result.Changed, f.Key)
 			}
 		}
@@ -159,16 +159,19 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	r.setApplied(applied)
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
-	n.queues.set(c, n.plugins.policy())
+	edited := n.queues.set(c, n.plugins.policy())
 	err = errors.Join(err, n.policies.set(c.Policies, n.plugins))
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
-		result.QueueChanges, queuesErr = t.provision(n.ctx, true)
+		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
 		result.Warnings = n.queues.problems.list()
 	} else if len(c.Queues) > 0 && !n.config.Cluster.Witness {
 		result.Warnings = []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
 	}
-	return result, errors.Join(err, queuesErr)
+	if err = errors.Join(err, queuesErr); err != nil {
+		result.Errors = strings.Split(err.Error(), "\n")
+	}
+	return result, err
 }
 
 // accessChanged applies the current users, ACL, roles and tokens to the clients that are already connected.
@@ -216,25 +219,26 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	if keys, isNew := r.reportRestart(); isNew && keys != nil {
 		n.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 	}
-	retried := maps.Clone(r.rejected)
-	var outcomes []func()
-	for _, f := range r.files {
+	outcomes := map[int]error{} // by index in files
+	files := r.files
+	for i, f := range files {
+		sum, settled := sums[f.Path]
 		_, isChanged := changed[f.Path]
-		if isClusterFile(f) || !isChanged && !retried[f.Path] {
+		if isClusterFile(f) || !settled || !isChanged && !r.problems.has("file "+f.Path) {
 			continue
 		}
-		// Many programs truncate a file before they write it, and an empty ACL would deny everything.
+		// Many programs truncate a file before they write it, and a plugin or a list of tokens might accept the result.
 		err := errors.New("the file is empty")
-		if !r.sums[f.Path].Empty {
+		if !sum.Empty {
 			err = n.loadFile(f)
 		}
 		if isChanged || err == nil {
-			outcomes = append(outcomes, func() { n.reportFile(f, err) })
+			outcomes[i] = err
 		}
 	}
 	n.accessChanged()
-	for _, report := range outcomes { // only now, so that whoever sees the log line can rely on the change
-		report()
+	for i, err := range outcomes { // only now, so that whoever sees the log line can rely on the change
+		n.reportFile(files[i], err)
 	}
 }
 
@@ -261,66 +265,101 @@ func (n *Node) loadFile(f configs.File) error {
 }
 
 func (n *Node) reportFile(f configs.File, err error) {
-	r, problem := &n.reloads, ""
-	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "file.reload", Resource: f.Path}
-	if r.rejected[f.Path] = err != nil; err != nil {
-		problem = fmt.Sprintf("%s: %s is missing or invalid, so its previous version is in effect: see the log", f.Setting.Key, f.Path)
-	}
-	r.problems.set("file "+f.Path, problem)
 	if err != nil {
+		problem := fmt.Sprintf("%s: %s is missing or invalid, so its previous version is in effect: see the log", f.Setting.Key, f.Path)
+		n.reloads.problems.set("file "+f.Path, problem, f.Setting.Key)
 		n.log.Error("file reload failed; keeping the previous version", "setting", f.Setting.Key, "file", f.Path, "error", err)
 		return
 	}
-	n.audit.Record(entry)
+	n.reloads.problems.set("file "+f.Path, "")
+	n.audit.Record(audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "file.reload", Resource: f.Path})
 	n.log.Info("file reloaded", "setting", f.Setting.Key, "file", f.Path)
 }
 
-// checkConfiguration lists where the node differs from its configuration. It never fails, because the node still serves
-// clients, and all nodes of a cluster would fail together.
+// unapplied describes where the node differs from its configuration.
+func (n *Node) unapplied() []string {
+	return append(n.reloads.problems.list(), n.queues.problems.list()...)
+}
+
+// checkConfiguration is the health check that reports what is unapplied. It never fails, because the node still
+// serves clients, and all nodes of a cluster would fail together.
 func (n *Node) checkConfiguration() (string, error) {
-	all := append(n.reloads.problems.list(), n.queues.problems.list()...)
+	all := n.unapplied()
 	if len(all) == 0 {
 		return "in effect", nil
 	}
 	return "needs attention: " + printable.Escape(strings.Join(all, "; "), ""), nil
 }
 
-// problems holds descriptions of current problems by subject. Health checks show them without authentication, so they
-// must not quote a file's contents. The zero value is empty, and is safe for concurrent use.
+// summarizeConfiguration is checkConfiguration for unauthenticated callers. It names no queue, topic or file.
+func (n *Node) summarizeConfiguration() (string, error) {
+	keys := append(n.reloads.problems.keys(), n.queues.problems.keys()...)
+	if len(keys) == 0 {
+		return "in effect", nil
+	}
+	slices.Sort(keys)
+	return "needs attention: " + strings.Join(slices.Compact(keys), ", ") + "; see the log, or authenticate for details", nil
+}
+
+// problems holds the current problems by subject. The zero value is empty, and is safe for concurrent use.
 type problems struct {
-	mu    sync.Mutex
-	texts map[string]string
+	mu  sync.Mutex
+	all map[string]problem
+}
+
+type problem struct {
+	text string   // shown to the monitor role, so it must not quote a secret
+	keys []string // of the settings concerned, at least one; shown without authentication
 }
 
 // set replaces the problem with a subject, and reports whether it changed. An empty text removes it.
-func (p *problems) set(subject, text string) (changed bool) {
+func (p *problems) set(subject, text string, keys ...string) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.texts == nil {
-		p.texts = map[string]string{}
+	if p.all == nil {
+		p.all = map[string]problem{}
 	}
-	changed, p.texts[subject] = p.texts[subject] != text, text
+	changed = p.all[subject].text != text
+	p.all[subject] = problem{text, keys}
 	if text == "" {
-		delete(p.texts, subject)
+		delete(p.all, subject)
 	}
 	return changed
+}
+
+func (p *problems) has(subject string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.all[subject].text != ""
 }
 
 func (p *problems) clear() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.texts = nil
+	p.all = nil
+}
+
+func (p *problems) keys() (keys []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, one := range p.all {
+		keys = append(keys, one.keys...)
+	}
+	return keys
 }
 
 // maxListedProblems limits the length of the health details.
 const maxListedProblems = 20
 
-func (p *problems) list() []string {
+func (p *problems) list() (texts []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all := slices.Sorted(maps.Values(p.texts))
-	if len(all) > maxListedProblems {
-		all = append(all[:maxListedProblems], fmt.Sprintf("and %d more", len(all)-maxListedProblems))
+	for _, one := range p.all {
+		texts = append(texts, one.text)
 	}
-	return all
+	slices.Sort(texts)
+	if len(texts) > maxListedProblems {
+		texts = append(texts[:maxListedProblems], fmt.Sprintf("and %d more", len(texts)-maxListedProblems))
+	}
+	return texts
 }

@@ -95,6 +95,18 @@ func TestChangeOfDeclaredSettingIsReported(t *testing.T) {
 	awaitHealth(t, n, "configuration: in effect")
 }
 
+func TestPublicHealthDetailsNameNoQueue(t *testing.T) {
+	n := run(t, broker.Set("queues", "{payroll: {}}"), broker.Set("admin.metrics_listen", "127.0.0.1:0"))
+	reloadWith(t, n, "queues", "{payroll: {priority: true}}")
+	awaitHealth(t, n, "queue payroll: priority is false")
+	awaitAdmin(t, n, "/api/v1/node", http.StatusOK, "queue payroll: priority is false")
+	for _, path := range []string{"/readyz?verbose", "/primaryz?verbose"} {
+		if _, body := get(t, "http://"+n.Addr("metrics")+path); !strings.Contains(body, "queues.*.priority") || strings.Contains(body, "payroll") {
+			t.Errorf("%s on the metrics listener must name the setting, but not the queue:\n%s", path, body)
+		}
+	}
+}
+
 // Each queue can take the other as its dead-letter queue only after the other's RedriveAllowPolicy has changed.
 func TestQueuesThatReferToEachOtherAreUpdated(t *testing.T) {
 	n := run(t, withQueues(t.TempDir(), new(logs), dlqAllowing("a"), dlqAllowing("b"))...)
@@ -162,7 +174,10 @@ func TestMountedSecretsAreReloaded(t *testing.T) {
 	noError(t, os.WriteFile(file, []byte("unfinished: ["), 0o600))
 
 	v.update("tokens", tokens("short"))
-	awaitHealth(t, n, "admin.tokens: "+v.path("tokens")+" is missing or invalid")
+	awaitHealth(t, n, "needs attention: admin.tokens; see the log") // only an authenticated caller sees the path
+	if _, body := get(t, "http://ops:"+first+"@"+n.Addr("admin")+"/readyz?verbose"); !strings.Contains(body, v.path("tokens")+" is missing or invalid") {
+		t.Errorf("a monitor's health details do not name the file:\n%s", body)
+	}
 	if got := admits(first); got != "true true true" {
 		t.Errorf("after an invalid change, the key, token and password are accepted: %s", got)
 	}
@@ -189,6 +204,9 @@ func TestUnusableACLFileKeepsThePreviousRules(t *testing.T) {
 		noError(t, os.Rename(acl+".new", acl))
 		awaitHealth(t, n, "configuration: in effect")
 	}
+	noError(t, os.Truncate(acl, 0))
+	wantError(t, n.Reload(n.Config()), "is empty")
+	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders\nreceipt:r\n\n\x00", "RECEIPT").Close()
 }
 
 func TestAllowAnonymousIsValidated(t *testing.T) {
@@ -202,7 +220,8 @@ func TestAllowAnonymousIsValidated(t *testing.T) {
 	run(t, broker.Set("mqtt.listen", "0.0.0.0:0"), broker.Set("listeners", "{mqtt: {allow_anonymous: true}}"))
 }
 
-// During a rolling update, a failover to a node that still has the old file must not bring back the old settings.
+// During a rolling update, a failover to a node that still has the old file must not bring back the old settings,
+// even if that node is restarted or reloaded. A rollback must apply.
 func TestDeclaredQueuesInACluster(t *testing.T) {
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "ann", "p")
@@ -224,13 +243,23 @@ func TestDeclaredQueuesInACluster(t *testing.T) {
 	reloadWith(t, primary, "queues", "{a: {delay: 2s}}")
 	c.await("a mismatch", func(s status.Cluster) bool { return strings.HasSuffix(strings.Join(s.Problems, ""), " in queues") })
 
+	reloadWith(t, standby)
+	c.stop(1 - first)
+	c.start(1 - first)
+	standby = c.nodes[1-first]
+	c.await("a restarted standby", func(s status.Cluster) bool { return len(s.Problems) == 1 && s.FailuresTolerated == 1 })
 	c.stop(first)
 	awaitHealth(t, standby, "another node has applied newer queues")
 	c.primary()
-	if got := config(t, standby, "a").Delay; got != 2*time.Second {
-		t.Errorf("delay after the failover = %v, want 2s", got)
-	}
+	reloadWith(t, standby)
+	wantSetting(t, standby, "a", "delay", "2s explicit")
 	reloadWith(t, standby, "queues", "{a: {delay: 3s}}")
 	wantSetting(t, standby, "a", "delay", "3s file")
 	awaitHealth(t, standby, "configuration: in effect")
+
+	// Both brokers restart with the first file.
+	c.stop(1 - first)
+	c.start(first)
+	c.start(1 - first)
+	wantSetting(t, c.nodes[c.primary()], "a", "delay", "1s file")
 }

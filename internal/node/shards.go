@@ -44,9 +44,9 @@ func (t *term) provisions() bool {
 
 // provision applies the queues and bindings that the configuration declares. Only the home shard does so, and it does
 // not wait for the other shards, which may not be running yet.
-func (t *term) provision(ctx context.Context, reload bool) (changes []string, err error) {
+func (t *term) provision(ctx context.Context, edited bool) (changes []string, err error) {
 	if t.engine.Shard() != core.HomeShard {
 		return nil, nil
 	}
-	return t.node.queues.apply(ctx, t.engine.Client(core.Principal{Broker: true}).Local(), reload)
+	return t.node.queues.apply(ctx, t.engine.Client(core.Principal{Broker: true}).Local(), edited)
 }

@@ -52,7 +52,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	n.store.setEngine(engine)
 	t := &term{node: n, engine: engine, failed: make(chan error, len(n.plugins.enabled))}
 	if err = t.openRouter(ctx); err == nil {
-		if n.queues.term.Store(t); t.provisions() {
+		n.queues.term.Store(t)
+		if t.provisions() {
 			_, err = t.provision(ctx, false)
 		}
 	}

@@ -84,6 +84,14 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 		t.Errorf("Reload with an invalid file = %v, want a line number", err)
 	}
 	check("worker", "new-secret", true)
+
+	// A file with only a comment admits nobody, both after a reload and at startup.
+	noError(t, os.WriteFile(file, []byte("# nobody\n"), 0o600))
+	noError(t, n.Reload(cfg))
+	for _, address = range []string{address, run(t, broker.Set("users_file", file)).Addr("stomp")} {
+		check("worker", "new-secret", false)
+		check("", "", false)
+	}
 }
 
 func TestInvalidUsersFileFailsStartup(t *testing.T) {

@@ -43,6 +43,6 @@ func (d *Declaration) For(c settings.QueueConfig) Settings {
 func (d *Declaration) Changes(c settings.QueueConfig) []Change { return changes(Of(c), d.For(c)) }
 
 // Fixed reports whether a setting cannot be changed after a queue of the given kind has been created.
-func Fixed(key string, kind settings.QueueKind) bool {
-	return key == "fifo" || key == "priority" || key == "shards" && kind == settings.KindFIFO
+func Fixed(key string, fifo bool) bool {
+	return key == "fifo" || key == "priority" || key == "shards" && fifo
 }

@@ -41,7 +41,7 @@ func TestEverySettingIsMapped(t *testing.T) {
 		t.Errorf("round trip: error %v, settings (-want +got):\n%s", err, diff)
 	}
 	c.Redelivery.ClientTarget = "x"                      // set by frontends
-	c.ForDeadLetters = true                              // set by the engine
+	c.ForDeadLetters, c.PausedAt = true, 1               // set by the engine
 	c.DiscardIdle, c.OrphanExpiry, c.Charge = true, 1, 1 // set by frontends
 	for _, part := range []any{c, c.Redelivery, c.Forwarding} {
 		for field, value := range reflect.ValueOf(part).Fields() {

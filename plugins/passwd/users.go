@@ -42,8 +42,9 @@ const (
 	fingerprintIterations = 50_000 // PBKDF2 iterations in addPassword
 )
 
-// ErrNoUsers is returned for a password file without users, which is more likely to be truncated than intended.
-var ErrNoUsers = errors.New("the file contains no users")
+// ErrNoUsers is returned for a blank password file, which is more likely to be truncated than intended. A file that
+// holds only comments is valid, and admits nobody.
+var ErrNoUsers = errors.New("the file contains no users; if that is intended, leave a comment in it")
 
 // Users is a parsed password file. It is safe for concurrent use.
 //
@@ -52,7 +53,7 @@ var ErrNoUsers = errors.New("the file contains no users")
 type Users struct {
 	accounts map[string]*account
 	// decoy is the hash against which an unknown user's password is checked. That check takes time too, so response
-	// times do not reveal which users exist.
+	// times do not reveal which users exist. It is nil if there are no users.
 	decoy hash
 }
 
@@ -74,9 +75,10 @@ func ParseUsers(r io.Reader) (*Users, error) {
 	u := &Users{accounts: make(map[string]*account)}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	n := 1
+	n, blank := 1, true
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
+		blank = blank && line == ""
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -101,7 +103,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	case err != nil:
 		return nil, err
-	case len(u.accounts) == 0:
+	case blank:
 		return nil, ErrNoUsers
 	}
 	return u, nil
@@ -166,7 +168,9 @@ func (u *Users) Verify(name, password string) bool {
 	}
 	a := u.accounts[name]
 	if a == nil {
-		u.decoy.matches(password)
+		if u.decoy != nil {
+			u.decoy.matches(password)
+		}
 		return false
 	}
 	mac := hmac.New(sha256.New, a.key[:])

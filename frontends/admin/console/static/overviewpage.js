@@ -49,14 +49,13 @@ export function overviewPage(_, __, { node }) {
       rest.hidden = true; // the node is not ready, so hide everything except the readiness checks
       return;
     }
-    const [all, cluster] = await Promise.all([
-      get('overview', { limit: maxSampled }, signal), node.name ? get('cluster', {}, signal) : { problems: [] },
+    const [all, own, cluster] = await Promise.all([
+      get('overview', { limit: maxSampled }, signal), get('node', {}, signal), node.name ? get('cluster', {}, signal) : { problems: [] },
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
-    // The health details cover only this node, which may be a standby.
-    const own = state.checks.find((c) => c.name === 'configuration')?.detail.match(/^needs attention: (.*)/)?.[1] ?? '';
-    const pending = [own, ...(all.unapplied ?? []).filter((p) => !own.includes(p))].filter(Boolean);
+    // The overview comes from the primary, and this node may be a standby.
+    const pending = [...new Set([...own.unapplied ?? [], ...all.unapplied ?? []])];
     unapplied.hidden = !pending.length;
     setText(unapplied, `The configuration needs attention: ${pending.join('; ')}.`);
     const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
@@ -106,13 +105,16 @@ function reloadDialog(node) {
     command: () => 'broker reload',
     async run() {
       const r = await request('POST', 'reload');
-      return [
-        `Reloaded the configuration${r.node ? ` of node ${r.node}` : ''}`,
+      const outcome = [
+        `Reloaded ${r.errors.length ? 'only part of ' : ''}the configuration${r.node ? ` of node ${r.node}` : ''}`,
+        r.errors.slice(0, maxListed).join('; '),
         r.changed.length && `Changed: ${r.changed.join(', ')}`,
         r.queue_changes.slice(0, maxListed).join('; ') + (r.queue_changes.length > maxListed ? '; and more' : ''),
         r.need_restart.length && `Restart to apply: ${r.need_restart.join(', ')}`,
         r.warnings.length && `Not applied: ${r.warnings.slice(0, maxListed).join('; ')}`,
       ].filter(Boolean).map((s) => `${s}.`).join(' ');
+      if (r.errors.length) throw new Error(outcome);
+      return outcome;
     },
   });
 }
