@@ -324,6 +324,9 @@ func TestCorruptBodyIsNotDelivered(t *testing.T) {
 		if len(shown) != 0 || err != nil {
 			t.Errorf("%s: peek = %v, %v; want no messages", name, shown, err)
 		}
+		if page, err := n.client.Search(t.Context(), "q1", core.SearchOptions{}); page.Matched != 0 || page.Damaged != 1 || err != nil {
+			t.Errorf("%s: search = %+v, %v; want one damaged message", name, page, err)
+		}
 		if st, err := n.client.Stats(t.Context(), "q0"); err != nil || st.Messages != 1 {
 			t.Errorf("%s: Stats = %+v, %v; want the corrupt message to stay in the queue", name, st, err)
 		}

@@ -201,7 +201,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lanes.Lease, rec []byte
 	s.DeadLetter.Source, s.DeadLetter.Reason = q.name, reason
 	s.PriorReceives += le.Receives
 	s.ClearExpiry()
-	if cause != "" {
+	if cause != "" || s.FailureCause() != nil { // an earlier explanation does not describe this failure
 		s.SetFailureCause(cause)
 	}
 	if dlq.lanes.FIFO() || dlq.rec.Config.RetentionFrom == settings.RetentionFromArrival {

@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/leasemq/broker/core/inspect"
@@ -58,6 +59,7 @@ type SearchOptions struct {
 type SearchPage struct {
 	Messages []Peeked
 	Examined int              // messages that were tested, whether or not they match
+	Damaged  int              // those of them that were skipped because their record or body is corrupt
 	Matched  int              // equals len(Messages) unless SearchOptions.Count is set
 	Failures inspect.Failures // the matches by source and cause; set only with SearchOptions.Count
 	Next     PeekPos          // where the search continues
@@ -104,10 +106,11 @@ type search struct {
 // candidate is a message that may match.
 type candidate struct {
 	Peeked
-	rec      []byte // whole for a memory queue, and otherwise without the body
+	rec      []byte // whole for a memory queue or a task, and otherwise without the body
 	examined int    // SearchPage.Examined up to this message
 	spilled  bool   // the delivery record is only in storage
-	gone     bool
+	damaged  bool   // the record cannot be decoded; rec is nil
+	gone     bool   // out of the result: it was removed during the scan, is damaged, or failed a test after the first
 }
 
 // search implements Client.Search for this shard's partition.
@@ -134,7 +137,7 @@ func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ Se
 	return s.page, nil
 }
 
-// full reports whether the page can take no more. Ending a count before its groups are merged keeps them exact.
+// full reports whether the page has reached its limit of messages, bytes or failure groups.
 func (s *search) full() bool {
 	return s.page.Failures.Full() || !s.Count && len(s.page.Messages) >= max(s.Limit, 1) || s.bytes >= MaxPeekBytes
 }
@@ -142,6 +145,9 @@ func (s *search) full() bool {
 func (s *search) exhausted() bool { return !s.Browse && s.work >= maxSearchWork }
 
 func (s *search) runBatch() error {
+	if s.task != nil && !s.task.Filter.IsZero() {
+		defer s.engine.store.HoldCache()() // as Client.Search does
+	}
 	s.batch, s.headers = s.batch[:0], s.headers[:0]
 	if err := s.read(); err != nil || s.err != nil || len(s.batch) == 0 {
 		return cmp.Or(err, s.err)
@@ -214,9 +220,8 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 			if p.Kind == PlaceTail {
 				from = max(from, first)
 			}
-			s.work += workPerMessage
 			err := store.Messages(s.qid, p, from, last+1, func(seq Seq, rec []byte) bool { return s.test(p, seq, rec, false) })
-			if err != nil || s.page.More {
+			if err != nil || s.page.More || !s.skip(p, max(from, last+1), 0) {
 				return err
 			}
 		}
@@ -234,8 +239,22 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 		start = PeekPos{}
 	}
 	return store.Delayed(s.qid, start.Place.N, start.Seq, lanes.MaxDueTime, func(due uint64, seq Seq, rec []byte) bool {
-		return seq > last || s.test(Place{Kind: PlaceDelayed, N: due}, seq, rec, false)
+		p := Place{Kind: PlaceDelayed, N: due}
+		if seq > last {
+			return s.skip(p, seq+1, len(rec))
+		}
+		return s.test(p, seq, rec, false)
 	})
+}
+
+// skip counts the work of passing the end of a lane, or a message that arrived after the search began. If that ends the
+// step, it returns false, and the next step starts at the given position.
+func (s *search) skip(p Place, next Seq, size int) bool {
+	s.work += workPerMessage + size
+	if s.exhausted() {
+		s.page.Next, s.page.More = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: next}, true
+	}
+	return !s.page.More
 }
 
 // test adds a message to the batch if its content matches. It returns false, and sets s.page.More, if the batch must
@@ -246,10 +265,13 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
 	var m Stored
 	ok := false
-	if err := message.Decode(rec, &m); err == nil {
+	switch err := message.Decode(rec, &m); {
+	case err == nil:
 		ok, s.err = s.matcher.Headers(&m)
-	} else if !s.Browse { // consumers are not shown a damaged message, but a search must not hide it
+	case s.task != nil && s.task.Filter.IsZero(): // the task cannot take all messages, as it was asked to
 		s.err = fmt.Errorf("message %d: %w", seq, err)
+	default:
+		s.batch = append(s.batch, candidate{Peeked: Peeked{Place: p, Stored: Stored{Seq: seq}}, examined: s.page.Examined, damaged: true, gone: true})
 	}
 	if m.BodyRef() == nil {
 		ok = ok && s.matcher.Body(m.Body)
@@ -280,6 +302,9 @@ func (s *search) annotateLocked(q *queue) error {
 	now := s.engine.clock.Now()
 	for i := range s.batch {
 		c := &s.batch[i]
+		if c.damaged {
+			continue
+		}
 		c.Expired = q.config().Expired(c.rec, now)
 		if c.gone = q.journal.qid != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
@@ -293,6 +318,10 @@ func (s *search) annotateLocked(q *queue) error {
 
 // accept adds c to the page if it matches.
 func (s *search) accept(c *candidate) (err error) {
+	if c.damaged {
+		s.page.Damaged++
+		return nil
+	}
 	store, stored := s.engine.store, c.Receipt != Receipt{}
 	if c.spilled {
 		if c.State, _, err = store.State(c.Receipt.Ref); err != nil {
@@ -325,10 +354,8 @@ func (s *search) accept(c *candidate) (err error) {
 		s.blocker, v.Status.BlockedBy = v.blocker, s.blockerID
 	}
 	if v.BodyRef() != nil && (returned || s.matcher.NeedsBody()) {
-		if found, err := s.engine.readBody(&v.Stored); !found || !s.matcher.Body(v.Body) {
-			if c.gone = true; s.Browse { // as for a damaged record
-				return nil
-			}
+		if found, err := s.readBody(&v); !found || !s.matcher.Body(v.Body) {
+			c.gone = true
 			return err
 		}
 	}
@@ -341,4 +368,20 @@ func (s *search) accept(c *candidate) (err error) {
 	}
 	s.page.Messages, s.bytes = append(s.page.Messages, v), s.bytes+v.SizeBytes()
 	return nil
+}
+
+// readBody loads the shared body of v. It returns false if the body is damaged, or was deleted with its message.
+func (s *search) readBody(v *Peeked) (bool, error) {
+	found, err := s.engine.readBody(&v.Stored)
+	damaged := errors.Is(err, ErrCorrupt)
+	if !found && err == nil {
+		var rec []byte
+		rec, err = s.engine.store.Message(v.Receipt.Ref)
+		damaged = rec != nil
+	}
+	if damaged {
+		s.page.Damaged++
+		return false, nil
+	}
+	return found, err
 }

@@ -68,7 +68,7 @@ func searchEveryCondition(t *testing.T, n *node, kind settings.QueueKind) {
 		{Body: []byte("a old"), Attributes: attribute(message.HeaderFailureCause, "no stock"), Imported: dead("orders", core.DeadLetterRejected)},
 		{Body: []byte("b"), Attributes: attribute(message.HeaderFailureCause, "no stock left"), Imported: dead("bills", core.DeadLetterRejected)},
 		{Body: []byte("c"), ID: id, Priority: 9, Imported: dead("orders", core.DeadLetterMaxReceives)},
-		{Body: []byte("d held"), Attributes: attribute("region", "eu")},
+		{Body: []byte("d held"), Attributes: append(attribute("region", "eu"), attribute(message.HeaderFailureCause, "no stock")...)}, // as if redriven
 		{Body: []byte("e \xed\xa0\xbe\xed\xb6\x8a")}, // U+1F98A in a JMS map message
 	} {
 		m.Group, m.DedupID = string(m.Body[:1]), fmt.Sprint(i)
@@ -220,4 +220,77 @@ func TestSearchDoesNotBlockTheQueue(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSearchStepEndsAmongLaterArrivals(t *testing.T) {
+	var store *slowReads
+	n := &node{tune: func(o *core.Options) {
+		store = &slowReads{o.Store, make(chan struct{}, 1), make(chan struct{})}
+		o.Store = store
+	}}
+	onNode(t, n, func(t *testing.T, n *node) {
+		publish(t, n, text("a"))
+		store.armed <- struct{}{}
+		found := make(chan core.SearchPage)
+		go func() {
+			page, _ := n.client.Search(t.Context(), "q", core.SearchOptions{Filter: inspect.Filter{Text: "b"}, Limit: 10})
+			found <- page
+		}()
+		synctest.Wait()
+		for range 18 {
+			publish(t, n, core.Message{Body: make([]byte, 1<<20), Delay: time.Hour})
+		}
+		close(store.resume)
+		if page := <-found; !page.More || page.Next.Place.Kind != core.PlaceDelayed {
+			t.Errorf("got %+v, want the step to end among the delayed messages", page)
+		}
+	})
+}
+
+func TestDeadLetterLosesTheExplanationOfAnEarlierFailure(t *testing.T) {
+	onNode(t, new(node), func(t *testing.T, n *node) {
+		declareAll(t, n, "dead")
+		cfg := settings.DefaultQueueConfig(settings.KindStandard)
+		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "dead", 1
+		_, _, err := n.client.Declare(t.Context(), "orders", cfg)
+		must(t, err)
+		redriven := core.Message{Body: []byte("a"), Attributes: []core.Attribute{{Name: message.HeaderFailureCause, Value: []byte("no stock")}}}
+		_, err = n.client.Publish(t.Context(), "orders", []core.Message{redriven}, nil)
+		must(t, err)
+		takeBody(t, n, "orders", []byte("a"), core.SettleReject)
+		synctest.Wait()
+		if got, examined := searchAll(t, n, "dead", core.SearchOptions{Filter: inspect.Filter{Cause: "stock"}}); len(got) != 0 || examined != 1 {
+			t.Errorf("found %q in %d dead letters, want none in 1", got, examined)
+		}
+	})
+}
+
+// damagedRecords is a store whose walks return a truncated record for each message with the body "damaged".
+type damagedRecords struct{ core.Store }
+
+func (s damagedRecords) Messages(q core.QID, p core.Place, from, to core.Seq, visit func(core.Seq, []byte) bool) error {
+	return s.Store.Messages(q, p, from, to, func(seq core.Seq, rec []byte) bool {
+		if strings.HasSuffix(string(rec), "damaged") {
+			rec = rec[:3]
+		}
+		return visit(seq, rec)
+	})
+}
+
+func TestSearchSkipsAndCountsDamagedRecords(t *testing.T) {
+	onNode(t, &node{tune: func(o *core.Options) { o.Store = damagedRecords{o.Store} }}, func(t *testing.T, n *node) {
+		publish(t, n, text("damaged"), text("a"), text("b"), text("damaged"), text("c"), text("damaged"))
+		for _, o := range []core.SearchOptions{{Limit: 1}, {Limit: 2}, {Limit: 10}, {Count: true}} {
+			matched, damaged := 0, 0
+			for page := (core.SearchPage{More: true}); page.More; o.After = page.Next {
+				var err error
+				page, err = n.client.Search(t.Context(), "q", o)
+				must(t, err)
+				matched, damaged = matched+page.Matched, damaged+page.Damaged
+			}
+			if matched != 3 || damaged != 3 {
+				t.Errorf("%+v found %d messages and %d damaged ones, want 3 and 3", o, matched, damaged)
+			}
+		}
+	})
 }

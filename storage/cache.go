@@ -10,8 +10,8 @@ import (
 const (
 	// minHeldCacheBytes is the size to which the block cache may grow while it is held. It leaves room for index blocks.
 	minHeldCacheBytes = 4 << 20
-	// holdMemory is how long the size of a held cache is remembered. The steps of one search then share a size, instead of
-	// each starting from what the previous step left.
+	// holdMemory is how long a measured size is used. The steps of a search then share a size, instead of each starting
+	// from what the previous step left. Measuring again afterward keeps what other readers have cached in the meantime.
 	holdMemory = 10 * time.Second
 )
 
@@ -23,7 +23,7 @@ type blockCache struct {
 	holders    int
 	bytes      int64 // size at which the cache is held
 	release    func()
-	releasedAt time.Time
+	measuredAt time.Time // when bytes was set
 }
 
 // HoldCache implements change.Store. Pebble cannot read past its cache, so HoldCache reserves the cache's free space.
@@ -36,8 +36,8 @@ func (d *DB) HoldCache() (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.holders++; c.holders == 1 {
-		if time.Since(c.releasedAt) > holdMemory {
-			c.bytes = max(c.Size(), minHeldCacheBytes)
+		if time.Since(c.measuredAt) > holdMemory {
+			c.bytes, c.measuredAt = max(c.Size(), minHeldCacheBytes), time.Now()
 		}
 		tables := d.pebble.Metrics().MemTable // Pebble reserves their size itself
 		c.release = c.Reserve(int(max(c.MaxSize()-int64(tables.Size+tables.ZombieSize)-c.bytes, 0)))
@@ -47,7 +47,6 @@ func (d *DB) HoldCache() (release func()) {
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
 			c.release()
-			c.releasedAt = time.Now()
 		}
 	}
 }

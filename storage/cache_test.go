@@ -3,11 +3,14 @@ package storage
 import (
 	"math/rand/v2"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/leasemq/broker/core/change"
 )
 
-func TestHoldCacheKeepsAScanFromFillingTheCache(t *testing.T) {
+// openLargeQueue returns a database whose queue 1 has 16 MiB of messages in tables.
+func openLargeQueue(t *testing.T) *DB {
 	o := onMem()
 	o.Profile = Profile{MemTableBytes: 8 << 20, CacheBytes: 64 << 20}
 	d := openForTest(t, o)
@@ -23,6 +26,11 @@ func TestHoldCacheKeepsAScanFromFillingTheCache(t *testing.T) {
 	if err := d.pebble.Flush(); err != nil {
 		t.Fatal(err)
 	}
+	return d
+}
+
+func TestHoldCacheKeepsAScanFromFillingTheCache(t *testing.T) {
+	d := openLargeQueue(t)
 	release := d.HoldCache()
 	seqs(t, d, 1)
 	held := d.cache.Size()
@@ -31,4 +39,19 @@ func TestHoldCacheKeepsAScanFromFillingTheCache(t *testing.T) {
 	if free := d.cache.Size(); held > 2*minHeldCacheBytes || free <= 2*minHeldCacheBytes {
 		t.Errorf("a scan of 16 MiB left %d bytes in the held cache, and %d after its release", held, free)
 	}
+}
+
+func TestRepeatedHoldsLetTheCacheGrow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := openLargeQueue(t)
+		for range 3 {
+			d.HoldCache()()
+			seqs(t, d, 1)
+			time.Sleep(holdMemory * 2 / 3)
+		}
+		defer d.HoldCache()()
+		if size := d.cache.bytes; size <= 2*minHeldCacheBytes {
+			t.Errorf("the cache is still held at %d bytes, its size when it was cold", size)
+		}
+	})
 }

@@ -118,6 +118,7 @@ type searchCall struct {
 type searchResult struct {
 	Messages          []peeked
 	Examined, Matched int
+	Damaged           int
 	Failures          []inspect.FailureGroup
 	Next              core.PeekPos
 	More              bool
@@ -158,7 +159,11 @@ func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, 
 		if err != nil {
 			return core.SearchPage{Next: o.After}, err
 		}
-		out.Examined, out.Matched = out.Examined+page.Examined, out.Matched+page.Matched
+		if page.Damaged > 0 && size > 0 { // if this page were cut below, the next step would count them again
+			out.Next, out.More = core.PeekPos{Shard: uint16(shard)}, true
+			break
+		}
+		out.Examined, out.Matched, out.Damaged = out.Examined+page.Examined, out.Matched+page.Matched, out.Damaged+page.Damaged
 		out.Failures, out.Next, out.More = page.Failures, page.Next, page.More
 		for i, p := range page.Messages {
 			out.Messages, size = append(out.Messages, p), size+p.SizeBytes()
@@ -179,7 +184,7 @@ func (v backlogRouter) searchOn(ctx context.Context, c *core.Client, shard int, 
 		return c.Local().Search(ctx, in.Queue.Name, in.Options)
 	}
 	r, err := searchMethod.query(ctx, v.router, shard, c, in)
-	page := core.SearchPage{Examined: r.Examined, Matched: r.Matched, Failures: inspect.Failures{}, Next: r.Next, More: r.More}
+	page := core.SearchPage{Examined: r.Examined, Matched: r.Matched, Damaged: r.Damaged, Failures: inspect.Failures{}, Next: r.Next, More: r.More}
 	for _, g := range r.Failures {
 		page.Failures.Add(g)
 	}
@@ -199,7 +204,7 @@ func serveSearch(ctx context.Context, s *inbound, c *core.Client, in searchCall)
 		return searchResult{}, err
 	}
 	page, err := c.Search(ctx, in.Queue.Name, in.Options)
-	out := searchResult{Examined: page.Examined, Matched: page.Matched, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More}
+	out := searchResult{Examined: page.Examined, Matched: page.Matched, Damaged: page.Damaged, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More}
 	for _, p := range page.Messages {
 		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Status, p.Place, p.Receipt, p.InFlight, p.Expired})
 	}

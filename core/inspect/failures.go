@@ -11,8 +11,7 @@ import (
 // ReasonNames returns the names of the values of [message.DeadLetterReason], indexed by value.
 func ReasonNames() []string { return []string{"", "max_receives", "expired", "rejected"} }
 
-// maxFailureGroups is the number of groups from which Failures no longer separates new explanations, which may differ
-// for every message.
+// maxFailureGroups limits the groups of one step of a search, because every message may have its own explanation.
 const maxFailureGroups = 1000
 
 // FailureKey identifies a group of dead letters. It is zero for messages that were never dead-lettered.
@@ -20,7 +19,6 @@ type FailureKey struct {
 	Source      string
 	Reason      message.DeadLetterReason
 	Explanation string // the consumer's, if it gave one
-	Other       bool   // the group holds the messages whose explanations got no group of their own
 }
 
 // FailureGroup counts the messages with one FailureKey.
@@ -30,8 +28,7 @@ type FailureGroup struct {
 	LastAt   int64 // the latest DeadLetter.FirstAt
 }
 
-// Failures counts messages by source queue and failure cause. Beyond maxFailureGroups, it grows only by one group per
-// source and reason.
+// Failures counts messages by source queue and failure cause.
 type Failures map[FailureKey]FailureGroup
 
 // AddMessage counts one message.
@@ -43,14 +40,11 @@ func (f Failures) AddMessage(s *message.Stored) {
 	f.Add(FailureGroup{key, 1, s.DeadLetter.FirstAt})
 }
 
-// Full reports whether new explanations no longer get a group of their own.
+// Full reports whether a step of a search must end because it has found too many groups.
 func (f Failures) Full() bool { return len(f) >= maxFailureGroups }
 
 // Add counts the messages of a group.
 func (f Failures) Add(g FailureGroup) {
-	if _, ok := f[g.FailureKey]; !ok && f.Full() && g.Explanation != "" {
-		g.Explanation, g.Other = "", true
-	}
 	sum := f[g.FailureKey]
 	f[g.FailureKey] = FailureGroup{g.FailureKey, sum.Messages + g.Messages, max(sum.LastAt, g.LastAt)}
 }

@@ -165,7 +165,8 @@ func (m *Matcher) hasCause(s *message.Stored) bool {
 	switch {
 	case m.filter.Cause == NoCause:
 		return s.DeadLetter.Reason == message.DeadLetterNone
-	case m.reason != message.DeadLetterNone && m.reason != s.DeadLetter.Reason:
+	case s.DeadLetter.Reason == message.DeadLetterNone, // a redriven message keeps its explanation
+		m.reason != message.DeadLetterNone && m.reason != s.DeadLetter.Reason:
 		return false
 	case m.wholeExplanation:
 		return bytes.Equal(s.FailureCause(), m.explanation)

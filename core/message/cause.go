@@ -26,7 +26,7 @@ func (s *Stored) FailureCause() []byte {
 
 // SetFailureCause sets the attribute HeaderFailureCause, replacing any earlier value. It shortens the text to 1 KiB and
 // replaces unprintable characters with spaces, so that every protocol can deliver the value. A message that already
-// has MaxAttributes other attributes does not get the attribute.
+// has MaxAttributes other attributes does not get the attribute. An empty cause removes it.
 func (s *Stored) SetFailureCause(cause string) {
 	cause = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
