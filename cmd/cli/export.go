@@ -21,7 +21,8 @@ func newQueueExportCommand(std streams, c *client) *cobra.Command {
 		Use:   "export NAME",
 		Short: "Print messages with all their properties, for import",
 		Long: "Prints one line of JSON per message, and leaves the messages in the queue.\n" +
-			"The flags select messages as in 'broker queue search'.",
+			"The flags select messages as in 'broker queue search', so expired messages need --state expired.\n" +
+			"Damaged messages are skipped, and the exit code is then 1.",
 		Example: "  broker queue export dead --source orders > dead.jsonl",
 		Args:    cobra.ExactArgs(1),
 	}
@@ -34,13 +35,17 @@ func newQueueExportCommand(std streams, c *client) *cobra.Command {
 			for i := 0; i < len(page.Messages) && err == nil; i++ {
 				err = (&output{w: &lines}).json(page.Messages[i])
 			}
-			if s.clearProgress(); err == nil {
+			s.clearProgress()
+			if err == nil {
 				_, err = lines.WriteTo(std.out)
 			}
-			return step{len(page.Messages), page.Examined, page.Next}, err
+			return step{len(page.Messages), page.Examined, page.Damaged, page.Next}, err
 		})
 		if err == nil {
 			printEscaped(std.err, "exported %d of %d messages\n", s.found, s.examined)
+		}
+		if err == nil && s.damaged > 0 {
+			return failf(exitError, "the export is incomplete, because the queue has damaged messages")
 		}
 		return err
 	})
@@ -104,31 +109,23 @@ type importer struct {
 func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 	scanner := bufio.NewScanner(in)
 	scanner.Buffer(make([]byte, importBytes), admin.MaxImportBytes)
-	// A token is a request's worth of the whole lines that have arrived.
-	scanner.Split(func(data []byte, atEOF bool) (n int, _ []byte, _ error) {
-		most := importLines
-		if im.line < from {
-			most = from - im.line
-		}
-		for line := range bytes.Lines(data) {
-			if most--; most < 0 || n > 0 && n+len(line) > importBytes || !atEOF && line[len(line)-1] != '\n' {
-				break
-			}
-			n += len(line)
-		}
-		if n == 0 {
-			return 0, nil, nil
-		}
-		return n, data[:n], nil
-	})
+	var batch jsonLines
+	lines := 0
 	for scanner.Scan() {
-		lines := bytes.Count(bytes.TrimSuffix(scanner.Bytes(), []byte("\n")), []byte("\n")) + 1
-		if im.line >= from {
-			if err := im.send(ctx, scanner.Bytes(), lines); err != nil {
+		if im.line < from {
+			im.line++
+			continue
+		}
+		if lines == importLines || len(batch)+len(scanner.Bytes()) >= importBytes {
+			if err := im.send(ctx, batch, lines); err != nil {
 				return err
 			}
+			batch, lines = nil, 0
 		}
-		im.line += lines
+		batch, lines = append(append(batch, scanner.Bytes()...), '\n'), lines+1
+	}
+	if err := im.send(ctx, batch, lines); err != nil {
+		return err
 	}
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
 		return im.stopped(failf(exitUsage, "longer than %d bytes", admin.MaxImportBytes))
@@ -138,7 +135,11 @@ func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 	return nil
 }
 
+// send imports the given number of lines, which start at im.line.
 func (im *importer) send(ctx context.Context, body jsonLines, lines int) error {
+	if lines == 0 {
+		return nil
+	}
 	var res admin.ImportResult
 	err := im.client.do(ctx, http.MethodPost, admin.QueuePath(im.queue, "import"), body, &res)
 	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
@@ -158,6 +159,7 @@ func (im *importer) send(ctx context.Context, body jsonLines, lines int) error {
 		}
 		return im.stopped(failf(code, "%s", res.Error.Message))
 	}
+	im.line += lines
 	return nil
 }
 

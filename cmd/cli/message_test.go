@@ -9,6 +9,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/frontends/admin"
 )
 
 // The fake admin API answers the first attempt of each request with a not_primary error, as a broker does during a
@@ -55,5 +57,35 @@ func TestSubWaitLimitsFailoverRetries(t *testing.T) {
 	code := run(t.Context(), []string{"sub", "orders", "--wait", "1ms", "--admin", api.URL}, streams{in: strings.NewReader(""), out: io.Discard, err: io.Discard})
 	if code != exitNotPrimary {
 		t.Errorf("sub exits with %d, want %d", code, exitNotPrimary)
+	}
+}
+
+func TestExportFailsAfterSkippingDamagedMessages(t *testing.T) {
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.FormValue("after") == "" {
+			fmt.Fprint(w, `{"messages":[],"examined":2,"damaged":2,"next":"x"}`)
+		} else {
+			fmt.Fprint(w, `{"messages":[{"body":"kept"}],"examined":1}`)
+		}
+	}))
+	defer api.Close()
+	var out, errs bytes.Buffer
+	code := run(t.Context(), []string{"queue", "export", "q", "--admin", api.URL}, streams{in: strings.NewReader(""), out: &out, err: &errs})
+	if code != exitError || !strings.Contains(out.String(), "kept") || !strings.Contains(errs.String(), "skipped 2 damaged") {
+		t.Errorf("exit code %d, stdout %q, stderr %q; want %d, the message and a warning", code, &out, &errs, exitError)
+	}
+}
+
+func TestFailureCountsAddUpPages(t *testing.T) {
+	counts := failureCounts{}
+	for range 2 {
+		counts.add(admin.Failure{Source: "a", Reason: "expired", Cause: "expired:", Messages: 5})
+		for i := range maxFailureGroups + 9 {
+			counts.add(admin.Failure{Source: "a", Reason: "rejected", Explanation: fmt.Sprint(i), Cause: fmt.Sprint("rejected: ", i), Messages: 1})
+		}
+	}
+	g := counts.sorted()
+	if len(g) != maxFailureGroups+1 || !g[0].Other || g[0].Messages != 20 || g[1].Cause != "expired" || g[1].Messages != 10 || g[2].Messages != 2 {
+		t.Errorf("got %d groups that start with %+v", len(g), g[:3])
 	}
 }

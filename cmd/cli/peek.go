@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -39,16 +41,16 @@ type search struct {
 	filter   *admin.MessageFilter
 	after    string // the cursor
 	maxCount int    // 0 means no limit
-	pageSize int
+	pageSize int    // 0 if the requests count messages instead of returning them
 
-	found, examined int
-	progressShown   bool
+	found, examined, damaged int
+	progressShown            bool
 }
 
 // step is the result of one request of a search.
 type step struct {
-	found, examined int
-	next            string
+	found, examined, damaged int
+	next                     string
 }
 
 func addSearch(cmd *cobra.Command, std streams, c *client) *search {
@@ -59,21 +61,31 @@ func addSearch(cmd *cobra.Command, std streams, c *client) *search {
 
 // run calls fetch with the query string of each step, until the search is complete or has found s.maxCount messages.
 func (s *search) run(ctx context.Context, queue string, fetch func(query string) (step, error)) error {
-	defer s.clearProgress()
+	defer func() {
+		s.clearProgress()
+		if s.damaged > 0 {
+			printEscaped(s.std.err, "warning: skipped %d damaged messages, which cannot be read\n", s.damaged)
+		}
+	}()
 	var q admin.Queue
 	for first := true; s.maxCount == 0 || s.found < s.maxCount; first = false {
 		query := s.filter.Query()
-		query.Set("limit", strconv.Itoa(min(s.pageSize, cmp.Or(max(s.maxCount-s.found, 0), s.pageSize))))
+		if s.maxCount > 0 {
+			query.Set("limit", strconv.Itoa(min(s.pageSize, s.maxCount-s.found)))
+		} else if s.pageSize > 0 {
+			query.Set("limit", strconv.Itoa(s.pageSize))
+		}
 		query.Set("after", s.after)
 		got, err := fetch("?" + query.Encode())
-		if err != nil && !first {
+		if err != nil && !first && s.pageSize > 0 {
 			s.clearProgress()
 			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n", s.examined, s.after)
 		}
 		if err != nil {
 			return err
 		}
-		if s.found, s.examined, s.after = s.found+got.found, s.examined+got.examined, got.next; s.after == "" {
+		s.found, s.examined, s.damaged, s.after = s.found+got.found, s.examined+got.examined, s.damaged+got.damaged, got.next
+		if s.after == "" {
 			break
 		}
 		if isTerminal(s.std.err) {
@@ -122,7 +134,7 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 			}
 			header, err = nil, t.write(out.w)
 		}
-		return step{len(page.Messages), page.Examined, page.Next}, err
+		return step{len(page.Messages), page.Examined, page.Damaged, page.Next}, err
 	})
 	if err == nil && s.after != "" {
 		printEscaped(s.std.err, "more messages are available: use %s or --after %s\n", all, s.after)
@@ -205,20 +217,74 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var list admin.FailureList
-		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "failures"), nil, &list); err != nil {
+		s, counts := search{std: std, client: c, filter: new(admin.MessageFilter)}, failureCounts{}
+		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
+			var page admin.FailureList
+			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "failures")+query, nil, &page)
+			for _, f := range page.Failures {
+				counts.add(f)
+			}
+			return step{page.Messages, page.Examined, page.Damaged, page.Next}, err
+		})
+		if err != nil {
 			return err
 		}
+		groups := counts.sorted()
 		t, causes := table{header: []string{"MESSAGES", "SOURCE", "LATEST", "CAUSE"}}, []string{}
-		for _, f := range list.Failures {
-			if causes = append(causes, f.Cause); f.Other {
-				f.Cause += " (other explanations)"
+		for _, g := range groups {
+			causes = append(causes, g.Cause)
+			if g.Other {
+				g.Cause += " (other explanations)"
 			}
-			t.add(strconv.Itoa(f.Messages), cmp.Or(f.Source, "-"), age(f.Last), f.Cause)
+			t.add(strconv.Itoa(g.Messages), cmp.Or(g.Source, "-"), age(g.Last), g.Cause)
 		}
-		return out.show(list, t, causes...)
+		return out.show(map[string]any{"messages": s.found, "failures": groups}, t, causes...)
 	})
 	return cmd
+}
+
+// maxFailureGroups is the number of groups from which new explanations are counted together. Every message may have
+// its own.
+const maxFailureGroups = 1000
+
+// failureGroup is the sum of one group over all pages.
+type failureGroup struct {
+	admin.Failure
+	Other bool `json:"other,omitzero"` // it holds the explanations that got no group of their own
+}
+
+// failureCounts holds groups by source and cause.
+type failureCounts map[[2]string]failureGroup
+
+func (c failureCounts) add(f admin.Failure) {
+	g := failureGroup{Failure: f}
+	if _, ok := c[[2]string{g.Source, g.Cause}]; !ok && len(c) >= maxFailureGroups && g.Explanation != "" {
+		g.Explanation, g.Cause, g.Other = "", g.Reason, true
+	}
+	key := [2]string{g.Source, g.Cause}
+	g.Messages += c[key].Messages
+	if c[key].Last.After(g.Last) {
+		g.Last = c[key].Last
+	}
+	c[key] = g
+}
+
+// sorted returns the groups, largest first. It shortens the cause "reason:", which excludes explanations, to "reason"
+// if there are none to exclude.
+func (c failureCounts) sorted() []failureGroup {
+	groups := slices.SortedFunc(maps.Values(c), func(x, y failureGroup) int {
+		return cmp.Or(y.Messages-x.Messages, cmp.Compare(x.Source, y.Source), cmp.Compare(x.Cause, y.Cause))
+	})
+	count := map[[2]string]int{}
+	for _, g := range groups {
+		count[[2]string{g.Source, g.Reason}]++
+	}
+	for i, g := range groups {
+		if g.Explanation == "" && count[[2]string{g.Source, g.Reason}] == 1 {
+			groups[i].Cause = strings.TrimSuffix(g.Cause, ":")
+		}
+	}
+	return groups
 }
 
 // lineWidth is the number of body characters shown in a table.

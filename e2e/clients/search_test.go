@@ -1,19 +1,27 @@
 package clients
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
 )
 
+// LEASEMQ_DEAD_LETTERS sets the number of dead letters, here and in TestConsoleInABrowser. "make conformance" raises it.
 func TestCLIRedrivesOneOfManyDeadLetters(t *testing.T) {
 	t.Parallel()
+	total, err := strconv.Atoi(cmp.Or(os.Getenv("LEASEMQ_DEAD_LETTERS"), "2000"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wanted := fmt.Sprintf("order %d.", total-123)
 	var letters []byte
-	for i := range 100_000 {
+	for i := range total {
 		letters = fmt.Appendf(letters, `{"body":"order %d.","dead_letter":{"source":"orders","reason":"max_receives"}}`+"\n", i)
 	}
 	file := filepath.Join(t.TempDir(), "dead.jsonl")
@@ -29,9 +37,9 @@ func TestCLIRedrivesOneOfManyDeadLetters(t *testing.T) {
 	}
 	expect("", "create", "dead")
 	expect("", "create", "orders", "--dead-letter-queue", "dead", "--dead-letter-max-receives", "3")
-	expect("imported 100000 messages", "import", "dead", file)
-	id, _, _ := strings.Cut(harness.CLI(t, n, "queue", "search", "dead", "order 98765.", "-o", "name"), "\n")
+	expect(fmt.Sprintf("imported %d messages", total), "import", "dead", file)
+	id, _, _ := strings.Cut(harness.CLI(t, n, "queue", "search", "dead", wanted, "-o", "name"), "\n")
 	expect("", "redrive", "dead", "--id", id, "--wait")
-	expect("order 98765.", "peek", "orders")
-	expect("\n99999 ", "failures", "dead")
+	expect(wanted, "peek", "orders")
+	expect(fmt.Sprintf("\n%d ", total-1), "failures", "dead")
 }

@@ -50,7 +50,7 @@ func openEngine(t *testing.T, interceptors ...core.Interceptor) *core.Engine {
 	if err != nil {
 		t.Fatalf("open storage: %v", err)
 	}
-	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: interceptors})
+	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: interceptors, ReservedQueuePrefixes: []string{"reserved/"}})
 	if err != nil {
 		t.Fatalf("open core: %v", err)
 	}

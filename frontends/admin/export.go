@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -88,6 +90,7 @@ func (t *RawText) UnmarshalJSON(b []byte) error {
 type ExportList struct {
 	Messages []ExportedMessage `json:"messages"`
 	Examined int               `json:"examined,omitzero"`
+	Damaged  int               `json:"damaged,omitzero"`
 	Next     string            `json:"next,omitempty"`
 }
 
@@ -103,25 +106,18 @@ type ImportResult struct {
 
 func attributeKindNames() []string { return []string{"", "system", "property"} }
 
-func protocolNames() map[core.Origin]string {
-	return map[core.Origin]string{
-		core.OriginCore: "core", core.OriginSQS: "sqs", core.OriginSTOMP: "stomp", core.OriginMQTT: "mqtt",
-		core.OriginAdmin: "admin", core.OriginOpenWire: "openwire", core.OriginPlugin: "plugin",
-	}
-}
-
 func (a *backend) exportMessages(r *http.Request) (int, any, error) {
 	page, next, err := a.search(r, maxMessages, maxExportPage)
 	if err != nil {
 		return 0, nil, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
-	list := ExportList{Messages: make([]ExportedMessage, len(page.Messages)), Examined: page.Examined, Next: next}
-	protocols, now := protocolNames(), a.engine.Now()
+	list := ExportList{Messages: make([]ExportedMessage, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
+	now := a.engine.Now()
 	for i := range page.Messages {
 		p := &page.Messages[i]
 		m := ExportedMessage{
-			ID: p.ID.String(), Protocol: protocols[p.Origin], Topic: string(p.Topic), Priority: new(int(p.Priority)),
+			ID: p.ID.String(), Protocol: enumName(p.Origin, originNames()), Topic: string(p.Topic), Priority: new(int(p.Priority)),
 			Group: RawText(p.Group), DedupID: RawText(p.DedupID), ContentType: RawText(p.ContentType),
 			EnqueuedAt: fromMillis(p.EnqueuedAt), ExpiresAt: fromMillis(p.ExpiresAt),
 			DeadLetter: apiDeadLetter(&p.DeadLetter), PriorReceives: p.PriorReceives, State: string(p.Status.State),
@@ -149,7 +145,7 @@ func compactText(b []byte) (string, []byte) {
 
 // importMessages publishes the lines in order, and stops at the first that cannot be imported. It returns an error only
 // if it imported nothing, or if it does not know what it imported.
-func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error) {
+func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, any, error) {
 	if bytes.Count(bytes.TrimSuffix(body, []byte("\n")), []byte("\n")) >= MaxImportLines {
 		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines", core.ErrTooLarge, MaxImportLines)
 	}
@@ -162,6 +158,7 @@ func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error)
 		_, e := mapError(err)
 		res.FailedLine, res.Error = line, &e
 	}
+	isAdmin := s.access.callerRole(callerOf(r)) == roleAdmin
 	var msgs []core.Message
 	var lines []int
 	for i, line := range bytes.Split(body, []byte("\n")) {
@@ -169,6 +166,9 @@ func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error)
 			continue
 		}
 		m, err := parseExported(line, &q.Config)
+		if err == nil {
+			err = a.checkImported(&m, isAdmin)
+		}
 		if err != nil {
 			fail(i+1, err)
 			break
@@ -176,7 +176,7 @@ func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error)
 		msgs, lines = append(msgs, m), append(lines, i+1)
 	}
 	// A publish is atomic, so halving the batch after each refusal finds the line that is refused. It also splits a
-	// batch whose groups belong to different shards.
+	// batch whose groups belong to different shards. Each success doubles the size again.
 	for size := maxExportPage; len(msgs) > 0; {
 		size = min(size, len(msgs))
 		published, err := a.client.Publish(r.Context(), q.Name, msgs[:size], nil)
@@ -184,6 +184,7 @@ func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error)
 		case err == nil:
 			res.add(published, msgs, lines, a.engine.Now())
 			msgs, lines = msgs[size:], lines[size:]
+			size = min(2*size, maxExportPage)
 		case status == http.StatusInternalServerError || isStop(err) || r.Context().Err() != nil:
 			return 0, nil, err
 		case size > 1:
@@ -196,6 +197,29 @@ func (a *backend) importMessages(r *http.Request, body []byte) (int, any, error)
 	return http.StatusOK, res, nil
 }
 
+// checkImported refuses a message that would let the caller do more than a send allows.
+func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
+	source := ""
+	if m.Imported != nil {
+		source = m.Imported.Source
+	}
+	stored := core.Stored{Origin: m.Origin}
+	namesSender := func(x core.Attribute) bool {
+		return (x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID) && !stored.UnverifiedIdentity(x.Name)
+	}
+	switch {
+	case strings.HasPrefix(source, settings.ScheduledPrefix): // a redrive would publish it as any user that it names
+		return fmt.Errorf("%w: the source %s holds delayed topic messages; change or remove dead_letter", core.ErrForbidden, source)
+	case isAdmin:
+	case a.client.ReservedQueue(source): // a redrive would put it into a client's session
+		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter", core.ErrForbidden, source)
+	case slices.ContainsFunc(m.Attributes, namesSender):
+		return fmt.Errorf("%w: consumers trust the attributes %s and %s to name the sender; import as an admin, or remove them",
+			core.ErrForbidden, message.HeaderJMSUserID, message.HeaderUserID)
+	}
+	return nil
+}
+
 // add records the results of the first len(published) messages, whose line numbers are in lines.
 func (res *ImportResult) add(published []core.Published, msgs []core.Message, lines []int, now int64) {
 	for i, p := range published {
@@ -203,7 +227,8 @@ func (res *ImportResult) add(published []core.Published, msgs []core.Message, li
 			res.Duplicates = append(res.Duplicates, lines[i])
 			continue
 		}
-		if res.Imported++; msgs[i].ExpiresAt != 0 && msgs[i].ExpiresAt <= now {
+		res.Imported++
+		if msgs[i].ExpiresAt != 0 && msgs[i].ExpiresAt <= now {
 			res.Expired = append(res.Expired, lines[i])
 		}
 	}
@@ -229,15 +254,10 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	if out, err = common.message(); err != nil {
 		return out, err
 	}
-	known := m.Protocol == ""
-	for origin, name := range protocolNames() {
-		if name == m.Protocol {
-			out.Origin, known = origin, true
-		}
-	}
+	origin := slices.Index(originNames(), m.Protocol)
 	id, validID := inspect.ParseID(m.ID)
 	switch {
-	case !known:
+	case m.Protocol != "" && origin < 0:
 		return invalid("unknown protocol %.100q", m.Protocol)
 	case m.ID != "" && !validID:
 		return invalid("the id %.100q is not a UUID", m.ID)
@@ -246,7 +266,11 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	case m.PriorReceives > 0 && m.DeadLetter == nil:
 		return invalid("prior_receives requires dead_letter")
 	}
-	if out.ID, out.Topic = id, m.Topic; !m.ExpiresAt.IsZero() {
+	out.ID, out.Topic = id, m.Topic
+	if m.Protocol != "" {
+		out.Origin = core.Origin(origin)
+	}
+	if !m.ExpiresAt.IsZero() {
 		out.ExpiresAt = max(m.ExpiresAt.UnixMilli(), 1)
 	}
 	if queue.Kind == settings.KindFIFO && !queue.ContentDedup {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
@@ -126,7 +127,29 @@ func TestImportStopsAtTheFirstBadLine(t *testing.T) {
 	}
 }
 
-// Every message is counted, even if there are too many explanations to list, and each group's filter finds that group.
+func TestImportGrantsNoMoreThanASend(t *testing.T) {
+	n := start(t, secured)
+	n.expect(http.StatusCreated, `POST /api/v1/queues {"name":"q"}`, bearer("operator"))
+	letter := func(source string) string {
+		return fmt.Sprintf(`{"dead_letter":{"source":%q,"reason":"rejected"}}`, source)
+	}
+	for line, allowed := range map[string][]string{
+		letter(settings.ScheduledPrefix + "topics"):                                  nil,
+		letter("reserved/lamp"):                                                      {"admin"},
+		`{"protocol":"stomp","attributes":[{"name":"user-id","value":"ann"}]}`:       {"admin"},
+		`{"protocol":"openwire","attributes":[{"name":"JMSXUserID","value":"ann"}]}`: {"admin"},
+		`{"protocol":"sqs","attributes":[{"name":"user-id","value":"ann"}]}`:         {"admin", "operator"},
+	} {
+		for _, role := range []string{"operator", "admin"} {
+			_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+admin.LinesContentType, bearer(role))
+			if want := slices.Contains(allowed, role); strings.Contains(body, `"imported":1`) != want || strings.Contains(body, "forbidden") == want {
+				t.Errorf("%s imported %s with the result %s, want success: %t", role, line, body, want)
+			}
+		}
+	}
+}
+
+// Every message is counted, even if the groups need several pages, and each group's filter finds that group.
 func TestFailuresCoverTheWholeQueue(t *testing.T) {
 	n := start(t, secured)
 	n.expect(http.StatusCreated, `POST /api/v1/queues {"name":"dead"}`, bearer("operator"))
@@ -145,10 +168,11 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 		}
 		return body
 	}
-	var list admin.FailureList
+	var list, rest admin.FailureList
 	get("operator", "failures", &list)
+	get("operator", "failures?after="+list.Next, &rest)
 	sum := 0
-	for _, f := range list.Failures {
+	for _, f := range append(list.Failures, rest.Failures...) {
 		if sum += f.Messages; f.Source == "b" {
 			continue
 		}
@@ -157,8 +181,8 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 			t.Errorf("the search for %+v found %d messages", f, len(found.Messages))
 		}
 	}
-	if sum != len(lines) || list.Messages != sum || len(list.Failures) > 1001 || !list.Failures[0].Other {
-		t.Errorf("%d groups count %d of %d messages, want at most 1001 groups and %d", len(list.Failures), sum, list.Messages, len(lines))
+	if sum != len(lines) || list.Messages+rest.Messages != sum || len(list.Failures) != 1000 || rest.Next != "" {
+		t.Errorf("the groups count %d messages, %d groups are on the first page, and the last cursor is %q; want %d, 1000 and none", sum, len(list.Failures), rest.Next, len(lines))
 	}
 	if body := get("monitor", "failures", &list); len(list.Failures) != 3 || list.Failures[1].Messages != 4 || strings.Contains(body, "secret") {
 		t.Errorf("a monitor got %s, want 3 groups without explanations", body)

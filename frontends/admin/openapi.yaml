@@ -381,7 +381,10 @@ paths:
       tags: [queues]
       x-required-role: monitor
       summary: Count dead letters by source and cause
-      description: Reads the whole queue. A monitor gets no explanations, because they are part of the messages.
+      description: >-
+        Counts a part of the queue. To count all of it, follow next and add up the groups that have the same source and
+        cause. A monitor gets no explanations, because they are part of the messages.
+      parameters: [*after]
       responses:
         <<: *errors
         "200":
@@ -1447,11 +1450,14 @@ components:
         more_sources: {type: boolean, description: The list of sources is truncated.}
     FailureList:
       type: object
-      description: All messages of a queue, counted by source queue and failure cause.
+      description: A part of the messages of a queue, counted by source queue and failure cause.
       required: [messages, failures]
       properties:
         messages: {type: integer}
         failures: {type: array, items: {$ref: "#/components/schemas/Failure"}, description: The largest group comes first.}
+        examined: {type: integer, description: How many messages were tested for this page.}
+        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     Failure:
       type: object
       description: A group of messages with the same source queue and failure cause.
@@ -1460,7 +1466,6 @@ components:
         source: {type: string, description: Empty for messages that were sent directly to the dead-letter queue.}
         reason: {type: string, description: "One of max_receives, expired and rejected. Empty if source is empty."}
         explanation: {type: string, description: What the consumer said about the failure.}
-        other: {type: boolean, description: "The group holds the explanations that did not fit into 1,000 groups."}
         cause: {type: string, description: The value of the parameter cause that finds these messages.}
         messages: {type: integer}
         last: {type: string, format: date-time, description: When the latest of these messages was dead-lettered.}
@@ -1510,6 +1515,7 @@ components:
       properties:
         messages: {type: array, items: {$ref: "#/components/schemas/ExportedMessage"}}
         examined: {type: integer, description: How many messages were tested for this page.}
+        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
         next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     ImportResult:
       type: object
@@ -1634,6 +1640,7 @@ components:
       properties:
         messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
         examined: {type: integer, description: How many messages peekMessages tested for this page.}
+        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
         next: {type: string, description: The after parameter for the next page. Absent on the last page.}
     ReceiveRequest:
       type: object

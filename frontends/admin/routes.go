@@ -103,7 +103,7 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/queues/{queue}/messages", roleOperator, "queue.peek", noBody((*backend).peek)},
 		{"POST /api/v1/queues/{queue}/messages", roleOperator, "queue.send", s.api(maxPublishBytes, (*backend).publish)},
 		{"GET /api/v1/queues/{queue}/export", roleOperator, "queue.export", noBody((*backend).exportMessages)},
-		{"POST /api/v1/queues/{queue}/import", roleOperator, "queue.import", s.api(MaxImportBytes, (*backend).importMessages)},
+		{"POST /api/v1/queues/{queue}/import", roleOperator, "queue.import", s.api(MaxImportBytes, s.importMessages)},
 		{"GET /api/v1/queues/{queue}/failures", roleMonitor, "queue.failures", noBody(s.listFailures)},
 		{"POST /api/v1/queues/{queue}/receive", roleOperator, "queue.receive", withBody((*backend).receive)},
 		{"POST /api/v1/queues/{queue}/settle", roleOperator, "queue.settle", withBody((*backend).settle)},
@@ -173,6 +173,8 @@ func queryParameters(action string) []string {
 		return []string{"limit", "after", "search", "sort", "reverse", "prefix", "internal"}
 	case "queue.peek", "queue.export":
 		return append(filterParameters(), "limit", "after")
+	case "queue.failures":
+		return []string{"after"}
 	case "dead_letter.list":
 		return []string{"limit", "after"}
 	case "connection.list":

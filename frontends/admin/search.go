@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -95,8 +96,7 @@ func (f *MessageFilter) filter() inspect.Filter {
 	return out
 }
 
-// search runs the step of a search that a request's query parameters describe. It also returns the cursor of the next
-// step, or "" at the end of the queue.
+// search runs the step of a search that a request's query parameters describe. It also returns its nextCursor.
 func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core.SearchPage, next string, err error) {
 	var o core.SearchOptions
 	if o.Limit, err = queryInt(r, "limit", defaultLimit, maxLimit); err != nil {
@@ -110,25 +110,35 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 		return page, "", err
 	}
 	o.Filter = f.filter()
-	if page, err = a.client.Search(r.Context(), r.PathValue("queue"), o); page.More {
-		next = formatCursor(page.Next)
+	page, err = a.client.Search(r.Context(), r.PathValue("queue"), o)
+	return page, nextCursor(&page), err
+}
+
+// nextCursor returns the cursor of the step after page, or "" at the end of the queue.
+func nextCursor(page *core.SearchPage) string {
+	if !page.More {
+		return ""
 	}
-	return page, next, err
+	return formatCursor(page.Next)
 }
 
 func (a *backend) peek(r *http.Request) (int, any, error) {
 	page, next, err := a.search(r, 10, maxMessages)
-	list := MessageList{Messages: make([]Message, len(page.Messages)), Examined: page.Examined, Next: next}
+	list := MessageList{Messages: make([]Message, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
 	for i := range page.Messages {
 		list.Messages[i] = a.peekedMessage(&page.Messages[i])
 	}
 	return http.StatusOK, list, err
 }
 
-// FailureList counts all messages of a queue by source queue and failure cause.
+// FailureList counts a part of a queue's messages by source queue and failure cause. The sum of all pages covers the
+// whole queue. Its other fields are those of [MessageList].
 type FailureList struct {
 	Messages int       `json:"messages"`
 	Failures []Failure `json:"failures"` // the largest group first
+	Examined int       `json:"examined,omitzero"`
+	Damaged  int       `json:"damaged,omitzero"`
+	Next     string    `json:"next,omitempty"`
 }
 
 // Failure is a group of dead letters. Source and Reason are empty for messages that were sent directly to the queue.
@@ -137,43 +147,35 @@ type Failure struct {
 	Reason string `json:"reason"`
 	// Explanation is the consumer's. It is part of a message's content, so a monitor's groups do not have it.
 	Explanation string `json:"explanation,omitempty"`
-	// Other marks the rest of a source and reason in a queue that has too many different explanations to list.
-	Other bool `json:"other,omitzero"`
-	// Cause and Source are the filter conditions that find the group. With Other, they find all groups of the reason.
+	// Cause and Source are the filter conditions that find the group. They identify it on every page.
 	Cause    string    `json:"cause"`
 	Messages int       `json:"messages"`
 	Last     time.Time `json:"last,omitzero"` // when the latest of these messages was dead-lettered
 }
 
-// listFailures reads the whole queue. It takes turns with other searches after each step.
+// listFailures runs one step of a search that counts all messages.
 func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
-	list, sum := FailureList{}, inspect.Failures{}
+	after, err := parseCursor(r.URL.Query().Get("after"))
+	if err != nil {
+		return 0, nil, err
+	}
+	page, err := a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: after, Count: true})
+	list := FailureList{Messages: page.Matched, Examined: page.Examined, Damaged: page.Damaged, Next: nextCursor(&page)}
 	isMonitor := s.access.callerRole(callerOf(r)) == roleMonitor
-	for page := (core.SearchPage{More: true}); page.More; list.Messages += page.Matched {
-		var err error
-		if page, err = a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: page.Next, Count: true}); err != nil {
-			return 0, nil, err
+	groups := inspect.Failures{}
+	for _, g := range page.Failures {
+		if isMonitor {
+			g.Explanation = ""
 		}
-		for _, g := range page.Failures.Sorted() {
-			if isMonitor {
-				g.Explanation, g.Other = "", false
-			}
-			sum.Add(g)
-		}
+		groups.Add(g)
 	}
-	groups := map[inspect.FailureKey]int{} // per source and reason
-	for g := range sum {
-		groups[inspect.FailureKey{Source: g.Source, Reason: g.Reason}]++
-	}
-	for _, g := range sum.Sorted() {
-		f := Failure{g.Source, enumName(g.Reason, inspect.ReasonNames()), g.Explanation, g.Other, inspect.NoCause, g.Messages, fromMillis(g.LastAt)}
-		if f.Reason != "" {
-			f.Cause = f.Reason
+	for _, g := range groups.Sorted() {
+		reason := enumName(g.Reason, inspect.ReasonNames())
+		cause := cmp.Or(reason, inspect.NoCause)
+		if reason != "" && !isMonitor {
+			cause = strings.TrimSpace(reason + ": " + g.Explanation)
 		}
-		if !g.Other && (g.Explanation != "" || groups[g.FailureKey] > 1) {
-			f.Cause = strings.TrimSpace(f.Cause + ": " + g.Explanation)
-		}
-		list.Failures = append(list.Failures, f)
+		list.Failures = append(list.Failures, Failure{g.Source, reason, g.Explanation, cause, g.Messages, fromMillis(g.LastAt)})
 	}
-	return http.StatusOK, list, nil
+	return http.StatusOK, list, err
 }

@@ -193,6 +193,7 @@ type DeadLetter struct {
 type MessageList struct {
 	Messages []Message `json:"messages"`
 	Examined int       `json:"examined,omitzero"` // messages that a peek tested for this page
+	Damaged  int       `json:"damaged,omitzero"`  // those of them that it skipped because they are corrupt
 	Next     string    `json:"next,omitempty"`    // "after" parameter for the next page; empty on the last page
 }
 

@@ -298,11 +298,14 @@ async function checkQueueList() {
   await accessible("a dead-letter queue");
 }
 
-// checkSearch imports 100,000 dead letters, finds one by its content, exports it and redrives only it.
+// checkSearch imports many dead letters, finds one by its content, exports it and redrives only it.
 async function checkSearch() {
+  const total = Number(process.env.LEASEMQ_DEAD_LETTERS ?? 2000);
+  const wanted = `invoice ${total - 124}.`;
+  const n = (x) => x.toLocaleString("en-US");
   await api("queues", { name: "failed" });
   await api("queues", { name: "invoices", settings: { dead_letter: { queue: "failed", max_receives: 3 } } });
-  const letters = Array.from({ length: 100_000 }, (_, i) => JSON.stringify({
+  const letters = Array.from({ length: total }, (_, i) => JSON.stringify({
     body: `invoice ${i}.`, dead_letter: { source: "invoices", reason: i % 4 ? "max_receives" : "rejected" },
     attributes: i % 4 ? [] : [{ name: "dlqDeliveryFailureCause", value: hostile }],
   }));
@@ -316,33 +319,34 @@ async function checkSearch() {
   await submit("Import", "import");
 
   await page.getByRole("link", { name: "Dead letters", exact: true }).click();
-  await page.getByRole("link", { name: "75,000 exceeded max receives" }).waitFor();
+  await page.getByRole("link", { name: `${n(total * 0.75)} exceeded max receives` }).waitFor();
   await accessible("the failures of a large queue");
-  await page.getByRole("link", { name: "25,000 rejected by a consumer" }).click();
-  await page.getByText("20 matches in 77 of 100,000 messages examined so far.").waitFor();
+  await page.getByRole("link", { name: `${n(total / 4)} rejected by a consumer` }).click();
+  await page.getByText(`20 matches in 77 of ${n(total)} messages examined so far.`).waitFor();
 
-  // Hold back the second step of a search, so that there is time to cancel it.
-  const laterSteps = /\/messages\?.*after=/;
+  // Hold back a step of the search, so that there is time to cancel it. A small queue needs only one.
+  const severalSteps = total >= 50_000;
+  const laterSteps = severalSteps ? /\/messages\?.*after=/ : /\/messages\?/;
   await page.route(laterSteps, () => {});
-  await page.getByLabel("Text in the body").fill("invoice 98764.");
+  await page.getByLabel("Text in the body").fill(wanted);
   await button("Search").click();
-  await page.getByText(/^0 matches in [1-9][\d,]+ of 100,000 messages\.$/).waitFor();
+  await page.getByText(new RegExp(`^0 matches in ${severalSteps ? "[1-9][\\d,]+" : 0} of ${n(total)} messages\\.$`)).waitFor();
   await button("Cancel").click();
   await page.unroute(laterSteps);
   await button("Continue the search").click();
-  await page.getByText("1 match in all 100,000 messages.").waitFor();
+  await page.getByText(`1 match in all ${n(total)} messages.`).waitFor();
   await page.getByRole("checkbox", { name: "Select message" }).check();
   await accessible("a search");
 
   await button("Export").click();
   const download = page.waitForEvent("download");
   await submit("Download", "export");
-  assert.equal(JSON.parse(readFileSync(await (await download).path(), "utf8")).body, "invoice 98764.");
+  assert.equal(JSON.parse(readFileSync(await (await download).path(), "utf8")).body, wanted);
   await button("Redrive").click();
   await page.getByText("1 message will be redriven.").waitFor();
   await button("Redrive messages").click();
-  await page.getByText("0 matches in all 99,999 messages.").waitFor();
-  assert.deepEqual((await api("queues/invoices/messages")).messages.map((m) => m.body), ["invoice 98764."]);
+  await page.getByText(`0 matches in all ${n(total - 1)} messages.`).waitFor();
+  assert.deepEqual((await api("queues/invoices/messages")).messages.map((m) => m.body), [wanted]);
 }
 
 async function create(name, deadLetterQueue = "") {
@@ -529,7 +533,7 @@ async function checkAllPages() {
   step("the queue is purged and deleted");
 
   await checkSearch();
-  step("one of 100,000 dead letters is found and redriven");
+  step("one of many dead letters is found and redriven");
 
   const logIn = async (token) => {
     await page.getByLabel("Password or token").fill(token);

@@ -8,7 +8,7 @@ import { age, atLeast, cli, count, plural } from './format.js';
 
 const perPage = 25;
 const shownGroups = 20; // until the user asks for all
-const countTimeout = 90_000;
+const maxGroups = 1000; // from which new explanations are counted together
 const recountFactor = 10; // a queue that keeps changing is counted during at most a tenth of the time
 const reasons = { max_receives: 'exceeded max receives', expired: 'expired', rejected: 'rejected by a consumer', '': 'published directly to this queue' };
 
@@ -18,26 +18,39 @@ export function deadLettersPage(query) {
   const none = empty('No dead-letter queues. Configure one to collect messages that cannot be processed:');
   const how = code(cli('queue set', ['orders'], { 'dead-letter-queue': 'dead', 'dead-letter-max-receives': 5 }));
   const next = link('', 'Next page');
+  // The counts of all queues take turns, one request at a time, so a large queue does not hold up the others.
+  let turn = Promise.resolve();
+  const inTurn = (request) => (turn = turn.then(request, request));
   return {
     title: 'Dead letters',
     node: el('div', {}, list, none, how.node, el('p', { class: 'pages' }, next)),
     async poll(signal) {
       const page = await get('dead-letters', { after, limit: perPage }, signal);
       none.hidden = how.node.hidden = page.queues.length > 0;
-      sync(list, page.queues, (q) => q.name, (q) => queueSummary(q, signal));
+      sync(list, page.queues, (q) => q.name, (q) => queueSummary(q, signal, inTurn));
       next.hidden = !page.next;
       if (page.next) set(next, 'href', `#/dead-letters?${new URLSearchParams({ after: page.next })}`);
     },
   };
 }
 
-function queueSummary({ name }, signal) {
+// addGroup adds a group from one page of a count to a map of the groups so far.
+function addGroup(sums, group) {
+  const key = (g) => JSON.stringify([g.source, g.cause]);
+  const fits = sums.has(key(group)) || sums.size < maxGroups || !group.explanation;
+  const g = fits ? group : { ...group, explanation: '', cause: group.reason, other: true };
+  const sum = sums.get(key(g)) ?? { messages: 0 };
+  sums.set(key(g), { ...g, messages: sum.messages + g.messages, last: Date.parse(sum.last) > Date.parse(g.last) ? sum.last : g.last });
+}
+
+function queueSummary({ name }, signal, inTurn) {
   const total = el('strong');
   const why = el('ul');
   const from = el('p', { class: 'about' });
   const counting = empty('Counting the failures…');
   const failed = problem();
   let groups = [];
+  let size = 0; // messages in the queue
   let shown = shownGroups;
   let counted = { at: 0 }; // the queue's counters at the latest count, and the earliest time of the next
   const back = () => !groups.length || groups.some((g) => g.source); // whether any message may have a source queue
@@ -49,8 +62,18 @@ function queueSummary({ name }, signal) {
     const began = performance.now();
     counted = { key, at: Infinity };
     try {
-      ({ failures: groups } = await get(path('queues', name, 'failures'), {}, signal, countTimeout));
-      failed.setText(null);
+      const sums = new Map();
+      let [examined, damaged] = [0, 0];
+      for (let page = { next: '' }; page.next !== undefined;) {
+        page = await inTurn(() => get(path('queues', name, 'failures'), { after: page.next }, signal));
+        for (const g of page.failures) addGroup(sums, g);
+        examined += page.examined ?? 0;
+        damaged += page.damaged ?? 0;
+        counting.hidden = !page.next;
+        setText(counting, `Counting the failures: ${count(examined)} of ${plural(Math.max(size, examined), 'message')}…`);
+      }
+      groups = [...sums.values()].sort((x, y) => y.messages - x.messages);
+      failed.setText(damaged ? new Error(`The count leaves out ${plural(damaged, 'damaged message')}.`) : null);
     } catch (err) {
       [groups, counted.key] = [[], undefined];
       failed.setText(err);
@@ -75,6 +98,7 @@ function queueSummary({ name }, signal) {
   return { node, update(q) {
     setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages || q.stats.partial ? atLeast(q.stats, plural(q.stats.messages, 'message')) : 'empty');
     set(node, 'class', q.stats.messages ? 'dlq full' : 'dlq');
+    size = q.stats.messages;
     redrive.hidden = !q.stats.ready;
     const key = q.sources.join('\n');
     if (from.key !== key) {

@@ -60,7 +60,7 @@ export function messagesTab(name, app, queue, query) {
         if (s !== search) return;
         const rows = page.messages.map((m) => messageRow({ name, kind: queue.now.kind }, m, refresh));
         list.body.append(...rows.map((r) => r.node));
-        Object.assign(s, { rows: [...s.rows, ...rows], cursor: page.next, examined: s.examined + (page.examined ?? 0) });
+        Object.assign(s, { rows: [...s.rows, ...rows], cursor: page.next, examined: s.examined + (page.examined ?? 0), damaged: s.damaged + (page.damaged ?? 0) });
         draw();
       }
     } catch (err) {
@@ -71,7 +71,7 @@ export function messagesTab(name, app, queue, query) {
   }
 
   function draw() {
-    const { rows, running, cursor, examined, error } = search;
+    const { rows, running, cursor, examined, damaged, error } = search;
     const total = Math.max(queue.now.stats.messages, examined);
     const complete = cursor === undefined;
     const progress = complete ? `all ${plural(examined, 'message')}` : `${count(examined)} of ${plural(total, 'message')}`;
@@ -81,9 +81,9 @@ export function messagesTab(name, app, queue, query) {
     bar.hidden = cancel.hidden = !running || !filtered();
     more.hidden = running || complete || (!!error && !examined);
     setText(more, filtered() ? 'Continue the search' : 'Show more');
-    failed.setText(error);
+    failed.setText(error ?? (damaged ? new Error(`Skipped ${plural(damaged, 'damaged message')}, which cannot be read.`) : null));
     list.node.hidden = !rows.length;
-    none.hidden = rows.length > 0 || !complete || filtered();
+    none.hidden = rows.length > 0 || !complete || filtered() || damaged > 0;
     actions.hidden = !rows.length || (selection().all && !filtered());
     setText(chosen, `With ${describeSelection()}:`);
     for (const r of rows) r.update();
@@ -91,7 +91,7 @@ export function messagesTab(name, app, queue, query) {
 
   function restart() {
     search.stop?.abort();
-    search = { rows: [], cursor: '', examined: 0 };
+    search = { rows: [], cursor: '', examined: 0, damaged: 0 };
     seen = fingerprint(queue.now);
     fill(list.body);
     fill(stale);

@@ -16,21 +16,23 @@ const progressLine = () => el('p', { role: 'status', class: 'about' });
 export function exportDialog(name, filter, what) {
   const progress = progressLine();
   dialog({
-    title: `Export from ${name}`, about: `Downloads ${what} with all properties. The messages stay in the queue.`,
+    title: `Export from ${name}`, about: `Downloads ${what} with all properties. The messages stay in the queue. Expired messages are left out unless you search for that state.`,
     label: 'Download', fields: [progress],
     command: () => `${cli('queue export', [name], filterFlags(filter))} > messages.jsonl`,
     async run() {
       const parts = [];
-      let found = 0;
+      let [found, damaged] = [0, 0];
       for (let page = { next: '' }; page.next !== undefined;) {
         page = await get(path('queues', name, 'export'), { ...filter, after: page.next, limit: linesPerRequest });
         if (!progress.isConnected) return '';
+        damaged += page.damaged ?? 0;
         parts.push(new Blob(page.messages.map((m) => `${JSON.stringify(m)}\n`)));
         setText(progress, `${plural(found += page.messages.length, 'message')} read`);
       }
       const href = URL.createObjectURL(new Blob(parts, { type: 'application/x-ndjson' }));
       el('a', { href, download: `${name}.jsonl` }).click();
       setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      if (damaged) throw new Error(`Exported ${plural(found, 'message')}, but skipped ${plural(damaged, 'damaged message')}.`);
       return `Exported ${plural(found, 'message')}.`;
     },
   });
