@@ -196,14 +196,14 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if r := c.router(); r != nil {
 		return r.StartMove(ctx, c, o)
 	}
-	if err := c.CheckMove(o); err != nil {
+	if err := c.checkMove(o); err != nil || o.CheckOnly {
 		return MoveTask{}, err
 	}
 	return c.engine.startMove(ctx, c, o)
 }
 
-// CheckMove checks the options of a task and the client's permissions, as StartMove does, without starting the task.
-func (c *Client) CheckMove(o MoveOptions) error {
+// checkMove checks the options of a task and the client's permissions.
+func (c *Client) checkMove(o MoveOptions) error {
 	switch f := &o.Filter; {
 	case o.Rate < 0 || o.Rate > MaxMoveRate:
 		return ErrInvalidArgument

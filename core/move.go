@@ -36,6 +36,8 @@ type MoveOptions struct {
 	Limit  int64 // most messages to take; 0 means no limit
 	// Delete makes the task delete the messages instead of moving them. It needs a Filter and no Destination.
 	Delete bool
+	// CheckOnly makes StartMove check the options and permissions without starting a task.
+	CheckOnly bool
 }
 
 // MoveState is the state of a move task. The values are persisted.
@@ -326,7 +328,7 @@ func (e *Engine) loadMoves() error {
 	return nil
 }
 
-// startMove starts a task that has passed Client.CheckMove, and waits until it is durable.
+// startMove starts a task that has passed Client.checkMove, and waits until it is durable.
 func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error) {
 	var started MoveTask
 	var done *commit

@@ -453,7 +453,7 @@ func (p Partition) Purge(ctx context.Context, qid QID, deadline int64) error {
 func (p Partition) PrepareMove(o MoveOptions) (MoveTask, error) {
 	e := p.client.engine
 	o.Source = p.name
-	if err := p.client.CheckMove(o); err != nil {
+	if err := p.client.checkMove(o); err != nil {
 		return MoveTask{}, err
 	}
 	task := e.newMove(p.client, o)

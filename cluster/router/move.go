@@ -146,7 +146,8 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 	return task, nil
 }
 
-// create stores a new task. The record is nil if the source is only on the home shard, whose engine then runs the task.
+// create stores a new task. The record is nil with o.CheckOnly, or if the source is only on the home shard, whose engine
+// then runs the task.
 func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) (task core.MoveTask, m *moveRecord, err error) {
 	r := v.router
 	if err := r.Suspended(); err != nil {
@@ -161,7 +162,7 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	if err == nil && o.Destination != "" {
 		err = v.checkDestination(&source, o.Destination)
 	}
-	if err != nil {
+	if err != nil || o.CheckOnly {
 		return task, nil, err
 	}
 	route, err := r.definitions.Route(o.Source)

@@ -123,9 +123,13 @@ func TestRedriveChecksItsDestinationAndReportsFailures(t *testing.T) {
 	f := newRedriveFixture(t, 1)
 	f.declare("narrow", standard(0, 1))
 	for destination, want := range map[string]error{"narrow": core.ErrCrossShard, "missing": core.ErrMoveTarget, "dead": core.ErrInvalidArgument} {
-		_, err := f.Client(2).StartMove(t.Context(), core.MoveOptions{Source: "dead", Destination: destination})
-		f.wantError(err, want)
+		for _, checkOnly := range []bool{false, true} {
+			_, err := f.Client(2).StartMove(t.Context(), core.MoveOptions{Source: "dead", Destination: destination, CheckOnly: checkOnly})
+			f.wantError(err, want)
+		}
 	}
+	_, err := f.Client(2).StartMove(t.Context(), core.MoveOptions{Source: "dead", CheckOnly: true})
+	f.must(err) // starts no task, or the next one would be refused or find no messages
 	f.send(1, "dead", "has no origin")
 	f.startMove(2, core.MoveOptions{Source: "dead"})
 	if got := f.awaitMove(2, "dead", core.MoveFailed); got.Failure != core.MoveFailureNoOrigin || got.Moved != 3 {

@@ -184,6 +184,8 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 	switch e.Error.Code {
 	case "missing_group":
 		e.Error.Message += " on a FIFO queue; use --group"
+	case "queue_full":
+		e.Error.Message += "; see 'broker queue explain NAME', or raise the queue's limit with 'broker queue set'"
 	case "missing_dedup_id":
 		e.Error.Message += " on this FIFO queue; use --dedup-id, or run 'broker queue set NAME --content-dedup'"
 	}

@@ -170,8 +170,12 @@ func showMoves(out *output, moves ...admin.Move) error {
 		if m.Failure != "" {
 			state += ": " + m.Failure
 		}
+		moved := fmt.Sprint(m.Moved)
+		if !m.Filtered || m.State == "completed" { // with a filter, the total is known only at the end
+			moved += fmt.Sprint("/", m.ToMove)
+		}
 		ids = append(ids, m.ID)
-		t.add(m.ID, m.Source, to, state, fmt.Sprintf("%d/%d", m.Moved, m.ToMove), rate, age(m.StartedAt)+" ago")
+		t.add(m.ID, m.Source, to, state, moved, rate, age(m.StartedAt)+" ago")
 	}
 	return out.show(moves, t, ids...)
 }

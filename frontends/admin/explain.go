@@ -85,10 +85,14 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+	sources, err := a.client.Sources(ctx, name, "", 1)
+	if err != nil {
+		return 0, nil, err
+	}
 	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
 	st := described.Stats
 	in := &explain.Queue{
-		Name: name, Config: &q.Config, Now: a.engine.Now(),
+		Name: name, Config: &q.Config, Now: a.engine.Now(), DeadLetters: len(sources) > 0,
 		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
 	}
 	for _, shard := range q.Placement.Partitions {

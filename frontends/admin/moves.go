@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -41,7 +42,14 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	case req.Destination == "" && !req.Delete && req.Filter == nil:
 		err = a.checkDeadLetters(r, o.Source)
 	}
-	if err = cmp.Or(err, checkSelection(b, &req), a.client.CheckMove(o)); err != nil {
+	if err = cmp.Or(err, checkSelection(b, &req)); err != nil {
+		return 0, nil, err
+	}
+	check := o
+	check.CheckOnly = true
+	if _, err := a.client.StartMove(r.Context(), check); errors.Is(err, core.ErrMoveTarget) {
+		return 0, nil, fmt.Errorf("%w: %s; create it with 'broker queue create'", err, o.Destination)
+	} else if err != nil {
 		return 0, nil, err
 	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
@@ -112,7 +120,7 @@ func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions, countAll
 	}
 	missing := map[string]*inspect.Matcher{}
 	for _, id := range o.Filter.IDs {
-		missing[id], _ = (&inspect.Filter{IDs: []string{id}}).Compile(0) // CheckMove has validated the IDs
+		missing[id], _ = (&inspect.Filter{IDs: []string{id}}).Compile(0) // StartMove has validated the IDs
 	}
 	limit := cmp.Or(o.Limit, math.MaxInt64)
 	for began, more := time.Now(), true; more && (countAll && preview.Matched < limit || len(missing) > 0); {

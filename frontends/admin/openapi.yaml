@@ -1942,9 +1942,9 @@ components:
           example: group_blocked
           description: >-
             A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The
-            others are paused, shard_unreachable, no_consumer, session_offline, prefetch_limit, consumer_not_reading,
-            exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted, selector_no_match,
-            group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
+            others are paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
+            consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted,
+            selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
             producers_blocked. More may be added.
         text: {type: string, description: What the broker has found. The wording may change.}
         advice: {type: string, description: What to do.}

@@ -20,7 +20,7 @@ type Finding struct {
 	Code    string `json:"code"` // stable; the sentences may change
 	Text    string `json:"text"`
 	Advice  string `json:"advice,omitempty"`
-	Command string `json:"command,omitempty"` // follows the advice, and deletes no message that Text does not name
+	Command string `json:"command,omitempty"` // carries out the advice; if it deletes a message, Text names that message
 }
 
 // Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
@@ -33,6 +33,7 @@ type Queue struct {
 	Consumers                         int   // subscriptions and waiting long polls
 	Unreachable                       []int // shards that have a partition and have not responded
 	Shards                            []Shard
+	DeadLetters                       bool // another queue uses this one as its dead-letter queue
 }
 
 // Shard holds what one shard knows about a queue.
@@ -151,6 +152,9 @@ func (x *explainer) noConsumer() {
 	}
 	switch at, by := x.LastPoll(); {
 	case x.Consumers > browsers, x.Now-at < recent:
+	case x.DeadLetters:
+		x.add("dead_letters", "Fix the cause of the failures, and then return the messages with 'broker queue redrive'.", x.command("failures"),
+			"This is a dead-letter queue without a consumer. It has %s waiting for an operator.", waiting)
 	case at == 0:
 		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: no client is subscribed, and none has polled recently.", waiting)
 	default:

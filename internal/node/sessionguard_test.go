@@ -44,6 +44,20 @@ func subscribeEveryWay(t *testing.T, n *broker.Node) (raw []*wireClient, jms *op
 	return raw, jms
 }
 
+// publishToAll publishes a message, and waits until the clients from subscribeEveryWay have received it.
+func publishToAll(t *testing.T, n *broker.Node, raw []*wireClient, jms *openwiretest.Client, body string) {
+	t.Helper()
+	callAdmin(t, n, "POST", "/api/v1/topics/messages", `{"topic":"t","messages":[{"body":"`+body+`"}]}`)
+	for _, c := range raw {
+		c.exchange("", body)
+	}
+	for range 2 {
+		if d, err := jms.Receive(time.Minute); d == nil {
+			t.Fatalf("a JMS subscriber got no message: %v", err)
+		}
+	}
+}
+
 func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	n := run(t, broker.WithFrontends("stomp", "mqtt", "openwire"))
 	callAdmin(t, n, "POST", "/api/v1/queues", `{"name":"orders"}`)
@@ -62,20 +76,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	if len(advice) != 9 {
 		t.Fatalf("found the queues %v, want also those of three plain subscriptions", advice)
 	}
-	// Each connected client holds an unacknowledged message while the operator acts.
-	publish := func(body string) {
-		t.Helper()
-		callAdmin(t, n, "POST", "/api/v1/topics/messages", `{"topic":"t","messages":[{"body":"`+body+`"}]}`)
-		for _, c := range raw {
-			c.exchange("", body)
-		}
-		for range 2 {
-			if d, err := jms.Receive(time.Minute); d == nil {
-				t.Fatalf("a JMS subscriber got no message: %v", err)
-			}
-		}
-	}
-	publish("before")
+	publishToAll(t, n, raw, jms, "before") // each connected client holds this message while the operator acts
 	for _, op := range []struct {
 		method, path, body string
 		allowed            []string // the kinds of queue that accept the operation
@@ -115,7 +116,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 			awaitAdmin(t, n, admin.QueuePath(queue, "moves"), 200, `"state":"completed"`)
 		}
 	}
-	publish("after")
+	publishToAll(t, n, raw, jms, "after")
 
 	// The named commands end a session in a way that its client sees.
 	for _, queue := range []string{"mqtt/dev", "mqtt/off", "dsub/app/s", "dsub/jms/s"} {

@@ -49,7 +49,7 @@ function moveRow(queue, m, app, failed) {
     const [value, max] = next.filtered ? [next.examined ?? 0, next.to_examine ?? 0] : [next.moved, next.to_move];
     set(bar, 'max', Math.max(max, value, 1));
     set(bar, 'value', done ? Math.max(max, value, 1) : value);
-    r.setText(4, `${count(next.moved)} of ${count(Math.max(next.to_move, next.moved))}`);
+    r.setText(4, next.filtered && next.state !== 'completed' ? count(next.moved) : `${count(next.moved)} of ${count(Math.max(next.to_move, next.moved))}`);
     cancel.hidden = next.state !== 'running';
   } };
 }
