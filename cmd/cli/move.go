@@ -15,8 +15,11 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// maxMovePoll is the longest interval at which --wait polls a move task.
-const maxMovePoll = 200 * time.Millisecond
+// Intervals for --wait.
+const (
+	maxMovePoll        = 200 * time.Millisecond // longest time between polls of the task
+	moveReportInterval = 10 * time.Second       // between progress reports
+)
 
 // mover starts the tasks of the "redrive", "move" and "rm-message" commands.
 type mover struct {
@@ -92,7 +95,12 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 	if err := m.c.do(ctx, http.MethodPost, path, m.req, &move); err != nil {
 		return err
 	}
+	reportAt := time.Now().Add(moveReportInterval)
 	for poll := time.Millisecond; m.wait && isActive(move); poll = min(2*poll, maxMovePoll) {
+		if time.Now().After(reportAt) {
+			reportAt = time.Now().Add(moveReportInterval)
+			printEscaped(m.std.err, "the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n", move.Moved, source)
+		}
 		wait.For(ctx.Done(), poll)
 		moves, err := listMoves(ctx, m.c, source)
 		if err != nil {
