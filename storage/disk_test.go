@@ -495,7 +495,7 @@ func TestWholeStoreIsCompactedInSteps(t *testing.T) {
 		key := appendMessageKey(nil, ref(1, seq+1))
 		covers := func(s *keySpan) bool { return bytes.Compare(s.first, key) <= 0 && bytes.Compare(key, s.last) <= 0 }
 		if len(spans) < 2 || !slices.ContainsFunc(spans, covers) {
-			t.Errorf("the key ranges to compact are %x, want at least two ranges, one of which contains the key %x", spans, key)
+			t.Errorf("got %d key ranges to compact, want at least two, one of which contains the key %x", len(spans), key)
 		}
 	}
 }
