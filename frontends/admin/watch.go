@@ -94,7 +94,7 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		}
 	})
 	out := watcher{backend: a, w: w, r: r.WithContext(ctx)}
-	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.Header().Set("Content-Type", LinesContentType)
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from holding the lines back

@@ -92,7 +92,7 @@ func describe(span trace.Span, operation, destination string, client *core.Princ
 		attributes = append(attributes, semconv.MessagingDestinationName(destination))
 		span.SetName(operation + " " + destination)
 	}
-	if client.Protocol != "" {
+	if client.Protocol != "" && !client.Operator { // the admin API is not a messaging protocol
 		attributes = append(attributes, semconv.NetworkProtocolName(client.Protocol))
 	}
 	if client.ClientID != "" {

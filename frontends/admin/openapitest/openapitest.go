@@ -33,7 +33,6 @@ type Validator struct {
 
 // New returns a Validator that sends requests with http.DefaultTransport.
 func New() (*Validator, error) {
-	openapi3filter.RegisterBodyDecoder("application/x-ndjson", openapi3filter.JSONBodyDecoder) // checks the first line
 	b, err := admin.OpenAPI()
 	if err != nil {
 		return nil, err
@@ -45,7 +44,7 @@ func New() (*Validator, error) {
 	for _, s := range doc.Components.Schemas {
 		forbidUnknownFields(s.Value)
 	}
-	openapi3filter.RegisterBodyDecoder(admin.LinesContentType, openapi3filter.PlainBodyDecoder)
+	openapi3filter.RegisterBodyDecoder(admin.LinesContentType, decodeLines)
 	v := &Validator{mux: http.NewServeMux(), untested: map[string]bool{}}
 	for path, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {
@@ -188,4 +187,13 @@ func (b *recordedBody) replay() io.ReadCloser {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return io.NopCloser(bytes.NewReader(b.read))
+}
+
+// decodeLines decodes a body of JSON lines. The document describes such a body as a string, or by the schema of one line,
+// in which case only the first line is checked.
+func decodeLines(body io.Reader, header http.Header, schema *openapi3.SchemaRef, encoding openapi3filter.EncodingFn) (any, error) {
+	if schema.Value.Type.Is("string") {
+		return openapi3filter.PlainBodyDecoder(body, header, schema, encoding)
+	}
+	return openapi3filter.JSONBodyDecoder(body, header, schema, encoding)
 }
