@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -76,18 +77,25 @@ const (
 	maxMemoryRecords = 4096     // records of a memory queue collected each time the queue is locked
 )
 
+// A search uses at most about half of a processor, in short slices, so that it adds little to the latency of other queues.
+const (
+	workPerPause = 512 << 10
+	searchPause  = time.Millisecond
+)
+
 // search runs one step of a search in this shard's partition. It reads storage without the queue's lock, in batches:
 //  1. read collects the headers of the messages that pass the tests of their content.
 //  2. annotateLocked takes the lock to learn their state.
 //  3. accept tests the state and loads the bodies.
 type search struct {
 	SearchOptions
-	engine  *Engine
-	name    string
-	matcher *inspect.Matcher
-	page    SearchPage
-	work    int
-	bytes   int // of the messages in page
+	engine   *Engine
+	name     string
+	matcher  *inspect.Matcher
+	page     SearchPage
+	work     int
+	pausedAt int // value of work at the last pause
+	bytes    int // of the messages in page
 	// task is set if a move task runs a single batch. The result is then the batch itself: its records are whole, and
 	// those that do not match are marked as gone. The task must find out which were deleted during the scan.
 	task *moveTask
@@ -260,6 +268,10 @@ func (s *search) skip(p Place, next Seq, size int) bool {
 // test adds a message to the batch if its content matches. It returns false, and sets s.page.More, if the batch must
 // end. The record is valid only during the call, unless it belongs to a memory queue.
 func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
+	if s.work-s.pausedAt >= workPerPause && !s.Browse && s.task == nil {
+		s.pausedAt = s.work
+		time.Sleep(searchPause)
+	}
 	s.page.Examined++
 	s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: seq + 1}
 	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
