@@ -67,6 +67,12 @@ func (s *shards) serve(shard int) {
 	a, stopSTOMP := frontendtest.Serve(s.t, node.stomp, engine)
 	b, stopOpenWire := frontendtest.Serve(s.t, node.openwire, engine)
 	node.stompAddress, node.openwireAddress, node.stop = a["stomp"], b["openwire"], func() { stopSTOMP(); stopOpenWire() }
+	// The servers start in the background. A test may list their sessions without having connected to them.
+	for _, sessions := range []plugins.SessionManager{node.stomp, node.openwire} {
+		s.eventually("the frontend serves", func() bool {
+			return sessions.Sessions(s.t.Context(), "", func(plugins.Session) bool { return false }) != core.ErrNotPrimary
+		})
+	}
 }
 
 func (s *shards) runAdvisories() {
