@@ -118,6 +118,8 @@ type Listener struct {
 	// but relay its connections to the primary of shard 0. Set it if the frontend keeps its state in topics or records,
 	// which exist only on that shard.
 	HomeOnly bool
+	// NoTLSResumption keeps the node from sending TLS session tickets, so every connection needs a full handshake.
+	NoTLSResumption bool
 }
 
 // A Runner performs background work on the primary.

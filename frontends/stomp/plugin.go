@@ -35,7 +35,15 @@ func (p *Plugin) Init(host plugins.Host) error {
 }
 
 // Listeners implements [plugins.Frontend].
-func (p *Plugin) Listeners() []plugins.Listener { return p.config.Listeners(p.Name()) }
+func (p *Plugin) Listeners() []plugins.Listener {
+	listeners := p.config.Listeners(p.Name())
+	for i := range listeners {
+		// stomp.py reads and writes one OpenSSL connection from two threads. It can lose its CONNECT frame if a TLS 1.3
+		// session ticket arrives at that moment.
+		listeners[i].NoTLSResumption = listeners[i].TLS
+	}
+	return listeners
+}
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {

@@ -130,6 +130,9 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	var config *tls.Config
 	if l.TLS {
 		config = n.files.certs.server(l.Name)
+		if l.NoTLSResumption {
+			disableResumption(config)
+		}
 	}
 	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
 	return frontends.NewListener(ln, frontends.Limits{

@@ -85,6 +85,19 @@ func (cs *certificates) server() *tls.Config {
 	}
 }
 
+// disableResumption turns off session tickets in a configuration from certificates.server.
+func disableResumption(listener *tls.Config) {
+	current := listener.GetConfigForClient
+	listener.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		config, err := current(hello)
+		if err == nil {
+			config = config.Clone()
+			config.SessionTicketsDisabled = true
+		}
+		return config, err
+	}
+}
+
 // reload reads the certificate, key and client CA files. On error, the previous certificates stay in use.
 func (cs *certificates) reload() error {
 	pair, err := tls.LoadX509KeyPair(cs.files.CertFile, cs.files.KeyFile)

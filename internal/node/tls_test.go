@@ -22,6 +22,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	sqsplugin "github.com/leasemq/broker/frontends/sqs"
+	stompplugin "github.com/leasemq/broker/frontends/stomp"
 )
 
 // authority signs certificates for a test.
@@ -134,6 +135,26 @@ func createQueue(t *testing.T, client *http.Client, address string) (response st
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
 	return string(b), res.TLS.PeerCertificates[0].SerialNumber.Int64(), err
+}
+
+func TestOnlySTOMPListenersSendNoSessionTickets(t *testing.T) {
+	a := newAuthority(t, "ours")
+	n := run(t, broker.WithFrontends("sqs", "stomp"), withListeners(tlsFiles(t, a, 7), "127.0.0.1"),
+		broker.Edit(func(c *configs.Config) { c.Section("stomp").(*stompplugin.Config).TLSListen = "127.0.0.1:0" }))
+	for listener, want := range map[string]bool{"sqs_tls": true, "stomp_tls": false} {
+		config := a.client().Transport.(*http.Transport).TLSClientConfig.Clone()
+		config.ServerName, config.ClientSessionCache = "127.0.0.1", tls.NewLRUClientSessionCache(1)
+		c, err := tls.Dial("tcp", n.Addr(listener), config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = c.Write([]byte("nonsense\n\n\x00"))
+		_, _ = c.Read(make([]byte, 1)) // a ticket precedes the error response
+		_ = c.Close()
+		if _, got := config.ClientSessionCache.Get(config.ServerName); got != want {
+			t.Errorf("%s: got a session ticket = %v, want %v", listener, got, want)
+		}
+	}
 }
 
 func TestTLSListeners(t *testing.T) {
