@@ -135,6 +135,8 @@ func TestPanicClosesOnlyItsConnection(t *testing.T) {
 func TestUnsafePanicIsNotRecovered(t *testing.T) {
 	withServer(t, func(t *testing.T, f *fixture) {
 		h := f.dial()
+		// The server's first access check locks the connection. If it had to wait for the lock below, fake time would stop.
+		synctest.Wait()
 		propagates := func(bug func()) (propagated bool) {
 			defer func() { propagated = recover() != nil }()
 			defer h.recoverPanic(new(error))
