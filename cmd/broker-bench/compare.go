@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
@@ -22,7 +23,7 @@ import (
 
 // comparison is the state of the "compare" command.
 type comparison struct {
-	broker, baseline, elasticMQ string
+	broker, baseline, installed string
 	suite, pattern              string
 	runs                        int
 	runsGiven                   bool
@@ -61,10 +62,13 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 				return nil
 			}
 			*exitCode = exitError
+			if c.installed, err = filepath.Abs(c.installed); err != nil {
+				return err
+			}
 			outcomes, err := c.run(ctx, list)
 			printOutcomes(cmd.OutOrStdout(), outcomes)
-			if c.update && err == nil { // An incomplete run must not replace complete tables.
-				err = updateDocumentation(".", outcomes)
+			if c.update && ctx.Err() == nil { // An interrupted run must not replace complete tables.
+				err = errors.Join(err, updateDocumentation(".", outcomes))
 			}
 			return err
 		},
@@ -76,10 +80,10 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
 	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
 	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
-	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
+	f.DurationVar(&c.duration, "duration", 5*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
 	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to keep a new JVM under load; a tenth of that time precedes each later workload")
-	f.StringVar(&c.elasticMQ, "elasticmq", ".cache/elasticmq", "`DIR` containing the JAR files of ElasticMQ")
-	f.BoolVar(&c.update, "update", false, "replace the suite's tables in the documentation if every workload succeeds; run this in the root of the repository")
+	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
+	f.BoolVar(&c.update, "update", false, "replace the suite's tables in the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
 	cmd.MarkFlagsMutuallyExclusive("workloads", "update")
@@ -113,15 +117,12 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 	return list, nil
 }
 
-// run measures the workloads. If a workload fails, run omits its outcome and continues with the next workload.
+// run measures the workloads. A contender that fails is marked in the outcome, and the error is returned at the end.
 func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outcome, err error) {
 	for i, w := range list {
 		if ctx.Err() == nil {
-			if result, runErr := c.runAlternating(ctx, &w); runErr == nil {
-				outcomes = append(outcomes, result)
-			} else {
-				err = errors.Join(err, fmt.Errorf("%s: %w", w.name, runErr))
-			}
+			result, runErr := c.runAlternating(ctx, &w)
+			outcomes, err = append(outcomes, result), errors.Join(err, runErr)
 		}
 		for k := range c.running {
 			if !slices.ContainsFunc(list[i+1:], func(later workload) bool { return slices.Contains(later.contenders, k) }) {
@@ -133,11 +134,15 @@ func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outco
 }
 
 // runAlternating runs a workload in rounds of one run per contender. Each round starts with a different contender, so
-// that a change in the machine's speed does not favor one of them.
-func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, error) {
-	out := outcome{
+// that a change in the machine's speed does not favor one of them. A contender that fails has no results for
+// the workload, and sits out the remaining rounds.
+func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outcome, failures error) {
+	out = outcome{
 		Name: w.name, Title: w.title, Section: w.section, Metrics: w.metrics, Runs: c.runs, Seconds: w.duration(c.duration).Seconds(),
-		Machine: describeMachine(), Entries: make([]entry, len(w.contenders)),
+		Machine: describeMachine(), Headline: w.headline,
+	}
+	for _, k := range w.contenders {
+		out.Entries = append(out.Entries, entry{Name: k.name, Durability: k.durability, Samples: map[metric][]float64{}})
 	}
 	if w.slow && !c.runsGiven {
 		out.Runs = 1
@@ -146,16 +151,20 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, 
 		for i := range w.contenders {
 			i = (i + round) % len(w.contenders)
 			k, e := w.contenders[i], &out.Entries[i]
+			if e.Failed || ctx.Err() != nil {
+				continue
+			}
 			start := time.Now()
 			m, err := c.runOnce(ctx, w, k, round == 0)
 			if err != nil || !k.reuse {
 				err = errors.Join(err, c.stop(k))
 			}
+			e.Version = cmp.Or(e.Version, m.version)
 			if err != nil {
-				return out, fmt.Errorf("%s: %w", k.name, err)
-			}
-			if round == 0 {
-				*e = entry{Name: k.name, Version: m.version, Durability: k.durability, Samples: map[metric][]float64{}}
+				err = fmt.Errorf("%s, %s, run %d failed: %w", w.name, k.name, round+1, err)
+				e.Failed, e.Samples, failures = true, nil, errors.Join(failures, err)
+				fmt.Fprintln(c.progress, err)
+				continue
 			}
 			values := m.values()
 			for _, name := range w.metrics {
@@ -165,7 +174,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, 
 				w.name, k.name, round+1, time.Since(start).Seconds(), w.metrics[0], formatNumber(values[w.metrics[0]]))
 		}
 	}
-	return out, nil
+	return out, failures
 }
 
 // runOnce runs a workload against a contender, whose server it starts if necessary.
@@ -217,6 +226,9 @@ func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, fir
 // parseLoad parses a workload's command line, to which it adds the contender's flags and the duration.
 func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, error) {
 	args := strings.Fields(line + " --spawn --drain 20s " + k.args)
+	if args[0] == "stomp" {
+		args = append(args, strings.Fields(k.stompArgs)...)
+	}
 	l := loadCommands()[args[0]]
 	if err := l.cmd.ParseFlags(args[1:]); err != nil {
 		return l, err
@@ -261,7 +273,7 @@ func (c *comparison) stop(k *contender) (err error) {
 		return nil
 	}
 	delete(c.running, k)
-	if len(server.PIDs) != 1 {
+	if k.start == nil && len(server.PIDs) != 1 {
 		err = server.Stop() // A cluster's parent process must get the chance to stop the nodes.
 	} else {
 		server.Kill()

@@ -43,6 +43,31 @@ func TestCompareAlternatesBetweenBinaries(t *testing.T) {
 	}
 }
 
+func TestCompareKeepsResultsWhenAContenderFails(t *testing.T) {
+	var out bytes.Buffer
+	c := &comparison{
+		broker: testBroker, baseline: filepath.Join(t.TempDir(), "missing"), pattern: "stomp",
+		runs: 2, duration: time.Millisecond, progress: &out, running: map[*contender]*instance{},
+	}
+	list, err := c.selectWorkloads()
+	if err != nil {
+		t.Fatal(err)
+	}
+	outcomes, err := c.run(t.Context(), list)
+	if e := outcomes[0].Entries; err == nil || len(e[0].Samples[metricRate]) != 2 || e[0].Failed || !e[1].Failed {
+		t.Errorf("got %+v and error %v, want two samples, a failed baseline and an error:\n%s", e, err, &out)
+	}
+}
+
+func TestWorkloadListsNameWorkloadsOfTheSuite(t *testing.T) {
+	suite := new(comparison).brokersSuite()
+	for name := range strings.FieldsSeq(headlineWorkloads + " " + briefWorkloads) {
+		if !slices.ContainsFunc(suite, func(w workload) bool { return w.name == name }) {
+			t.Errorf("the suite has no workload %q", name)
+		}
+	}
+}
+
 // A lower bound on latency holds however busy the machine is.
 func TestFsyncDelayAppliesToEverySend(t *testing.T) {
 	if runtime.GOOS != "linux" {
@@ -75,8 +100,10 @@ func TestUpdateReplacesWholeSections(t *testing.T) {
 		}
 	}
 	measured := func(name string, m metric, other float64, lease ...float64) outcome {
-		return outcome{Name: name, Title: name, Section: sectionBrokers, Metrics: []metric{m}, Entries: []entry{
+		return outcome{Name: name, Title: name, Section: sectionBrokers, Headline: name != "minor", Metrics: []metric{m}, Entries: []entry{
 			{Name: "LeaseMQ", Samples: map[metric][]float64{m: lease}},
+			{Name: "Broken", Failed: true},
+			{Name: "Worse", Samples: map[metric][]float64{m: {map[metric]float64{metricRate: 1, metricIdle: 99}[m]}}},
 			{Name: "A&B", Version: "1.2", Durability: "none", Samples: map[metric][]float64{m: {other}}},
 		}}
 	}
@@ -84,7 +111,7 @@ func TestUpdateReplacesWholeSections(t *testing.T) {
 	otherSection.Section = "cluster"
 	for _, outcomes := range [][]outcome{
 		{measured("rate", metricRate, 777, 777), measured("dropped", metricRate, 777, 777), otherSection},
-		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8)},
+		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8), measured("minor", metricRate, 4, 3)},
 	} {
 		if err := updateDocumentation(root, outcomes); err != nil {
 			t.Fatal(err)
@@ -98,8 +125,13 @@ func TestUpdateReplacesWholeSections(t *testing.T) {
 		return string(text)
 	}
 	for _, file := range []string{readmeFile, performancePage} {
-		wantText(t, read(file), "intro\n", "outro\n", "| A&B | 1.2 | none |",
-			"| rate | A&B | 25,000/s | 10,000/s | 2.50 |", "| idle | A&B | 8.00 KiB | 2.00 KiB | 0.25 |")
+		wantText(t, read(file), "intro\n", "outro\n",
+			"| rate | 25,000/s | A&B: 10,000/s | 2.50 |", "| idle | 8.00 KiB | A&B: 2.00 KiB | 0.25 |")
+	}
+	wantText(t, read(performancePage), "| A&B | 1.2 | none |", "| minor |", "| Worse: 1.00/s; Broken: failed |")
+	wantText(t, read(readmeFile), "ahead in 2 of 3 workloads")
+	if text := read(readmeFile) + read(chartFile); strings.Contains(text, "minor") {
+		t.Errorf("the README or the chart shows a workload that is not a headline: %s", text)
 	}
 	wantText(t, read(resultsFile), `"kept"`)
 	wantText(t, read(chartFile), "2.50×", "0.25×")

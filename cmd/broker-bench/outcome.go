@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -62,14 +63,15 @@ func (m measurement) values() map[metric]float64 {
 
 // outcome holds all runs of one workload. It is also the schema of the saved results.
 type outcome struct {
-	Name    string   `json:"name"`
-	Title   string   `json:"title"`
-	Section string   `json:"section"`
-	Machine string   `json:"machine"`
-	Runs    int      `json:"runs"`
-	Seconds float64  `json:"seconds"`
-	Metrics []metric `json:"metrics"`
-	Entries []entry  `json:"entries"` // The first entry is the one that the others are compared with.
+	Name     string   `json:"name"`
+	Title    string   `json:"title"`
+	Section  string   `json:"section"`
+	Headline bool     `json:"headline,omitempty"`
+	Machine  string   `json:"machine"`
+	Runs     int      `json:"runs"`
+	Seconds  float64  `json:"seconds"`
+	Metrics  []metric `json:"metrics"`
+	Entries  []entry  `json:"entries"` // The first entry is the one that the others are compared with.
 }
 
 // entry holds one contender's runs of a workload.
@@ -77,7 +79,8 @@ type entry struct {
 	Name       string               `json:"name"`
 	Version    string               `json:"version"`
 	Durability string               `json:"durability,omitempty"`
-	Samples    map[metric][]float64 `json:"samples"` // One value per run.
+	Failed     bool                 `json:"failed,omitempty"` // A run failed, so there are no samples.
+	Samples    map[metric][]float64 `json:"samples"`          // One value per run.
 }
 
 func (e entry) median(m metric) float64 {
@@ -95,6 +98,21 @@ func (o outcome) advantage(other entry) float64 {
 		return o.Entries[0].median(m) / other.median(m)
 	}
 	return other.median(m) / o.Entries[0].median(m)
+}
+
+// others returns the entries after the first, from best to worst. Those that failed come last.
+func (o outcome) others() []entry {
+	rank := func(e entry) float64 {
+		switch m := o.Metrics[0]; {
+		case e.Failed:
+			return math.Inf(1)
+		case m == metricRate:
+			return -e.median(m)
+		default:
+			return e.median(m)
+		}
+	}
+	return slices.SortedStableFunc(slices.Values(o.Entries[1:]), func(a, b entry) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
 func describeMachine() string {

@@ -50,10 +50,11 @@ func updateDocumentation(root string, outcomes []outcome) error {
 	for name, list := range sections {
 		page := metricsTable(list)
 		if name == sectionBrokers {
-			const image = "![LeaseMQ relative to other brokers; the table below has the same data](%s)\n\n"
-			page = fmt.Sprintf(image, strings.TrimPrefix(chartFile, "docs/")) + brokersTable(list, true) + "\n" + versionsTable(list)
-			readme := fmt.Sprintf(image, chartFile) + brokersTable(list, false) + "\n" + versionsTable(list) + describeRuns(list)
-			errs = append(errs, os.WriteFile(filepath.Join(root, chartFile), []byte(chart(list)), 0o644),
+			page = brokersTable(list, true) + "\n" + versionsTable(list)
+			headline := slices.DeleteFunc(slices.Clone(list), func(o outcome) bool { return !o.Headline })
+			readme := "![LeaseMQ relative to other brokers; the table below has the same data](" + chartFile + ")\n\n" +
+				brokersTable(headline, false) + describeRuns(headline) + describeLosses(list)
+			errs = append(errs, os.WriteFile(filepath.Join(root, chartFile), []byte(chart(headline)), 0o644),
 				replaceSection(filepath.Join(root, readmeFile), name, readme))
 		}
 		errs = append(errs, replaceSection(filepath.Join(root, performancePage), name, page+describeRuns(list)))
@@ -82,34 +83,56 @@ func tableHeader(cells ...string) string {
 	return tableRow(cells...) + tableRow(slices.Repeat([]string{"---"}, len(cells))...)
 }
 
-// brokersTable has a row for each pair of a workload and another broker.
-func brokersTable(list []outcome, withCPU bool) string {
-	header := []string{"Workload", "Compared with", "LeaseMQ", "Other broker", "Ratio"}
-	if withCPU {
-		header = append(header, "LeaseMQ CPU per message (µs)", "Other broker's CPU per message (µs)")
+// brokersTable has a row for each workload, which compares LeaseMQ with the best other broker. The full table adds CPU
+// times and the remaining brokers.
+func brokersTable(list []outcome, full bool) string {
+	header := []string{"Workload", "LeaseMQ", "Best other broker", "Ratio"}
+	if full {
+		header = append(header, "CPU per message (µs), LeaseMQ and best other", "Remaining brokers")
 	}
 	text := tableHeader(header...)
 	for _, o := range list {
-		lease, m, unit := o.Entries[0], o.Metrics[0], "/s"
-		if m == metricIdle {
-			unit = " KiB"
-		}
-		for _, other := range o.Entries[1:] {
-			cells := []string{
-				o.Title, other.Name, formatNumber(lease.median(m)) + unit, formatNumber(other.median(m)) + unit, formatNumber(o.advantage(other)),
-				formatNumber(lease.median(metricCPU)), formatNumber(other.median(metricCPU)),
+		result := func(e entry) string {
+			switch m := o.Metrics[0]; {
+			case e.Failed:
+				return "failed"
+			case m == metricIdle:
+				return formatNumber(e.median(m)) + " KiB"
+			default:
+				return formatNumber(e.median(m)) + "/s"
 			}
-			text += tableRow(cells[:len(header)]...)
 		}
+		lease, others := o.Entries[0], o.others()
+		var named []string
+		for _, e := range others {
+			named = append(named, e.Name+": "+result(e))
+		}
+		cells := []string{
+			o.Title, result(lease), named[0], formatNumber(o.advantage(others[0])),
+			formatNumber(lease.median(metricCPU)) + " and " + formatNumber(others[0].median(metricCPU)), strings.Join(named[1:], "; "),
+		}
+		text += tableRow(cells[:len(header)]...)
 	}
 	return text
+}
+
+// describeLosses returns a sentence that counts the workloads in which LeaseMQ failed or was behind another broker.
+func describeLosses(list []outcome) string {
+	losses := 0
+	for _, o := range list {
+		if best := o.others()[0]; o.Entries[0].Failed || !best.Failed && o.advantage(best) < 1 {
+			losses++
+		}
+	}
+	return fmt.Sprintf("In the [full comparison](%s#comparison-with-other-brokers), another broker is ahead in %d of %d workloads.\n",
+		performancePage, losses, len(list))
 }
 
 func versionsTable(list []outcome) string {
 	text := tableHeader("Broker", "Version", "Durability")
 	for _, o := range list {
 		for _, e := range o.Entries {
-			if row := tableRow(e.Name, e.Version, e.Durability); !strings.Contains(text, row) {
+			if row := tableRow(e.Name, e.Version, e.Durability); !e.Failed && !strings.Contains(text, row) {
 				text += row
 			}
 		}
@@ -137,38 +160,41 @@ func metricsTable(list []outcome) string {
 }
 
 // describeRuns returns a paragraph that says how the results were measured.
-func describeRuns(list []outcome) (text string) {
-	for _, o := range list {
-		runs := fmt.Sprintf("Median of %d runs", o.Runs)
-		if o.Runs == 1 {
-			runs = "One run"
-		}
-		if o.Section != "backlog" { // That workload ends after a fixed number of messages.
-			runs += fmt.Sprintf(" of %g s", o.Seconds)
-		}
-		if line := fmt.Sprintf("%s on %s, LeaseMQ %s.\n", runs, o.Machine, o.Entries[0].Version); !strings.Contains(text, line) {
-			text += line
-		}
+func describeRuns(list []outcome) string {
+	first := list[0]
+	runs := fmt.Sprintf("Median of %d runs", first.Runs)
+	if first.Runs == 1 {
+		runs = "One run"
 	}
-	return "\n" + text
+	shortest, longest := first.Seconds, first.Seconds
+	for _, o := range list {
+		shortest, longest = min(shortest, o.Seconds), max(longest, o.Seconds)
+	}
+	switch {
+	case first.Section == "backlog": // That workload ends after a fixed number of messages.
+	case shortest == longest:
+		runs += fmt.Sprintf(" of %g s", longest)
+	default:
+		runs += fmt.Sprintf(" of %g to %g s", shortest, longest)
+	}
+	return fmt.Sprintf("\n%s on %s, LeaseMQ %s.\n", runs, first.Machine, first.Entries[0].Version)
 }
 
 // chart draws each ratio of brokersTable as a bar on a logarithmic scale. The background is transparent, and the colors
 // are midtones that are readable on both white and black.
 func chart(list []outcome) string {
 	const (
-		left, right, top, rowHeight = 390.0, 770.0, 40, 24
+		left, right, top, rowHeight = 420.0, 770.0, 40, 24
 		gray, blue, orange          = "#737b85", "#2f81d6", "#cf6a1d"
 	)
 	var labels []string
 	var ratios []float64
 	low, high := -1.0, 1.0 // The range of the axis, as powers of two.
 	for _, o := range list {
-		for _, other := range o.Entries[1:] {
-			if r := o.advantage(other); r > 0 && !math.IsInf(r, 0) {
-				labels, ratios = append(labels, o.Title+" vs. "+other.Name), append(ratios, r)
-				low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
-			}
+		best := o.others()[0]
+		if r := o.advantage(best); r > 0 && !math.IsInf(r, 0) {
+			labels, ratios = append(labels, o.Title+" vs. "+best.Name), append(ratios, r)
+			low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
 		}
 	}
 	x := func(ratio float64) float64 { return left + (right-left)*(math.Log2(ratio)-low)/(high-low) }
@@ -180,7 +206,7 @@ func chart(list []outcome) string {
 	text := func(x float64, y int, anchor, color, s string) {
 		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="%s" fill="%s">%s</text>`+"\n", x, y, anchor, color, html.EscapeString(s))
 	}
-	text(0, 22, "start", gray, "Ratio to the other broker (logarithmic scale)")
+	text(0, 22, "start", gray, "Ratio to the best other broker (logarithmic scale)")
 	text(center-8, 22, "end", orange, "LeaseMQ is worse")
 	text(center+8, 22, "start", blue, "LeaseMQ is better")
 	for i, r := range ratios {

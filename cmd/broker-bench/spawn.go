@@ -29,7 +29,7 @@ func spawnBroker(ctx context.Context, o *options) (*servers.Server, error) {
 		"serve", "--frontends", o.Protocol, "--" + o.Protocol + "-listen", freePort, "--admin-listen", freePort,
 		"--sync", o.Sync, "--log-level", "warn", "--ports-file", portsFile,
 	}
-	if o.Protocol != "sqs" {
+	if o.Protocol == "stomp" || o.Protocol == "mqtt" {
 		args = append(args, "--"+o.Protocol+"-ws-listen", freePort)
 	}
 	if o.Restricted {
@@ -88,8 +88,8 @@ func startBroker(ctx context.Context, o *options, args []string, portsFile strin
 // spawnCluster starts two brokers and a witness. The result has the primary's addresses and the process IDs of all nodes.
 func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.Server, error) {
 	var nodes []struct {
-		Role, SQS, STOMP, MQTT string
-		PID                    int
+		Role, SQS, STOMP, MQTT, OpenWire string
+		PID                              int
 	}
 	s, err := startBroker(ctx, o, []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}, portsFile, &nodes)
 	if err != nil {
@@ -99,7 +99,7 @@ func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.S
 	for _, n := range nodes {
 		s.PIDs = append(s.PIDs, n.PID)
 		if n.Role == "primary" {
-			s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT}
+			s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT, "openwire": n.OpenWire}
 		}
 	}
 	return s, nil

@@ -14,8 +14,9 @@ import (
 // stompDriver speaks STOMP 1.1 and 1.2. ActiveMQ and RabbitMQ use different headers for some features. The driver sends
 // both variants, so that it works with either broker.
 type stompDriver struct {
-	Prefetch   uint `json:"prefetch"`
-	Persistent bool `json:"persistent"`
+	Prefetch   uint   `json:"prefetch"`
+	Persistent bool   `json:"persistent"`
+	QueueType  string `json:"queue_type,omitempty"`
 
 	o                     *options
 	host, login, passcode string
@@ -38,6 +39,7 @@ func stompCommand(o *options) (*cobra.Command, driver) {
 	f.BoolVar(&o.Fanout, "topics", false, "send to topics and give each consumer a durable subscription")
 	f.UintVar(&d.Prefetch, "prefetch", 1000, "maximum unacknowledged messages per consumer; 0 for the server's default")
 	f.BoolVar(&d.Persistent, "persistent", true, "send the persistent:true header")
+	f.StringVar(&d.QueueType, "queue-type", "", "send this x-queue-type header, such as quorum (RabbitMQ)")
 	f.StringVar(&d.host, "host", "/", "virtual host")
 	f.StringVar(&d.login, "login", "", "user name")
 	f.StringVar(&d.passcode, "passcode", "", "password")
@@ -98,6 +100,9 @@ func (d *stompDriver) connect(ctx context.Context, p *producer) (sender, error) 
 	if d.Persistent {
 		c.sendPrefix = frame.AppendHeader(c.sendPrefix, c.version, "persistent", "true")
 	}
+	if d.QueueType != "" {
+		c.sendPrefix = frame.AppendHeader(c.sendPrefix, c.version, "x-queue-type", d.QueueType)
+	}
 	c.start(ctx, p.run, func() error {
 		f, err := c.expect(frame.Receipt)
 		if err != nil {
@@ -133,6 +138,9 @@ func (d *stompDriver) subscribe(ctx context.Context, to *consumer) (func(), erro
 		headers = append(headers, "destination", d.destination(to.index), "ack", "client-individual", "receipt", "subscribe")
 		if n := fmt.Sprint(d.Prefetch); d.Prefetch > 0 {
 			headers = append(headers, "prefetch-count", n, "activemq.prefetchSize", n)
+		}
+		if d.QueueType != "" {
+			headers = append(headers, "x-queue-type", d.QueueType)
 		}
 		c.replies = c.appendFrame(c.replies, frame.Subscribe, headers...)
 		if _, err := c.expect(frame.Receipt); err != nil {

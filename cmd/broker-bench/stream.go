@@ -31,7 +31,7 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 	return conn, conn.SetDeadline(time.Now().Add(requestTimeout))
 }
 
-// stream is a STOMP or MQTT connection that sends without waiting for each response.
+// stream is a STOMP, MQTT or OpenWire connection that sends without waiting for each response.
 //
 // Two goroutines write to the connection:
 //   - The sending goroutine writes messages.

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,9 +18,10 @@ type workload struct {
 	args        string
 	metrics     []metric // The first metric is the main one, which the README and the chart show.
 	before      string   // A command line that runs on the same server before each run.
-	stretch     int      // Multiplies --duration for a workload that needs more samples. Zero means 1.
+	stretch     float64  // Multiplies --duration. Zero means 1.
 	slow        bool     // The workload runs only once, unless --runs is given.
 
+	headline   bool   // The README and the chart show the workload.
 	section    string // The table in docs/performance.md that shows the results.
 	contenders []*contender
 }
@@ -27,6 +31,7 @@ type contender struct {
 	name       string
 	durability string
 	args       string // Flags that are added to the workload's command line.
+	stompArgs  string // Flags that are added to STOMP workloads only.
 	beside     string // A command line that runs on the same server during each run.
 
 	// start starts another broker in the directory o.data. It is nil for LeaseMQ.
@@ -44,7 +49,19 @@ const (
 	singleSQS    = "sqs --senders 1 --receivers 1 --queues 1"
 )
 
-// workloads returns the named workloads, each with the given section and contenders.
+// headlineWorkloads are the workloads that the README shows, whatever their results: the basic workload of each protocol,
+// and then one workload for each way in which a load can differ from those.
+const headlineWorkloads = "sqs stomp openwire mqtt-qos1 " +
+	"mqtt-qos0 " + // no persistence
+	"stomp-single mqtt-single " + // no concurrency, compared with a durable and with an in-memory broker
+	"mqtt-2000 mqtt-fanout mqtt-idle " + // many clients: active, on one topic, and idle
+	"cluster-stomp-64k" // replication and large bodies
+
+// briefWorkloads run for 40% of --duration in the comparison with other brokers, to limit its total time.
+const briefWorkloads = "sqs-batch sqs-64k stomp-64k mqtt-qos2 mqtt-fanin cluster-stomp"
+
+// workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
+// any name, to distinguish a workload whose contenders are clusters.
 func workloads(names, section string, contenders ...*contender) (list []workload) {
 	rate := []metric{metricRate, metricCPU, metricSendP50}
 	all := map[string]workload{
@@ -58,6 +75,11 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"stomp-64k":    {title: "STOMP, 64 KiB", args: largeSTOMP},
 		"stomp-single": {title: "STOMP, one send at a time", args: "stomp --producers 1 --consumers 1 --queues 1 --window 1"},
 		"stomp-deep":   {title: "STOMP, 4,000 in flight", args: "stomp --window 1000"},
+		"stomp-32":     {title: "STOMP, 32 producers with 2 in flight", args: "stomp --producers 32 --window 2"},
+		// The fixed prefix keeps a server that is not restarted from accumulating another 1,000 queues in each run.
+		"stomp-queues": {title: "STOMP, 1,000 queues", args: "stomp --producers 1000 --consumers 1000 --queues 1000 --window 2 --ahead 10 --prefix many"},
+
+		"openwire": {title: "OpenWire, 16 synchronous producers", args: "openwire --producers 16 --window 1"},
 
 		"mqtt-qos0":   {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false"},
 		"mqtt-qos1":   {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
@@ -66,6 +88,8 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"mqtt-2000":   {title: "MQTT QoS 1, 2,000 pairs", args: "mqtt --publishers 2000 --subscribers 2000 --topics 2000 --window 2"},
 		"mqtt-single": {title: "MQTT QoS 1, one send at a time", args: "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1"},
 		"mqtt-deep":   {title: "MQTT QoS 1, 4,000 in flight", args: "mqtt --window 1000"},
+		"mqtt-fanin":  {title: "MQTT QoS 1, 500 publishers to one subscriber", args: "mqtt --publishers 500 --subscribers 1 --topics 1 --window 2"},
+		"mqtt-fanout": {title: "MQTT QoS 1, one publisher to 500 subscribers", args: "mqtt --publishers 1 --subscribers 500 --topics 1 --window 1"},
 		"mqtt-idle":   {title: "MQTT, memory per idle connection", args: "mqtt --idle 5000 --subscribed", metrics: []metric{metricIdle}},
 
 		"backlog": {
@@ -82,10 +106,17 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		},
 	}
 	for name := range strings.FieldsSeq(names) {
-		w := all[name]
+		base, cluster := strings.CutPrefix(name, "cluster-")
+		w := all[base]
 		w.name, w.section, w.contenders = name, section, contenders
-		if section == "cluster" {
-			w.name = "cluster-" + name
+		if section == sectionBrokers {
+			w.headline = slices.Contains(strings.Fields(headlineWorkloads), name)
+			if slices.Contains(strings.Fields(briefWorkloads), name) {
+				w.stretch = 0.4
+			}
+			if cluster {
+				w.title = "Cluster, " + w.title
+			}
 		}
 		if w.metrics == nil {
 			w.metrics = rate
@@ -101,7 +132,7 @@ func (c *comparison) brokersSuite() []workload {
 	elastic := &contender{
 		name: "ElasticMQ", durability: "Default: in memory only", reuse: true, jit: true,
 		start: func(ctx context.Context, _ *options) (*servers.Server, error) {
-			return servers.ElasticMQ(ctx, c.elasticMQ)
+			return servers.ElasticMQ(ctx, filepath.Join(c.installed, "jars/elasticmq"))
 		},
 	}
 	active := &contender{
@@ -110,10 +141,18 @@ func (c *comparison) brokersSuite() []workload {
 			return servers.ActiveMQ(ctx, o.data, "-Xmx2g")
 		},
 	}
-	rabbit := &contender{
-		name: "RabbitMQ", durability: "Persistent messages in durable classic queues", reuse: true, args: "--login guest --passcode guest",
+	artemis := &contender{
+		name: "Artemis", durability: "Persistent messages in the default journal, with fsync before each acknowledgement", reuse: true, jit: true,
+		stompArgs: "--prefetch 0", // Artemis would take the number of messages for a number of bytes.
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.RabbitMQ(ctx, o.data, servers.FindRabbitMQ())
+			return servers.Artemis(ctx, o.data, filepath.Join(c.installed, "artemis"))
+		},
+	}
+	rabbit := c.rabbitMQ("RabbitMQ", "Persistent messages in durable classic queues", 1, "")
+	nats := &contender{
+		name: "nats-server", durability: "Default: JetStream files with fsync every two minutes (QoS 0 is not stored)", args: "--mqtt-version 3.1.1",
+		start: func(ctx context.Context, o *options) (*servers.Server, error) {
+			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"))
 		},
 	}
 	mosquitto := &contender{
@@ -126,9 +165,35 @@ func (c *comparison) brokersSuite() []workload {
 			return servers.Mosquitto(ctx, o.data, program, "max_inflight_messages 0", "max_queued_messages 0", "connection_messages false")
 		},
 	}
-	list := workloads("sqs sqs-batch sqs-64k sqs-single", sectionBrokers, lease, elastic)
-	list = append(list, workloads("stomp stomp-64k stomp-single", sectionBrokers, lease, rabbit, active)...)
-	return append(list, workloads("mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto)...)
+	leaseCluster := &contender{
+		name: "LeaseMQ cluster", binary: c.broker, args: "--cluster", reuse: true,
+		durability: "Two brokers and a witness. Default: fsync on a majority before each acknowledgement",
+	}
+	rabbitCluster := c.rabbitMQ("RabbitMQ cluster", "Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
+	// A server runs until its last workload has ended, so the order keeps few idle servers running.
+	return slices.Concat(
+		workloads("sqs sqs-batch sqs-64k sqs-single", sectionBrokers, lease, elastic),
+		workloads("stomp stomp-64k stomp-single", sectionBrokers, lease, rabbit, active, artemis),
+		workloads("openwire", sectionBrokers, lease, active, artemis),
+		workloads("stomp-queues", sectionBrokers, lease, rabbit, artemis),
+		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
+		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
+		workloads("cluster-stomp cluster-stomp-32 cluster-stomp-64k", sectionBrokers, leaseCluster, rabbitCluster),
+	)
+}
+
+// rabbitMQ returns a contender that runs the RabbitMQ from .ci/compare or, if there is none, the one in Debian's package.
+func (c *comparison) rabbitMQ(name, durability string, nodes int, args string) *contender {
+	return &contender{
+		name: name, durability: durability, reuse: true, args: "--login guest --passcode guest " + args,
+		start: func(ctx context.Context, o *options) (*servers.Server, error) {
+			program, err := exec.LookPath(filepath.Join(c.installed, "rabbitmq/bin/rabbitmq-server"))
+			if err != nil {
+				program = servers.DebianRabbitMQ
+			}
+			return servers.RabbitMQ(ctx, o.data, program, nodes)
+		},
+	}
 }
 
 // baselineSuite compares two LeaseMQ binaries.
@@ -139,9 +204,11 @@ func (c *comparison) baselineSuite() []workload {
 			{name: "baseline", binary: c.baseline, args: args, reuse: reuse},
 		}
 	}
-	const standalone = "sqs sqs-batch sqs-64k stomp stomp-64k mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-idle"
+	const standalone = "sqs sqs-batch sqs-64k sqs-single stomp stomp-64k stomp-single stomp-queues openwire " +
+		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-idle"
+	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 cluster-stomp-64k cluster-memory"
 	list := workloads(standalone, "", pair("", false)...)
-	list = append(list, workloads("sqs-single sqs-deep stomp-deep mqtt-deep memory", "cluster", pair("--cluster", true)...)...)
+	list = append(list, workloads(cluster, "", pair("--cluster", true)...)...)
 	return append(list, workloads("backlog", "", pair("", false)...)...)
 }
 
@@ -156,11 +223,11 @@ func (c *comparison) productionSuite() []workload {
 		lease("Default", "", ""), lease("5 ms fsync", "--fsync-delay 5ms", ""), lease("TLS and authentication", "--secure", ""))
 	list = append(list, workloads("quiet", "latency", lease("Alone", "", ""),
 		lease("Backlog at 50 MB/s", "", backlogSTOMP+" --rate 763"), lease("Backlog at full speed", "", backlogSTOMP))...)
-	list = append(list, workloads("sqs-single sqs-deep stomp-deep mqtt-deep", "cluster", standalone, cluster)...)
+	list = append(list, workloads("cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep", "cluster", standalone, cluster)...)
 	return append(list, workloads("backlog", "backlog", standalone)...)
 }
 
 // duration returns how long one run of the workload is measured.
 func (w *workload) duration(base time.Duration) time.Duration {
-	return base * time.Duration(max(w.stretch, 1))
+	return time.Duration(float64(base) * cmp.Or(w.stretch, 1))
 }

@@ -70,6 +70,6 @@ func startActiveMQ(t *testing.T) string {
 }
 
 func startRabbitMQ(t *testing.T) string {
-	server, err := servers.RabbitMQ(t.Context(), t.TempDir(), servers.DebianRabbitMQ, "+S", "1")
+	server, err := servers.RabbitMQ(t.Context(), t.TempDir(), servers.DebianRabbitMQ, 1, "+S", "1")
 	return serveUntilCleanup(t, "stomp", server, err)
 }

@@ -3,7 +3,6 @@ package servers
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -17,11 +16,9 @@ import (
 // Locations of programs in Debian's packages.
 const (
 	DebianMosquitto = "/usr/sbin/mosquitto"
-	DebianRabbitMQ  = "/usr/lib/rabbitmq/bin/rabbitmq-server"
+	DebianRabbitMQ  = "/usr/lib/rabbitmq/bin/rabbitmq-server" // The one in /usr/sbin switches to the rabbitmq user.
 
 	debianActiveMQHome = "/usr/share/activemq"
-	// debianRabbitMQWrapper switches to the rabbitmq user and uses system directories, so it is unsuitable here.
-	debianRabbitMQWrapper = "/usr/sbin/rabbitmq-server"
 )
 
 // ElasticMQ starts ElasticMQ from the JAR files in the directory jars. It serves "sqs" and keeps messages in memory.
@@ -63,52 +60,57 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 	return s, nil
 }
 
-// FindRabbitMQ returns the rabbitmq-server in PATH or, if there is none, the one in Debian's package.
-func FindRabbitMQ() string {
-	if path, err := exec.LookPath("rabbitmq-server"); err == nil && path != debianRabbitMQWrapper {
-		return path
+// Artemis creates an instance of the ActiveMQ Artemis distribution at home in dir, and starts it. The instance has the
+// default journal, which "artemis create" tunes for the disk. It serves "stomp" and "openwire" on one port.
+func Artemis(ctx context.Context, dir, home string) (*Server, error) {
+	ports, err := freePorts(1)
+	if err != nil {
+		return nil, err
 	}
-	return DebianRabbitMQ
+	create := exec.CommandContext(ctx, filepath.Join(home, "bin/artemis"), "create", dir, "--silent",
+		"--host", "127.0.0.1", "--default-port", fmt.Sprint(ports[0]), "--user", "guest", "--password", "guest", "--allow-anonymous",
+		"--no-web", "--no-amqp-acceptor", "--no-hornetq-acceptor", "--no-mqtt-acceptor", "--no-stomp-acceptor")
+	if output, err := create.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("create an Artemis instance: %w: %s", err, output)
+	}
+	file := filepath.Join(dir, "etc/broker.xml")
+	config, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	// By default, STOMP destinations are topics, a STOMP consumer has only 10 KiB in flight, and producers are blocked
+	// when the disk is 90% full.
+	edit := strings.NewReplacer(
+		";protocols=", ";anycastPrefix=/queue/;stompConsumerWindowSize=-1;protocols=",
+		"<max-disk-usage>90<", "<max-disk-usage>100<")
+	if err := os.WriteFile(file, []byte(edit.Replace(string(config))), 0o600); err != nil {
+		return nil, err
+	}
+	s, err := startSTOMP(ctx, exec.Command(filepath.Join(dir, "bin/artemis"), "run"), ports[0])
+	if err != nil {
+		return nil, err
+	}
+	s.Addresses["openwire"] = s.Addresses["stomp"]
+	return s, nil
 }
 
-// RabbitMQ starts the given rabbitmq-server program with its data in dir. It serves "stomp" to the user "guest", whose
-// password is also "guest".
-func RabbitMQ(ctx context.Context, dir, program string, erlangFlags ...string) (*Server, error) {
-	ports, err := freePorts(3)
+// NATS starts the given nats-server program with JetStream's file store in dir. It serves "mqtt", in version 3.1.1 only.
+func NATS(ctx context.Context, dir, program string) (*Server, error) {
+	ports, err := freePorts(2)
 	if err != nil {
 		return nil, err
 	}
-	stompPort, mapperPort, nodePort := ports[0], ports[1], ports[2]
-	config := fmt.Appendf(nil, "listeners.tcp = none\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n", stompPort)
-	if err := errors.Join(
-		os.WriteFile(filepath.Join(dir, "plugins"), []byte("[rabbitmq_stomp].\n"), 0o600),
-		os.WriteFile(filepath.Join(dir, "rabbitmq.conf"), config, 0o600),
-	); err != nil {
+	file := filepath.Join(dir, "nats.conf")
+	config := fmt.Appendf(nil, "server_name: temporary\nlisten: 127.0.0.1:%d\njetstream { store_dir: %q }\nmqtt { listen: 127.0.0.1:%d }\n",
+		ports[1], dir, ports[0])
+	if err := os.WriteFile(file, config, 0o600); err != nil {
 		return nil, err
 	}
-	// RabbitMQ needs epmd, the Erlang port mapper. Start epmd explicitly, because otherwise Erlang would start an epmd
-	// process that keeps running after the server exits.
-	epmd := exec.Command("epmd")
-	epmd.Env = append(os.Environ(), "ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapperPort))
-	mapper, err := startListening(ctx, epmd, "epmd", mapperPort)
+	s, err := startListening(ctx, exec.Command(program, "-c", file), "mqtt", ports[0])
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(program)
-	cmd.Env = append(epmd.Environ(),
-		"HOME="+dir, "RABBITMQ_MNESIA_BASE="+dir, "RABBITMQ_LOG_BASE="+dir, "RABBITMQ_CONF_ENV_FILE="+dir+"/none",
-		"RABBITMQ_CONFIG_FILE="+dir+"/rabbitmq.conf", "RABBITMQ_ENABLED_PLUGINS_FILE="+dir+"/plugins",
-		"RABBITMQ_NODENAME=temporary@localhost", fmt.Sprint("RABBITMQ_DIST_PORT=", nodePort),
-		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1} "+strings.Join(erlangFlags, " "),
-		"ERL_CRASH_DUMP_SECONDS=0",
-		"RUNNING_UNDER_SYSTEMD=true", // Makes the script exec Erlang instead of forking it, so that Kill reaches Erlang.
-	)
-	s, err := startSTOMP(ctx, cmd, stompPort)
-	if err != nil {
-		mapper.Kill()
-		return nil, err
-	}
-	s.helper = mapper
+	s.Version = printedVersion(ctx, program, "-v")
 	return s, nil
 }
 
@@ -128,7 +130,7 @@ func startSTOMP(ctx context.Context, cmd *exec.Cmd, port int) (*Server, error) {
 		_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
 		_, _ = fmt.Fprint(conn, "CONNECT\naccept-version:1.2\nhost:/\nlogin:guest\npasscode:guest\n\n\x00")
 		response, _ := bufio.NewReader(conn).ReadString(0)
-		if m := regexp.MustCompile(`\nserver:\w+/(.+)`).FindStringSubmatch(response); m != nil {
+		if m := regexp.MustCompile(`\nserver:[\w-]+/(\S+)`).FindStringSubmatch(response); m != nil {
 			s.Version = m[1]
 		}
 		return strings.HasPrefix(response, "CONNECTED")
@@ -151,7 +153,12 @@ func Mosquitto(ctx context.Context, dir, program string, settings ...string) (*S
 	if err != nil {
 		return nil, err
 	}
-	help, _ := exec.CommandContext(ctx, program, "-h").Output() // The exit code is not 0, even on success.
-	s.Version = string(regexp.MustCompile(`\d+(\.\d+)+`).Find(help))
+	s.Version = printedVersion(ctx, program, "-h")
 	return s, nil
+}
+
+// printedVersion returns the first version number that a program prints when it is run with the given flag.
+func printedVersion(ctx context.Context, program, flag string) string {
+	text, _ := exec.CommandContext(ctx, program, flag).Output() // Mosquitto's exit code is not 0, even on success.
+	return string(regexp.MustCompile(`\d+(\.\d+)+`).Find(text))
 }
