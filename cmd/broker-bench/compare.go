@@ -37,7 +37,8 @@ type comparison struct {
 // instance is a contender's running server and its temporary directory.
 type instance struct {
 	*servers.Server
-	dir string
+	dir  string
+	warm map[string]bool // The protocols for which a JVM has had its full warmup.
 }
 
 // compareCommand returns the "compare" command. See reconnectCommand for the exitCode argument.
@@ -81,7 +82,7 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
 	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
 	f.DurationVar(&c.duration, "duration", 5*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
-	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to keep a new JVM under load; a tenth of that time precedes each later workload")
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to warm up a JVM for each protocol; a tenth of it precedes later workloads")
 	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
 	f.BoolVar(&c.update, "update", false, "replace the suite's tables in the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
@@ -184,8 +185,7 @@ func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, fir
 	if err != nil {
 		return m, err
 	}
-	fresh := c.running[k] == nil
-	if fresh {
+	if c.running[k] == nil {
 		if err := c.start(ctx, k, main.o); err != nil {
 			return m, err
 		}
@@ -201,9 +201,10 @@ func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, fir
 	}
 	if firstRound && k.jit && c.jvmWarmup > 0 {
 		warmup := c.jvmWarmup
-		if !fresh {
+		if server.warm[main.o.Protocol] {
 			warmup /= 10 // Only the code that is specific to this workload is still cold.
 		}
+		server.warm[main.o.Protocol] = true
 		if _, err := runExtra(w.args, warmup); err != nil {
 			return m, fmt.Errorf("warm up: %w", err)
 		}
@@ -233,7 +234,10 @@ func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, 
 	if err := l.cmd.ParseFlags(args[1:]); err != nil {
 		return l, err
 	}
-	l.o.Duration, l.o.Warmup, l.o.broker, l.o.skipCleanup = duration, duration/8, k.binary, !k.reuse
+	l.o.Duration, l.o.broker, l.o.skipCleanup = duration, k.binary, !k.reuse
+	if !l.o.given("warmup") {
+		l.o.Warmup = duration / 8
+	}
 	return l, errors.Join(l.driver.configure(), l.o.validate())
 }
 
@@ -257,7 +261,7 @@ func (c *comparison) start(ctx context.Context, k *contender, o *options) (err e
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(o.data))
 	}
-	c.running[k] = &instance{server, o.data}
+	c.running[k] = &instance{Server: server, dir: o.data, warm: map[string]bool{}}
 	if k.start == nil {
 		// The output has the form "broker VERSION ...". The version is left empty if the binary prints anything else.
 		text, _ := exec.CommandContext(ctx, brokerBinary(o), "version").Output()

@@ -58,7 +58,7 @@ const headlineWorkloads = "sqs stomp openwire mqtt-qos1 " +
 	"cluster-stomp-64k" // replication and large bodies
 
 // briefWorkloads run for 40% of --duration in the comparison with other brokers, to limit its total time.
-const briefWorkloads = "sqs-batch sqs-64k stomp-64k mqtt-qos2 mqtt-fanin cluster-stomp"
+const briefWorkloads = "sqs sqs-batch sqs-64k stomp-64k stomp-queues mqtt-qos1 mqtt-qos2 mqtt-fanin mqtt-idle cluster-stomp"
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters.
@@ -77,7 +77,10 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"stomp-deep":   {title: "STOMP, 4,000 in flight", args: "stomp --window 1000"},
 		"stomp-32":     {title: "STOMP, 32 producers with 2 in flight", args: "stomp --producers 32 --window 2"},
 		// The fixed prefix keeps a server that is not restarted from accumulating another 1,000 queues in each run.
-		"stomp-queues": {title: "STOMP, 1,000 queues", args: "stomp --producers 1000 --consumers 1000 --queues 1000 --window 2 --ahead 10 --prefix many"},
+		"stomp-queues": {
+			title: "STOMP, 1,000 queues",
+			args:  "stomp --producers 1000 --consumers 1000 --queues 1000 --window 2 --ahead 10 --prefix many --warmup 2s",
+		},
 
 		"openwire": {title: "OpenWire, 16 synchronous producers", args: "openwire --producers 16 --window 1"},
 
@@ -175,10 +178,10 @@ func (c *comparison) brokersSuite() []workload {
 		workloads("sqs sqs-batch sqs-64k sqs-single", sectionBrokers, lease, elastic),
 		workloads("stomp stomp-64k stomp-single", sectionBrokers, lease, rabbit, active, artemis),
 		workloads("openwire", sectionBrokers, lease, active, artemis),
-		workloads("stomp-queues", sectionBrokers, lease, rabbit, artemis),
+		workloads("stomp-queues", sectionBrokers, lease, artemis), // Artemis's last workload, because the queues remain.
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
-		workloads("cluster-stomp cluster-stomp-32 cluster-stomp-64k", sectionBrokers, leaseCluster, rabbitCluster),
+		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
 	)
 }
 
