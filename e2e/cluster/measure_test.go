@@ -20,8 +20,7 @@ import (
 	"github.com/leasemq/broker/internal/status"
 )
 
-// The tests in this file are benchmarks that need an otherwise idle machine. See
-// docs/performance.md#measure-failover-time.
+// The tests in this file are benchmarks that need an otherwise idle machine. See CONTRIBUTING.md#benchmarks.
 
 const (
 	measureClients = 64
