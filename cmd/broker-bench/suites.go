@@ -58,7 +58,7 @@ const headlineWorkloads = "sqs stomp openwire mqtt-qos1 " +
 	"cluster-stomp-64k" // replication and large bodies
 
 // briefWorkloads run for 40% of --duration in the comparison with other brokers, to limit its total time.
-const briefWorkloads = "sqs sqs-batch sqs-64k stomp-64k stomp-queues mqtt-qos1 mqtt-qos2 mqtt-fanin mqtt-idle cluster-stomp"
+const briefWorkloads = "sqs sqs-batch sqs-64k stomp-64k stomp-queues mqtt-qos1 mqtt-qos2 mqtt-fanin mqtt-idle"
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters.
