@@ -11,6 +11,9 @@ import (
 // maxBatchBytes is the size limit of a batch that spans several records.
 const maxBatchBytes = change.MaxBytes
 
+// maxReusedBytes is the size of the largest buffer that is kept for the next batch. It fits the core's usual batches.
+const maxReusedBytes = 8 << 20
+
 // ErrDiverged means that the log does not continue from this node's state. Either the log lost or changed acknowledged
 // records, or this node applied records that are not in the log. A Member stops on this error.
 var ErrDiverged = errors.New("log and state have diverged")
@@ -31,11 +34,13 @@ var ErrDiverged = errors.New("log and state have diverged")
 //
 // Any other broken link means that the log and this node's state have diverged.
 type Chain struct {
-	at        change.LogPosition
-	parts     []byte // parts of the current batch received so far
-	partial   bool   // the last part of a batch is still missing
-	skipped   bool   // a record was skipped since the last valid one
-	acceptAll bool   // tests only: accept every record
+	at    change.LogPosition
+	parts []byte // parts of the current batch received so far; the buffer is reused for the next batch
+	// ownParts holds the parts that this process wrote. They are copied only if the lease ends in the middle of a batch.
+	ownParts  [][]byte
+	partial   bool // the last part of a batch is still missing
+	skipped   bool // a record was skipped since the last valid one
+	acceptAll bool // tests only: accept every record
 }
 
 // Step is a Chain's decision about one log record.
@@ -43,7 +48,8 @@ type Step struct {
 	Kind  Kind
 	Valid bool   // false if the record is skipped
 	Epoch *Epoch // set for a valid epoch record
-	Batch []byte // encoded changes to apply; set if the record completes a batch
+	// Batch holds the encoded changes to apply, if the record completes a batch. It is valid until the next step.
+	Batch []byte
 	Time  int64
 }
 
@@ -69,16 +75,37 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	if err != nil {
 		return Step{}, fmt.Errorf("record %d: %w", seq, err)
 	}
-	return c.evaluate(seq, &r, func() Hash { return HashOf(data) })
+	s, err := c.evaluate(seq, &r, func() Hash { return HashOf(data) })
+	if err != nil || !s.Valid {
+		return s, err
+	}
+	if r.Kind == KindBatch {
+		for _, part := range c.ownParts {
+			c.parts = append(c.parts, part...)
+		}
+		c.ownParts = nil
+		if s.Batch, err = c.addPart(r.Body); err != nil {
+			return Step{}, fmt.Errorf("record %d: %w", seq, err)
+		}
+	} else if !c.partial {
+		c.parts = nil // keep the buffer only while the primary is busy
+	}
+	return s, nil
 }
 
 // stepOwn is Step for a record that this process wrote. It applies the same rules, but takes the decoded record and its
-// hash from the caller, who already has both.
+// hash from the caller, who already has both. The caller also has the changes, so Step.Batch is never set.
 func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d is out of sequence after record %d: %w", seq, c.at.Seq, ErrDiverged)
 	}
-	return c.evaluate(seq, r, func() Hash { return hash })
+	s, err := c.evaluate(seq, r, func() Hash { return hash })
+	if !c.partial {
+		c.parts, c.ownParts = nil, nil
+	} else if s.Valid && r.Kind == KindBatch {
+		c.ownParts = append(c.ownParts, r.Body[1:])
+	}
+	return s, err
 }
 
 func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) {
@@ -100,9 +127,9 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 		c.at.Epoch = r.Epoch
-		c.parts, c.partial = nil, false // a new epoch discards an incomplete batch
+		c.parts, c.ownParts, c.partial = nil, nil, false // a new epoch discards an incomplete batch
 	case KindBatch:
-		if s.Batch, err = c.addPart(r.Body); err != nil {
+		if err = c.checkPart(r.Body); err != nil {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 	default:
@@ -131,16 +158,22 @@ func (c *Chain) checkLink(r *Record) error {
 	return nil
 }
 
-// addPart adds one part of a batch. It returns the whole batch if this was the last part.
-func (c *Chain) addPart(body []byte) ([]byte, error) {
+// checkPart verifies that a batch record continues the current batch, or begins one after the last has ended.
+func (c *Chain) checkPart(body []byte) error {
 	if len(body) < 1 || body[0]&^(partFirst|partLast) != 0 {
-		return nil, fmt.Errorf("invalid batch flags: %w", ErrMalformed)
+		return fmt.Errorf("invalid batch flags: %w", ErrMalformed)
 	}
+	if first := body[0]&partFirst != 0; first == c.partial && !c.acceptAll {
+		return fmt.Errorf("batch part is out of sequence: %w", ErrMalformed)
+	}
+	c.partial = body[0]&partLast == 0
+	return nil
+}
+
+// addPart adds a part that checkPart has accepted. It returns the whole batch if this was the last part.
+func (c *Chain) addPart(body []byte) ([]byte, error) {
 	first, last := body[0]&partFirst != 0, body[0]&partLast != 0
 	body = body[1:]
-	if first == c.partial && !c.acceptAll {
-		return nil, fmt.Errorf("batch part is out of sequence: %w", ErrMalformed)
-	}
 	if first && last {
 		return body, nil
 	}
@@ -150,11 +183,12 @@ func (c *Chain) addPart(body []byte) ([]byte, error) {
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
 		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double the buffer; append would add only 25%
 	}
-	c.parts, c.partial = append(c.parts, body...), true
-	if !last {
+	if c.parts = append(c.parts, body...); !last {
 		return nil, nil
 	}
 	whole := c.parts
-	c.parts, c.partial = nil, false
+	if c.parts = whole[:0]; cap(whole) > maxReusedBytes {
+		c.parts = nil
+	}
 	return whole, nil
 }

@@ -133,9 +133,12 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 			m.o.OnEpoch(m.chain.At().Epoch, *s.Epoch)
 		}
 	}
+	if s.Kind == KindBatch {
+		m.unsyncedBytes += len(e.Data)
+	}
 	var changes []*change.Change
 	switch {
-	case s.Batch != nil && own != nil:
+	case s.Valid && own != nil && own.change != nil:
 		changes = []*change.Change{own.change}
 	case s.Batch != nil:
 		if changes, err = decodeBatch(s.Batch); err != nil {
@@ -149,14 +152,14 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 		return s, fmt.Errorf("apply record %d: %w", e.Seq, err)
 	}
 	m.stored.Store(e.Seq)
-	if m.unsyncedBytes += len(s.Batch); m.unsyncedBytes >= m.maxUnsyncedBytes {
+	if m.unsyncedBytes >= m.maxUnsyncedBytes {
 		m.unsyncedBytes = 0
 		select {
 		case m.syncNeeded <- struct{}{}:
 		default:
 		}
 	}
-	if s.Batch != nil && !m.coverLoaded { // a primary states its cover in the first batch of its epoch
+	if changes != nil && !m.coverLoaded { // a primary states its cover in the first batch of its epoch
 		m.coverLoaded = true
 		return s, m.loadCover()
 	}

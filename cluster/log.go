@@ -89,7 +89,8 @@ func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of t
 // Store is the local state to which a member applies the log.
 type Store interface {
 	// Apply atomically writes the changes and their log position, without waiting for an fsync. If the list of changes
-	// is empty, Apply only advances the position. If Apply returns an error, the node stops.
+	// is empty, Apply only advances the position. If Apply returns an error, the node stops. It must keep no
+	// reference to the changes, whose memory is reused.
 	Apply(at change.LogPosition, changes []*change.Change) error
 	// Applied returns the log position of the most recently applied batch.
 	Applied() change.LogPosition

@@ -328,3 +328,17 @@ func BenchmarkOwnRecord(b *testing.B) {
 		}
 	}
 }
+
+// A primary that loses its lease in the middle of a batch reads the remaining parts from the log, as a standby.
+func TestChainCompletesOwnBatchFromLog(t *testing.T) {
+	chain := NewChain(change.LogPosition{Epoch: 1})
+	first := Record{Kind: KindBatch, Epoch: 1, Body: []byte("\x01aa")}
+	hash := HashOf(first.Append(nil))
+	if _, err := chain.stepOwn(1, &first, hash); err != nil {
+		t.Fatal(err)
+	}
+	last := Record{Kind: KindBatch, Epoch: 1, Prev: hash, Body: []byte("\x02bb")}
+	if s, err := chain.Step(2, last.Append(nil)); err != nil || string(s.Batch) != "aabb" {
+		t.Errorf("Step returned batch %q and error %v, want aabb", s.Batch, err)
+	}
+}

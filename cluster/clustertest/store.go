@@ -92,10 +92,17 @@ func (s *Store) Apply(at change.LogPosition, changes []*change.Change) error {
 	if n := len(s.history); n > 0 && at.Seq <= s.history[n-1].at.Seq {
 		return errors.New("a record is applied twice")
 	}
+	var kept []*change.Change // copies, because the caller reuses the memory
 	for _, c := range changes {
-		s.state.apply(c)
+		clone := *c
+		clone.Edits = slices.Clone(c.Edits)
+		for i, e := range c.Edits {
+			clone.Edits[i].Key, clone.Edits[i].Value = slices.Clone(e.Key), slices.Clone(e.Value)
+		}
+		s.state.apply(&clone)
+		kept = append(kept, &clone)
 	}
-	s.history = append(s.history, batch{at, changes})
+	s.history = append(s.history, batch{at, kept})
 	s.applied(at, s.state.Sum)
 	return nil
 }
