@@ -178,8 +178,10 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
-		zeros:  make([]byte, logAheadBytes),
 		closed: make(chan struct{}), flushDone: make(chan struct{}, 1), blocked: make(chan struct{}),
+	}
+	if !o.Replicated { // no commit waits for the fsync of a replicated store, so the zeros would only add writes
+		d.guard.zeros = make([]byte, logAheadBytes)
 	}
 	d.pipe.init(d)
 	d.interval.db = d

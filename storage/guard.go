@@ -43,7 +43,7 @@ type guardFS struct {
 	once      sync.Once     // ensures that g.blocked is closed only once
 
 	tracker  syncTracker
-	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files
+	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files; nil if they are not extended
 	logSyncs atomic.Uint64
 	waits    atomic.Uint64 // writes that ran out of space
 
@@ -275,7 +275,7 @@ const logAheadBytes = 256 << 10
 //
 // Errors are ignored here. The write that needs the space will report them.
 func (f *guardedFile) extend(n int) {
-	for f.size < f.offset+int64(n) {
+	for f.guard.zeros != nil && f.size < f.offset+int64(n) {
 		_, _ = f.File.WriteAt(f.guard.zeros, f.size)
 		f.size += logAheadBytes
 	}
