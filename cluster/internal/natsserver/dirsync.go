@@ -3,7 +3,6 @@ package natsserver
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"sync"
 	"unsafe"
@@ -59,11 +58,8 @@ func (s *Server) fileStores(groups map[string]server.RaftzGroup) (stores []serve
 			stores = append(stores, (*field[server.WAL](node, "wal")).(server.StreamStore))
 		}
 	}
-	streams, _ := os.ReadDir(filepath.Join(s.o.Dir, streamsDir)) // the directory is missing while there is no stream
-	for _, dir := range streams {
-		if stream, err := lookupStream(s.nats().GlobalAccount(), dir.Name()); err == nil {
-			stores = append(stores, streamStore(stream))
-		}
+	for _, stream := range accountStreams(s.nats().GlobalAccount()) {
+		stores = append(stores, streamStore(stream))
 	}
 	return stores
 }

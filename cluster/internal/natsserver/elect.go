@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Timing of the elections that this package starts. Without these elections, a Raft group would have no leader for 4 to
@@ -13,15 +15,14 @@ import (
 //   - The leader is lost. NATS takes that long to notice.
 //   - A server rejoins after being down for longer than NATS's election timeout.
 const (
-	electionPollInterval = 100 * time.Millisecond // time between leader checks
-	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
-	electStagger         = 200 * time.Millisecond // the remaining servers start their first elections this far apart
-	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
-	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
-	stallCooldown        = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
-	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
-	peersInterval        = time.Second            // the cached list of connected peers expires after this long
-	metaGroup            = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers
+	electGrace      = 100 * time.Millisecond // time for a planned leadership transfer to finish
+	electStagger    = 200 * time.Millisecond // the remaining servers start their first elections this far apart
+	electRetry      = time.Second            // time between election attempts, plus up to 50% jitter
+	maxCampaignTime = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
+	stallCooldown   = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
+	pauseThreshold  = time.Second            // a longer gap between checks means this process was paused
+	peersInterval   = time.Second            // the cached list of connected peers expires after this long
+	metaGroup       = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers
 )
 
 // Elect speeds up the elections of a stream's Raft group, and of the metadata group, until done is closed.
@@ -36,18 +37,11 @@ const (
 //   - elected is called when a lost leader has been replaced.
 func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func()) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
-	ticker := time.NewTicker(electionPollInterval)
-	defer ticker.Stop()
 	lastPoll, quiet, rest := time.Now(), time.Time{}, time.Time{}
 	var peers []string // cached for peersInterval, or until the number of peer connections changes
 	routes, peersAt := 0, time.Time{}
 	names := map[string]string{} // server names by Raft ID
-	for {
-		select {
-		case <-ticker.C:
-		case <-done:
-			return
-		}
+	for wait.For(done, s.untilPoll()) {
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
 			// This process was paused, so it may not know yet that a new leader was elected. Hold off on starting

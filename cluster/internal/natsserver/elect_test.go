@@ -29,8 +29,8 @@ func TestShouldCampaign(t *testing.T) {
 			now, first := time.Now(), 0
 			var e election
 			e.shouldCampaign(now, c.before)
-			for i := 1; i <= int(maxCampaignTime/electionPollInterval); i++ {
-				if now = now.Add(electionPollInterval); e.shouldCampaign(now, c.after) && first == 0 {
+			for i := 1; i <= int(maxCampaignTime/pollInterval); i++ {
+				if now = now.Add(pollInterval); e.shouldCampaign(now, c.after) && first == 0 {
 					first = i
 				}
 			}
@@ -91,7 +91,7 @@ func TestRaftLinknames(t *testing.T) {
 		for _, one := range s.running {
 			campaignAfter(one.raftNode(group), 0)
 		}
-		if err := wait.Sleep(ctx, electionPollInterval); err != nil {
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			t.Fatal("campaignAfter started no election")
 		}
 	}

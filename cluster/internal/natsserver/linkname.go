@@ -63,11 +63,11 @@ func campaignAfter(node server.RaftNode, delay time.Duration) {
 	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
 }
 
-// lookupStream, streamStore and field give syncNewBlocks access to the objects that write the log's files. NATS has no
+// accountStreams, streamStore and field give syncNewBlocks access to the objects that write the log's files. NATS has no
 // option to sync the directory of a new block.
 //
-//go:linkname lookupStream github.com/nats-io/nats-server/v2/server.(*Account).lookupStream
-func lookupStream(a *server.Account, name string) (stream unsafe.Pointer, err error)
+//go:linkname accountStreams github.com/nats-io/nats-server/v2/server.(*Account).streams
+func accountStreams(a *server.Account) []unsafe.Pointer
 
 //go:linkname streamStore github.com/nats-io/nats-server/v2/server.(*stream).Store
 func streamStore(stream unsafe.Pointer) server.StreamStore

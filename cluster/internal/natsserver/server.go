@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats-server/v2/server/ats"
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/internal/loglimit"
@@ -25,6 +26,8 @@ const (
 	replicas = 3 // number of servers that store the log
 	// startWait is the time allowed for a server to accept connections after it has recovered its log.
 	startWait = 10 * time.Second
+	// pollInterval is the time between checks of the Raft groups' leaders and progress. It equals ats.TickInterval.
+	pollInterval = 100 * time.Millisecond
 )
 
 // Options configures an embedded NATS server.
@@ -75,6 +78,8 @@ type Server struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
+	tickerStart time.Time // see untilPoll
+
 	ranOut    atomic.Bool // the log has run out of disk space since it was last started
 	suspended bool        // the server runs without its log, because the disk is full; only the supervisor sets it
 
@@ -107,15 +112,27 @@ func Start(o Options) (*Server, error) {
 	if o.NoLog {
 		return s.startWithoutLog()
 	}
+	ats.Register() // NATS would start this ticker later, at a time that untilPoll does not know
+	s.tickerStart = time.Now()
 	v := &supervisor{s: s}
 	if err := v.start(""); err != nil {
 		v.stop()
+		ats.Unregister()
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
-	s.running.Go(func() { v.run(ctx) })
+	s.running.Go(func() {
+		defer ats.Unregister()
+		v.run(ctx)
+	})
 	return s, nil
+}
+
+// untilPoll returns the time until the supervisor and Elect next check the server. Waking an idle process costs more
+// than the checks, so they run when NATS wakes it anyway, to update the clock of its file stores (package ats).
+func (s *Server) untilPoll() time.Duration {
+	return pollInterval - time.Since(s.tickerStart)%pollInterval
 }
 
 // startWithoutLog starts a server for Options.NoLog. The server stores nothing, so no supervisor is started to

@@ -23,10 +23,9 @@ import (
 )
 
 const (
-	superviseInterval = 100 * time.Millisecond
-	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
-	stuckChecks       = 15               // number of health checks within stuckWait
-	restartRetry      = 5 * time.Second
+	stuckWait    = 30 * time.Second // an unhealthy replica is restarted after this long without progress
+	stuckChecks  = 15               // number of health checks within stuckWait
+	restartRetry = 5 * time.Second
 	// maxRebuilds limits how often one process moves a damaged log aside and rebuilds it from the peers. Each rebuild
 	// leaves the damaged log in quarantine, so unlimited rebuilds could fill the disk.
 	maxRebuilds = 3
@@ -78,7 +77,7 @@ func (v *supervisor) startLog(damage string) (err error) {
 		v.s.o.Logger.Info("log replica cannot vote", "reason", v.s.Problem())
 	}
 	if err = v.s.start(v.progress.Fence != ""); err == nil {
-		v.system, err = nats.Connect("", v.s.SystemClient(), nats.MaxReconnects(-1), nats.ReconnectWait(superviseInterval), nats.ReconnectBufSize(-1),
+		v.system, err = nats.Connect("", v.s.SystemClient(), nats.MaxReconnects(-1), nats.ReconnectWait(pollInterval), nats.ReconnectBufSize(-1),
 			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 				v.s.o.Logger.Debug("log supervisor connection error", "error", err)
 			}))
@@ -168,7 +167,7 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
-	for wait.Sleep(ctx, superviseInterval) == nil {
+	for wait.Sleep(ctx, v.s.untilPoll()) == nil {
 		if !v.followSpace(ctx) {
 			continue
 		}
