@@ -22,14 +22,10 @@ const (
 	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
 	largeOperationBytes = 4 << 10  // sequencer.admit reserves batch space for operations of at least this size
 	minPipelinedBytes   = 64 << 10 // a batch below this size stays open until the previous commit ends
+	maxGatheredBytes    = 1 << 20  // a batch of this size does not wait for more writes (CommitDelay)
 
 	maxIdleYields = 4                      // coalesceLocked stops after this many CPU yields without new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
-
-	minBusyWork = 32 // the least load (sequencer.recentWork) at which the broker counts as busy
-	// commitDelayStep is the length of each sleep while a batch waits for more operations (CommitDelay). It is roughly
-	// the time that a client needs to send its next request.
-	commitDelayStep = 200 * time.Microsecond
 
 	// reservedSeqs is how far record.SeqLimit is raised at a time. It equals about a millisecond of the clock from which
 	// the next engine starts counting, so that the limit is behind the clock even after a quick restart.
@@ -48,23 +44,21 @@ type sequencer struct {
 	asyncCommit bool               // Options.AsyncCommit
 	commitDelay time.Duration      // Options.CommitDelay
 
-	mu         sync.Mutex
-	sealable   sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
-	capacity   sync.Cond // broadcast when the open batch has been sealed
-	open       *commitBatch
-	sealed     []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
-	completing *commit        // result of the batch whose callbacks are running now, or nil
-	next       Seq
-	err        error // once set, all operations fail with it
-	closed     bool
-	spare      []*commitBatch // completed batches kept for reuse
-	lastWork   int            // commitBatch.work of the last sealed batch
-	// recentWork measures the current load. It is the total size (commitBatch.work) of the last two sealed batches.
-	recentWork    int
-	blocked       int // operations waiting in admit
-	admittedBytes int // bytes reserved by admit for operations that are not in the open batch yet
+	mu            sync.Mutex
+	sealable      sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
+	capacity      sync.Cond // broadcast when the open batch has been sealed
+	open          *commitBatch
+	sealed        []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
+	completing    *commit        // result of the batch whose callbacks are running now, or nil
+	next          Seq
+	err           error // once set, all operations fail with it
+	closed        bool
+	spare         []*commitBatch // completed batches kept for reuse
+	blocked       int            // operations waiting in admit
+	admittedBytes int            // bytes reserved by admit for operations that are not in the open batch yet
 
-	forecast forecast.Writes // used only with CommitDelay
+	forecast  forecast.Writes // used only with CommitDelay
+	gathering bool            // awaitForecastLocked is waiting, and need not be woken for every write
 
 	durable atomic.Uint64 // number of the newest durable batch
 }
@@ -128,7 +122,7 @@ func (s *sequencer) end() {
 	if batch := s.open; len(batch.change.Edits) > batch.countedEdits {
 		batch.writes, batch.countedEdits = batch.writes+1, len(batch.change.Edits)
 	}
-	if s.sealableLocked() || s.hasAsyncAcksLocked() {
+	if s.sealableLocked() && !(s.gathering && s.expectsMoreLocked()) || s.hasAsyncAcksLocked() {
 		s.sealable.Signal()
 	}
 	s.mu.Unlock()
@@ -240,7 +234,6 @@ func (s *sequencer) run(committer Committer) {
 		}
 		batch, next := s.open, s.next
 		batch.sealedAt = time.Now()
-		s.lastWork, s.recentWork = batch.work(), s.lastWork+batch.work()
 		s.sealed = append(s.sealed, batch)
 		s.open = s.nextBatchLocked(batch.n + 1)
 		s.capacity.Broadcast()
@@ -303,41 +296,36 @@ func (s *sequencer) sealableLocked() bool {
 }
 
 // awaitForecastLocked keeps the open batch open for the next writes of the clients that the last commit acknowledged;
-// see package forecast. It reports whether it waited, and releases s.mu while it does. A busy broker uses coalesceLocked
-// instead.
+// see package forecast. It reports whether it waited, and releases s.mu while it does.
 func (s *sequencer) awaitForecastLocked() bool {
-	mayWait := func() bool { return !s.closed && s.err == nil && s.open.bytes < minPipelinedBytes }
-	if s.recentWork >= minBusyWork || len(s.sealed) > 0 || !mayWait() {
+	wait := s.forecast.Wait(s.open.writes, len(s.sealed) > 0 || s.asyncCommit)
+	if wait <= 0 || !s.expectsMoreLocked() {
 		return false
 	}
-	wait := s.forecast.Wait(s.open.writes)
-	if wait <= 0 {
-		return false
+	for ; wait > 0; wait = s.forecast.Extend(s.open.writes) {
+		expired := false
+		timer := time.AfterFunc(wait, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			expired = true
+			s.sealable.Broadcast()
+		})
+		for s.gathering = true; s.expectsMoreLocked() && !expired; s.sendAsyncAcksLocked() {
+			s.sealable.Wait()
+		}
+		s.gathering = false
+		timer.Stop()
 	}
-	expired := false
-	timer := time.AfterFunc(wait, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		expired = true
-		s.sealable.Broadcast()
-	})
-	defer timer.Stop()
-	for s.open.writes < s.forecast.Expected && !expired && mayWait() {
-		s.sealable.Wait()
-	}
-	s.forecast.Record(s.open.writes)
 	return true
 }
 
-// coalesceLocked keeps the open batch open a little longer, so that more operations can join the batch. It releases
-// s.mu while it waits.
-//
-// First it yields the CPU, so that the goroutines woken by the last commit can add their next operations. Yielding
-// takes about a microsecond on an idle broker.
-//
-// Then, if CommitDelay is set and the broker is busy, it sleeps in short steps for as long as new operations keep
-// arriving, up to CommitDelay. That gives remote clients time to send their next request. Without the sleep, the
-// clients tend to split into two groups that take turns, so each commit serves only one group.
+// expectsMoreLocked reports whether the open batch lacks writes that were forecast, and has room for them.
+func (s *sequencer) expectsMoreLocked() bool {
+	return s.open.writes < s.forecast.Expected && s.open.bytes < maxGatheredBytes && !s.closed && s.err == nil
+}
+
+// coalesceLocked yields the CPU, so that the goroutines woken by the last commit can add their next operations to the
+// open batch. Yielding takes about a microsecond on an idle broker. It releases s.mu meanwhile.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {
@@ -348,13 +336,6 @@ func (s *sequencer) coalesceLocked() {
 		if idle++; s.open.work() != n {
 			idle = 0
 		}
-	}
-	for more := s.recentWork >= minBusyWork; more && !s.closed && time.Since(began) < s.commitDelay; {
-		n := s.open.work()
-		s.mu.Unlock()
-		time.Sleep(commitDelayStep)
-		s.mu.Lock()
-		more = s.open.work() != n && s.open.bytes < targetBatchBytes
 	}
 }
 
@@ -381,7 +362,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 			s.onDurable(batch)
 		}
 	}
-	if s.commitDelay > 0 && !s.asyncCommit {
+	if s.commitDelay > 0 {
 		s.forecast.Update(batch.writes+s.open.writes, batch.sealedAt, s.commitDelay)
 	}
 	s.completing = batch.done

@@ -64,6 +64,7 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		if send(); time.Since(began) != slow.delay {
 			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), slow.delay)
 		}
+		began = time.Now()
 		var wg sync.WaitGroup
 		for range clients {
 			wg.Go(func() {
@@ -74,6 +75,10 @@ func TestBusyClientsShareCommits(t *testing.T) {
 			})
 		}
 		wg.Wait()
+		// The clock is fake. A commit starts as soon as every client has sent, except in the first rounds.
+		if took, limit := time.Since(began), (rounds+2)*(slow.delay+think); took > limit {
+			t.Errorf("the sends took %v, want at most %v", took, limit)
+		}
 		full := 0
 		for _, m := range slow.messages {
 			if m == clients {

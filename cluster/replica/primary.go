@@ -15,7 +15,7 @@ import (
 
 // commitDelay is how long a change may wait to share a log record with later changes. Batching matters because each
 // record costs three fsyncs and wakes about twenty threads across three nodes.
-const commitDelay = 3 * time.Millisecond
+const commitDelay = 6 * time.Millisecond
 
 // lead serves clients while this node is the primary. Afterward, the node goes back to relaying clients, unless it is
 // shutting down.

@@ -3,8 +3,10 @@ package forecast
 
 import "time"
 
-// maxSkippedWaits limits the backoff of a forecast, in batches.
-const maxSkippedWaits = 64
+const (
+	maxSkippedWaits = 64 // limits the backoff of a forecast, in batches
+	minBusyWrites   = 8  // a forecast of this many writes means that the broker is busy
+)
 
 // Writes predicts how many writes the next batch will get, so that a few clients can share each commit.
 //
@@ -12,42 +14,68 @@ const maxSkippedWaits = 64
 // they take turns: each write arrives during the other client's commit, and so waits for two commits. A short wait for
 // the client that was just acknowledged puts both writes into one commit.
 //
+// The writes of many clients arrive over a longer time. A busy broker therefore extends the wait for as long as writes
+// keep arriving. In either case, the wait ends as soon as the last expected write is in the batch.
+//
 // Writes is not safe for concurrent use.
 type Writes struct {
-	Expected int       // writes expected in the open batch
-	deadline time.Time // when to stop waiting for the expected writes
-	skip     int       // waits to skip because earlier forecasts were wrong
-	backoff  int       // value of skip after the next wrong forecast
+	Expected int // writes expected in the open batch
+
+	ended   time.Time     // when the last commit ended
+	step    time.Duration // how long to wait for the next write
+	maxWait time.Duration
+
+	began time.Time // when the current wait began
+	seen  int       // writes in the batch when the wait began or was last extended
+
+	skip    int // waits to skip because earlier forecasts were wrong
+	backoff int // value of skip after the next wrong forecast
 }
 
 // Update makes a forecast when a commit ends. The writes argument counts the writes in that commit and in the open
-// batch. The wait is limited to half of the commit's duration, because a longer wait would cost the queued clients more
-// time than it saves the others.
+// batch. The wait for the next write is limited to half of the commit's duration, because a longer wait would cost the
+// queued clients more time than it saves the others. In total, a batch waits for at most twice that duration, and
+// never longer than maxWait.
 func (f *Writes) Update(writes int, sealedAt time.Time, maxWait time.Duration) {
-	now := time.Now()
-	f.Expected, f.deadline = writes, now.Add(min(now.Sub(sealedAt)/2, maxWait))
+	f.Expected, f.ended = writes, time.Now()
+	took := f.ended.Sub(sealedAt)
+	f.step, f.maxWait = min(took/2, maxWait), min(2*took, maxWait)
 }
 
-// Wait returns how long to keep a batch open that has the given number of writes. If the result is positive, the caller
-// must wait and then call Record.
-func (f *Writes) Wait(writes int) time.Duration {
-	left := time.Until(f.deadline)
-	if writes >= f.Expected || left <= 0 {
+// Wait returns how long to keep a batch open that has the given number of writes. With onlyIfBusy, it does not wait
+// for a few clients. If the result is positive, the caller must wait and then call Extend.
+func (f *Writes) Wait(writes int, onlyIfBusy bool) time.Duration {
+	if writes >= f.Expected {
 		return 0
 	}
-	if f.skip > 0 {
+	f.began, f.seen = time.Now(), writes
+	left := f.step - f.began.Sub(f.ended)
+	switch {
+	case f.Expected >= minBusyWrites:
+		return f.step
+	case onlyIfBusy || left <= 0:
+		return 0
+	case f.skip > 0:
 		f.skip--
 		return 0
 	}
 	return left
 }
 
-// Record takes the number of writes in the batch after a wait. Wrong forecasts make waits exponentially rarer, which
-// protects the latency of clients that write on their own schedule.
-func (f *Writes) Record(writes int) {
-	if writes >= f.Expected {
+// Extend takes the number of writes in the batch after a wait, and returns how much longer to wait. If the result is
+// positive, the caller must wait and then call Extend again.
+//
+// With few clients, wrong forecasts make waits exponentially rarer, which protects the latency of clients that write on
+// their own schedule.
+func (f *Writes) Extend(writes int) time.Duration {
+	switch {
+	case writes >= f.Expected:
 		f.backoff = f.backoff * 3 / 4
-		return
+	case f.Expected < minBusyWrites:
+		f.skip, f.backoff = f.backoff, min(2*f.backoff+2, maxSkippedWaits)
+	case writes > f.seen:
+		f.seen = writes
+		return min(f.step, f.maxWait-time.Since(f.began))
 	}
-	f.skip, f.backoff = f.backoff, min(2*f.backoff+2, maxSkippedWaits)
+	return 0
 }
