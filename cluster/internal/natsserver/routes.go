@@ -98,7 +98,8 @@ func (s *Server) SetRoutes(routes []string) error {
 	return err
 }
 
-// Connected reports whether the server has a connection to a server with the given name.
+// Connected reports whether the server has a connection to a server with the given name. A connection that
+// this server has dialed counts from the other's greeting, even if the other is about to refuse it.
 func (s *Server) Connected(name string) bool {
 	all, err := s.nats().Routez(nil)
 	return err != nil || slices.ContainsFunc(all.Routes, func(r *server.RouteInfo) bool { return r.RemoteName == name })
