@@ -80,34 +80,33 @@ type pending struct {
 // required, and runs the change's callback.
 type pipeline struct {
 	db      *DB
-	running sync.WaitGroup // tracks the applier and syncer goroutines
+	running sync.WaitGroup // tracks the goroutines that execute run
 
 	// callbackMu is held while a Submit callback runs, so that callbacks never overlap.
 	callbackMu sync.Mutex
 
 	mu        sync.Mutex
-	notFull   sync.Cond // signaled when a change completes, which frees a slot in p.ring
-	submit    sync.Cond // signaled when a change is submitted or the pipeline stops
-	apply     sync.Cond // signaled when a change has been written to Pebble or the pipeline stops
+	notFull   sync.Cond // broadcast when a change completes, which frees a slot in p.ring
+	submit    sync.Cond // signaled when the next change can be written to Pebble, or the pipeline stops
 	ring      [pipelineDepth]pending
 	submitted uint64 // number of changes submitted since Open
 	applied   uint64 // number of changes written to Pebble
 	completed uint64 // number of changes whose callback has run
 	err       error  // set once the pipeline has stopped
+	applying  bool   // a goroutine is writing a change to Pebble
 	rejecting bool   // rejectPending is running
 }
 
 func (p *pipeline) init(d *DB) {
 	p.db = d
-	p.notFull.L, p.submit.L, p.apply.L = &p.mu, &p.mu, &p.mu
+	p.notFull.L, p.submit.L = &p.mu, &p.mu
 }
 
-// start starts the goroutine that writes batches to Pebble. If commits must wait for fsync, it starts a second
-// goroutine to do the waiting.
+// start starts the goroutines that commit changes. Each takes a change through all steps, which saves handing it over.
+// While one waits for the fsync or runs a callback, another writes the next change.
 func (p *pipeline) start() {
-	p.running.Go(p.runApplier)
-	if p.db.waitsForSync() {
-		p.running.Go(p.runSyncer)
+	for range pipelineDepth {
+		p.running.Go(p.run)
 	}
 }
 
@@ -135,7 +134,6 @@ func (p *pipeline) stop(err error) {
 	}
 	p.rejectLocked()
 	p.submit.Broadcast()
-	p.apply.Broadcast()
 	p.notFull.Broadcast()
 }
 
@@ -164,52 +162,54 @@ func (p *pipeline) isStopped() bool {
 	return p.err != nil
 }
 
-func (p *pipeline) runApplier() {
+func (p *pipeline) run() {
 	for {
-		p.mu.Lock()
-		for p.applied == p.submitted && p.err == nil {
-			p.submit.Wait()
-		}
-		item, stopped := p.ring[p.applied%pipelineDepth], p.err != nil
-		p.mu.Unlock()
-		if stopped {
+		item, n, ok := p.applyNext()
+		if !ok {
 			return
 		}
-		if err := p.db.apply(item.batch, item.ranges); err != nil {
-			p.db.fail(err)
-			return
+		// The batch was handed to Pebble without waiting for the disk. Wait now. SyncWait returns any error from
+		// writing or fsyncing the WAL.
+		if p.db.waitsForSync() {
+			if err := item.batch.SyncWait(); err != nil {
+				p.db.fail(err)
+				return
+			}
 		}
 		p.mu.Lock()
-		p.applied++
-		p.apply.Signal()
+		for p.completed < n && p.err == nil {
+			p.notFull.Wait()
+		}
 		p.mu.Unlock()
-		if !p.db.waitsForSync() && !p.complete(item) {
+		if !p.complete(item) {
 			return
 		}
 	}
 }
 
-func (p *pipeline) runSyncer() {
-	for n := uint64(0); ; n++ {
-		p.mu.Lock()
-		for n == p.applied && p.err == nil {
-			p.apply.Wait()
-		}
-		item, stopped := p.ring[n%pipelineDepth], p.err != nil
-		p.mu.Unlock()
-		if stopped {
-			return
-		}
-		// The batch was handed to Pebble without waiting for the disk. Wait now. This call returns any error from
-		// writing or fsyncing the WAL.
-		if err := item.batch.SyncWait(); err != nil {
-			p.db.fail(err)
-			return
-		}
-		if !p.complete(item) {
-			return
-		}
+// applyNext waits for the next change and writes it to Pebble. It returns the change and the number of earlier changes,
+// or false if the pipeline has stopped.
+func (p *pipeline) applyNext() (item pending, n uint64, ok bool) {
+	p.mu.Lock()
+	for (p.applying || p.applied == p.submitted) && p.err == nil {
+		p.submit.Wait()
 	}
+	item, n, ok = p.ring[p.applied%pipelineDepth], p.applied, p.err == nil
+	p.applying = true
+	p.mu.Unlock()
+	if !ok {
+		return item, n, false
+	}
+	if err := p.db.apply(item.batch, item.ranges); err != nil {
+		p.db.fail(err)
+		return item, n, false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.applied, p.applying = n+1, false; p.applied < p.submitted {
+		p.submit.Signal()
+	}
+	return item, n, true
 }
 
 // complete tells the callback of the oldest pending change that the commit succeeded.
