@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Garbage collection on a node that stores the replication log. Such a node allocates several copies of each log
-// record. With a small heap and the usual target (gcPercent), it would collect about 16 times a second under load.
+// Garbage collection while the heap is small. With the usual target (gcPercent), a node under load would collect dozens
+// of times a second.
 const (
 	gcHeadroomBytes = 48 << 20 // garbage to allow between collections, within the limits gcPercent and maxGCPercent
 	maxGCPercent    = 200

@@ -73,7 +73,7 @@ var spareThreads = sync.OnceFunc(func() {
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error), portsFile string, stderr io.Writer) error {
 	log := newLogger(cfg.Log, stderr)
-	if cfg.Cluster.Node != "" && cfg.Cluster.NATS == "" && os.Getenv("GOGC") == "" {
+	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
 		tuner.Go(func() { tuneGC(tuning) })
