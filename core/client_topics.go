@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -93,6 +94,40 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 	}
 	_, _, err = c.engine.publishTopic(c, &p, done)
 	return err
+}
+
+// PublishTopicEach has the effect of one call of PublishTopicAsync, without a callback, for each of p.Messages. It calls
+// refused with the error of each call that fails. If that returns an error, PublishTopicEach stops and returns it.
+//
+// It is faster than those calls, because it publishes the messages together whenever that makes no other difference.
+func (c *Client) PublishTopicEach(p TopicPublish, refused func(error) error) error {
+	for all, n := p.Messages, c.topicBatchSize(&p); len(all) > 0; all = all[len(p.Messages):] {
+		p.Messages = all[:min(n, len(all))]
+		if err := c.PublishTopicAsync(p, nil); err != nil && n > 1 {
+			n, p.Messages = 1, nil // nothing was published; find out which messages are refused
+		} else if err != nil {
+			if err := refused(err); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// topicBatchSize returns how many of p.Messages can be published at a time without affecting each other.
+func (c *Client) topicBatchSize(p *TopicPublish) int {
+	e := c.engine
+	if len(p.Messages) == 1 || p.Retain || len(e.interceptors) > 0 || c.traced() || c.homeRouter() != nil ||
+		e.quotas.Policy().Limit(c.principal.Name, quota.PublishRate) != 0 || e.bindings.awaitLoaded() != nil {
+		return 1
+	}
+	// Stay below the amount of work at which subscribers are skipped or the publisher has to wait for its turn.
+	var buf [16]*binding
+	weight := int64(1)
+	for _, b := range e.bindings.tree.Append(buf[:0], p.Topic) {
+		weight += b.weight()
+	}
+	return int(max(maxFreeWork/weight, 1))
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues

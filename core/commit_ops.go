@@ -45,8 +45,12 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
 		parts[i].q.mu.Lock()
-		defer parts[i].q.mu.Unlock()
 	}
+	defer func() {
+		for i := range parts {
+			parts[i].q.mu.Unlock()
+		}
+	}()
 	if err := checkOps(parts); err != nil {
 		for i := range parts {
 			parts[i].rollback()
@@ -186,6 +190,9 @@ func (p *queueOps) check() error {
 	}
 	if p.dlq != nil && !p.dlq.loaded {
 		p.dlq = nil
+	}
+	if len(p.settle) == 0 {
+		return nil
 	}
 	decided := make(map[Seq]int, len(p.settle))
 	for i := range p.settle {

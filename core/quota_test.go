@@ -3,6 +3,7 @@ package core_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -184,5 +185,37 @@ func TestMemoryQueuesWithEqualSettingsStayIndependent(t *testing.T) {
 				t.Errorf("queue %q has MaxMessages %d, error %v; want %d", name, q.Config.MaxMessages, err, want)
 			}
 		}
+	})
+}
+
+// Messages that are published together for speed must succeed or fail as if each had its own call.
+func TestPublishTopicEachRefusesSingleMessages(t *testing.T) {
+	publish := func(t *testing.T, c *core.Client, msgs []core.Message, want ...error) {
+		t.Helper()
+		var got []error
+		requireOK(t, c.PublishTopicEach(core.TopicPublish{Topic: "a", Messages: msgs}, func(err error) error {
+			got = append(got, err)
+			return nil
+		}))
+		if !slices.EqualFunc(got, want, errors.Is) {
+			t.Errorf("got the errors %v, want %v", got, want)
+		}
+		synctest.Wait()
+	}
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		_, _, err := n.client.DeclareBound(t.Context(), "a", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "a"})
+		requireOK(t, err)
+		msgs := messagesWithBodies("1", "invalid", "3")
+		msgs[1].Priority = 99
+		publish(t, n.as("ann"), msgs, core.ErrInvalidArgument)
+		expectBodies(t, n.client, "a", "1", "3")
+		n.limit(quota.Limits{quota.PublishRate: 2})
+		publish(t, n.as("ann"), messagesWithBodies("4", "5", "6"), quota.ErrRate)
+		expectBodies(t, n.client, "a", "4", "5")
+	})
+	synctest.Test(t, func(t *testing.T) {
+		n := openHookNode(t)
+		publish(t, n.client, messagesWithBodies("1", "reject", "3"), core.ErrRejected)
+		expectBodies(t, n.client, "a", "1", "3")
 	})
 }

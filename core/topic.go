@@ -104,7 +104,7 @@ func (e *Engine) Tap(filter string, account *budget.Account) (*tap.Tap, error) {
 // it is published again at the end of its delay.
 func (l *queueOpsList) offerToTaps() {
 	for _, f := range l.tapped {
-		m := tap.Message{Topic: f.publish.Topic, Reserved: f.engine.reservedTopic(f.publish.Topic), Batched: len(f.base) > 1}
+		m := tap.Message{Topic: f.publish.Topic, Reserved: f.engine.reservedTopic(f.publish.Topic)}
 		for i := range f.base {
 			if m.Record = f.base[i].rec; f.msgs[i].Delay <= 0 {
 				f.engine.taps.Offer(m)
@@ -232,7 +232,6 @@ func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
 func (e *Engine) newFanout(msgs []Message, group string) *fanout {
 	f := &fanout{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]pendingMessage, len(msgs))}
 	now := e.clock.Now()
-	total := 0
 	for i := range f.msgs {
 		m := &f.msgs[i]
 		if m.ID == (MessageID{}) {
@@ -240,11 +239,8 @@ func (e *Engine) newFanout(msgs []Message, group string) *fanout {
 		}
 		counted := m.CountedBytes()
 		f.base[i] = pendingMessage{id: m.ID, at: now, counted: int64(counted), size: int64(m.SizeBytes()), copy: true, op: int32(i)}
-		total += m.MaxRecordBytes(counted)
-	}
-	mem := make([]byte, 0, total)
-	for i := range f.base {
-		mem = f.base[i].encode(&f.msgs[i], mem)
+		// Each record has its own buffer, so that a queue that selects one message does not keep the others in memory.
+		f.base[i].encode(m, make([]byte, 0, m.MaxRecordBytes(counted)))
 	}
 	f.prepareSharing()
 	return f

@@ -16,7 +16,7 @@ const maxCauseBytes = 1 << 10
 // FailureCause returns the value of the attribute HeaderFailureCause without surrounding spaces, or nil. The result has
 // at most 1 KiB, even if a publisher set the attribute.
 func (s *Stored) FailureCause() []byte {
-	for a := range s.attributeViews {
+	for a := range s.AttributeViews {
 		if a.Name == HeaderFailureCause {
 			return bytes.TrimSpace(a.Value[:min(len(a.Value), maxCauseBytes)])
 		}

@@ -118,7 +118,7 @@ func (s *Stored) Envelope() (Envelope, bool) {
 	if !s.Origin.encoding().jms {
 		return Envelope{Timestamp: s.EnqueuedAt}, false
 	}
-	for a := range s.attributeViews {
+	for a := range s.AttributeViews {
 		if a.Kind != AttributeSystem || a.Name != envelopeAttribute {
 			continue
 		}
@@ -143,8 +143,9 @@ func (id ID) AppendJMS(b []byte) []byte {
 	return append(b, ":1:1:1"...)
 }
 
-// attributeViews is like Attributes but does not allocate. The names and types point into the record.
-func (s *Stored) attributeViews(visit func(a Attribute) bool) {
+// AttributeViews is like Attributes but does not allocate. The names and types point into the record, so visit must not
+// keep them.
+func (s *Stored) AttributeViews(visit func(a Attribute) bool) {
 	view := func(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 	r := change.Reader{Rest: s.attributes}
 	for range s.attributeCount {

@@ -276,7 +276,7 @@ func RecordHeaders(rec []byte) []byte {
 	}
 	kept := s
 	kept.Body, kept.ref, kept.Topic, kept.attributes, kept.attributeCount = nil, nil, nil, nil, 0
-	for a := range s.attributeViews {
+	for a := range s.AttributeViews {
 		if len(kept.attributes)+len(a.Name)+len(a.Type)+len(a.Value) <= maxHeaderBytes {
 			kept.attributes, kept.attributeCount = appendAttribute(kept.attributes, &a), kept.attributeCount+1
 		}

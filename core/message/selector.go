@@ -187,7 +187,7 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 	if v, ok := x.extension(name); ok {
 		return v, v != selector.Value{}
 	}
-	for a := range x.s.attributeViews {
+	for a := range x.s.AttributeViews {
 		if role == JMSProperty && a.Name != name {
 			continue
 		}

@@ -63,7 +63,7 @@ const maxReplyToBytes = 1 << 10
 
 // replyTo returns the URI of the message's reply destination, such as "queue://replies".
 func (x *SelectorEnv) replyTo() selector.Value {
-	for a := range x.s.attributeViews {
+	for a := range x.s.AttributeViews {
 		if x.Steps -= len(a.Name) / 64; x.s.JMSRole(&a) != JMSReplyTo || len(a.Value) > maxReplyToBytes {
 			continue
 		}

@@ -5,7 +5,6 @@
 package tap
 
 import (
-	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -61,7 +60,6 @@ type Message struct {
 	Topic    string
 	Record   []byte // the encoded message, which must not change
 	Reserved bool   // a plugin has reserved the topic, so a filter that starts with a wildcard does not match it
-	Batched  bool   // Record is part of a larger allocation, which a tap must not keep alive
 }
 
 // Offer gives m to the taps whose filters match its topic. It never waits for their readers.
@@ -98,9 +96,6 @@ func (t *Tap) add(m *Message) {
 	case t.missed > 0 || t.bytes >= maxBufferBytes || t.account.OverShare():
 		t.missed++ // after the first, all are missed until the next Take, so that the gap has one position
 	default:
-		if m.Batched {
-			m.Record, m.Batched = bytes.Clone(m.Record), false
-		}
 		t.records, t.bytes = append(t.records, m.Record), t.bytes+len(m.Record)+recordOverhead
 		t.account.Add(len(m.Record) + recordOverhead)
 	}

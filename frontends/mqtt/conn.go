@@ -39,11 +39,12 @@ type conn struct {
 	reader      *wire.Reader
 	keepAlive   keepAlive
 	decoder     publishDecoder
-	claim       *claim           // lock on the client ID; nil if not acquired
-	unsettled   []*source        // queues with acknowledgements not yet passed to the core
-	transitions []qos2Transition // QoS 2 state changes not yet passed to the core
-	reliableID  core.QID         // ID of the session's queue for QoS 1 and 2; 0 if there is none
-	disconnect  *wire.Disconnect // the client's DISCONNECT, if any
+	claim       *claim             // lock on the client ID; nil if not acquired
+	qos0        *core.TopicPublish // QoS 0 messages not yet passed to the core, or nil
+	unsettled   []*source          // queues with acknowledgements not yet passed to the core
+	transitions []qos2Transition   // QoS 2 state changes not yet passed to the core
+	reliableID  core.QID           // ID of the session's queue for QoS 1 and 2; 0 if there is none
+	disconnect  *wire.Disconnect   // the client's DISCONNECT, if any
 
 	// The fields below are guarded by the connection's lock. There is one exception: the goroutine that reads the
 	// client's packets may read loggedIn, shared, reliableQueue and qos0Queue without the lock, because no other
@@ -98,6 +99,7 @@ func (c *conn) handleBuffered() error {
 			break
 		}
 	}
+	err = cmp.Or(c.flushQoS0(), err)
 	c.flushAcks()
 	c.decoder.release()
 	switch {
@@ -135,9 +137,13 @@ func (c *conn) handle(pk *wire.Packet) error {
 	if !c.loggedIn {
 		return c.connect(pk)
 	}
-	switch pk.Type {
-	case packets.Publish:
+	if pk.Type == packets.Publish {
 		return c.publish(pk)
+	}
+	if err := c.flushQoS0(); err != nil {
+		return err
+	}
+	switch pk.Type {
 	case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
 		return c.acknowledge(pk)
 	case packets.Subscribe, packets.Unsubscribe:

@@ -82,7 +82,7 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 	if v5 && d.ExpiresAt > 0 {
 		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
 	}
-	d.Attributes(func(a core.Attribute) bool {
+	d.AttributeViews(func(a core.Attribute) bool {
 		if d.Normalize(&a); a.Kind == core.AttributeProperty {
 			p.addProperty(&a, v5)
 		} else if a.Kind == core.AttributeUser && v5 {

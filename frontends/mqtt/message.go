@@ -48,7 +48,7 @@ func userProperty(name string, value []byte) core.Attribute {
 
 // findProperty returns the value of a property, or nil.
 func findProperty(m *core.Stored, name string) (value []byte) {
-	m.Attributes(func(a core.Attribute) bool {
+	m.AttributeViews(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeProperty && a.Name == name {
 			value = a.Value
 		}

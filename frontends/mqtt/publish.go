@@ -17,6 +17,9 @@ import (
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
+// maxQoS0Batch is the maximum number of QoS 0 messages that are published in one pass.
+const maxQoS0Batch = 64
+
 var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTopic)
 
 // reservedTopic reports whether clients are forbidden to publish to a topic. The reserved topics are those whose first
@@ -40,6 +43,12 @@ func (c *conn) publish(pk *wire.Packet) error {
 		return err
 	}
 	c.server.received.Add(1)
+	if batchable(topic, &p) {
+		return c.batchQoS0(topic, &p)
+	}
+	if err := c.flushQoS0(); err != nil {
+		return err
+	}
 	queue := c.targetQueue(topic)
 	p.Retain = p.Retain && queue == "" // a queue has no retained message
 	m := c.decoder.message(topic, &p)
@@ -75,14 +84,56 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 			return wire.Errorf(packets.ErrTopicNameInvalid, "%v", errReservedTopic)
 		}
 		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
-	} else if err := c.Client.PublishTopicAsync(*m, nil); err != nil {
+		return nil
+	}
+	return c.Client.PublishTopicEach(*m, func(err error) error {
 		c.server.dropped.Add(1)
 		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
 		if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid {
 			return coreError("publish", err)
 		}
+		return nil
+	})
+}
+
+// batchable reports whether p is a QoS 0 message that differs from others of its topic only in its payload.
+func batchable(topic string, p *wire.Publish) bool {
+	return p.QoS == 0 && !p.Retain && !p.Format && !p.HasExpiry && p.Zeros == 0 && p.Users == 0 && p.Correlation == nil &&
+		len(p.ResponseTopic)+len(p.ContentType) == 0 && !strings.HasPrefix(topic, "$")
+}
+
+// batchQoS0 collects consecutive batchable messages of one topic, which flushQoS0 publishes in one pass.
+func (c *conn) batchQoS0(topic string, p *wire.Publish) error {
+	if b := c.qos0; b != nil && b.Topic == topic && len(b.Messages) < cap(b.Messages) {
+		b.Messages = append(b.Messages, b.Messages[0])
+		b.Messages[len(b.Messages)-1].Body = p.Payload
+		return nil
 	}
+	if err := c.flushQoS0(); err != nil {
+		return err
+	}
+	b, _ := c.server.qos0Batches.Get().(*core.TopicPublish)
+	if b == nil {
+		b = &core.TopicPublish{Messages: make([]core.Message, 0, maxQoS0Batch)}
+	}
+	first := c.decoder.message(topic, p)
+	first.Messages = append(b.Messages, first.Messages[0])
+	*b, c.qos0 = first, b
 	return nil
+}
+
+// flushQoS0 publishes the messages that batchQoS0 has collected. Call it before handling any other packet, and before
+// the read buffer is reused.
+func (c *conn) flushQoS0() error {
+	b := c.qos0
+	if b == nil {
+		return nil
+	}
+	err := c.publishQoS0("", b)
+	clear(b.Messages)
+	b.Messages, c.qos0 = b.Messages[:0], nil
+	c.server.qos0Batches.Put(b)
+	return err
 }
 
 // publishReliable starts a QoS 1 or 2 publish, to the queue if one is given and otherwise to the message's topic. After

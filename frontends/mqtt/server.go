@@ -32,6 +32,7 @@ type server struct {
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
+	qos0Batches  sync.Pool     // holds *core.TopicPublish; see conn.batchQoS0
 
 	// Statistics; see registerMetrics and systemValues.
 	connects, peakClients, packets, received, sent, dropped, tooLarge atomic.Int64

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"io"
-	"slices"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 )
@@ -11,6 +10,7 @@ import (
 const (
 	initialBufferBytes = 64
 	maxUnreportedBytes = 256      // the buffer grows to this size without calling the OnResize function
+	maxReadAheadBytes  = 16 << 10 // beyond this size, the buffer grows only for a packet that does not fit
 	maxIdleBufferBytes = 64 << 10 // a larger buffer is freed once it is empty
 )
 
@@ -139,9 +139,9 @@ func (r *Reader) Fill() error {
 	n, err := r.src.Read(r.buf[r.w:])
 	r.w += n
 	if n > 0 {
-		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 && r.reserveDouble() == nil {
-			r.buf = slices.Grow(r.buf, len(r.buf))
-			r.buf = r.buf[:cap(r.buf)]
+		// A read that fills the buffer has probably left data behind. Let the next read take more.
+		if r.w == len(r.buf) && r.w < maxReadAheadBytes && r.reserveDouble() == nil {
+			r.buf = append(r.buf, make([]byte, len(r.buf))...)
 		}
 		return nil
 	}

@@ -112,6 +112,23 @@ func TestPublishRoundTrip(t *testing.T) {
 	}
 }
 
+// Few reads of a stream of small packets end at a packet boundary. The buffer must grow nevertheless.
+func TestReaderTakesManySmallPacketsPerRead(t *testing.T) {
+	const count = 1000
+	o := Outgoing{Topic: []byte("a/b"), Payload: make([]byte, 203)}
+	r := NewReader(bytes.NewReader(bytes.Repeat(o.Append(nil, V5), count)), 1<<20)
+	r.Connected(V5, 1<<20)
+	reads, got := 0, 0
+	for ; r.Fill() == nil; reads++ {
+		for _, ok, _ := r.Next(); ok; _, ok, _ = r.Next() {
+			got++
+		}
+	}
+	if got != count || reads > count/20 || len(r.buf) != maxReadAheadBytes {
+		t.Errorf("got %d packets in %d reads with a buffer of %d bytes", got, reads, len(r.buf))
+	}
+}
+
 func TestReaderFreesLargeBuffer(t *testing.T) {
 	var o Outgoing
 	o.Topic, o.Payload = []byte("t"), make([]byte, 900<<10)
