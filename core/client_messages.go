@@ -141,7 +141,7 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 		results, err := c.settleVia(ctx, r, name, settlements)
 		return append(errs, results...), err
 	}
-	errs, done, err := c.engine.settleIn(c, name, settlements, errs, nil)
+	errs, done, err := c.engine.settleIn(c, name, settlements, errs, false, nil)
 	if err == nil && done != nil {
 		err = c.engine.awaitAck(ctx, done)
 	}
@@ -154,13 +154,29 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 // Callbacks must not block. They run in commit order, except that commits on different shards have no order. If there
 // is nothing to commit, the callback may run before SettleAsync returns.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
+	return c.settleAsync(name, settlements, false, done)
+}
+
+// SettleLazily is like SettleAsync, for an acknowledgement that gets no response, such as an MQTT PUBACK. Deletions then
+// start no commit of their own. They join the next commit, which starts within 5 ms; see also CommitSoon.
+//
+// There is no delay if a delivery may be waiting for the deletion, as in a FIFO queue, or if the queue has a partition
+// on another shard.
+func (c *Client) SettleLazily(name string, settlements []Settlement, done func([]error, error)) error {
+	return c.settleAsync(name, settlements, true, done)
+}
+
+// CommitSoon ends the delay of all earlier calls of SettleLazily. It does not wait for their commit.
+func (c *Client) CommitSoon() { c.engine.seq.barrier() }
+
+func (c *Client) settleAsync(name string, settlements []Settlement, lazy bool, done func([]error, error)) error {
 	if err := c.authorize(access.Read, name); err != nil {
 		return err
 	}
 	if r := c.routerFor(name); r != nil {
 		return r.Settle(context.Background(), c, name, slices.Clone(settlements), done)
 	}
-	errs, pending, err := c.engine.settleIn(c, name, settlements, nil, done)
+	errs, pending, err := c.engine.settleIn(c, name, settlements, nil, lazy, done)
 	if err == nil && pending == nil {
 		done(errs, nil)
 	}

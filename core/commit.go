@@ -24,6 +24,11 @@ const (
 	minPipelinedBytes   = 64 << 10 // a batch below this size stays open until the previous commit ends
 	maxGatheredBytes    = 1 << 20  // a batch of this size does not wait for more writes (CommitDelay)
 
+	// A batch that holds only work for which no client waits stays open until other work joins it, but at most for
+	// maxLazyDelay, and only while it is smaller than maxLazyWork (see commitBatch.work).
+	maxLazyDelay = 5 * time.Millisecond
+	maxLazyWork  = 512
+
 	maxIdleYields = 4                      // coalesceLocked stops after this many CPU yields without new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
@@ -56,6 +61,8 @@ type sequencer struct {
 	spare         []*commitBatch // completed batches kept for reuse
 	blocked       int            // operations waiting in admit
 	admittedBytes int            // bytes reserved by admit for operations that are not in the open batch yet
+
+	lazyTimer *time.Timer // runs endLazyDelay; nil while it is not armed
 
 	forecast  forecast.Writes // used only with CommitDelay
 	gathering bool            // awaitForecastLocked is waiting, and need not be woken for every write
@@ -122,10 +129,52 @@ func (s *sequencer) end() {
 	if batch := s.open; len(batch.change.Edits) > batch.countedEdits {
 		batch.writes, batch.countedEdits = batch.writes+1, len(batch.change.Edits)
 	}
+	s.hurryLocked()
+	s.mu.Unlock()
+}
+
+// endLazily is like end. If lazy is true, no client waits for the operation, so it need not start a commit.
+func (s *sequencer) endLazily(lazy bool) {
+	if !lazy {
+		s.end()
+		return
+	}
+	batch := s.open
+	if batch.countedEdits = len(batch.change.Edits); !batch.urgent && batch.lazySince.IsZero() {
+		// The timer is never stopped, because moving it for every batch would cost more than letting it fire.
+		if batch.lazySince = time.Now(); s.lazyTimer == nil {
+			s.lazyTimer = time.AfterFunc(maxLazyDelay, s.endLazyDelay)
+		}
+	}
+	s.signalLocked()
+	s.mu.Unlock()
+}
+
+// endLazyDelay starts the commit of the open batch if its oldest operation has waited for maxLazyDelay.
+func (s *sequencer) endLazyDelay() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if since := s.open.lazySince; !since.IsZero() {
+		if left := maxLazyDelay - time.Since(since); left > 0 {
+			s.lazyTimer.Reset(left)
+			return
+		}
+		s.hurryLocked()
+	}
+	s.lazyTimer = nil
+}
+
+// hurryLocked has the open batch committed as soon as possible.
+func (s *sequencer) hurryLocked() {
+	s.open.urgent = s.open.urgent || !s.open.empty()
+	s.signalLocked()
+}
+
+// signalLocked wakes sequencer.run if it has something to do.
+func (s *sequencer) signalLocked() {
 	if s.sealableLocked() && !(s.gathering && s.expectsMoreLocked()) || s.hasAsyncAcksLocked() {
 		s.sealable.Signal()
 	}
-	s.mu.Unlock()
 }
 
 // write appends edits to the open batch and returns its commit.
@@ -141,14 +190,14 @@ func (s *sequencer) write(edits ...change.Edit) (*commit, error) {
 	return batch.done, nil
 }
 
-// afterCommit calls f once all operations accepted so far are durable or have failed.
-func (s *sequencer) afterCommit(f func(error)) error {
+// afterCommit calls f once all operations accepted so far are durable or have failed. For lazy, see endLazily.
+func (s *sequencer) afterCommit(lazy bool, f func(error)) error {
 	batch, err := s.begin()
 	if err != nil {
 		return err
 	}
 	batch.callbacks = append(batch.callbacks, f)
-	s.end()
+	s.endLazily(lazy)
 	return nil
 }
 
@@ -181,6 +230,7 @@ func (s *sequencer) commitOf(n uint64) *commit {
 		return nil
 	}
 	if n == s.open.n {
+		s.hurryLocked()
 		return s.open.done
 	}
 	for _, batch := range s.sealed {
@@ -194,11 +244,12 @@ func (s *sequencer) commitOf(n uint64) *commit {
 }
 
 // barrier returns a commit to wait for. That commit completes once all operations accepted so far are durable and
-// visible in their queues. If they already are, barrier returns nil.
+// visible in their queues. If they already are, barrier returns nil. It ends the delay of lazy operations.
 func (s *sequencer) barrier() *commit {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.open.empty() {
+		s.hurryLocked()
 		return s.open.done
 	}
 	if n := len(s.sealed); n > 0 {
@@ -288,7 +339,7 @@ func (s *sequencer) acknowledge(batch *commitBatch) {
 func (s *sequencer) sealableLocked() bool {
 	switch len(s.sealed) {
 	case 0:
-		return !s.open.empty()
+		return !s.open.empty() && (s.open.urgent || s.closed || s.open.work() >= maxLazyWork)
 	case maxBatchesInFlight:
 		return false
 	}
@@ -468,6 +519,9 @@ type commitBatch struct {
 	// that the operation records are attributed to this user.
 	user string
 	done *commit
+
+	urgent    bool      // a client or the engine may be waiting for the batch
+	lazySince time.Time // when sequencer.endLazily was first called while the batch was not urgent
 
 	writes       int // operations that added edits
 	countedEdits int // number of edits when writes was last incremented

@@ -1,6 +1,9 @@
 package core_test
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -139,4 +142,72 @@ func TestCommitsRarelyWaitForSlowClient(t *testing.T) {
 			t.Errorf("the sends took %v, want at most %v", elapsed, limit)
 		}
 	})
+}
+
+// A deletion for which no client waits joins the next commit. It starts its own only after 5 ms, or if something else
+// has to wait for it.
+func TestLazyDeletionJoinsNextCommit(t *testing.T) {
+	const maxDelay = 5 * time.Millisecond
+	for name, c := range map[string]struct {
+		queue  string
+		action core.SettleAction
+		then   func(n *node, s core.Settlement) error
+		want   time.Duration
+	}{
+		"alone":   {queue: "q", want: maxDelay},
+		"FIFO":    {queue: "q.fifo"},
+		"release": {queue: "q", action: core.SettleRelease},
+		"publish": {queue: "q", want: time.Millisecond, then: func(n *node, _ core.Settlement) error {
+			_, err := n.client.Publish(context.Background(), "q", make([]core.Message, 1), nil)
+			return err
+		}},
+		"repeated with a response": {queue: "q", want: time.Millisecond, then: func(n *node, s core.Settlement) error {
+			_, err := n.client.Settle(context.Background(), "q", []core.Settlement{s}, nil)
+			return err
+		}},
+		"CommitSoon": {queue: "q", want: time.Millisecond, then: func(n *node, _ core.Settlement) error {
+			n.client.CommitSoon()
+			return nil
+		}},
+		"shutdown": {queue: "q", want: time.Millisecond, then: func(n *node, _ core.Settlement) error {
+			n.close()
+			n.open()
+			return nil
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := &node{t: t, fs: vfs.NewMem()}
+				n.open()
+				defer n.close()
+				kind := settings.KindStandard
+				if c.queue == "q.fifo" {
+					kind = settings.KindFIFO
+				}
+				_, _, err := n.client.Declare(t.Context(), c.queue, settings.DefaultQueueConfig(kind))
+				requireOK(t, err)
+				// The second round starts while the timer of the first may still be armed.
+				for round := range 2 {
+					_, err = n.client.Publish(t.Context(), c.queue, []core.Message{{Group: "g", DedupID: fmt.Sprint(round)}}, nil)
+					requireOK(t, err)
+					got, err := n.client.Receive(t.Context(), c.queue, core.ReceiveOptions{Owner: n.client.NewOwner()}, nil)
+					requireOK(t, err)
+					synctest.Wait()
+					s, began, took := core.Settlement{Receipt: got[0].Receipt, Action: c.action}, time.Now(), make(chan time.Duration, 1)
+					requireOK(t, n.client.SettleLazily(c.queue, []core.Settlement{s}, func(errs []error, err error) {
+						if err = errors.Join(err, errors.Join(errs...)); err != nil {
+							t.Error(err)
+						}
+						took <- time.Since(began)
+					}))
+					if time.Sleep(time.Millisecond); c.then != nil {
+						requireOK(t, c.then(n, s))
+					}
+					if d := <-took; d != c.want {
+						t.Errorf("round %d: the settlement was durable after %v, want %v", round, d, c.want)
+					}
+				}
+			})
+		})
+	}
 }

@@ -176,6 +176,9 @@ func (q *queue) onDurable(n uint64, delta *queueDelta, queues int) {
 			q.memory.DropLeased(s)
 		}
 	}
+	if len(delta.drops) > 0 {
+		q.dispatch.Selectors.LiftLimit()
+	}
 	if q.leases.Len() == 0 {
 		q.lanes.ReleaseLeases()
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
@@ -99,8 +100,8 @@ type decision struct {
 }
 
 // settleIn applies settlements to the named queue and returns the commit to wait for, or nil. The async
-// callback runs when that commit completes.
-func (e *Engine) settleIn(c *Client, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+// callback runs when that commit completes. For the lazy argument, see Client.SettleLazily.
+func (e *Engine) settleIn(c *Client, name string, settlements []Settlement, errs []error, lazy bool, async func([]error, error)) ([]error, *commit, error) {
 	e.seq.admit(0)
 	for {
 		q, err := e.queue(name)
@@ -109,7 +110,7 @@ func (e *Engine) settleIn(c *Client, name string, settlements []Settlement, errs
 		}
 		n := len(errs)
 		var done *commit
-		errs, done, err = e.settle(c, q, settlements, errs, async)
+		errs, done, err = e.settle(c, q, settlements, errs, lazy, async)
 		if err == errEvicted {
 			errs = errs[:n]
 			continue
@@ -119,7 +120,7 @@ func (e *Engine) settleIn(c *Client, name string, settlements []Settlement, errs
 }
 
 // settle applies settlements with q locked. It also locks the dead-letter queue if a message may move there.
-func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []error, lazy bool, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
 		if dlq = (deadLetterTarget{q}).resolveFor(c, &settlements[i]); dlq != nil {
@@ -140,15 +141,17 @@ func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []er
 			dlq = nil
 		}
 	}
+	lazy = lazy && !q.dispatch.AwaitsDeletions() && !slices.ContainsFunc(settlements, func(s Settlement) bool { return s.Action != SettleDelete })
 	var buf [10]decision
 	decisions := buf[:0]
 	var done *commit
+	errs = slices.Grow(errs, len(settlements))
 	after, wrote := uint64(0), 0
 	for i := range settlements {
 		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
 			// The message is settled twice in this call, so write the earlier settlement first.
-			if done, err = q.writeDecisionsLocked(c.principal.Name, decisions); err != nil {
+			if done, err = q.writeDecisionsLocked(c.principal.Name, decisions, lazy); err != nil {
 				return errs, nil, err
 			}
 			decisions = decisions[:0]
@@ -167,7 +170,7 @@ func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []er
 	}
 	if len(decisions) > 0 {
 		var err error
-		if done, err = q.writeDecisionsLocked(c.principal.Name, decisions); err != nil {
+		if done, err = q.writeDecisionsLocked(c.principal.Name, decisions, lazy); err != nil {
 			return errs, nil, err
 		}
 	}
@@ -183,22 +186,23 @@ func (e *Engine) settle(c *Client, q *queue, settlements []Settlement, errs []er
 	if done == nil || async == nil {
 		return errs, done, nil
 	}
-	return errs, done, e.seq.afterCommit(func(err error) {
+	results := errs // capturing errs would move it to the heap in every call
+	return errs, done, e.seq.afterCommit(lazy, func(err error) {
 		if err != nil {
 			async(nil, err)
 			return
 		}
-		async(errs, nil)
+		async(results, nil)
 	})
 }
 
 // writeDecisionsLocked adds validated settlements to the open batch. Each must refer to a different message.
-func (q *queue) writeDecisionsLocked(user string, decisions []decision) (*commit, error) {
+func (q *queue) writeDecisionsLocked(user string, decisions []decision, lazy bool) (*commit, error) {
 	batch, err := q.engine.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
-	defer q.engine.seq.end()
+	defer q.engine.seq.endLazily(lazy)
 	q.applyLocked(batch, decisions)
 	return batch.done, nil
 }

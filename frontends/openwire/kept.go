@@ -120,8 +120,9 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 		return
 	}
 	c.beginCommit(0)
-	if err := c.SettleAsync(k.subscription.Queue, batch, func(errs []error, err error) { c.endSettle(h, errs, err) }); err != nil {
-		c.endSettle(h, nil, err)
+	done := func(errs []error, err error) { c.endSettle(h, errs, err) }
+	if err := c.SettleAsync(k.subscription.Queue, batch, h.ResponseRequired, done); err != nil {
+		done(nil, err)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -52,7 +53,8 @@ type Conn struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	// settled holds the method value c.checkSettled. Creating that value once avoids an allocation in each call to Settle.
-	settled func([]error, error)
+	settled  func([]error, error)
+	lazyAcks atomic.Bool // core.Client.SettleLazily has been called since CommitAcks
 
 	// Used only by the handler's goroutine.
 	login      loginState
@@ -101,6 +103,7 @@ func (c *Conn) finish(err error) {
 	// client can then reconnect. If this connection were still listed, both it and the new one would count toward the
 	// user's quota.
 	c.unlist()
+	c.CommitAcks()
 	c.Handler.Finish(err)
 	c.close()
 }
@@ -306,9 +309,17 @@ func ShardLost(err error) bool {
 // SettleAsync settles deliveries through [core.Client.SettleAsync]. A batch of more than maxSettleBatch deliveries is
 // split into several commits. In that case, SettleAsync blocks until all but the last commit have finished. The done
 // callback gets the results for the whole batch.
-func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) (err error) {
-	if len(batch) <= maxSettleBatch {
+//
+// The responds argument says whether the client gets a response to this acknowledgement. If not, the commit may start a
+// few milliseconds later; see [core.Client.SettleLazily] and [Conn.CommitAcks].
+func (c *Conn) SettleAsync(queue string, batch []core.Settlement, responds bool, done func([]error, error)) (err error) {
+	switch {
+	case len(batch) > maxSettleBatch:
+	case responds:
 		return c.Client.SettleAsync(queue, batch, done)
+	default:
+		defer c.lazyAcks.Store(true)
+		return c.Client.SettleLazily(queue, batch, done)
 	}
 	var results []error
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
@@ -319,9 +330,17 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 	return c.Client.SettleAsync(queue, batch, func(last []error, err error) { done(append(results, last...), err) })
 }
 
+// CommitAcks starts the commit of the acknowledgements that got no response. Call it, without the connection's lock, if
+// a later response has to wait for them.
+func (c *Conn) CommitAcks() {
+	if c.lazyAcks.Swap(false) {
+		c.Client.CommitSoon()
+	}
+}
+
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	err := c.SettleAsync(queue, batch, c.settled)
+	err := c.SettleAsync(queue, batch, false, c.settled)
 	c.checkSettled(nil, err)
 	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)

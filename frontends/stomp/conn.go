@@ -104,6 +104,8 @@ func (c *conn) Serve() error {
 		} else if bad := c.handle(f); bad != nil {
 			c.completeReply(c.reserveReply(reply{receipt: f.Get("receipt")}), bad)
 			break
+		} else if f.Command != frame.Ack || f.Get("receipt") != "" {
+			c.CommitAcks() // replies are sent in order, so this frame's may be waiting for an earlier ACK
 		}
 	}
 	return nil
