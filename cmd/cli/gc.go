@@ -32,16 +32,17 @@ const (
 func tuneGC(ctx context.Context) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
 	var bursts burstDetector
-	percent, objects := 0, uint64(0)
+	metrics.Read(samples)
+	percent, bytes, objects := 0, samples[1].Value.Uint64(), samples[2].Value.Uint64()
 	for tick := time.Tick(gcTuneInterval); ; {
 		metrics.Read(samples)
-		recent := samples[2].Value.Uint64() - objects
-		objects += recent
-		if p := gcPercentFor(samples[0].Value.Uint64(), recent); p != percent {
+		recentBytes, recentObjects := samples[1].Value.Uint64()-bytes, samples[2].Value.Uint64()-objects
+		bytes, objects = bytes+recentBytes, objects+recentObjects
+		if p := gcPercentFor(samples[0].Value.Uint64(), recentBytes, recentObjects); p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
-		if bursts.ended(samples[1].Value.Uint64()) {
+		if bursts.ended(bytes) {
 			debug.FreeOSMemory()
 		}
 		select {
@@ -52,13 +53,15 @@ func tuneGC(ctx context.Context) {
 	}
 }
 
-// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The objects argument is the number
-// of objects allocated in the last gcTuneInterval.
-func gcPercentFor(live, objects uint64) int {
+// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The other arguments are the bytes
+// and objects allocated in the last gcTuneInterval.
+func gcPercentFor(live, bytes, objects uint64) int {
 	headroom := uint64(gcHeadroomBytes)
 	if objects > busyObjects {
 		headroom = busyGCHeadroomBytes
 	}
+	// Collections that are rare anyway need no extra memory.
+	headroom = min(headroom, bytes/2)
 	return int(min(max(100*headroom/max(live, 1), gcPercent), maxGCPercent))
 }
 
