@@ -29,7 +29,10 @@ const (
 // tuneGC adapts the garbage collector to the heap size until ctx ends. It also returns unused memory to the operating
 // system after a burst of traffic. The runtime would keep that memory until its next collection, which can be two
 // minutes away under light traffic.
-func tuneGC(ctx context.Context) {
+//
+// A quiet standalone node gets no extra headroom, which saves memory. A clustered node does, because even when idle it
+// allocates enough for the extra collections to raise its CPU time by a sixth.
+func tuneGC(ctx context.Context, clustered bool) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
 	var bursts burstDetector
 	metrics.Read(samples)
@@ -38,7 +41,11 @@ func tuneGC(ctx context.Context) {
 		metrics.Read(samples)
 		recentBytes, recentObjects := samples[1].Value.Uint64()-bytes, samples[2].Value.Uint64()-objects
 		bytes, objects = bytes+recentBytes, objects+recentObjects
-		if p := gcPercentFor(samples[0].Value.Uint64(), recentBytes, recentObjects); p != percent {
+		p := gcPercent
+		if clustered || recentBytes > burstBytes {
+			p = gcPercentFor(samples[0].Value.Uint64(), recentObjects)
+		}
+		if p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
@@ -53,15 +60,13 @@ func tuneGC(ctx context.Context) {
 	}
 }
 
-// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The other arguments are the bytes
-// and objects allocated in the last gcTuneInterval.
-func gcPercentFor(live, bytes, objects uint64) int {
+// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The objects argument is the number
+// of objects allocated in the last gcTuneInterval.
+func gcPercentFor(live, objects uint64) int {
 	headroom := uint64(gcHeadroomBytes)
 	if objects > busyObjects {
 		headroom = busyGCHeadroomBytes
 	}
-	// Collections that are rare anyway need no extra memory.
-	headroom = min(headroom, bytes/2)
 	return int(min(max(100*headroom/max(live, 1), gcPercent), maxGCPercent))
 }
 

@@ -7,15 +7,12 @@ import (
 
 func TestGCPercentFallsAsHeapGrows(t *testing.T) {
 	for live, want := range map[uint64]int{0: maxGCPercent, 16 << 20: maxGCPercent, gcHeadroomBytes: 100, 4 << 30: gcPercent} {
-		if got := gcPercentFor(live, 1<<30, 0); got != want {
+		if got := gcPercentFor(live, 0); got != want {
 			t.Errorf("gcPercentFor(%d) = %d, want %d", live, got, want)
 		}
 	}
-	if got := gcPercentFor(busyGCHeadroomBytes, 1<<30, busyObjects+1); got != 100 {
+	if got := gcPercentFor(busyGCHeadroomBytes, busyObjects+1); got != 100 {
 		t.Errorf("gcPercentFor under many small allocations = %d, want 100", got)
-	}
-	if got := gcPercentFor(16<<20, 1<<20, 0); got != gcPercent {
-		t.Errorf("gcPercentFor on a quiet node = %d, want %d", got, gcPercent)
 	}
 }
 
