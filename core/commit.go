@@ -50,7 +50,7 @@ type sequencer struct {
 	commitDelay time.Duration      // Options.CommitDelay
 
 	mu            sync.Mutex
-	sealable      sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
+	sealable      sync.Cond // signaled when the open batch can be sealed, when a commit ends, and on close
 	capacity      sync.Cond // broadcast when the open batch has been sealed
 	open          *commitBatch
 	sealed        []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
@@ -133,8 +133,8 @@ func (s *sequencer) end() {
 	s.mu.Unlock()
 }
 
-// endLazily is like end. If lazy is true, no client waits for the operation, so it need not start a commit.
-func (s *sequencer) endLazily(lazy bool) {
+// endOperation is like end. If lazy is true, no client waits for the operation, so it need not start a commit.
+func (s *sequencer) endOperation(lazy bool) {
 	if !lazy {
 		s.end()
 		return
@@ -159,6 +159,7 @@ func (s *sequencer) endLazyDelay() {
 			s.lazyTimer.Reset(left)
 			return
 		}
+		s.open.lazySince = time.Time{} // if AsyncCommit has emptied the batch, its next operation must arm the timer
 		s.hurryLocked()
 	}
 	s.lazyTimer = nil
@@ -190,14 +191,14 @@ func (s *sequencer) write(edits ...change.Edit) (*commit, error) {
 	return batch.done, nil
 }
 
-// afterCommit calls f once all operations accepted so far are durable or have failed. For lazy, see endLazily.
+// afterCommit calls f once all operations accepted so far are durable or have failed. For lazy, see endOperation.
 func (s *sequencer) afterCommit(lazy bool, f func(error)) error {
 	batch, err := s.begin()
 	if err != nil {
 		return err
 	}
 	batch.callbacks = append(batch.callbacks, f)
-	s.endLazily(lazy)
+	s.endOperation(lazy)
 	return nil
 }
 
@@ -521,7 +522,7 @@ type commitBatch struct {
 	done *commit
 
 	urgent    bool      // a client or the engine may be waiting for the batch
-	lazySince time.Time // when sequencer.endLazily was first called while the batch was not urgent
+	lazySince time.Time // when sequencer.endOperation was first called while the batch was not urgent
 
 	writes       int // operations that added edits
 	countedEdits int // number of edits when writes was last incremented

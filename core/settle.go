@@ -202,7 +202,7 @@ func (q *queue) writeDecisionsLocked(user string, decisions []decision, lazy boo
 	if err != nil {
 		return nil, err
 	}
-	defer q.engine.seq.endLazily(lazy)
+	defer q.engine.seq.endOperation(lazy)
 	q.applyLocked(batch, decisions)
 	return batch.done, nil
 }

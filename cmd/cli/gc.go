@@ -8,16 +8,20 @@ import (
 )
 
 // Garbage collection while the heap is small. With the usual target (gcPercent), a node under load would collect dozens
-// of times a second.
+// of times a second. A node's headroom is the garbage that it allows between collections, within the limits gcPercent
+// and maxGCPercent.
 const (
-	gcHeadroomBytes = 48 << 20 // garbage to allow between collections, within the limits gcPercent and maxGCPercent
-	maxGCPercent    = 200
-	gcTuneInterval  = 500 * time.Millisecond
+	maxGCPercent   = 200
+	gcTuneInterval = 500 * time.Millisecond
 
-	// Frequent collections lower the throughput of small messages. Allow more garbage while the process allocates more
-	// than busyObjects objects per gcTuneInterval.
-	busyObjects         = 100_000
-	busyGCHeadroomBytes = 128 << 20
+	// A standalone node gets headroom only during a burst of traffic.
+	standaloneHeadroomBytes = 24 << 20
+	// A clustered node allocates several copies of each log record, and creates garbage even when it is idle.
+	clusterHeadroomBytes = 48 << 20
+	// Frequent collections lower a cluster's throughput of small messages. Allow more garbage while the process
+	// allocates more than busyObjects objects per gcTuneInterval.
+	busyObjects       = 100_000
+	busyHeadroomBytes = 128 << 20
 
 	// A burst of traffic begins when the process allocates more than burstBytes in one gcTuneInterval. The burst is
 	// over after quietIntervals consecutive intervals with less than quietBytes each.
@@ -29,9 +33,6 @@ const (
 // tuneGC adapts the garbage collector to the heap size until ctx ends. It also returns unused memory to the operating
 // system after a burst of traffic. The runtime would keep that memory until its next collection, which can be two
 // minutes away under light traffic.
-//
-// A quiet standalone node gets no extra headroom, which saves memory. A clustered node does, because even when idle it
-// allocates enough for the extra collections to raise its CPU time by a sixth.
 func tuneGC(ctx context.Context, clustered bool) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
 	var bursts burstDetector
@@ -41,11 +42,7 @@ func tuneGC(ctx context.Context, clustered bool) {
 		metrics.Read(samples)
 		recentBytes, recentObjects := samples[1].Value.Uint64()-bytes, samples[2].Value.Uint64()-objects
 		bytes, objects = bytes+recentBytes, objects+recentObjects
-		p := gcPercent
-		if clustered || recentBytes > burstBytes {
-			p = gcPercentFor(samples[0].Value.Uint64(), recentObjects)
-		}
-		if p != percent {
+		if p := gcPercentFor(samples[0].Value.Uint64(), gcHeadroom(clustered, recentBytes, recentObjects)); p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
@@ -60,13 +57,21 @@ func tuneGC(ctx context.Context, clustered bool) {
 	}
 }
 
-// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The objects argument is the number
-// of objects allocated in the last gcTuneInterval.
-func gcPercentFor(live, objects uint64) int {
-	headroom := uint64(gcHeadroomBytes)
-	if objects > busyObjects {
-		headroom = busyGCHeadroomBytes
+// gcHeadroom returns the headroom of a node that allocated the given bytes and objects in the last gcTuneInterval.
+func gcHeadroom(clustered bool, bytes, objects uint64) uint64 {
+	switch {
+	case clustered && objects > busyObjects:
+		return busyHeadroomBytes
+	case clustered:
+		return clusterHeadroomBytes
+	case bytes > burstBytes:
+		return standaloneHeadroomBytes
 	}
+	return 0
+}
+
+// gcPercentFor returns the GOGC value for a live heap and a headroom of the given sizes in bytes.
+func gcPercentFor(live, headroom uint64) int {
 	return int(min(max(100*headroom/max(live, 1), gcPercent), maxGCPercent))
 }
 

@@ -6,13 +6,18 @@ import (
 )
 
 func TestGCPercentFallsAsHeapGrows(t *testing.T) {
-	for live, want := range map[uint64]int{0: maxGCPercent, 16 << 20: maxGCPercent, gcHeadroomBytes: 100, 4 << 30: gcPercent} {
-		if got := gcPercentFor(live, 0); got != want {
+	for live, want := range map[uint64]int{0: maxGCPercent, 16 << 20: maxGCPercent, clusterHeadroomBytes: 100, 4 << 30: gcPercent} {
+		if got := gcPercentFor(live, gcHeadroom(true, 0, 0)); got != want {
 			t.Errorf("gcPercentFor(%d) = %d, want %d", live, got, want)
 		}
 	}
-	if got := gcPercentFor(busyGCHeadroomBytes, busyObjects+1); got != 100 {
+	if got := gcPercentFor(busyHeadroomBytes, gcHeadroom(true, 0, busyObjects+1)); got != 100 {
 		t.Errorf("gcPercentFor under many small allocations = %d, want 100", got)
+	}
+	for bytes, want := range map[uint64]int{burstBytes: gcPercent, burstBytes + 1: 100} {
+		if got := gcPercentFor(standaloneHeadroomBytes, gcHeadroom(false, bytes, busyObjects+1)); got != want {
+			t.Errorf("gcPercentFor on a standalone node that allocated %d bytes = %d, want %d", bytes, got, want)
+		}
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 // gcPercent is the garbage collection target that the broker uses if the GOGC environment variable is not set. It is
 // lower than Go's default of 100, which saves about 100 MiB of memory.
 //
-// The extra garbage collections are cheap. Most of the heap is storage caches and write buffers, which contain no
-// pointers to scan.
+// Most of a large heap is storage caches and write buffers, which contain no pointers to scan, so the extra collections
+// are cheap. For a small heap, tuneGC raises the target.
 const gcPercent = 40
 
 // Main runs the broker's command line and exits the process. Only the given plugins are available. To add a plugin p to

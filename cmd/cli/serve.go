@@ -76,7 +76,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
-		tuner.Go(func() { tuneGC(tuning, cfg.Cluster.Node != "") })
+		tuner.Go(func() { tuneGC(tuning, cfg.Cluster.Node != "" && cfg.Cluster.NATS == "") })
 		defer tuner.Wait()
 		defer stop()
 	}

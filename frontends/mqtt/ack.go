@@ -112,7 +112,8 @@ func (c *conn) settleLater(d inFlight, reason byte) {
 func (c *conn) settleQoS2(one []qos2Transition) {
 	d := &one[0].delivery
 	c.addCallbacks(1)
-	err := c.SettleAsync(d.source.queue, []core.Settlement{deletion(d.receipt)}, true, func(_ []error, err error) {
+	const lazy = false // the client waits for PUBREL
+	err := c.SettleAsync(d.source.queue, []core.Settlement{deletion(d.receipt)}, lazy, func(_ []error, err error) {
 		c.transitionsCommitted(one, err)
 	})
 	if err != nil {

@@ -84,7 +84,7 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 			k.source.WakeLocked()
 		}
 	}
-	if err := c.SettleAsync(queue, batch, h.ResponseRequired, done); err != nil {
+	if err := c.SettleAsync(queue, batch, !h.ResponseRequired, done); err != nil {
 		done(nil, err)
 	}
 }

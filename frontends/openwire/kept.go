@@ -121,7 +121,7 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 	}
 	c.beginCommit(0)
 	done := func(errs []error, err error) { c.endSettle(h, errs, err) }
-	if err := c.SettleAsync(k.subscription.Queue, batch, h.ResponseRequired, done); err != nil {
+	if err := c.SettleAsync(k.subscription.Queue, batch, !h.ResponseRequired, done); err != nil {
 		done(nil, err)
 	}
 }

@@ -41,7 +41,10 @@ func (c *conn) endCommit(h wire.Header, size int, err error) {
 }
 
 // awaitCommits blocks until the connection's earlier commands are durable or the connection is stopped.
-func (c *conn) awaitCommits() { c.Wait(c.backlog.Idle) }
+func (c *conn) awaitCommits() {
+	c.CommitAcks()
+	c.Wait(c.backlog.Idle)
+}
 
 func (c *conn) respond(h wire.Header, err error) {
 	if err != nil || h.ResponseRequired {

@@ -310,12 +310,12 @@ func ShardLost(err error) bool {
 // split into several commits. In that case, SettleAsync blocks until all but the last commit have finished. The done
 // callback gets the results for the whole batch.
 //
-// The responds argument says whether the client gets a response to this acknowledgement. If not, the commit may start a
+// Pass lazy=true if the client gets no response to this acknowledgement. The commit may then start a
 // few milliseconds later; see [core.Client.SettleLazily] and [Conn.CommitAcks].
-func (c *Conn) SettleAsync(queue string, batch []core.Settlement, responds bool, done func([]error, error)) (err error) {
+func (c *Conn) SettleAsync(queue string, batch []core.Settlement, lazy bool, done func([]error, error)) (err error) {
 	switch {
 	case len(batch) > maxSettleBatch:
-	case responds:
+	case !lazy:
 		return c.Client.SettleAsync(queue, batch, done)
 	default:
 		defer c.lazyAcks.Store(true)
@@ -340,7 +340,7 @@ func (c *Conn) CommitAcks() {
 
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	err := c.SettleAsync(queue, batch, false, c.settled)
+	err := c.SettleAsync(queue, batch, true, c.settled)
 	c.checkSettled(nil, err)
 	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)

@@ -211,7 +211,7 @@ func TestSettleAsyncReportsEveryChunk(t *testing.T) {
 	withServer(t, func(t *testing.T, f *fixture) {
 		batch := make([]core.Settlement, 2*maxSettleBatch+1) // the zero receipt belongs to no queue
 		results := make(chan []error, 1)
-		if err := f.dial().SettleAsync("q", batch, true, func(errs []error, _ error) { results <- errs }); err != nil {
+		if err := f.dial().SettleAsync("q", batch, false, func(errs []error, _ error) { results <- errs }); err != nil {
 			t.Fatal(err)
 		}
 		if errs := <-results; len(errs) != len(batch) || !errors.Is(errs[0], core.ErrForeignReceipt) {

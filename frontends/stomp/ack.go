@@ -173,7 +173,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
-	c.settleFor(n, s.Queue, batch, f.Get("receipt") != "", settled)
+	c.settleFor(n, s.Queue, batch, f.Get("receipt") == "", settled)
 	return nil
 }
 
@@ -284,8 +284,8 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 // Messages that were purged or have expired since their delivery are ignored.
 //
 // When the core has finished, settleFor calls the settled callback and completes the frame's reply. It does both even
-// if the core failed. The argument n is the reply's position in the reply queue.
-func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, receipt bool, settled func()) {
+// if the core failed. The argument n is the reply's position in the reply queue. For lazy, see push.Conn.SettleAsync.
+func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, lazy bool, settled func()) {
 	done := func(errs []error, err error) {
 		settled()
 		if isNoQueue(err) {
@@ -296,7 +296,7 @@ func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, receip
 		}
 		c.completeReply(n, coreFault(err, ""))
 	}
-	if err := c.SettleAsync(queue, batch, receipt, done); err != nil {
+	if err := c.SettleAsync(queue, batch, lazy, done); err != nil {
 		done(nil, err)
 	}
 }
