@@ -212,28 +212,39 @@ func TestLazyDeletionJoinsNextCommit(t *testing.T) {
 	}
 }
 
+// lateCommitter reports each commit 50 ms late, without blocking Submit.
+type lateCommitter struct{ core.Committer }
+
+func (c lateCommitter) Submit(ch *change.Change, done func(change.Pos, error)) {
+	c.Committer.Submit(ch, func(pos change.Pos, err error) {
+		time.Sleep(50 * time.Millisecond)
+		done(pos, err)
+	})
+}
+
 // AsyncCommit takes the callbacks out of the open batch. A batch that is left empty must still bound the delay of the
 // next lazy deletion.
 func TestLazyDeletionIsCommittedAfterAnEmptiedBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) { o.AsyncCommit = true }}
+		n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) {
+			o.AsyncCommit, o.Committer = true, lateCommitter{o.Committer}
+		}}
 		n.open()
 		defer n.close()
 		_, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard))
 		requireOK(t, err)
 		_, err = n.client.Publish(t.Context(), "q", messagesWithBodies("a", "b"), nil)
 		requireOK(t, err)
-		synctest.Wait()
+		time.Sleep(time.Second)
 		got := expectBodies(t, n.client, "q", "a", "b")
 		acknowledge := func(d core.Delivery) {
 			requireOK(t, n.client.SettleLazily("q", []core.Settlement{{Receipt: d.Receipt}}, func([]error, error) {}))
 			time.Sleep(10 * time.Millisecond)
 		}
-		synctest.Wait()
-		n.gate.hold()
+		time.Sleep(time.Second)
 		acknowledge(got[0])
-		acknowledge(got[0]) // adds only a callback
-		n.gate.release()
+		acknowledge(got[0]) // adds only a callback, because the first deletion is still being committed
+		time.Sleep(time.Second)
 		acknowledge(got[1])
 		n.crash()
 		time.Sleep(2 * time.Hour)
