@@ -118,6 +118,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	}
 	for {
 		if r := c.routerFor(name); r != nil {
+			o.AtMostOnce = false // a router needs receipts
 			received, err := c.receiveVia(ctx, r, name, o)
 			return append(out, received...), err
 		}

@@ -39,6 +39,10 @@ type Delivery struct {
 	FirstOfGroup bool
 }
 
+// Deleted reports whether the queue has already deleted the message, because of ReceiveOptions.AtMostOnce. Such a
+// delivery has no receipt. A caller that cannot pass it on must count it with [Client.CountDiscarded].
+func (d *Delivery) Deleted() bool { return d.Receipt.Queue == 0 }
+
 // Message types, documented in package message.
 type (
 	// MessageID is the UUID of a message.

@@ -50,6 +50,9 @@ type ReceiveOptions struct {
 	ReplayOnly bool
 	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
 	Owner *Owner
+	// AtMostOnce means that the caller deletes every message as soon as it has it, as for MQTT QoS 0. A memory queue may
+	// then save the lease and delete the message itself; see Delivery.Deleted.
+	AtMostOnce bool
 	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first message
 	// does not match.
 	//
@@ -83,8 +86,8 @@ type pick struct {
 	rec            []byte // nil if it must be read from storage
 	state          MessageState
 	redelivered    bool
-	requeued       bool // the message had a lease before this receive
-	index          int32
+	requeued       bool           // the message had a lease before this receive
+	index          int32          // of the lease; -1 if the message has been deleted without one
 	setState       bool           // write the delivery record now
 	deferred       bool           // postpone writing the delivery record of this timed lease
 	drop           bool           // delete the message instead of delivering it
@@ -461,7 +464,9 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			continue
 		}
 		d.Seq, d.State, d.Redelivered, d.FirstOfGroup = p.ref.Seq, p.state, p.redelivered, p.first
-		d.Receipt = Receipt{Queue: q.id, Ref: p.ref, Receives: p.state.Receives, Nonce: p.state.Nonce, Shard: uint16(q.engine.shard)}
+		if p.index >= 0 {
+			d.Receipt = Receipt{Queue: q.id, Ref: p.ref, Receives: p.state.Receives, Nonce: p.state.Nonce, Shard: uint16(q.engine.shard)}
+		}
 	}
 	if len(old) > 0 {
 		q.dropExpired(old)
@@ -557,6 +562,9 @@ func (q *queue) chooseLocked(o *ReceiveOptions, s *lanes.Search, deadLetters boo
 			size += bytes
 		}
 		p.first = q.dispatch.Taken(s, &c, !p.drop)
+		if len(picks) == cap(picks) {
+			picks = slices.Grow(picks, min(o.Max, maxDrops))
+		}
 		picks = append(picks, p)
 	}
 	q.prefetchLocked(q.lanes.Tail)
@@ -596,6 +604,9 @@ func (q *queue) takeLocked(c *lanes.Candidate) int32 {
 
 // leaseLocked leases c, the message chosen for delivery. If the message has expired, it is marked for deletion instead.
 func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pick {
+	if o.AtMostOnce && q.memory != nil && c.Index < 0 && o.Selector == nil && !q.lanes.Expired(&c.Entry, now) && !q.engine.events.Wants(event.Deleted) {
+		return q.takeAndDeleteLocked(c, now)
+	}
 	i := q.takeLocked(c)
 	le := &q.leases.Slab[i]
 	rec := c.Entry.Record
@@ -640,6 +651,19 @@ func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pi
 		q.journal.deferRecord(le, now)
 	}
 	return p
+}
+
+// takeAndDeleteLocked removes c, a message of a memory queue that has no lease, and counts it as acknowledged.
+func (q *queue) takeAndDeleteLocked(c *lanes.Candidate, now int64) pick {
+	q.dispatch.Take(c)
+	st := &q.journal.state
+	if q.memory.Remove(st, c.Entry.Record); st.Messages == 0 {
+		st.OldestAt = 0
+	}
+	q.memory.TakenAt, q.backlog.ackedAt = now, now
+	q.meter.Acknowledged.Add(1)
+	q.meter.SetBacklog(backlogOf(st))
+	return pick{ref: Ref{Seq: c.Entry.Seq}, rec: c.Entry.Record, index: -1, state: MessageState{Receives: 1}}
 }
 
 // maybeDeliveredLocked reports whether message s may have been delivered before a crash, even though it has no delivery
@@ -694,6 +718,9 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	}
 	for i := range picks {
 		p := &picks[i]
+		if p.index < 0 {
+			continue
+		}
 		le := &q.leases.Slab[p.index]
 		switch {
 		case p.drop:

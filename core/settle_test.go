@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -353,4 +354,32 @@ func TestSettleHeldFailsTransactionIfDeliveryIsLost(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A memory queue deletes an at-most-once message as it delivers it, and frees its memory. A stored queue must not,
+// because the deletion would not be durable.
+func TestAtMostOnceReceiveNeedsNoSettlement(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		owner := n.client.NewOwner()
+		_, err := n.client.DeclareMemory("memory", settings.DefaultQueueConfig(settings.KindMemory), owner, nil)
+		requireOK(t, err)
+		_, _, err = n.client.Declare(t.Context(), "stored", settings.DefaultQueueConfig(settings.KindStandard))
+		requireOK(t, err)
+		for queue, left := range map[string]int64{"memory": 0, "stored": 2} {
+			msgs := messagesWithBodies("a", "expired", "b")
+			msgs[1].ExpiresAt = 1
+			_, err := n.client.Publish(t.Context(), queue, msgs, nil)
+			requireOK(t, err)
+			got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 9, Owner: owner, AtMostOnce: true}, nil)
+			requireOK(t, err)
+			if len(got) != 2 || string(got[1].Body) != "b" || got[0].Deleted() != (left == 0) || got[1].Deleted() != (left == 0) {
+				t.Errorf("%s: received %+v", queue, got)
+			}
+			synctest.Wait()
+			stats, err := n.client.Stats(t.Context(), queue)
+			if requireOK(t, err); stats.Messages != left || stats.InFlight != left || left == 0 && stats.Bytes != 0 {
+				t.Errorf("%s: got %+v, want %d messages, all in flight", queue, stats, left)
+			}
+		}
+	})
 }

@@ -53,7 +53,7 @@ type sharedSub struct {
 
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
-	options := push.ConsumeOptions{Shared: s.kind == sourceShared}
+	options := push.ConsumeOptions{Shared: s.kind == sourceShared, AtMostOnce: s.kind == sourceQoS0}
 	if options.Shared {
 		options.GroupFilter = s.shared.filter
 	} else {
@@ -209,7 +209,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		flow.state = stateReceived
 		c.outbound.add(p.ID, flow)
 		s.abandoned = append(s.abandoned, qos2Transition{kind: packets.Pubrec, id: p.ID, delivery: flow})
-	default:
+	case !d.Deleted():
 		s.finished = append(s.finished, deletion(d.Receipt))
 	}
 	return true

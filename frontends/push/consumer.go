@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
@@ -73,6 +74,9 @@ type ConsumeOptions struct {
 	// With Reserve, a consumer claims buffer space for each message before leasing the message. This costs one lock
 	// acquisition per message.
 	Reserve bool
+	// AtMostOnce means that the Sink accepts every message and expects no acknowledgement. It must delete those for which
+	// [core.Delivery.Deleted] is false. Do not combine it with Shared or DiscardDenied.
+	AtMostOnce bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Browse requires Options.Broker. Do not combine it with Shared.
 	Browse bool
@@ -351,7 +355,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant,
 				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
-				MoreCredit: messages == MaxBatch,
+				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0 && watch != nil
 			k.offer(*scratch)
@@ -484,6 +488,13 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
+	k.held = slices.DeleteFunc(k.held, func(d core.Delivery) bool {
+		lost := k.options.AtMostOnce && d.Deleted()
+		if lost {
+			k.client.CountDiscarded(discard.SubscriptionEnded, k.queue, 1)
+		}
+		return lost
+	})
 	// Requeue the messages that were leased but never sent.
 	//
 	// Skip this if the connection is ending. Requeuing the unsent messages now would let them overtake older messages

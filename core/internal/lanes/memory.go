@@ -129,10 +129,15 @@ func (m *MemoryBuffer) dropOldest(st *record.QueueState, tail *Lane) {
 	e := tail.Window.pop()
 	tail.Pos = e.Seq + 1
 	if e.Record != nil {
-		st.Messages--
-		st.Bytes -= message.CountedBytes(e.Record)
+		m.Remove(st, e.Record)
 	}
-	m.release(e.Record)
+}
+
+// Remove stops counting a message that has left its lane without a lease.
+func (m *MemoryBuffer) Remove(st *record.QueueState, rec []byte) {
+	st.Messages--
+	st.Bytes -= message.CountedBytes(rec)
+	m.release(rec)
 }
 
 // AddLeased keeps a leased message for possible redelivery. Leasing removes the message from the lane's cache, and a
