@@ -48,14 +48,14 @@ func Start(t testing.TB, settings ...string) *Server {
 }
 
 // StartReplica starts a synchronous replica of the server, as Follow does.
-func (s *Server) StartReplica() (*Server, *Proxy) {
+func (s *Server) StartReplica() (*Server, *clustertest.Proxy) {
 	replica := newServer(s.t)
 	return replica, replica.Follow(s)
 }
 
 // Follow replaces the data of a stopped server, and starts it as the synchronous replica of primary. It returns the
 // proxy that carries the replication traffic.
-func (s *Server) Follow(primary *Server) *Proxy {
+func (s *Server) Follow(primary *Server) *clustertest.Proxy {
 	s.t.Helper()
 	link := primary.Proxy()
 	s.check(os.RemoveAll(filepath.Join(s.dir, "data")))
@@ -142,11 +142,12 @@ func (s *Server) run(name string, args ...string) {
 
 // URL returns the connection string of a superuser. The string ends in a URL parameter, so callers can append more
 // parameters with "&".
-func (s *Server) URL() string { return urlOf(s.Addr) }
-
-func urlOf(addr string) string {
-	return "postgres://leasemq:" + Password + "@" + addr + "/postgres?sslmode=disable"
+func (s *Server) URL() string {
+	return "postgres://leasemq:" + Password + "@" + s.Addr + "/postgres?sslmode=disable"
 }
+
+// Proxy starts a proxy to the server that runs until the test ends.
+func (s *Server) Proxy() *clustertest.Proxy { return clustertest.StartProxy(s.t, s.Addr, s.URL()) }
 
 // Start starts a stopped server and waits until it accepts connections.
 func (s *Server) Start() {

@@ -39,15 +39,12 @@ func (l *logClient) backend() logBackend {
 	return jetStreamBackend{l}
 }
 
-// Names of the log backends. They are saved in the node's metadata and shown to operators.
-const (
-	backendNATS     = "NATS"
-	backendPostgres = "PostgreSQL"
-)
+const backendNATS = "NATS"
 
+// backendName returns the name of the log backend. It is saved in the node's metadata and shown to operators.
 func (o *Options) backendName() string {
-	if o.Postgres != "" {
-		return backendPostgres
+	if driver, _ := o.database(); driver != nil {
+		return driver.Name()
 	}
 	return backendNATS
 }
@@ -75,7 +72,7 @@ func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error 
 	}
 	for _, m := range members {
 		established := m.Node.PrimaryEpoch > 0 || m.Node.LogMembers != nil
-		if m.State == gossip.Alive && established && usesPostgres(m) != (o.Postgres != "") {
+		if m.State == gossip.Alive && established && backendOf(m) != o.backendName() {
 			return fmt.Errorf("this node is configured for a log in %s, but node %s is not: set cluster.postgres on all nodes or on none", o.backendName(), m.Node.Name)
 		}
 	}

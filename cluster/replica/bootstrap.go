@@ -84,7 +84,7 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
 		case r.log.database != nil && s.Node < r.opts.Node:
-			// The log is in PostgreSQL and this peer's name sorts before this node's, so keep waiting. With PostgreSQL,
+			// The log is in a database and this peer's name sorts before this node's, so keep waiting. With a database,
 			// only the broker whose name sorts first may write the first log record. Without this rule, brokers that
 			// were mistakenly given different databases would each start a log and become a primary.
 		case s.Opened():

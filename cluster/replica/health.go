@@ -149,8 +149,8 @@ func (r *Replica) quarantined() int {
 	return len(entries)
 }
 
-// assess derives st.Problems and st.FailuresTolerated from the other fields. Pass true for database if PostgreSQL
-// stores the log.
+// assess derives st.Problems and st.FailuresTolerated from the other fields. Pass true for database if an SQL
+// database stores the log.
 func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
 		st.Problems = append(st.Problems, "no node is primary")

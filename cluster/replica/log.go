@@ -43,7 +43,7 @@ type logClient struct {
 	routes  []string
 	current atomic.Pointer[openedLog] // nil until opened
 
-	database *postgresBackend // nil unless PostgreSQL stores the log
+	database *databaseBackend // nil unless an SQL database stores the log
 	// stopTunnels stops the background work that runTunnels started. It is nil if none was started.
 	stopTunnels func()
 }

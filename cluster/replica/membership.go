@@ -52,8 +52,8 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	if o.embeddedLog() {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
 	}
-	if o.Postgres != "" {
-		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, rolePostgres)
+	if driver, _ := o.database(); driver != nil {
+		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, driver.Name())
 	}
 	meta.get().announce(&self)
 	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}

@@ -131,7 +131,7 @@ type Store interface {
 }
 
 // embeddedLog reports whether the cluster's own nodes store the log.
-func (o *Options) embeddedLog() bool { return o.NATS == "" && o.Postgres == "" }
+func (o *Options) embeddedLog() bool { return o.NATS == "" && o.backendName() == backendNATS }
 
 func (o *Options) async() bool { return o.Sync == "async" }
 

@@ -32,7 +32,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
-	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -112,9 +112,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now(), latest: &r.latest}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
-	} else if o.Postgres != "" {
-		r.log.database = &postgresBackend{opts: &o, members: r.members}
-		r.log.database.address, _ = postgres.Address(o.Postgres) // an invalid URL is reported when the log opens
+	} else if driver, url := o.database(); driver != nil {
+		r.log.database = &databaseBackend{opts: &o, members: r.members}
+		r.log.database.address, _ = driver.Address(url) // an invalid URL is reported when the log opens
 	}
 	r.members.gossip.Serve(r.admission.serve)
 	return r, nil
@@ -218,7 +218,7 @@ func (r *Replica) openLog(ctx context.Context) error {
 // store, a new log is created; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
-		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) && !errors.Is(err, postgres.ErrSuperseded) {
+		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) && !errors.Is(err, sqllog.ErrSuperseded) {
 			return err
 		}
 	}
@@ -249,7 +249,7 @@ func (r *Replica) runBroker(ctx context.Context) error {
 			return err
 		case r.closeIfDamaged() != nil:
 			err = r.restoreSnapshot(ctx)
-		case errors.Is(err, postgres.ErrSuperseded):
+		case errors.Is(err, sqllog.ErrSuperseded):
 			err = r.openLog(ctx)
 		case errors.Is(err, cluster.ErrTrimmed), errors.Is(err, cluster.ErrGeneration):
 			r.logger.Warn("cannot catch up from the log; fetching a snapshot", "reason", err)

@@ -72,7 +72,7 @@ func (r *Replica) reseedRestored(ctx context.Context) error {
 var errLogInUse = errors.New("this node holds a restored backup, but a running cluster is using the log: " +
 	"stop that cluster and restart this node, or restore again for another cluster.name")
 
-// logInUse reports whether a primary is writing to the log. With PostgreSQL or external NATS servers, that can be the
+// logInUse reports whether a primary is writing to the log. With a database or external NATS servers, that can be the
 // primary of a cluster that this node does not know, whose log a reseed would replace.
 func (r *Replica) logInUse(ctx context.Context) (bool, error) {
 	log := r.log.current.Load()

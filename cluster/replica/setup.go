@@ -22,7 +22,7 @@ func ParseSecret(name string, text []byte) ([]byte, error) { return identity.Par
 
 // PostgresAddress validates a connection string and returns its hosts and database name, such as
 // "db1:5432,db2:5432/app". Neither the result nor the error contains the password.
-func PostgresAddress(url string) (string, error) { return postgres.Address(url) }
+func PostgresAddress(url string) (string, error) { return postgres.Driver{}.Address(url) }
 
 // StoredRecords yields the sequence number and data of each intact log record in the log directory of a stopped node. It
 // reads the given log generation, or the newest one if generation is 0. An unreadable record leaves a gap in the

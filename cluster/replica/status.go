@@ -109,7 +109,7 @@ func (r *Replica) logReplicas() (list []status.LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	} else if r.log.database != nil {
-		states = map[string]string{backendPostgres: jetstream.ReplicaOffline}
+		states = map[string]string{r.opts.backendName(): jetstream.ReplicaOffline}
 	}
 	// Take the server names from the metadata, because the log leader's list of replicas may be incomplete. The leader
 	// does not know the name of a server that has been down ever since the leader started. Report a server that is

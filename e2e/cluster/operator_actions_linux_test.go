@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/history"
 )
@@ -390,7 +391,7 @@ func (sh *soakShard) settle() int64 {
 func (s *soak) cutOffDatabase(sh *soakShard) string {
 	m := s.victim(sh)
 	sh.logEvent("cutting " + m.name + " off from the database")
-	fault := oneOf(s.r, []func(*postgrestest.Proxy){(*postgrestest.Proxy).Cut, (*postgrestest.Proxy).Freeze, (*postgrestest.Proxy).DropResponses})
+	fault := oneOf(s.r, []func(*clustertest.Proxy){(*clustertest.Proxy).Cut, (*clustertest.Proxy).Freeze, (*clustertest.Proxy).DropResponses})
 	for _, link := range s.hosts[m].links {
 		fault(link)
 		defer link.Heal()
@@ -412,7 +413,7 @@ func (s *soak) restartDatabase(sh *soakShard) string {
 // becomes the new replica once the brokers serve again.
 func (s *soak) promoteReplica(sh *soakShard) string {
 	old := s.db.primary
-	links := func(fault func(*postgrestest.Proxy)) {
+	links := func(fault func(*clustertest.Proxy)) {
 		for _, h := range s.hosts {
 			fault(h.links[old])
 		}
@@ -420,7 +421,7 @@ func (s *soak) promoteReplica(sh *soakShard) string {
 	s.db.replication.Cut()
 	if s.sometimes() {
 		sh.logEvent("the database's primary stops responding")
-		links((*postgrestest.Proxy).Freeze)
+		links((*clustertest.Proxy).Freeze)
 	} else {
 		old.Crash()
 	}
@@ -428,9 +429,9 @@ func (s *soak) promoteReplica(sh *soakShard) string {
 	sh.logEvent("promoted the database replica")
 	sh.load.awaitProgress(soakStep)
 	sh.logEvent("the brokers serve from the promoted replica")
-	links((*postgrestest.Proxy).Cut) // PostgreSQL does not exit while it waits for a client's first message
+	links((*clustertest.Proxy).Cut) // PostgreSQL does not exit while it waits for a client's first message
 	old.Crash()
-	links((*postgrestest.Proxy).Heal)
+	links((*clustertest.Proxy).Heal)
 	s.db.primary, s.db.replica = s.db.replica, old
 	s.db.replication = old.Follow(s.db.primary)
 	return "promote the database replica"

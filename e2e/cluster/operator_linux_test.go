@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
@@ -67,7 +68,7 @@ type soak struct {
 	hosts  map[*member]*soakHost
 	db     struct {
 		primary, replica *postgrestest.Server
-		replication      *postgrestest.Proxy
+		replication      *clustertest.Proxy
 	}
 }
 
@@ -76,7 +77,7 @@ type soakHost struct {
 	index  int // in the LAN
 	gossip string
 	args   []string
-	links  map[*postgrestest.Server]*postgrestest.Proxy
+	links  map[*postgrestest.Server]*clustertest.Proxy
 }
 
 // soakShard is a cluster or a shard, with a spare machine.
@@ -132,7 +133,7 @@ func (s *soak) newHost(name string) *member {
 	}
 	if s.db.primary != nil {
 		first, second := s.db.primary.Proxy(), s.db.replica.Proxy()
-		h.links = map[*postgrestest.Server]*postgrestest.Proxy{s.db.primary: first, s.db.replica: second}
+		h.links = map[*postgrestest.Server]*clustertest.Proxy{s.db.primary: first, s.db.replica: second}
 		h.args = append(h.args, postgresFlag, strings.Replace(first.URL(), first.Addr, first.Addr+","+second.Addr, 1))
 	}
 	s.hosts[m] = h

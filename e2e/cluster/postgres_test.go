@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 )
@@ -120,7 +121,7 @@ func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
 	p, r := startPostgresPair(t), harness.NewRand(t)
-	links := map[*member]*postgrestest.Proxy{p.a: p.db.Proxy(), p.b: p.db.Proxy()}
+	links := map[*member]*clustertest.Proxy{p.a: p.db.Proxy(), p.b: p.db.Proxy()}
 	for m, link := range links {
 		m.useDatabase(link.URL())
 		p.restart(m)

@@ -1,30 +1,5 @@
-// Package postgres implements cluster.Log in a database on PostgreSQL 14 or later.
+// Package postgres is the sqllog.Driver for PostgreSQL 14 or later.
 //
-// # Tables
-//
-// Each cluster has three tables in the first schema of the search path. Records are stored in leasemq_NAME_log_0 and
-// leasemq_NAME_log_1. The single row of leasemq_NAME_head holds the generation and the trim position. See schema.sql.
-//
-// One record table is active and receives appends, and the other is sealed. Once every record of the sealed table has
-// been trimmed, that table is truncated and the two swap roles. TRUNCATE frees the space without any need for VACUUM.
-//
-// # Invariants
-//
-//   - Writers lock the head row, which puts appends, trims and changes of the generation in one order.
-//   - No transaction that holds a lock waits for a broker. Each operation is a procedure that commits before it
-//     returns its result, so a frozen or disconnected broker cannot block another one.
-//   - Every append transaction checks fsync and synchronous_commit, because these settings can change at any time.
-//   - A record is confirmed once a commit at or after it has waited for the synchronous replicas to the end. Appends,
-//     reads and WrongLastErrors report only confirmed records. A visible row proves nothing: a canceled query, a
-//     terminated session and a restart each end the wait and make the row visible. Only [Log.Info] counts such rows.
-//   - After a connection fails, the same records are resent for the same sequence numbers. If those numbers are taken,
-//     the stored bytes show whether the earlier attempt succeeded.
-//   - Only [Open] creates tables. If they disappear or go back to an earlier generation, appends report an empty log,
-//     which a cluster.Member recognizes as divergence.
-//
-// # Concurrency
-//
-// One goroutine writes all records on its own connection. Records that are queued during a commit share the next
-// commit. Reads and trims use up to two more connections, and each call to [Log.Tail] listens for notifications on
-// another. Connections have session state, so a connection pooler must run in session mode.
+// The tables and procedures, which schema.sql defines, are in the first schema of the search path. Every append checks
+// fsync and synchronous_commit, and notifies the readers, which wait with LISTEN.
 package postgres

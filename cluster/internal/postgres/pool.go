@@ -15,25 +15,17 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 )
 
-// Errors from Open. Later operations can return these errors too, in wrapped form.
 var (
-	ErrUnsynced = errors.New("the database can lose acknowledged commits (set fsync and synchronous_commit to on)")
-	// ErrSuperseded means that a later generation exists, which the caller can open instead.
-	ErrSuperseded = errors.New("there is a later generation of the log")
-
+	errUnsynced  = fmt.Errorf("%w (set fsync and synchronous_commit to on)", sqllog.ErrUnsynced)
 	errOldServer = errors.New("the log requires PostgreSQL 14 or later")
-	errMissing   = errors.New("the log is missing from the database")
 	errCanceled  = errors.New("the wait for a synchronous replica was canceled")
-	errClosed    = errors.New("log is closed")
 )
 
 const (
 	minServerVersion = 14_00_00
-	connectTimeout   = 3 * time.Second // per host, unless the URL sets connect_timeout
-	queryTimeout     = 10 * time.Second
-	retryInterval    = 50 * time.Millisecond
 	connLifetime     = 10 * 365 * 24 * time.Hour // effectively unlimited, because reconnecting would delay appends
 )
 
@@ -55,24 +47,31 @@ const sessionSettings = `
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
 
-// pool holds connections to the writable PostgreSQL server.
-//
-// A connection attempt continues even after its caller has timed out, and a later call can use the result. This matters
-// if the first host in the URL is unresponsive, because reaching the next host can take longer than any single caller
-// waits.
-type pool struct{ *pgxpool.Pool }
+// Driver implements sqllog.Driver.
+type Driver struct{}
 
-func newPool(url string, size int32) (pool, error) {
-	config, err := parseURL(url)
+// Name implements sqllog.Driver.
+func (Driver) Name() string { return "PostgreSQL" }
+
+// pool implements sqllog.Pool.
+type pool struct {
+	*pgxpool.Pool
+	o      *sqllog.Options
+	prefix string
+}
+
+// NewPool implements sqllog.Driver.
+func (Driver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
+	config, err := parseURL(o.URL)
 	if err != nil {
-		return pool{}, err
+		return nil, err
 	}
 	config.MaxConns, config.MinConns, config.MinIdleConns = size, 0, 0
 	config.MaxConnLifetime, config.MaxConnIdleTime = connLifetime, connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	config.BeforeConnect, config.AfterConnect = new(hostOrder).apply, prepareSession
 	c := config.ConnConfig
-	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, connectTimeout)
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, sqllog.ConnectTimeout)
 	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	c.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
 	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "leasemq")
@@ -83,7 +82,7 @@ func newPool(url string, size int32) (pool, error) {
 		}
 	}
 	p, err := pgxpool.NewWithConfig(context.Background(), config)
-	return pool{p}, err
+	return pool{p, &o, o.Prefix()}, err
 }
 
 // hostOrder moves unresponsive hosts out of the way. After a failover, the URL's first host may be down for a long time.
@@ -129,27 +128,19 @@ func prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	case version < minServerVersion:
 		return errOldServer
 	case fsync == "off" || commit == "off":
-		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", ErrUnsynced, fsync, commit)
+		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", errUnsynced, fsync, commit)
 	}
 	_, err := conn.Exec(ctx, sessionSettings)
 	return err
 }
 
-// operation is a function that runs SQL on the given connection. It must stop when ctx ends.
-type operation func(ctx context.Context, conn *pgx.Conn) error
-
-// try runs op once, with the given timeout. If op fails with an error that was not raised by a procedure in schema.sql,
-// try closes all of the pool's connections. The server may be gone or may have become read-only, so the next call must
-// connect again.
-func (p pool) try(ctx context.Context, timeout time.Duration, op operation) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+func (p pool) Try(ctx context.Context, op sqllog.Operation) error {
 	conn, err := p.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Release()
-	if err = op(ctx, conn.Conn()); err != nil && !strings.HasPrefix(sqlState(err), "LM") {
+	if err = op(ctx, session{conn.Conn(), p.o, p.prefix}); err != nil && !strings.HasPrefix(sqlState(err), "LM") {
 		// Closing can be slow if the server is unreachable. Take the connection out of the pool first, so that its slot
 		// is free in the meantime.
 		_ = conn.Hijack().Close(ctx)
@@ -158,13 +149,21 @@ func (p pool) try(ctx context.Context, timeout time.Duration, op operation) erro
 	return translate(err)
 }
 
-// run runs an idempotent op. It retries once, because an idle connection may have broken since its last use.
-func (p pool) run(ctx context.Context, op operation) error {
-	err := p.try(ctx, queryTimeout, op)
-	if err != nil && !permanent(err) && ctx.Err() == nil {
-		err = p.try(ctx, queryTimeout, op)
+func (p pool) Follow(ctx context.Context, op sqllog.Operation) error {
+	pooled, err := p.Acquire(ctx)
+	if err != nil {
+		return err
 	}
-	return err
+	// Take the connection out of the pool permanently. It is about to run LISTEN, and in the pool nobody would read its
+	// notifications.
+	conn := pooled.Hijack()
+	defer conn.Close(ctx)
+	listening, stop := context.WithTimeout(ctx, sqllog.QueryTimeout)
+	defer stop()
+	if _, err := conn.Exec(listening, "LISTEN "+p.prefix); err != nil {
+		return err
+	}
+	return translate(op(ctx, session{conn, p.o, p.prefix}))
 }
 
 // sqlState returns the SQLSTATE code of a PostgreSQL error, or "" for any other error. Codes that start with "LM" come
@@ -180,19 +179,19 @@ func sqlState(err error) string {
 func translate(err error) error {
 	switch sqlState(err) {
 	case "LM001", "42P01", "42883": // the generation, a table or a procedure does not exist
-		return fmt.Errorf("%w: %w", errMissing, err)
+		return fmt.Errorf("%w: %w", sqllog.ErrMissing, err)
 	case "LM002":
-		return fmt.Errorf("%w: %w", ErrSuperseded, err)
+		return fmt.Errorf("%w: %w", sqllog.ErrSuperseded, err)
 	case "LM003":
-		return fmt.Errorf("%w: %w", ErrUnsynced, err)
+		return fmt.Errorf("%w: %w", errUnsynced, err)
 	case "LM004":
 		return fmt.Errorf("%w: %w", cluster.ErrTrimmed, err)
 	}
 	return err
 }
 
-// permanent reports whether err means that the operation had no effect and that retrying cannot help.
-func permanent(err error) bool {
+// Permanent implements sqllog.Driver.
+func (Driver) Permanent(err error) bool {
 	code := sqlState(err)
 	switch code[:min(len(code), 2)] {
 	case "LM", "28", "3D", "3F", "42":
@@ -200,5 +199,5 @@ func permanent(err error) bool {
 		// an unknown schema, and 42 is a syntax error or missing privilege.
 		return true
 	}
-	return errors.Is(err, ErrUnsynced) || errors.Is(err, errOldServer)
+	return errors.Is(err, errUnsynced) || errors.Is(err, errOldServer)
 }

@@ -1,8 +1,10 @@
-package postgrestest
+package clustertest
 
 import (
 	"net"
+	"strings"
 	"sync"
+	"testing"
 )
 
 type fault int
@@ -14,20 +16,24 @@ const (
 	droppingResponses
 )
 
-// Proxy forwards connections to a Server and injects network faults. It is safe for concurrent use.
+// Proxy forwards connections to a database server and injects network faults. It is safe for concurrent use.
 type Proxy struct {
 	Addr string // host and port
+	url  string
 
 	mu    sync.Mutex
 	fault fault
 	conns map[net.Conn]bool
 }
 
-// Proxy starts a proxy that runs until the test ends.
-func (s *Server) Proxy() *Proxy {
+// StartProxy starts a proxy that runs until the test ends. It forwards to the server that has the given address and URL.
+func StartProxy(t testing.TB, addr, url string) *Proxy {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	s.check(err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	p := &Proxy{Addr: ln.Addr().String(), conns: map[net.Conn]bool{}}
+	p.url = strings.Replace(url, addr, p.Addr, 1)
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
@@ -35,7 +41,7 @@ func (s *Server) Proxy() *Proxy {
 			if err != nil {
 				return
 			}
-			server, err := net.Dial("tcp", s.Addr)
+			server, err := net.Dial("tcp", addr)
 			if err != nil {
 				_ = client.Close()
 				continue
@@ -44,7 +50,7 @@ func (s *Server) Proxy() *Proxy {
 			running.Go(func() { p.forward(server, client, true) })
 		}
 	})
-	s.t.Cleanup(func() {
+	t.Cleanup(func() {
 		_ = ln.Close()
 		p.Cut()
 		running.Wait()
@@ -53,7 +59,7 @@ func (s *Server) Proxy() *Proxy {
 }
 
 // URL returns the connection string for reaching the server through the proxy.
-func (p *Proxy) URL() string { return urlOf(p.Addr) }
+func (p *Proxy) URL() string { return p.url }
 
 // Cut closes all connections. Until Heal is called, the proxy also closes each new connection.
 func (p *Proxy) Cut() { p.set(cut) }

@@ -1,15 +1,12 @@
-package postgres
+package sqllog
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/internal/wait"
@@ -115,13 +112,12 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 		var last uint64
 		// Use only half of the timeout, which leaves time to retry on a new connection if this connection has failed
 		// silently.
-		err := l.writes.try(ctx, l.o.AckTimeout/2, func(ctx context.Context, conn *pgx.Conn) error {
-			row := conn.QueryRow(ctx, "CALL "+l.prefix+"_append($1, $2, $3, $4, $5, NULL)", l.o.Generation, l.o.MaxBytes, prev, records, l.confirmed)
-			err := cmp.Or(row.Scan(&last), checkReplicated(conn))
-			uncertain = uncertain || err != nil && !permanent(err)
+		err := try(ctx, l.writes, l.o.AckTimeout/2, func(ctx context.Context, conn Conn) (err error) {
+			last, err = conn.Append(ctx, prev, records, l.confirmed)
+			uncertain = uncertain || err != nil && !l.o.Driver.Permanent(err)
 			if err == nil && uncertain && last >= prev+uint64(len(records)) {
 				var stored bool
-				if stored, err = l.contains(ctx, conn, prev+1, records); stored {
+				if stored, err = contains(ctx, conn, prev+1, records); stored {
 					last = prev
 				}
 			}
@@ -141,9 +137,9 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return nil
 		case err == nil && last < prev && uncertain:
 			return fmt.Errorf("%w: the log ends at record %d, want %d", cluster.ErrUnknown, last, prev)
-		case err == nil, errors.Is(err, errMissing) && prev > 0 && !uncertain:
+		case err == nil, errors.Is(err, ErrMissing) && prev > 0 && !uncertain:
 			return &cluster.WrongLastError{Last: last}
-		case !permanent(err) && wait.For(ctx.Done(), delay):
+		case !l.o.Driver.Permanent(err) && wait.For(ctx.Done(), delay):
 		case uncertain:
 			// Format err with %s, so that it is not wrapped. The error may be ErrTrimmed, from reading the log to see
 			// whether an earlier attempt had committed. If it were wrapped, the caller would wrongly conclude that
@@ -157,12 +153,12 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 
 // contains reports whether the log has exactly these records, starting at the given sequence number. The caller
 // must have confirmed those sequence numbers.
-func (l *Log) contains(ctx context.Context, conn *pgx.Conn, from uint64, records [][]byte) (bool, error) {
+func contains(ctx context.Context, conn Conn, from uint64, records [][]byte) (bool, error) {
 	for len(records) > 0 {
 		to := from + uint64(len(records)) - 1
-		p, err := l.readPage(ctx, conn, from, to, to)
-		n := len(p.records)
-		if err != nil || n == 0 || !slices.EqualFunc(p.records, records[:n], bytes.Equal) {
+		p, err := readPage(ctx, conn, from, to, to)
+		n := len(p.Records)
+		if err != nil || n == 0 || !slices.EqualFunc(p.Records, records[:n], bytes.Equal) {
 			return false, err
 		}
 		from, records = from+uint64(n), records[n:]

@@ -1,4 +1,4 @@
-package postgres
+package sqllog_test
 
 import (
 	"context"
@@ -10,15 +10,14 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 )
 
-// BenchmarkAppend pipelines appends like a primary, while a reader follows and trims the log.
-func BenchmarkAppend(b *testing.B) {
-	server := postgrestest.Start(b)
+// benchmarkAppend pipelines appends like a primary, while a reader follows and trims the log.
+func (d database) benchmarkAppend(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			l, err := Open(b.Context(), Options{URL: server.URL(), Name: rand.Text()})
+			l, err := sqllog.Open(b.Context(), sqllog.Options{Driver: d.driver, URL: d.url, Name: rand.Text()})
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -14,34 +14,48 @@ import (
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
-	rolePostgres = "postgres" // gossip role of brokers whose log is in PostgreSQL
-
 	discoveryTimeout = time.Second     // how long a starting broker looks for another one before it continues alone
 	contactTimeout   = 5 * time.Second // how long a starting broker waits for discovered brokers to respond
 	contactInterval  = 50 * time.Millisecond
 )
 
-func usesPostgres(m gossip.Member) bool { return slices.Contains(m.Node.Roles, rolePostgres) }
+// database returns the driver and the URL of the database that stores the log. The driver is nil if NATS stores it.
+func (o *Options) database() (sqllog.Driver, string) {
+	if o.Postgres != "" {
+		return postgres.Driver{}, o.Postgres
+	}
+	return nil, ""
+}
 
-// postgresBackend stores the log in a PostgreSQL database.
-type postgresBackend struct {
+// backendOf returns the name of a node's log backend. A broker announces the name of its database as a gossip role.
+func backendOf(m gossip.Member) string {
+	if name := (postgres.Driver{}).Name(); slices.Contains(m.Node.Roles, name) {
+		return name
+	}
+	return backendNATS
+}
+
+// databaseBackend stores the log in an SQL database.
+type databaseBackend struct {
 	opts    *Options
 	address string // names the database without its password
 	members *membership
-	latest  atomic.Pointer[postgresLog] // nil until a log is open
+	latest  atomic.Pointer[databaseLog] // nil until a log is open
 }
 
-func (b *postgresBackend) options() postgres.Options {
+func (b *databaseBackend) options() sqllog.Options {
 	o := b.opts
-	return postgres.Options{URL: o.Postgres, Name: o.logName(), MaxBytes: o.LogSize, AckTimeout: o.Lease, Eager: o.Sync == "all", Logger: o.Logger}
+	driver, url := o.database()
+	return sqllog.Options{Driver: driver, URL: url, Name: o.logName(), MaxBytes: o.LogSize, AckTimeout: o.Lease, Eager: o.Sync == "all", Logger: o.Logger}
 }
 
-func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
-	return postgres.Generations(ctx, b.options())
+func (b *databaseBackend) generations(ctx context.Context) ([]uint32, error) {
+	return sqllog.Generations(ctx, b.options())
 }
 
 // open opens the log in the database.
@@ -49,7 +63,7 @@ func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
 // If the database was restored from a backup taken before a reseed, its log has an earlier generation than the
 // requested one. open then opens that earlier generation and returns no error. The node must keep running, so that it
 // can report the divergence and accept another reseed.
-func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
+func (b *databaseBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	found, err := b.generations(ctx)
 	if err != nil {
 		return nil, err
@@ -58,31 +72,31 @@ func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEa
 	if o.Generation, o.ReplaceEarlier = generation, replaceEarlier; !replaceEarlier {
 		o.Generation = slices.Min(append(found, generation))
 	}
-	opened, err := postgres.Open(ctx, o)
+	opened, err := sqllog.Open(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	log := &postgresLog{Log: opened}
+	log := &databaseLog{Log: opened, name: o.Driver.Name()}
 	b.latest.Store(log)
 	return log, nil
 }
 
 // problem explains why this node cannot write to the database. It returns "" if no problem is known.
-func (b *postgresBackend) problem() string {
+func (b *databaseBackend) problem() string {
 	log := b.latest.Load()
 	if log == nil {
-		return "connecting to PostgreSQL at " + b.address
+		return "connecting to " + b.opts.backendName() + " at " + b.address
 	}
 	if problem := log.Problem(); problem != "" {
-		return "cannot write to PostgreSQL at " + b.address + ": " + strings.Join(strings.Fields(problem), " ")
+		return "cannot write to " + b.opts.backendName() + " at " + b.address + ": " + strings.Join(strings.Fields(problem), " ")
 	}
 	return ""
 }
 
 // routes returns the addresses of the brokers' embedded NATS servers.
-func (b *postgresBackend) routes() (routes []string) {
+func (b *databaseBackend) routes() (routes []string) {
 	for _, m := range b.members.nodes() {
-		if usesPostgres(m) && m.State != gossip.Left {
+		if backendOf(m) == b.opts.backendName() && m.State != gossip.Left {
 			routes = append(routes, m.Node.Route)
 		}
 	}
@@ -90,42 +104,43 @@ func (b *postgresBackend) routes() (routes []string) {
 	return slices.Compact(routes)
 }
 
-// postgresLog implements backendLog. It presents the database as the log's only replica.
-type postgresLog struct {
-	*postgres.Log
+// databaseLog implements backendLog. It presents the database as the log's only replica.
+type databaseLog struct {
+	*sqllog.Log
+	name    string
 	offline atomic.Bool // the latest call to State failed
 }
 
 // Tail follows the log. A broker that is paused or cut off from the network can miss a reseed and keep reading the
 // replaced log. Tail then returns cluster.ErrTrimmed, which makes cluster.Member stop instead of retrying.
-func (l *postgresLog) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
+func (l *databaseLog) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
 	err := l.Log.Tail(ctx, from, visit)
-	if errors.Is(err, postgres.ErrSuperseded) {
+	if errors.Is(err, sqllog.ErrSuperseded) {
 		return fmt.Errorf("%w: %w", cluster.ErrTrimmed, err)
 	}
 	return err
 }
 
-func (l *postgresLog) State(ctx context.Context) (jetstream.State, error) {
+func (l *databaseLog) State(ctx context.Context) (jetstream.State, error) {
 	info, err := l.Info(ctx)
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		l.offline.Store(err != nil)
 	}
-	return jetstream.State{Leader: backendPostgres, First: info.First, Last: info.Last, Bytes: int64(info.Bytes), MaxBytes: int64(info.MaxBytes)}, err
+	return jetstream.State{Leader: l.name, First: info.First, Last: info.Last, Bytes: int64(info.Bytes), MaxBytes: int64(info.MaxBytes)}, err
 }
 
-func (l *postgresLog) Replicas() map[string]string {
+func (l *databaseLog) Replicas() map[string]string {
 	if l.offline.Load() {
-		return map[string]string{backendPostgres: jetstream.ReplicaOffline}
+		return map[string]string{l.name: jetstream.ReplicaOffline}
 	}
-	return map[string]string{backendPostgres: jetstream.ReplicaCurrent}
+	return map[string]string{l.name: jetstream.ReplicaCurrent}
 }
 
 // Leader returns "", because no node leads the log.
-func (*postgresLog) Leader(context.Context) (string, error) { return "", nil }
+func (*databaseLog) Leader(context.Context) (string, error) { return "", nil }
 
 // Durability is always Synced, because the log refuses to write to a database that does not fsync.
-func (*postgresLog) Durability() jetstream.Durability { return jetstream.Synced }
+func (*databaseLog) Durability() jetstream.Durability { return jetstream.Synced }
 
 // connectBrokers looks for the other brokers and starts the NATS server that carries messages to them.
 func (r *Replica) connectBrokers(ctx context.Context) error {

@@ -1,68 +1,107 @@
-package postgres
+package sqllog_test
 
 import (
 	"bytes"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 )
 
-// TestLog shares one database among all cases, because starting a PostgreSQL server is expensive. Each case acts as a
-// separate cluster.
-func TestLog(t *testing.T) {
-	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
-	server := postgrestest.Start(t, "shared_buffers=8MB")
-	for _, c := range []struct {
-		name string
-		run  func(*fixture)
-	}{
+const pollInterval = 50 * time.Millisecond
+
+// server is a postgrestest.Server or a mysqltest.Server.
+type server interface {
+	URL() string
+	Proxy() *clustertest.Proxy
+	Exec(sql string)
+	Int(sql string) int64
+	Await(condition string)
+	Set(name, value string)
+	lifecycle
+}
+
+type lifecycle interface {
+	Start()
+	Crash()
+	Restart()
+	Backup() (restore func())
+	Promote()
+}
+
+// database is a running server, and what the shared cases must know about its kind.
+type database struct {
+	server         server
+	driver         sqllog.Driver
+	addr, url      string
+	sqlDriver, dsn string // arguments of sql.Open
+	shortTimeout   string // URL parameter that limits connection attempts to one second
+
+	unsafe    [][3]string // the name, an unsafe value and a safe value of each durability setting
+	snapshot  string      // SQL that opens a snapshot, which keeps the server from removing deleted rows
+	dump      string      // SQL that locks the tables as a backup does
+	diskBytes func(*fixture) int64
+}
+
+type testCase struct {
+	name string
+	run  func(*fixture)
+}
+
+// sharedCases returns the cases that every database must pass.
+func sharedCases() []testCase {
+	return []testCase{
 		{"conformance", conforms},
 		{"brokers create the tables concurrently", concurrentOpen},
 		{"a new generation fences the old one", generations},
 		{"a full log refuses records until it is trimmed", capacity},
 		{"tables stay small despite an old snapshot", boundedOnDisk},
 		{"a table lock only postpones reclaiming space", trimDuringDump},
-		{"notifications and polling each wake a tail", tailWakes},
+		{"a notification wakes a tail", notifiedTail},
+		{"deleted rows are reported as trimmed", deletedRows},
 		{"tables of another format are refused and kept", otherFormat},
 		{"unsafe settings are refused", unsafeSettings},
-		{"only CREATE on a schema is needed", privileges},
-		{"read-only and unresponsive hosts are skipped", hostSelection},
+		{"unresponsive hosts are skipped", hostSelection},
 		{"a resend recognizes its own record", lostResponse},
 		{"a resend does not claim another writer's record", lostRace},
 		{"an unanswered append has an unknown outcome", unanswered},
-		{"a resend waits for synchronous replicas", synchronousReplica},
-		{"a frozen broker holds no locks", frozenBroker},
 		{"pipelined appends survive restarts and cut connections", restarts},
 		{"lost commits are reported", lostCommits},
-	} {
+	}
+}
+
+// run runs cases on one server, because starting a server is expensive. Each case acts as a separate cluster.
+func (d database) run(t *testing.T, cases ...testCase) {
+	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
-			o := Options{URL: server.URL(), Name: c.name, AckTimeout: 2 * time.Minute, Logger: slog.New(slog.DiscardHandler)}
-			c.run(&fixture{T: t, ctx: ctx, server: server, o: o})
+			o := sqllog.Options{Driver: d.driver, URL: d.url, Name: c.name, AckTimeout: 2 * time.Minute, Logger: slog.New(slog.DiscardHandler)}
+			c.run(&fixture{T: t, database: d, ctx: ctx, o: o})
 		})
 	}
 }
 
 type fixture struct {
 	*testing.T
-	ctx    context.Context
-	server *postgrestest.Server
-	o      Options // used by the next call to open
+	database
+	ctx context.Context
+	o   sqllog.Options // used by the next call to open
 }
 
 func (f *fixture) want(got, want error) {
@@ -79,7 +118,7 @@ func (f *fixture) wantLast(err error, last uint64) {
 	}
 }
 
-func (f *fixture) wantRecords(l *Log, from uint64, want ...string) {
+func (f *fixture) wantRecords(l *sqllog.Log, from uint64, want ...string) {
 	f.Helper()
 	info, err := l.Info(f.ctx)
 	f.want(err, nil)
@@ -93,16 +132,16 @@ func (f *fixture) wantRecords(l *Log, from uint64, want ...string) {
 	}
 }
 
-func (f *fixture) open() *Log {
+func (f *fixture) open() *sqllog.Log {
 	f.Helper()
-	l, err := Open(f.ctx, f.o)
+	l, err := sqllog.Open(f.ctx, f.o)
 	f.want(err, nil)
 	f.Cleanup(func() { _ = l.Close() })
 	return l
 }
 
 func (f *fixture) tryOpen() error {
-	l, err := Open(f.ctx, f.o)
+	l, err := sqllog.Open(f.ctx, f.o)
 	if err != nil {
 		return err
 	}
@@ -111,25 +150,23 @@ func (f *fixture) tryOpen() error {
 
 // sql replaces "PREFIX" in a statement with the prefix of this cluster's table and procedure names.
 func (f *fixture) sql(s string) string {
-	return strings.ReplaceAll(s, "PREFIX", objectPrefix(f.o.Name))
+	return strings.ReplaceAll(s, "PREFIX", f.o.Prefix())
 }
 
 // session runs SQL on a connection that stays open until the test ends.
-func (f *fixture) session(sql string) *pgx.Conn {
+func (f *fixture) session(statements string) *sql.Conn {
 	f.Helper()
-	conn, err := pgx.Connect(f.ctx, f.server.URL())
+	db, err := sql.Open(f.sqlDriver, f.dsn)
 	f.want(err, nil)
-	f.Cleanup(func() { _ = conn.PgConn().Conn().Close() })
-	_, err = conn.Exec(f.ctx, f.sql(sql))
+	conn, err := db.Conn(f.ctx)
+	f.want(err, nil)
+	f.Cleanup(func() { _, _ = conn.Close(), db.Close() })
+	_, err = conn.ExecContext(f.ctx, f.sql(statements))
 	f.want(err, nil)
 	return conn
 }
 
-func (f *fixture) diskBytes() int64 {
-	return f.server.Int(f.sql("SELECT pg_total_relation_size('PREFIX_log_0') + pg_total_relation_size('PREFIX_log_1')"))
-}
-
-func send(l *Log, prev uint64, data string) <-chan error {
+func send(l *sqllog.Log, prev uint64, data string) <-chan error {
 	result := make(chan error, 1)
 	l.Append(prev, []byte(data), func(seq uint64, err error) {
 		if err == nil && seq != prev+1 {
@@ -154,7 +191,7 @@ func concurrentOpen(f *fixture) {
 
 func generations(f *fixture) {
 	wantGenerations := func(want ...uint32) {
-		if got, err := Generations(f.ctx, f.o); err != nil || !slices.Equal(got, want) {
+		if got, err := sqllog.Generations(f.ctx, f.o); err != nil || !slices.Equal(got, want) {
 			f.Fatalf("Generations = %v, %v, want %v", got, err, want)
 		}
 	}
@@ -166,13 +203,13 @@ func generations(f *fixture) {
 	}
 	f.o.ReplaceEarlier = true
 	f.want(<-send(f.open(), 0, "new"), nil)
-	f.want(<-send(old, 1, "stale"), ErrSuperseded)
-	f.want(old.Trim(f.ctx, 1), ErrSuperseded)
-	f.want(old.Tail(f.ctx, 1, nil), ErrSuperseded)
+	f.want(<-send(old, 1, "stale"), sqllog.ErrSuperseded)
+	f.want(old.Trim(f.ctx, 1), sqllog.ErrSuperseded)
+	f.want(old.Tail(f.ctx, 1, nil), sqllog.ErrSuperseded)
 	f.wantRecords(f.open(), 1, "new")
 	wantGenerations(3)
 	f.o.Generation = 2
-	f.want(f.tryOpen(), ErrSuperseded)
+	f.want(f.tryOpen(), sqllog.ErrSuperseded)
 }
 
 func capacity(f *fixture) {
@@ -191,78 +228,84 @@ func capacity(f *fixture) {
 
 func boundedOnDisk(f *fixture) {
 	l := f.open()
-	f.session("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1") // keeps VACUUM from removing any row
+	f.session(f.snapshot)
 	f.want(<-send(l, 0, megabyte(1)), nil)
 	for seq := uint64(2); seq <= 10; seq++ {
 		f.want(<-send(l, seq-1, megabyte(seq)), nil)
 		f.want(l.Trim(f.ctx, seq-2), nil)
 		f.wantRecords(l, seq-1, megabyte(seq-1), megabyte(seq))
 	}
-	if size := f.diskBytes(); size > 5<<20 {
+	if size := f.diskBytes(f); size > 5<<20 {
 		f.Fatalf("the tables use %d bytes although only 2 MiB of records are untrimmed, want at most 5 MiB", size)
 	}
 }
 
 func trimDuringDump(f *fixture) {
 	l := f.open()
-	dump := f.session("BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE")
+	dump := f.session(f.dump)
 	for seq := range uint64(2) {
 		f.want(<-send(l, seq, megabyte(seq)), nil)
 		f.want(l.Trim(f.ctx, seq+1), nil)
 	}
-	_, err := dump.Exec(f.ctx, "COMMIT")
+	_, err := dump.ExecContext(f.ctx, "COMMIT")
 	f.want(errors.Join(err, l.Trim(f.ctx, 2), l.Trim(f.ctx, 2)), nil)
-	if size := f.diskBytes(); size > 100<<10 {
+	if size := f.diskBytes(f); size > 100<<10 {
 		f.Fatalf("the tables of an empty log use %d bytes", size)
 	}
 	f.want(<-send(l, 2, "next"), nil)
 }
 
-func tailWakes(f *fixture) {
-	f.o.AckTimeout = time.Hour // makes polling so slow that only a notification can wake Tail
-	notified := f.open()
-	f.o.AckTimeout = 40 * time.Millisecond
-	polling := f.open()
-	f.want(<-send(notified, 0, "first"), nil)
-	done := errors.New("done")
-	f.want(notified.Tail(f.ctx, 1, func(e cluster.Entry) error {
+func notifiedTail(f *fixture) {
+	f.o.AckTimeout = 10 * time.Hour // makes polling so slow that only a notification can wake Tail
+	l := f.open()
+	f.want(<-send(l, 0, "first"), nil)
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	f.want(l.Tail(f.ctx, 1, func(e cluster.Entry) error {
 		if e.Seq == 20 {
-			return done
+			return io.EOF
 		}
-		send(notified, e.Seq, "next")
+		// Vary the delay, so that some records arrive before Tail waits and others while it waits.
+		writer.Go(func() {
+			time.Sleep(time.Duration(e.Seq%4) * 5 * time.Millisecond)
+			send(l, e.Seq, "next")
+		})
 		return nil
-	}), done)
-	f.want(polling.Tail(f.ctx, 20, func(e cluster.Entry) error {
-		if e.Seq == 21 {
-			return done
-		}
-		f.session("INSERT INTO PREFIX_log_0 VALUES (21, 10000, 'without a notification')")
-		return nil
-	}), done)
+	}), io.EOF)
+}
+
+func deletedRows(f *fixture) {
+	l := f.open()
+	for seq := range uint64(3) {
+		f.want(<-send(l, seq, fmt.Sprint("record ", seq+1)), nil)
+	}
+	f.session("DELETE FROM PREFIX_log_0 WHERE position('record 2' IN data) > 0")
+	f.want(l.Read(f.ctx, 1, 3, func(cluster.Entry) error { return nil }), cluster.ErrTrimmed)
+	f.wantRecords(l, 3, "record 3")
 }
 
 func unsafeSettings(f *fixture) {
 	l, last := f.open(), uint64(0)
-	for _, setting := range []string{"fsync", "synchronous_commit"} {
-		f.server.Set(setting, "off")
+	for _, s := range f.unsafe {
+		setting := s[0] + "=" + s[1]
+		f.server.Set(s[0], s[1])
 		openErr, appendErr, problem := f.tryOpen(), <-send(l, last, "unsafe"), l.Problem()
-		f.server.Set(setting, "on")
-		f.want(openErr, ErrUnsynced)
-		f.want(appendErr, ErrUnsynced)
+		f.server.Set(s[0], s[2])
+		f.want(openErr, sqllog.ErrUnsynced)
+		f.want(appendErr, sqllog.ErrUnsynced)
 		f.want(<-send(l, last, "safe"), nil)
-		if last++; !strings.Contains(problem, setting+"=off") || l.Problem() != "" {
-			f.Fatalf("Problem() = %q while %s was off, and %q after it was turned on; want the setting's name, and then no problem", problem, setting, l.Problem())
+		if last++; !strings.Contains(problem, setting) || l.Problem() != "" {
+			f.Fatalf("Problem() = %q with %s, and %q afterward; want the setting's name, and then no problem", problem, setting, l.Problem())
 		}
 	}
-	f.o.URL += "&synchronous_commit=off"
-	f.want(f.tryOpen(), ErrUnsynced)
 }
 
 func otherFormat(f *fixture) {
 	l := f.open()
 	f.want(<-send(l, 0, "kept"), nil)
 	f.o.Generation, f.o.ReplaceEarlier = 2, true // as in a reseed, which would empty the tables
-	for format, want := range map[int]string{2: "an earlier version", 4: "a newer version"} {
+	current := f.server.Int(f.sql("SELECT format FROM PREFIX_head"))
+	for format, want := range map[int64]string{current - 1: "an earlier version", current + 1: "a newer version"} {
 		f.session(fmt.Sprint("UPDATE PREFIX_head SET format = ", format))
 		if err := f.tryOpen(); err == nil || !strings.Contains(err.Error(), want) {
 			f.Errorf("opening tables of format %d returned %v, want an error about %s", format, err, want)
@@ -271,70 +314,53 @@ func otherFormat(f *fixture) {
 	}
 }
 
-func privileges(f *fixture) {
-	f.session("CREATE USER app PASSWORD 'right'; CREATE SCHEMA queues; GRANT USAGE ON SCHEMA queues TO app")
-	for _, c := range []struct{ password, code string }{{"wrong", "28P01"}, {"right", "42501"}} {
-		f.o.URL = "postgres://app:" + c.password + "@" + f.server.Addr + "/postgres?search_path=queues"
-		if err := f.tryOpen(); sqlState(err) != c.code || f.ctx.Err() != nil {
-			f.Fatalf("got error %v, want SQLSTATE %s without retries", err, c.code)
-		}
-	}
-	f.session("GRANT CREATE ON SCHEMA queues TO app")
-	f.want(<-send(f.open(), 0, "record"), nil)
-}
-
 func hostSelection(f *fixture) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	f.want(err, nil)
+	var attempts atomic.Int64
+	var listener sync.WaitGroup
+	defer listener.Wait()
 	defer silent.Close()
+	listener.Go(func() {
+		for conn, err := silent.Accept(); err == nil; conn, err = silent.Accept() {
+			attempts.Add(1)
+			defer conn.Close()
+		}
+	})
 	first := f.server.Proxy()
-	hosts := first.Addr + "," + silent.Addr().String() + "," + f.server.Addr
-	f.o.URL = strings.Replace(f.o.URL, f.server.Addr, hosts, 1) + "&connect_timeout=1"
+	hosts := first.Addr + "," + silent.Addr().String() + "," + f.addr
+	f.o.URL = strings.Replace(f.server.URL(), f.addr, hosts, 1) + f.shortTimeout
 	l := f.open()
 	first.Cut()
 	f.want(<-send(l, 0, "record"), nil)
 
-	// Later connections stop waiting for the silent host. Each slow one moves on by one host.
-	p, err := newPool(f.o.URL, 1)
+	// Later connections stop waiting for the silent host. A failed operation makes the pool connect again.
+	p, err := f.driver.NewPool(f.o, 1)
 	f.want(err, nil)
 	defer p.Close()
-	for firstPort := uint16(0); firstPort != netip.MustParseAddrPort(f.server.Addr).Port(); {
-		p.Reset()
-		f.want(await(f.ctx, p, f.o.Logger, func(_ context.Context, conn *pgx.Conn) error {
-			firstPort = conn.Config().Port
-			return nil
-		}), nil)
-	}
-
-	p, err = newPool(f.server.URL()+"&default_transaction_read_only=on", 1)
-	f.want(err, nil)
-	defer p.Close()
-	if err := p.Ping(f.ctx); err == nil || permanent(err) || !strings.Contains(err.Error(), "read only") {
-		f.Fatalf("connecting to a read-only server returned %v, want a retryable read-only error", err)
+	for skipped := false; !skipped; f.want(f.ctx.Err(), nil) {
+		before := attempts.Load()
+		err := p.Try(f.ctx, func(context.Context, sqllog.Conn) error { return io.EOF })
+		skipped = errors.Is(err, io.EOF) && attempts.Load() == before
 	}
 }
 
-func TestAddressOmitsThePassword(t *testing.T) {
-	for url, want := range map[string]string{
-		"postgres://u:secret@a:1,b:2/db":            "a:1,b:2/db",
-		"host=::1 port=1 dbname=db password=secret": "[::1]:1/db",
-		"postgres://u:1/secret@a/db":                "",
-		"postgres://u@a/db&password=secret":         "",
-		"postgres://a/db?user=u?password=secret":    "",
-		"postgres://u:secret%zz@a/db":               "",
-		"postgres://a/db?password=secret&sslmode=x": "",
-	} {
-		got, err := Address(url)
-		if got != want || (err != nil) != (want == "") || strings.Contains(fmt.Sprint(err), "secret") {
-			t.Errorf("Address(%q) = %q, %v, want %q", url, got, err, want)
-		}
+// wantReadOnly checks that the driver takes the server in f.o.URL for a replica, which may become writable later.
+func (f *fixture) wantReadOnly() {
+	f.Helper()
+	p, err := f.driver.NewPool(f.o, 1)
+	f.want(err, nil)
+	defer p.Close()
+	err = p.Try(f.ctx, func(context.Context, sqllog.Conn) error { return nil })
+	if err == nil || f.driver.Permanent(err) || !strings.Contains(err.Error(), "read only") {
+		f.Fatalf("connecting to a read-only server returned %v, want a retryable read-only error", err)
 	}
 }
 
 func TestSimilarClusterNamesGetDistinctTables(t *testing.T) {
 	seen, long := map[string]bool{}, strings.Repeat("a", 63)
 	for _, name := range []string{"ab", "AB", "a-b", "a_b", long + "1", long + "2"} {
-		table := objectPrefix(name) + "_log_0"
+		table := sqllog.Options{Name: name}.Prefix() + "_log_0"
 		if seen[table] || len(table) > 63 {
 			t.Errorf("table name %q of cluster %q is also used by another cluster, or exceeds PostgreSQL's limit of 63 bytes", table, name)
 		}

@@ -1,38 +1,29 @@
-package postgres
+package sqllog
 
 import (
-	"cmp"
 	"context"
-	_ "embed"
 	"errors"
-	"fmt"
-	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"golang.org/x/time/rate"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/internal/wait"
 )
 
-//go:embed schema.sql
-var schema string
-
 const (
 	readConnections   = 2
 	openRetryInterval = 250 * time.Millisecond
+	retryInterval     = 50 * time.Millisecond
 	warnInterval      = time.Minute
 )
 
-// Log is a cluster.Log in a PostgreSQL database.
+// Log is a cluster.Log in an SQL database.
 type Log struct {
 	o             Options
-	prefix        string
-	reads, writes pool
+	reads, writes Pool
 
 	open   context.Context // canceled by Close
 	cancel context.CancelFunc
@@ -53,20 +44,14 @@ var _ cluster.Log = (*Log)(nil)
 // fails at once if the credentials, privileges or server settings are unsuitable.
 func Open(ctx context.Context, o Options) (_ *Log, err error) {
 	o = o.withDefaults()
-	l := &Log{o: o, prefix: objectPrefix(o.Name), queue: make(chan request, maxQueued)}
+	l := &Log{o: o, queue: make(chan request, maxQueued)}
 	l.trimWarning.Interval = warnInterval
-	if l.writes, err = newPool(o.URL, 1); err != nil {
+	if l.writes, err = o.Driver.NewPool(o, 1); err != nil {
 		return nil, err
 	}
-	err = await(ctx, l.writes, o.Logger, func(ctx context.Context, conn *pgx.Conn) error {
-		if _, err := conn.Exec(ctx, strings.ReplaceAll(schema, "PREFIX", l.prefix)); err != nil {
-			return fmt.Errorf("create the log tables: %w", err)
-		}
-		_, err := conn.Exec(ctx, "CALL "+l.prefix+"_open($1, $2)", o.Generation, o.ReplaceEarlier)
-		return cmp.Or(err, checkReplicated(conn))
-	})
+	err = await(ctx, l.writes, o, func(ctx context.Context, conn Conn) error { return conn.Create(ctx) })
 	if err == nil {
-		l.reads, err = newPool(o.URL, readConnections)
+		l.reads, err = o.Driver.NewPool(o, readConnections)
 	}
 	if err != nil {
 		l.writes.Close()
@@ -78,35 +63,46 @@ func Open(ctx context.Context, o Options) (_ *Log, err error) {
 }
 
 // Generations lists the generations of a cluster's log that the database holds. The list has at most one entry. Like
-// Open, Generations waits for the server, but it creates nothing. It uses only the URL, Name and Logger options.
+// Open, Generations waits for the server, but it creates nothing. It uses only Driver, URL, Name and Logger.
 func Generations(ctx context.Context, o Options) (found []uint32, err error) {
-	p, err := newPool(o.URL, 1)
+	o = o.withDefaults()
+	p, err := o.Driver.NewPool(o, 1)
 	if err != nil {
 		return nil, err
 	}
 	defer p.Close()
-	err = await(ctx, p, o.withDefaults().Logger, func(ctx context.Context, conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, "SELECT array_agg(generation) FROM "+objectPrefix(o.Name)+"_head").Scan(&found)
+	err = await(ctx, p, o, func(ctx context.Context, conn Conn) (err error) {
+		found, err = conn.Generations(ctx)
+		return err
 	})
-	if errors.Is(err, errMissing) {
+	if errors.Is(err, ErrMissing) {
 		return nil, nil
 	}
 	return found, err
 }
 
 // await repeats op until it succeeds, fails permanently or ctx ends.
-func await(ctx context.Context, p pool, logger *slog.Logger, op operation) error {
+func await(ctx context.Context, p Pool, o Options, op Operation) error {
 	warning := rate.Sometimes{Interval: warnInterval}
 	for {
-		err := p.try(ctx, queryTimeout, op)
-		if err == nil || permanent(err) {
+		err := try(ctx, p, QueryTimeout, op)
+		if err == nil || o.Driver.Permanent(err) {
 			return err
 		}
 		if !wait.For(ctx.Done(), openRetryInterval) {
 			return errors.Join(err, ctx.Err())
 		}
-		warning.Do(func() { logger.Warn("waiting for a writable PostgreSQL server", "error", err) })
+		warning.Do(func() { o.Logger.Warn("waiting for a writable database server", "error", err) })
 	}
+}
+
+// run runs an idempotent op. It retries once, because an idle connection may have broken since its last use.
+func (l *Log) run(ctx context.Context, op Operation) error {
+	err := try(ctx, l.reads, QueryTimeout, op)
+	if err != nil && !l.o.Driver.Permanent(err) && ctx.Err() == nil {
+		err = try(ctx, l.reads, QueryTimeout, op)
+	}
+	return err
 }
 
 // Close fails the pending appends and closes the connections.
@@ -135,24 +131,26 @@ func (l *Log) Problem() string {
 
 // Info implements cluster.Log.
 func (l *Log) Info(ctx context.Context) (cluster.LogInfo, error) {
-	info := cluster.LogInfo{MaxBytes: uint64(l.o.MaxBytes)}
-	err := l.reads.run(ctx, func(ctx context.Context, conn *pgx.Conn) error {
-		row := conn.QueryRow(ctx, "CALL "+l.prefix+"_info($1, NULL, NULL, NULL)", l.o.Generation)
-		return row.Scan(&info.First, &info.Last, &info.Bytes)
+	var info cluster.LogInfo
+	err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
+		info, err = conn.Info(ctx)
+		return err
 	})
+	info.MaxBytes = uint64(l.o.MaxBytes)
 	return info, err
 }
 
 // Trim implements cluster.Log. The disk space of the removed records may not be reclaimed until a later call.
 func (l *Log) Trim(ctx context.Context, seq uint64) error {
 	var blocked bool
-	err := l.reads.run(ctx, func(ctx context.Context, conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, "CALL "+l.prefix+"_trim($1, $2, NULL)", l.o.Generation, seq).Scan(&blocked)
+	err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
+		blocked, err = conn.Trim(ctx, seq)
+		return err
 	})
 	if blocked {
 		l.trimWarning.Do(func() {
-			l.o.Logger.Warn("cannot reclaim log space while another database session, such as pg_dump, locks the tables",
-				"tables", l.prefix+"_log_*")
+			l.o.Logger.Warn("cannot reclaim log space while another database session, such as a backup, locks the tables",
+				"tables", l.o.Prefix()+"_log_*")
 		})
 	}
 	return err

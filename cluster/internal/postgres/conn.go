@@ -1,0 +1,93 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	_ "embed"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
+)
+
+//go:embed schema.sql
+var schema string
+
+// session implements sqllog.Conn by calling the procedures in schema.sql.
+type session struct {
+	conn   *pgx.Conn
+	o      *sqllog.Options
+	prefix string
+}
+
+// call calls a procedure. Every procedure takes the generation as its first argument, $1.
+func (s session) call(ctx context.Context, procedure string, args ...any) pgx.Row {
+	return s.conn.QueryRow(ctx, "CALL "+s.prefix+procedure, append([]any{s.o.Generation}, args...)...)
+}
+
+func (s session) Create(ctx context.Context) error {
+	if _, err := s.conn.Exec(ctx, strings.ReplaceAll(schema, "PREFIX", s.prefix)); err != nil {
+		return fmt.Errorf("create the log tables: %w", err)
+	}
+	_, err := s.conn.Exec(ctx, "CALL "+s.prefix+"_open($1, $2)", s.o.Generation, s.o.ReplaceEarlier)
+	return cmp.Or(err, checkReplicated(s.conn))
+}
+
+func (s session) Generations(ctx context.Context) (found []uint32, err error) {
+	err = s.conn.QueryRow(ctx, "SELECT array_agg(generation) FROM "+s.prefix+"_head").Scan(&found)
+	return found, err
+}
+
+func (s session) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error) {
+	err = s.call(ctx, "_append($1, $2, $3, $4, $5, NULL)", s.o.MaxBytes, prev, records, known).Scan(&last)
+	return last, cmp.Or(err, checkReplicated(s.conn))
+}
+
+func (s session) Read(ctx context.Context, from, to, known uint64) (p sqllog.Page, err error) {
+	delete(s.conn.PgConn().CustomData(), notifiedKey)
+	err = s.call(ctx, "_read($1, $2, $3, $4, NULL, NULL, NULL)", from, to, known).Scan(&p.Records, &p.Confirmed, &p.Last)
+	return p, err
+}
+
+func (s session) Confirm(ctx context.Context, delay time.Duration) (last uint64, err error) {
+	if notified, err := awaitNotification(ctx, s.conn.PgConn(), delay); notified || err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, sqllog.QueryTimeout)
+	defer cancel()
+	err = s.call(ctx, "_confirm($1, NULL)").Scan(&last)
+	return last, cmp.Or(err, checkReplicated(s.conn))
+}
+
+func (s session) Await(ctx context.Context, limit time.Duration) error {
+	_, err := awaitNotification(ctx, s.conn.PgConn(), limit)
+	return err
+}
+
+func (s session) Info(ctx context.Context) (info cluster.LogInfo, err error) {
+	err = s.call(ctx, "_info($1, NULL, NULL, NULL)").Scan(&info.First, &info.Last, &info.Bytes)
+	return info, err
+}
+
+func (s session) Trim(ctx context.Context, seq uint64) (blocked bool, err error) {
+	err = s.call(ctx, "_trim($1, $2, NULL)", seq).Scan(&blocked)
+	return blocked, err
+}
+
+// awaitNotification reports whether a notification has arrived since the latest read began, or arrives within the delay.
+func awaitNotification(ctx context.Context, conn *pgconn.PgConn, delay time.Duration) (bool, error) {
+	if conn.CustomData()[notifiedKey] != nil {
+		return true, nil
+	}
+	waiting, cancel := context.WithTimeout(ctx, delay)
+	defer cancel()
+	if err := conn.WaitForNotification(waiting); waiting.Err() == nil {
+		return true, err
+	}
+	return false, ctx.Err()
+}

@@ -1,0 +1,49 @@
+package sqllog
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+const defaultMaxBytes = 8 << 30
+
+// Options configures a Log.
+type Options struct {
+	Driver         Driver
+	URL            string        // if it lists several hosts, the one that accepts writes is used
+	Name           string        // broker cluster name; clusters with different names can share a database
+	Generation     uint32        // defaults to 1
+	ReplaceEarlier bool          // allow Open to delete an earlier generation even if it holds records
+	MaxBytes       int64         // size limit of the untrimmed records; defaults to 8 GiB
+	AckTimeout     time.Duration // how long an append is retried; defaults to cluster.DefaultLease
+	Eager          bool          // writers wait for readers, so readers must not wait for the next append
+	Logger         *slog.Logger  // defaults to slog.Default()
+}
+
+func (o Options) withDefaults() Options {
+	o.Generation = cmp.Or(o.Generation, 1)
+	o.MaxBytes = cmp.Or(o.MaxBytes, defaultMaxBytes)
+	o.AckTimeout = cmp.Or(o.AckTimeout, cluster.DefaultLease)
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	return o
+}
+
+// Prefix returns the name prefix for a cluster's tables and procedures. To form a valid SQL identifier, it may
+// have to simplify or shorten the cluster name. In that case it adds a hash of the original name, so that two clusters
+// do not get the same prefix.
+func (o Options) Prefix() string {
+	name := o.Name
+	plain := regexp.MustCompile(`[^a-z0-9]`).ReplaceAllString(strings.ToLower(name), "")
+	if plain = plain[:min(len(plain), 24)]; plain != name {
+		sum := sha256.Sum256([]byte(name))
+		plain = fmt.Sprintf("%s_%x", plain, sum[:6])
+	}
+	return "leasemq_" + plain
+}

@@ -1,0 +1,147 @@
+package sqllog_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	_ "github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
+	"github.com/leasemq/broker/cluster/postgrestest"
+)
+
+func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
+	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
+	return database{
+		server: s, driver: postgres.Driver{}, addr: s.Addr, url: s.URL(), sqlDriver: "pgx", dsn: s.URL(), shortTimeout: "&connect_timeout=1",
+		unsafe:   [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
+		snapshot: "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
+		dump:     "BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE",
+		diskBytes: func(f *fixture) int64 {
+			return s.Int(f.sql("SELECT pg_total_relation_size('PREFIX_log_0') + pg_total_relation_size('PREFIX_log_1')"))
+		},
+	}
+}
+
+func BenchmarkPostgres(b *testing.B) { postgresDatabase(b, postgrestest.Start(b)).benchmarkAppend(b) }
+
+func TestPostgres(t *testing.T) {
+	postgresDatabase(t, postgrestest.Start(t, "shared_buffers=8MB")).run(t, append(sharedCases(), []testCase{
+		{"polling wakes a tail", pollingTail},
+		{"settings in the URL are checked", postgresURLSettings},
+		{"only CREATE on a schema is needed", postgresPrivileges},
+		{"a resend waits for synchronous replicas", postgresResend},
+		{"a frozen broker holds no locks", postgresFrozenBroker},
+	}...)...)
+}
+
+// TestPostgresReplica uses a role that has no privileges except on its own schema, and by default receives no warnings.
+func TestPostgresReplica(t *testing.T) {
+	primary := postgrestest.Start(t, "shared_buffers=8MB", "wal_retrieve_retry_interval=20ms", "wal_keep_size=64MB")
+	primary.Exec("CREATE USER app PASSWORD 'app'; CREATE SCHEMA AUTHORIZATION app; ALTER USER app SET client_min_messages = error")
+	replica, link := primary.StartReplica()
+	d := postgresDatabase(t, primary)
+	d.url = "postgres://app:app@" + primary.Addr + "," + replica.Addr + "/postgres?sslmode=disable"
+
+	const sessions = " FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+	var interrupted int64
+	interrupt := func(action func()) func() {
+		return func() {
+			interrupted = primary.Int("SELECT (extract(epoch FROM now()) * 1e6)::bigint")
+			action()
+		}
+	}
+	terminate := func() { primary.Exec("SELECT pg_terminate_backend(pid, 60000)" + sessions) }
+	d.run(t, replication{
+		replica: replica, link: link, table: "app.PREFIX_log_0", disconnect: interrupt(terminate),
+		waiting: func(n int64) bool {
+			return primary.Int(fmt.Sprint("SELECT count(*)", sessions, " AND extract(epoch FROM query_start) * 1e6 > ", interrupted)) >= n
+		},
+		interrupts: map[string]func(){
+			"canceled query":     interrupt(func() { primary.Exec("SELECT pg_cancel_backend(pid)" + sessions) }),
+			"terminated session": interrupt(terminate),
+			"restart":            interrupt(func() { primary.Crash(); primary.Start() }),
+		},
+	}.cases()...)
+}
+
+func pollingTail(f *fixture) {
+	f.want(<-send(f.open(), 0, "first"), nil)
+	f.o.AckTimeout = 40 * time.Millisecond
+	f.want(f.open().Tail(f.ctx, 1, func(e cluster.Entry) error {
+		if e.Seq == 2 {
+			return io.EOF
+		}
+		f.session("INSERT INTO PREFIX_log_0 VALUES (2, 10000, 'without a notification')")
+		return nil
+	}), io.EOF)
+}
+
+func postgresURLSettings(f *fixture) {
+	f.o.URL = f.url + "&synchronous_commit=off"
+	f.want(f.tryOpen(), sqllog.ErrUnsynced)
+	f.o.URL = f.url + "&default_transaction_read_only=on"
+	f.wantReadOnly()
+}
+
+func postgresPrivileges(f *fixture) {
+	f.session("CREATE USER app PASSWORD 'right'; CREATE SCHEMA queues; GRANT USAGE ON SCHEMA queues TO app")
+	for _, c := range []struct{ password, code string }{{"wrong", "28P01"}, {"right", "42501"}} {
+		f.o.URL = "postgres://app:" + c.password + "@" + f.addr + "/postgres?search_path=queues"
+		err := f.tryOpen()
+		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != c.code || f.ctx.Err() != nil {
+			f.Fatalf("got error %v, want SQLSTATE %s without retries", err, c.code)
+		}
+	}
+	f.session("GRANT CREATE ON SCHEMA queues TO app")
+	f.want(<-send(f.open(), 0, "record"), nil)
+}
+
+func postgresResend(f *fixture) {
+	l := f.open()
+	f.server.Set("synchronous_standby_names", "absent")
+	// PostgreSQL's checkpointer process activates this setting. Running checkpoints waits until it has done so.
+	f.server.Exec("CHECKPOINT; CHECKPOINT")
+	result := send(l, 0, "record")
+	const waiting = " FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'leasemq'"
+	// Kill the session while its commit waits for the absent replica. The record is then visible in the database
+	// although no replica has it.
+	f.server.Await("pg_terminate_backend(pid, 60000)" + waiting)
+	f.server.Await("true" + waiting)
+	early := len(result) > 0
+	f.server.Set("synchronous_standby_names", "")
+	f.want(<-result, nil)
+	if early {
+		f.Fatal("the append completed before a synchronous replica had the record")
+	}
+}
+
+// postgresFrozenBroker checks that a broker that freezes in the middle of a procedure call does not block other brokers. It
+// sends each call without the PostgreSQL protocol's final Sync message, and never reads the response. With an ordinary
+// SQL statement, this would leave the transaction open and its locks held.
+func postgresFrozenBroker(f *fixture) {
+	l := f.open()
+	f.want(<-send(l, 0, megabyte(1)), nil)
+	for _, call := range []string{
+		"open(1, false)", "read(1, 1, 1, 0, NULL, NULL, NULL)", "confirm(1, NULL)", "info(1, NULL, NULL, NULL)",
+		"append(1, 9000000, 1, '{frozen}', 0, NULL)", "trim(1, 1, NULL)",
+	} {
+		conn, err := pgconn.Connect(f.ctx, f.url)
+		f.want(err, nil)
+		defer conn.Conn().Close()
+		conn.Frontend().Send(&pgproto3.Parse{Query: f.sql("CALL PREFIX_" + call)})
+		conn.Frontend().Send(&pgproto3.Bind{})
+		conn.Frontend().Send(&pgproto3.Execute{})
+		f.want(conn.Frontend().Flush(), nil)
+		f.server.Await(fmt.Sprint("state = 'active' AND wait_event_type = 'Client' FROM pg_stat_activity WHERE pid = ", conn.PID()))
+	}
+	f.session("BEGIN; SET lock_timeout = '30s'; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1; COMMIT")
+	f.want(<-send(l, 2, "next"), nil)
+}

@@ -1,0 +1,103 @@
+package sqllog
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+const (
+	maxPageRecords = 256
+	pollDivisor    = 4 // without notifications, Tail polls every AckTimeout/4
+	// confirmDelay is how long a reader waits for the next append to confirm a record. The delay adds to the failover
+	// time, but it saves a commit for each append while the log is busy.
+	confirmDelay = 5 * time.Millisecond
+)
+
+// readPage reads confirmed records. The caller knows that the records up to known are confirmed.
+func readPage(ctx context.Context, conn Conn, from, to, known uint64) (Page, error) {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	return conn.Read(ctx, from, min(to, from+maxPageRecords-1), known)
+}
+
+// nextDelay returns the delay for the next call to Confirm. It grows, so that readers do not spin on a stalled append.
+func (l *Log) nextDelay(delay time.Duration) time.Duration {
+	return min(max(2*delay, confirmDelay), l.o.AckTimeout/pollDivisor)
+}
+
+// deliver visits the records, the first of which has the given sequence number. It
+// returns the next sequence number to read.
+func (p Page) deliver(from uint64, visit func(cluster.Entry) error) (uint64, error) {
+	for i, data := range p.Records {
+		if err := visit(cluster.Entry{Seq: from + uint64(i), Data: data}); err != nil {
+			return 0, err
+		}
+	}
+	return from + uint64(len(p.Records)), nil
+}
+
+// Read implements cluster.Log.
+func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) error {
+	for from <= to {
+		var p Page
+		err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
+			for known, delay := uint64(0), time.Duration(0); ; delay = l.nextDelay(delay) {
+				if p, err = readPage(ctx, conn, from, to, known); err != nil || from <= p.Confirmed || from > p.Last {
+					return err
+				}
+				if known, err = conn.Confirm(ctx, delay); err != nil {
+					return err
+				}
+			}
+		})
+		if err != nil {
+			return fmt.Errorf("read record %d: %w", from, err)
+		}
+		if len(p.Records) == 0 {
+			return fmt.Errorf("read record %d: the log ends at %d", from, p.Last)
+		}
+		if from, err = p.deliver(from, visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Tail implements cluster.Log. It returns an error if its connection fails.
+func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.open, cancel)()
+	return l.reads.Follow(ctx, func(ctx context.Context, conn Conn) error { return l.follow(ctx, conn, from, visit) })
+}
+
+func (l *Log) follow(ctx context.Context, conn Conn, from uint64, visit func(cluster.Entry) error) error {
+	for known, delay := uint64(0), time.Duration(0); ; {
+		p, err := readPage(ctx, conn, from, math.MaxUint64, known)
+		if err != nil {
+			return fmt.Errorf("read record %d: %w", from, err)
+		}
+		if len(p.Records) > 0 {
+			l.problem.Store("")
+			if delay = confirmDelay; l.o.Eager {
+				delay = 0
+			}
+		}
+		switch from, err = p.deliver(from, visit); {
+		case err != nil:
+			return err
+		case from > p.Last:
+			err = conn.Await(ctx, l.o.AckTimeout/pollDivisor)
+		case from > p.Confirmed:
+			known, err = conn.Confirm(ctx, delay)
+			delay = l.nextDelay(delay)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
