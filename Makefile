@@ -46,7 +46,7 @@ lint: build ## go vet, staticcheck, gofumpt
 	if [ -n "$$found" ]; then echo "gofumpt would change:"; echo "$$found"; exit 1; fi
 
 .PHONY: deps
-deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, Node.js, Java, Python and Ruby clients
+deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, MariaDB, Node.js, Java, Python and Ruby clients
 	.ci/deps
 
 .PHONY: test
@@ -112,6 +112,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 		-skip 'Celery|AWSCommandLine' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/durability
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -timeout 30m \
 		-run '^(TestCLIRedrivesOneOfManyDeadLetters|TestConsoleInABrowser)$$' ./e2e/clients
+	.ci/mysql
 	.ci/stompjs
 	.ci/mqtt
 	.ci/jms

@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -22,6 +23,7 @@ func (k *checker) cluster(c Config) {
 			{"cluster.witness", s.Witness},
 			{"cluster.nats", s.NATS != ""},
 			{"cluster.postgres", s.Postgres != ""},
+			{"cluster.mysql", s.MySQL != ""},
 			{"cluster.shard", s.Shard != 0},
 			{"cluster.shards", s.Shards > 1},
 		} {
@@ -56,7 +58,11 @@ func (k *checker) cluster(c Config) {
 		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
 	k.natsServers(s.NATS)
-	k.postgres(s)
+	k.database(s, "cluster.postgres", s.Postgres, "postgres", "postgresql")
+	k.database(s, "cluster.mysql", s.MySQL, "mysql")
+	if s.Postgres != "" && s.MySQL != "" {
+		k.fail("cluster.mysql", "set either cluster.mysql or cluster.postgres, not both")
+	}
 	for key, addr := range map[string]string{
 		"cluster.listen": s.Listen, "cluster.relay_listen": s.RelayListen, "cluster.gossip_listen": s.GossipListen,
 	} {
@@ -64,29 +70,30 @@ func (k *checker) cluster(c Config) {
 	}
 }
 
-// postgres validates the settings for a log in PostgreSQL. Its errors never quote the URL, which may hold a password.
-func (k *checker) postgres(s Cluster) {
-	if s.Postgres == "" {
+// database validates the settings for a log in the database whose URL has the given key. Its errors never quote the URL,
+// which may hold a password.
+func (k *checker) database(s Cluster, key string, url Secret, schemes ...string) {
+	if url == "" {
 		return
 	}
-	scheme, rest, _ := strings.Cut(string(s.Postgres), "://")
+	scheme, rest, _ := strings.Cut(string(url), "://")
 	switch at := strings.LastIndexByte(rest, '@'); {
-	case scheme != "postgres" && scheme != "postgresql":
-		k.fail("cluster.postgres", "not a URL such as postgres://USER@HOST:5432/DATABASE")
+	case !slices.Contains(schemes, scheme):
+		k.fail(key, "not a URL such as %s://USER@HOST:PORT/DATABASE", schemes[0])
 	case at >= 0 && strings.ContainsAny(rest[:at], "/?#@"):
 		// The user name or password seems to contain a special character that is not percent-encoded. The URL parser
 		// would mistake part of the password for the host or database name, and those names appear in error messages.
 		// Reject the URL to avoid leaking the password.
-		k.fail("cluster.postgres", "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
+		k.fail(key, "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
 	}
 	if s.NATS != "" {
-		k.fail("cluster.postgres", "set either cluster.postgres or cluster.nats, not both")
+		k.fail(key, "set either %s or cluster.nats, not both", key)
 	}
 	if s.Witness {
-		k.fail("cluster.witness", "a witness is not needed when PostgreSQL stores the log")
+		k.fail("cluster.witness", "a witness is not needed when a database stores the log")
 	}
 	if s.AllowUnsyncedLog {
-		k.fail("cluster.allow_unsynced_log", "applies only to cluster.nats; PostgreSQL must have fsync and synchronous_commit on")
+		k.fail("cluster.allow_unsynced_log", "applies only to cluster.nats; a database must sync every commit")
 	}
 }
 

@@ -109,6 +109,8 @@ type Cluster struct {
 
 	Postgres     Secret `yaml:"postgres" flag:"cluster-postgres" doc:"URL of a PostgreSQL database that stores the replication log, such as postgres://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.postgres_file."`
 	PostgresFile string `yaml:"postgres_file" doc:"File containing the URL for cluster.postgres."`
+	MySQL        Secret `yaml:"mysql" flag:"cluster-mysql" doc:"URL of a MySQL or MariaDB database that stores the replication log, such as mysql://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.mysql_file."`
+	MySQLFile    string `yaml:"mysql_file" doc:"File containing the URL for cluster.mysql."`
 
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`

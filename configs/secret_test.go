@@ -169,21 +169,33 @@ func TestCheckAccessKeys(t *testing.T) {
 	}
 }
 
-func TestPostgresPasswordIsNeverShown(t *testing.T) {
-	const password, url = "hunter2", "postgres://app:hunter2@db1,db2:5433/app"
-	for setting, want := range map[string]string{
-		"cluster.postgres=" + url:                               "",
-		"cluster.postgres_file=" + write(t, "url", url+"\n"):    "",
-		"cluster.postgres=host=db password=" + password:         "not a URL",
-		"cluster.postgres=postgres://app:1/" + password + "@db": "percent-encode",
-	} {
-		c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", setting}}).Config
-		err := c.Check(frontends)
-		if want == "" && (err != nil || c.Cluster.Postgres != url) || !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%s: URL %q and error %v, want error %q", setting, string(c.Cluster.Postgres), err, want)
+func TestDatabasePasswordIsNeverShown(t *testing.T) {
+	const password = "hunter2"
+	for _, scheme := range []string{"postgres", "mysql"} {
+		key, url := "cluster."+scheme, scheme+"://app:"+password+"@db1,db2:5433/app"
+		for setting, want := range map[string]string{
+			key + "=" + url: "",
+			key + "_file=" + write(t, "url", url+"\n"):          "",
+			key + "=host=db password=" + password:               "not a URL",
+			key + "=" + scheme + "://app:1/" + password + "@db": "percent-encode",
+		} {
+			c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", setting}}).Config
+			got, err := string(c.Cluster.Postgres+c.Cluster.MySQL), c.Check(frontends)
+			if want == "" && (err != nil || got != url) || !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%s: URL %q and error %v, want error %q", setting, got, err, want)
+			}
+			if shown := fmt.Sprint(c, err); strings.Contains(shown, password) {
+				t.Errorf("%s: the password appears in %s", setting, shown)
+			}
 		}
-		if shown := fmt.Sprint(c, err); strings.Contains(shown, password) {
-			t.Errorf("%s: the password appears in %s", setting, shown)
+	}
+}
+
+func TestOnlyOneServiceStoresTheLog(t *testing.T) {
+	for _, other := range []string{"cluster.postgres=postgres://db/app", "cluster.nats=nats://a:4222", "cluster.witness=true"} {
+		c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", "cluster.mysql=mysql://app@db/app", other}}).Config
+		if key, _, _ := strings.Cut(other, "="); !strings.Contains(fmt.Sprint(c.Check(frontends)), key) {
+			t.Errorf("cluster.mysql was accepted together with %s", key)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/mysql"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
@@ -26,16 +27,21 @@ const (
 
 // database returns the driver and the URL of the database that stores the log. The driver is nil if NATS stores it.
 func (o *Options) database() (sqllog.Driver, string) {
-	if o.Postgres != "" {
+	switch {
+	case o.Postgres != "":
 		return postgres.Driver{}, o.Postgres
+	case o.MySQL != "":
+		return mysql.Driver{}, o.MySQL
 	}
 	return nil, ""
 }
 
 // backendOf returns the name of a node's log backend. A broker announces the name of its database as a gossip role.
 func backendOf(m gossip.Member) string {
-	if name := (postgres.Driver{}).Name(); slices.Contains(m.Node.Roles, name) {
-		return name
+	for _, driver := range []sqllog.Driver{postgres.Driver{}, mysql.Driver{}} {
+		if slices.Contains(m.Node.Roles, driver.Name()) {
+			return driver.Name()
+		}
 	}
 	return backendNATS
 }

@@ -179,8 +179,8 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	var join []string
 	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
-	if slices.Contains(args, postgresFlag) {
-		names = names[:2] // a cluster that keeps its log in PostgreSQL needs no witness
+	if slices.ContainsFunc(args, isDatabaseFlag) {
+		names = names[:2] // a cluster that keeps its log in a database needs no witness
 	}
 	gossip := freePorts(t, len(names))
 	for i, p := range gossip {

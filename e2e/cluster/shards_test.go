@@ -10,7 +10,6 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -117,9 +116,12 @@ func TestMQTTIsRelayedToShardZero(t *testing.T) {
 	}
 }
 
-func TestShardsShareADatabase(t *testing.T) {
+func TestShardsShareADatabase(t *testing.T)  { postgres().testShards(t) }
+func TestMySQLIsSharedByShards(t *testing.T) { mysql().testShards(t) }
+
+func (d database) testShards(t *testing.T) {
 	t.Parallel()
-	c := harness.StartShards(t, 2, postgresFlag, postgrestest.Start(t).URL())
+	c := harness.StartShards(t, 2, d.flag, d.start(t).URL())
 	before, err := c.Shards[0].Primary().Status()
 	must(t, err)
 	s := c.Shards[1]

@@ -55,7 +55,8 @@ func (n *Node) openReplica() error {
 	n.queues.openVersion(dir)
 	o := replica.Options{
 		Cluster: c.Name, Node: c.Node, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
-		Join: c.Join, Postgres: string(c.Postgres), NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
+		Join: c.Join, Postgres: string(c.Postgres), MySQL: string(c.MySQL),
+		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol,
 		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,

@@ -75,6 +75,10 @@ func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
 		_, err = replica.PostgresAddress(string(c.Cluster.Postgres)) // also reads the certificates that the URL names
 		check("cluster.postgres: ", err)
 	}
+	if c.Cluster.MySQL != "" {
+		_, err = replica.MySQLAddress(string(c.Cluster.MySQL))
+		check("cluster.mysql: ", err)
+	}
 	if c.Cluster.On() && c.Cluster.NATS != "" {
 		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)
 		check("cluster.nats_user_file: ", err)

@@ -52,10 +52,13 @@ type database struct {
 	sqlDriver, dsn string // arguments of sql.Open
 	shortTimeout   string // URL parameter that limits connection attempts to one second
 
-	unsafe    [][3]string // the name, an unsafe value and a safe value of each durability setting
-	snapshot  string      // SQL that opens a snapshot, which keeps the server from removing deleted rows
-	dump      string      // SQL that locks the tables as a backup does
-	diskBytes func(*fixture) int64
+	unsafe   [][3]string // the name, an unsafe value and a safe value of each durability setting
+	snapshot string      // SQL that opens a snapshot, which keeps the server from removing deleted rows
+	dump     string      // SQL that locks the tables as a backup does
+
+	diskBytes  func(*fixture) int64 // size of the record tables
+	emptyBytes int64                // upper bound on that size if they are empty
+	slackMiB   uint64               // how much space they may allocate in advance
 }
 
 type testCase struct {
@@ -230,13 +233,13 @@ func boundedOnDisk(f *fixture) {
 	l := f.open()
 	f.session(f.snapshot)
 	f.want(<-send(l, 0, megabyte(1)), nil)
-	for seq := uint64(2); seq <= 10; seq++ {
+	for seq := uint64(2); seq <= 10+2*f.slackMiB; seq++ {
 		f.want(<-send(l, seq-1, megabyte(seq)), nil)
 		f.want(l.Trim(f.ctx, seq-2), nil)
 		f.wantRecords(l, seq-1, megabyte(seq-1), megabyte(seq))
 	}
-	if size := f.diskBytes(f); size > 5<<20 {
-		f.Fatalf("the tables use %d bytes although only 2 MiB of records are untrimmed, want at most 5 MiB", size)
+	if size := f.diskBytes(f); size > int64(5+f.slackMiB)<<20 {
+		f.Fatalf("the tables use %d bytes although only 2 MiB of records are untrimmed, want at most %d MiB", size, 5+f.slackMiB)
 	}
 }
 
@@ -249,7 +252,7 @@ func trimDuringDump(f *fixture) {
 	}
 	_, err := dump.ExecContext(f.ctx, "COMMIT")
 	f.want(errors.Join(err, l.Trim(f.ctx, 2), l.Trim(f.ctx, 2)), nil)
-	if size := f.diskBytes(f); size > 100<<10 {
+	if size := f.diskBytes(f); size > f.emptyBytes {
 		f.Fatalf("the tables of an empty log use %d bytes", size)
 	}
 	f.want(<-send(l, 2, "next"), nil)

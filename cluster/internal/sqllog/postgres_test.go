@@ -21,9 +21,10 @@ func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
 	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
 	return database{
 		server: s, driver: postgres.Driver{}, addr: s.Addr, url: s.URL(), sqlDriver: "pgx", dsn: s.URL(), shortTimeout: "&connect_timeout=1",
-		unsafe:   [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
-		snapshot: "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
-		dump:     "BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE",
+		unsafe:     [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
+		snapshot:   "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
+		dump:       "BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE",
+		emptyBytes: 100 << 10,
 		diskBytes: func(f *fixture) int64 {
 			return s.Int(f.sql("SELECT pg_total_relation_size('PREFIX_log_0') + pg_total_relation_size('PREFIX_log_1')"))
 		},

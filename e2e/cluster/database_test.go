@@ -11,33 +11,79 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/mysqltest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
 const (
 	postgresFlag = "--cluster-postgres"
-
-	// dropTables is the SQL that erases the replication log. The DROP can deadlock with a query from a broker, and
-	// PostgreSQL then aborts whichever session detects the deadlock first. The long deadlock_timeout delays detection
-	// in the test's session, so that the broker's query is the one aborted.
-	dropTables = "SET deadlock_timeout = '1min'; DROP SCHEMA public CASCADE; CREATE SCHEMA public"
+	mysqlFlag    = "--cluster-mysql"
 )
 
-// postgresPair is a cluster of two brokers whose log is in a real PostgreSQL server.
-type postgresPair struct {
-	*damageCluster
-	db *postgrestest.Server
+// databaseServer is a postgrestest.Server or a mysqltest.Server.
+type databaseServer interface {
+	URL() string
+	Proxy() *clustertest.Proxy
+	Exec(sql string)
+	Set(name, value string)
+	Start()
+	Stop()
+	Crash()
+	Backup() (restore func())
 }
 
-// startPostgresPair starts a healthy pair that holds some messages.
-func startPostgresPair(t *testing.T, args ...string) *postgresPair {
+// database describes one kind of database that can store the log.
+type database struct {
+	name, flag, password string
+	start                func(*testing.T) databaseServer
+	dropTables           string      // SQL that erases the replication log
+	unsafe               [][3]string // the name, an unsafe value and a safe value of each durability setting
+}
+
+func postgres() database {
+	return database{
+		name: "PostgreSQL", flag: postgresFlag, password: postgrestest.Password,
+		start: func(t *testing.T) databaseServer { return postgrestest.Start(t) },
+		// The DROP can deadlock with a query from a broker, and PostgreSQL then aborts whichever session detects the
+		// deadlock first. The long deadlock_timeout delays detection in the test's session, so that the broker's query is
+		// the one aborted.
+		dropTables: "SET deadlock_timeout = '1min'; DROP SCHEMA public CASCADE; CREATE SCHEMA public",
+		unsafe:     [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
+	}
+}
+
+func mysql() database {
+	return database{
+		name: "MySQL", flag: mysqlFlag, password: mysqltest.Password,
+		start:      func(t *testing.T) databaseServer { return mysqltest.Start(t, "log_bin=binlog") },
+		dropTables: "DROP DATABASE leasemq; CREATE DATABASE leasemq",
+		unsafe:     [][3]string{{"innodb_flush_log_at_trx_commit", "2", "1"}, {"sync_binlog", "0", "1"}},
+	}
+}
+
+func TestPostgresPairKeepsMessages(t *testing.T)       { postgres().testPairKeepsMessages(t) }
+func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) { postgres().testFaultsUnderLoad(t) }
+func TestPostgresRecovery(t *testing.T)                { postgres().testRecovery(t) }
+func TestMySQLPairKeepsMessages(t *testing.T)          { mysql().testPairKeepsMessages(t) }
+func TestMySQLSurvivesFaultsUnderLoad(t *testing.T)    { mysql().testFaultsUnderLoad(t) }
+func TestMySQLRecovery(t *testing.T)                   { mysql().testRecovery(t) }
+
+// databasePair is a cluster of two brokers whose log is in a real database server.
+type databasePair struct {
+	*damageCluster
+	kind database
+	db   databaseServer
+}
+
+// startPair starts a healthy pair that holds some messages.
+func (d database) startPair(t *testing.T) *databasePair {
 	t.Helper()
-	db := postgrestest.Start(t)
-	p := &postgresPair{startDamageCluster(t, harness.NewRand(t), append(args, postgresFlag, db.URL())...), db}
+	db := d.start(t)
+	p := &databasePair{startDamageCluster(t, harness.NewRand(t), d.flag, db.URL()), d, db}
 	t.Cleanup(func() {
 		for _, m := range p.members() {
-			if strings.Contains(m.earlierOutput+m.process.Log.String(), postgrestest.Password) {
+			if strings.Contains(m.earlierOutput+m.process.Log.String(), d.password) {
 				t.Errorf("node %s logged the database password", m.name)
 			}
 		}
@@ -45,13 +91,15 @@ func startPostgresPair(t *testing.T, args ...string) *postgresPair {
 	return p
 }
 
-func (p *postgresPair) each(f func(*member)) {
+func (p *databasePair) each(f func(*member)) {
 	f(p.a)
 	f(p.b)
 }
 
 // useDatabase sets the database URL for the node's next start.
-func (m *member) useDatabase(url string) { m.args[slices.Index(m.args, postgresFlag)+1] = url }
+func (m *member) useDatabase(url string) { m.args[slices.IndexFunc(m.args, isDatabaseFlag)+1] = url }
+
+func isDatabaseFlag(arg string) bool { return arg == postgresFlag || arg == mysqlFlag }
 
 // requireStartFails starts the node and expects it to exit with an error that contains the given text.
 func (m *member) requireStartFails(text string) {
@@ -63,7 +111,7 @@ func (m *member) requireStartFails(text string) {
 
 // reseedAfterDivergence waits until both brokers report that their stores have diverged from the log. It then tries a
 // reseed on each broker in turn, because only the broker with the newest data accepts the command.
-func (p *postgresPair) reseedAfterDivergence() {
+func (p *databasePair) reseedAfterDivergence() {
 	p.t.Helper()
 	p.each(func(m *member) { m.awaitAdminText("/readyz", "503 Service", "diverged") })
 	if p.ledger.send() == nil {
@@ -81,17 +129,17 @@ func (p *postgresPair) reseedAfterDivergence() {
 	p.awaitHealthy()
 }
 
-// TestPostgresPairKeepsMessages checks that two brokers whose log is in PostgreSQL lose no messages. It causes a
+// testPairKeepsMessages checks that two brokers whose log is in a database lose no messages. It causes a
 // failover, cuts a broker's connection to the database, crashes the database, and finally erases the log from the
 // database.
-func TestPostgresPairKeepsMessages(t *testing.T) {
+func (d database) testPairKeepsMessages(t *testing.T) {
 	t.Parallel()
-	p := startPostgresPair(t)
+	p := d.startPair(t)
 	primary, standby := p.awaitPrimary("")
 	primary.kill()
 	p.ledger.write(20)
 	primary.useDatabase("")
-	primary.requireStartFails("whose log is in PostgreSQL")
+	primary.requireStartFails("whose log is in " + d.name)
 
 	standby.kill()
 	link := p.db.Proxy()
@@ -105,22 +153,22 @@ func TestPostgresPairKeepsMessages(t *testing.T) {
 	p.ledger.write(20)
 
 	p.db.Crash()
-	standby.awaitAdminText("/api/v1/cluster", "PostgreSQL is offline", `"failures_tolerated":0`)
+	standby.awaitAdminText("/api/v1/cluster", d.name+" is offline", `"failures_tolerated":0`)
 	p.db.Start()
 	p.ledger.write(20)
 
 	p.awaitHealthy()
-	p.db.Exec(dropTables)
+	p.db.Exec(p.kind.dropTables)
 	p.reseedAfterDivergence()
 	p.ledger.requireNoLoss()
 }
 
-// TestPostgresSurvivesFaultsUnderLoad runs SQS clients while it injects each kind of database fault, as well as random
+// testFaultsUnderLoad runs SQS clients while it injects each kind of database fault, as well as random
 // broker faults. It then checks the clients' recorded operations for violations such as lost messages.
-func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) {
+func (d database) testFaultsUnderLoad(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
-	p, r := startPostgresPair(t), harness.NewRand(t)
+	p, r := d.startPair(t), harness.NewRand(t)
 	links := map[*member]*clustertest.Proxy{p.a: p.db.Proxy(), p.b: p.db.Proxy()}
 	for m, link := range links {
 		m.useDatabase(link.URL())
@@ -150,25 +198,25 @@ func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) {
 	p.verifyReplicas(p.a)
 }
 
-// TestPostgresRecovery runs scenarios after which the pair must be healthy and have every acknowledged message.
-func TestPostgresRecovery(t *testing.T) {
+// testRecovery runs scenarios after which the pair must be healthy and have every acknowledged message.
+func (d database) testRecovery(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for name, scenario := range map[string]func(*postgresPair){
-		"restored-while-running":  (*postgresPair).restoreWhileRunning,
-		"restored-while-stopped":  (*postgresPair).restoreWhileStopped,
-		"restored-before-reseed":  (*postgresPair).restoreEarlierGeneration,
-		"outdated-broker-serves":  (*postgresPair).serveFromOutdatedBroker,
-		"emptied-with-one-broker": (*postgresPair).emptyDatabaseAndBroker,
-		"paused-during-reseed":    (*postgresPair).reseedWithoutPausedBroker,
-		"unsafe-settings":         (*postgresPair).useUnsafeSettings,
-		"restored-backup":         (*postgresPair).restoreBackup,
+	for name, scenario := range map[string]func(*databasePair){
+		"restored-while-running":  (*databasePair).restoreWhileRunning,
+		"restored-while-stopped":  (*databasePair).restoreWhileStopped,
+		"restored-before-reseed":  (*databasePair).restoreEarlierGeneration,
+		"outdated-broker-serves":  (*databasePair).serveFromOutdatedBroker,
+		"emptied-with-one-broker": (*databasePair).emptyDatabaseAndBroker,
+		"paused-during-reseed":    (*databasePair).reseedWithoutPausedBroker,
+		"unsafe-settings":         (*databasePair).useUnsafeSettings,
+		"restored-backup":         (*databasePair).restoreBackup,
 	} {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) {
-				p := startPostgresPair(t)
+				p := d.startPair(t)
 				scenario(p)
 				p.requireRecovery(p.b)
 			})
@@ -176,7 +224,7 @@ func TestPostgresRecovery(t *testing.T) {
 	}
 }
 
-func (p *postgresPair) restoreWhileRunning() {
+func (p *databasePair) restoreWhileRunning() {
 	restore := p.db.Backup()
 	p.ledger.write(50)
 	restore()
@@ -185,7 +233,7 @@ func (p *postgresPair) restoreWhileRunning() {
 
 // loseCommitsOfA makes the database lose commits that broker "a" has applied but broker "b" has not. It does so by
 // restoring an older backup of the database. Both brokers are stopped when it returns.
-func (p *postgresPair) loseCommitsOfA() {
+func (p *databasePair) loseCommitsOfA() {
 	p.b.stop()
 	restore := p.db.Backup()
 	p.ledger.write(50)
@@ -193,13 +241,13 @@ func (p *postgresPair) loseCommitsOfA() {
 	restore()
 }
 
-func (p *postgresPair) restoreWhileStopped() {
+func (p *databasePair) restoreWhileStopped() {
 	p.loseCommitsOfA()
 	p.each((*member).start)
 	p.reseedAfterDivergence()
 }
 
-func (p *postgresPair) serveFromOutdatedBroker() {
+func (p *databasePair) serveFromOutdatedBroker() {
 	p.loseCommitsOfA()
 	p.b.start()
 	p.awaitPrimary("a")
@@ -210,24 +258,24 @@ func (p *postgresPair) serveFromOutdatedBroker() {
 	p.b.start()
 }
 
-func (p *postgresPair) reseedWithoutB() {
+func (p *databasePair) reseedWithoutB() {
 	retry(p.t, "reseed without b", func() error {
 		_, err := runBroker(p.t, "cluster", "reseed", "--confirm", "a without b", "--admin", "http://"+p.a.admin)
 		return err
 	})
 }
 
-func (p *postgresPair) reseedWithoutPausedBroker() {
+func (p *databasePair) reseedWithoutPausedBroker() {
 	p.awaitEqualStores()
 	p.b.freeze()
-	p.db.Exec(dropTables)
+	p.db.Exec(p.kind.dropTables)
 	p.reseedWithoutB()
 	p.b.thaw()
 }
 
-func (p *postgresPair) restoreEarlierGeneration() {
+func (p *databasePair) restoreEarlierGeneration() {
 	restore := p.db.Backup()
-	p.db.Exec(dropTables)
+	p.db.Exec(p.kind.dropTables)
 	p.reseedAfterDivergence()
 	p.each((*member).stop)
 	restore()
@@ -235,10 +283,10 @@ func (p *postgresPair) restoreEarlierGeneration() {
 	p.reseedAfterDivergence()
 }
 
-func (p *postgresPair) emptyDatabaseAndBroker() {
+func (p *databasePair) emptyDatabaseAndBroker() {
 	p.awaitEqualStores()
 	p.each((*member).stop)
-	p.db.Exec(dropTables)
+	p.db.Exec(p.kind.dropTables)
 	must(p.t, os.RemoveAll(p.a.dataDir()))
 	p.a.start()
 	p.a.awaitAdminText("/readyz", "waiting for a second broker")
@@ -246,20 +294,20 @@ func (p *postgresPair) emptyDatabaseAndBroker() {
 	p.reseedAfterDivergence()
 }
 
-func (p *postgresPair) useUnsafeSettings() {
+func (p *databasePair) useUnsafeSettings() {
 	p.b.stop()
-	for _, setting := range []string{"fsync", "synchronous_commit"} {
-		p.db.Set(setting, "off")
-		p.b.requireStartFails(setting + "=off")
+	for _, s := range p.kind.unsafe {
+		p.db.Set(s[0], s[1])
+		p.b.requireStartFails(s[0] + "=" + s[1])
 		p.a.awaitAdminText("/readyz", "503 Service", "can lose acknowledged commits")
-		p.db.Set(setting, "on")
+		p.db.Set(s[0], s[2])
 		p.ledger.write(20)
 	}
 	must(p.t, os.RemoveAll(p.b.dataDir()))
 	p.b.useDatabase("")
 	p.b.requireStartFails("on all nodes or on none")
 	p.db.Exec("CREATE DATABASE other")
-	p.b.useDatabase(strings.Replace(p.db.URL(), "/postgres?", "/other?", 1))
+	p.b.useDatabase(strings.NewReplacer("/postgres?", "/other?", "/leasemq?", "/other?").Replace(p.db.URL()))
 	p.b.start()
 	p.b.awaitAdminText("/readyz", "diverged")
 	p.b.useDatabase(p.db.URL())
@@ -268,7 +316,7 @@ func (p *postgresPair) useUnsafeSettings() {
 
 // restoreBackup replaces both stores, while the database still holds the log of the old cluster. The restored broker
 // must leave that log alone as long as the old cluster uses it.
-func (p *postgresPair) restoreBackup() {
+func (p *databasePair) restoreBackup() {
 	file := filepath.Join(p.t.TempDir(), "backup.tar")
 	_, err := runBroker(p.t, "backup", "download", file, "--admin", "http://"+p.b.admin)
 	must(p.t, err)
