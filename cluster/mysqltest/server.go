@@ -77,7 +77,7 @@ func newServer(t testing.TB, settings []string) *Server {
 	t.Cleanup(func() {
 		s.Crash()
 		if t.Failed() {
-			log, _ := os.ReadFile(filepath.Join(s.dir, "log"))
+			log, _ := os.ReadFile(filepath.Join(s.dir, "server.log"))
 			t.Logf("end of the database server's log:\n%s", log[max(len(log)-3000, 0):])
 		}
 	})
@@ -89,7 +89,7 @@ func newServer(t testing.TB, settings []string) *Server {
 func (s *Server) options() string {
 	host, port, _ := net.SplitHostPort(s.Addr)
 	lines := []string{
-		"[mysqld]", "datadir=" + filepath.Join(s.dir, "data"), "tmpdir=" + s.dir, "log_error=" + filepath.Join(s.dir, "log"),
+		"[mysqld]", "datadir=" + filepath.Join(s.dir, "data"), "tmpdir=" + s.dir, "log_error=" + filepath.Join(s.dir, "server.log"),
 		"bind_address=" + host, "port=" + port, "server_id=" + port, "socket=socket", "skip_name_resolve", "secure_file_priv=" + s.dir,
 		"sync_binlog=1", "relay_log=relay", "performance_schema=OFF", "innodb_use_native_aio=OFF", "loose_mysqlx=OFF",
 		"innodb_log_file_size=32M",

@@ -57,6 +57,23 @@ IF GET_LOCK(CONCAT(@log, name), 2) IS NOT TRUE THEN
 	SIGNAL SQLSTATE 'HYT00' SET MESSAGE_TEXT = 'an earlier write has not finished; it may be waiting for a replica';
 END IF;
 
+-- Commits, and fails if the commit may have stopped waiting for the replica. After KILL QUERY, MariaDB reports such a
+-- commit as successful, and only counts it among the server's unacknowledged commits. The count proves nothing once
+-- the server has fallen back to asynchronous replication. MySQL, whose wait cannot be killed, skips the check.
+CREATE PROCEDURE PREFIX_commit() SQL SECURITY INVOKER
+BEGIN
+	DECLARE earlier TEXT DEFAULT @unacknowledged;
+	COMMIT;
+	/*M! IF @@global.rpl_semi_sync_master_enabled AND @@global.rpl_semi_sync_master_wait_no_slave THEN
+		SELECT variable_value INTO @unacknowledged FROM information_schema.session_status WHERE variable_name = 'RPL_SEMI_SYNC_MASTER_NO_TX';
+		IF @unacknowledged <> earlier THEN
+			IF (SELECT variable_value FROM information_schema.session_status WHERE variable_name = 'RPL_SEMI_SYNC_MASTER_STATUS') = 'ON' THEN
+				SIGNAL SQLSTATE 'HYT00' SET MESSAGE_TEXT = 'the wait for a semi-synchronous replica was interrupted';
+			END IF;
+		END IF;
+	END IF; */
+END;
+
 -- Returns one part of the first group that ends at or after a position, or NULLs if there is none.
 CREATE PROCEDURE PREFIX_row(in_table INT, min_pos BIGINT, n INT,
 	OUT r_pos BIGINT, OUT r_parts INT, OUT r_first BIGINT, OUT r_total BIGINT, OUT r_data LONGBLOB) SQL SECURITY INVOKER
@@ -88,7 +105,7 @@ BEGIN
 		UPDATE PREFIX_head SET generation = gen, base = highest, last_seq = 0, last_total = 0, confirmed_seq = 0,
 			sealed_seq = 0, sealed_total = 0, trimmed_seq = 0, trimmed_total = 0;
 	END IF;
-	COMMIT;
+	CALL PREFIX_commit();
 	DO RELEASE_ALL_LOCKS();
 END;
 
@@ -107,7 +124,7 @@ BEGIN
 	IF h_last <> prev THEN
 		-- A resend that finds its records already stored can report them as durable after this commit.
 		UPDATE PREFIX_head SET commits = commits + 1 WHERE singleton = 1;
-		COMMIT;
+		CALL PREFIX_commit();
 	ELSEIF h_total - h_trimmed_total + bytes > max_bytes THEN
 		SIGNAL SQLSTATE 'LM000' SET MESSAGE_TEXT = 'the log is full';
 	ELSE
@@ -132,7 +149,7 @@ BEGIN
 			confirmed_seq = GREATEST(confirmed_seq, LEAST(known, prev)) WHERE singleton = 1;
 		-- Take the next notification lock before any reader can know its name.
 		DO GET_LOCK(CONCAT(@log, prev + records), 0);
-		COMMIT;
+		CALL PREFIX_commit();
 		DO RELEASE_LOCK(CONCAT(@log, @notifying));
 		SET @notifying = prev + records;
 	END IF;
@@ -151,7 +168,7 @@ BEGIN
 		SELECT generation, last_seq INTO h_gen, h_last FROM PREFIX_head WHERE singleton = 1 FOR UPDATE;
 		CALL PREFIX_check(gen, h_gen);
 		UPDATE PREFIX_head SET commits = commits + 1 WHERE singleton = 1 AND last_seq = seen;
-		COMMIT;
+		CALL PREFIX_commit();
 		DO RELEASE_ALL_LOCKS();
 	END IF;
 	SELECT IF(h_last = seen, seen, 0);

@@ -21,10 +21,13 @@ import (
 //   - Fix the SQL mode, which the procedures keep, and remove limits on statements and results.
 //   - Wait only briefly for locks. One second is the shortest timeout that MySQL has.
 //   - Drop the connections of dead clients.
+//
+// It also initializes the session variables of schema.sql. Only MariaDB runs the text in the comments.
 const sessionSettings = `SET NAMES binary, autocommit = 1, completion_type = 'NO_CHAIN',
 	sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 1000000,
 	/*M! max_statement_time = 0, */ lock_wait_timeout = 1, innodb_lock_wait_timeout = 2, wait_timeout = 60,
-	@log = CONCAT('leasemq_', CRC32(LOWER(CONCAT(DATABASE(), '.PREFIX'))), '_'), @notifying = 0`
+	@log = CONCAT('leasemq_', CRC32(LOWER(CONCAT(DATABASE(), '.PREFIX'))), '_'), @notifying = 0
+	/*M! , @unacknowledged = (SELECT variable_value FROM information_schema.session_status WHERE variable_name = 'RPL_SEMI_SYNC_MASTER_NO_TX') */`
 
 const (
 	maxPartBytes   = 4 << 20

@@ -104,7 +104,7 @@ func TestMySQLReplica(t *testing.T) {
 				// Only one session of a log may wait, or retries would use up the server's connections.
 				waiting: func(int64) bool { return primary.Int("SELECT count(*)"+sessions) == 1 },
 			}
-			if primary.MariaDB { // on MySQL, KILL does not end the wait
+			if primary.MariaDB {
 				primary.Set("rpl_semi_sync_master_wait_point", point)
 				for _, what := range []string{"QUERY", "CONNECTION"} {
 					r.interrupts["KILL "+what] = func() {
@@ -115,6 +115,10 @@ func TestMySQLReplica(t *testing.T) {
 				}
 			} else {
 				primary.Set("rpl_semi_sync_source_wait_point", point)
+				r.interrupts["KILL QUERY"] = func() {
+					primary.Exec(fmt.Sprint("KILL QUERY ", primary.Int("SELECT id"+sessions)))
+					time.Sleep(200 * time.Millisecond) // MySQL keeps waiting, so there is no event to wait for
+				}
 			}
 			d.run(t, append([]testCase{{"retries leave no sessions behind", func(f *fixture) {
 				l := f.open()
@@ -132,6 +136,17 @@ func TestMySQLReplica(t *testing.T) {
 				primary.Await("count(*) = 1 FROM information_schema.processlist WHERE db = 'leasemq' AND command <> 'Sleep' AND id <> CONNECTION_ID()")
 				link.Heal()
 				f.want(<-first, nil)
+			}}, {"appends continue after the server's timeout", func(f *fixture) {
+				timeout := map[bool]string{true: "rpl_semi_sync_master_timeout", false: "rpl_semi_sync_source_timeout"}[primary.MariaDB]
+				l := f.open()
+				primary.Set(timeout, "10")
+				link.Cut()
+				f.want(<-send(l, 0, "first"), nil)
+				f.want(<-send(l, 1, "second"), nil)
+				f.wantRecords(l, 1, "first", "second")
+				primary.Set(timeout, "86400000")
+				link.Heal()
+				restart() // returns to semi-synchronous replication at once
 			}}}, r.cases()...)...)
 		})
 	}
