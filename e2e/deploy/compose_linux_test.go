@@ -16,9 +16,12 @@ import (
 
 func TestCompose(t *testing.T) {
 	im := buildImage(t)
-	for file, count := range map[string]int{"compose.yaml": 1, "cluster.yaml": 3} {
-		t.Run(file, func(t *testing.T) {
-			path := "deploy/compose/" + file
+	for _, tc := range []struct {
+		file, database string
+		count          int
+	}{{"compose.yaml", "", 1}, {"cluster.yaml", "", 3}, {"database.yaml", "mysql", 2}, {"database.yaml", "postgres", 2}} {
+		t.Run(strings.TrimSpace(tc.file+" "+tc.database), func(t *testing.T) {
+			path, network := "deploy/compose/"+tc.file, harness.NewLAN(t, containerPrefix, tc.count)
 			if exec.CommandContext(t.Context(), "docker-compose", "--env-file", "/dev/null", "-f", root+"/"+path, "config").Run() == nil {
 				t.Error("the file is accepted without passwords")
 			}
@@ -27,6 +30,9 @@ func TestCompose(t *testing.T) {
 			t.Setenv("LEASEMQ_SQS_SECRET_KEY", app.secretKey)
 			t.Setenv("LEASEMQ_ADMIN_PASSWORD", rand.Text())
 			t.Setenv("LEASEMQ_CLUSTER_SECRET", rand.Text())
+			if tc.database != "" {
+				t.Setenv("LEASEMQ_"+strings.ToUpper(tc.database)+"_URL", startDatabase(t, tc.database))
+			}
 			var project struct {
 				Services map[string]struct {
 					Command     []string
@@ -36,11 +42,10 @@ func TestCompose(t *testing.T) {
 				}
 			}
 			noError(t, yaml.Unmarshal([]byte(toolOutput(t, "docker-compose", "-f", path, "config")), &project))
-			if len(project.Services) != count {
-				t.Fatalf("%d services, want %d", len(project.Services), count)
+			if len(project.Services) != tc.count {
+				t.Fatalf("%d services, want %d", len(project.Services), tc.count)
 			}
 
-			network := harness.NewLAN(t, containerPrefix, count)
 			var containers []*container
 			var hosts string
 			for i, name := range slices.Sorted(maps.Keys(project.Services)) {

@@ -171,23 +171,30 @@ func (objects manifests) addCertificate(t *testing.T, name string) *tls.Config {
 
 func TestHelmChart(t *testing.T) {
 	im := buildImage(t)
-	for name, values := range map[string]string{
-		"standalone":       "cluster.enabled=false",
-		"cluster":          "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true",
-		"cluster with TLS": "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate",
+	const pair = "cluster.enabled=true,cluster.database.secretName=db,cluster.database.type="
+	for name, tc := range map[string]struct {
+		values           string
+		replicas         int
+		database, urlKey string
+	}{
+		"standalone":       {values: "cluster.enabled=false", replicas: 1},
+		"cluster":          {values: "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true", replicas: 3},
+		"cluster with TLS": {values: "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", replicas: 3},
+		"MySQL":            {values: pair + "mysql", replicas: 2, database: "mysql", urlKey: "url"},
+		"PostgreSQL":       {values: pair + "postgres,cluster.database.urlKey=uri", replicas: 2, database: "postgres", urlKey: "uri"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			objects := renderChart(t, values)
+			objects := renderChart(t, tc.values)
 			set, secret := objects["StatefulSet/mq-leasemq"], objects["Secret/mq-leasemq"]
 			pod := set.Spec.Template.Spec
-			if clustered := strings.HasPrefix(name, "cluster"); clustered != (set.Spec.Replicas == 3) {
-				t.Fatalf("%d replicas", set.Spec.Replicas)
+			if set.Spec.Replicas != tc.replicas {
+				t.Fatalf("%d replicas, want %d", set.Spec.Replicas, tc.replicas)
 			}
 			if set.Spec.PodManagementPolicy != "Parallel" || !objects["Service/"+set.Spec.ServiceName].Spec.PublishNotReadyAddresses {
 				t.Fatal("a cluster cannot form unless its pods start in parallel and have DNS names before they are ready")
 			}
 			app := client{ports: map[string]int{}, password: secret.Data["app-password"], secretKey: secret.Data["sqs-secret-key"]}
-			if strings.Contains(values, "tls.secretName") {
+			if strings.Contains(tc.values, "tls.secretName") {
 				app.tls = objects.addCertificate(t, "certificate")
 			}
 			for _, port := range pod.Containers[0].Ports {
@@ -195,6 +202,9 @@ func TestHelmChart(t *testing.T) {
 			}
 
 			network := harness.NewLAN(t, containerPrefix, set.Spec.Replicas)
+			if tc.database != "" {
+				objects["Secret/db"] = manifest{Data: map[string]string{tc.urlKey: startDatabase(t, tc.database)}}
+			}
 			var containers []*container
 			var hosts string
 			for i := range set.Spec.Replicas {
@@ -313,6 +323,11 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"adminService.loadBalancerClass=x":    "adminService.loadBalancerClass requires adminService.type LoadBalancer",
 		"service.type=NodePort,service.nodePorts.admin=30000": `has no port "admin"`,
 		"cluster.enabled=true,persistence.existingClaim=old":  "is for a standalone broker",
+
+		"cluster.database.type=oracle":                               "type",
+		"cluster.database.type=mysql,cluster.database.secretName=db": "a database requires cluster.enabled",
+		"cluster.enabled=true,cluster.database.type=mysql":           "cluster.database.secretName",
+		"cluster.enabled=true,cluster.database.secretName=db":        "cluster.database.type",
 	} {
 		args := []string{"template", root + "/" + chartDir, "--set", chartValues, "--set", values}
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {

@@ -14,13 +14,21 @@ image:
 cluster:
   # Run three brokers with automatic failover instead of one. This cannot be changed by an upgrade.
   enabled: false
+  # Keep the replication log in your database. The cluster then has two brokers instead of three.
+  database:
+    # "mysql" (also for MariaDB) or "postgres". This cannot be changed by an upgrade.
+    type: ""
+    # The Secret that holds the connection URL. It is mounted at /run/secrets/database, so the URL can refer to
+    # certificates in the same Secret.
+    secretName: ""
+    urlKey: url
   # With "required", each broker needs its own topology domain. With "preferred", brokers can share one.
   antiAffinity: required
   topologyKey: kubernetes.io/hostname
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
-# The number of shards. Each shard runs three brokers, so more than one shard requires cluster.enabled.
+# The number of shards. Each shard is a cluster, so more than one shard requires cluster.enabled.
 # Before you lower this number, run "broker shard drain" for each shard that the upgrade would remove.
 shards: 1
 

@@ -4,7 +4,7 @@
 {{- if $shard }}
 ---
 {{- end }}
-# The cluster needs two of its three brokers.
+# The cluster tolerates the loss of one broker.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,9 +1,16 @@
 {{- $name := include "leasemq.name" . }}
-{{- $replicas := ternary 3 1 .Values.cluster.enabled }}
+{{- $database := .Values.cluster.database }}
+{{- $replicas := ternary (ternary 3 2 (empty $database.type)) 1 .Values.cluster.enabled }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne (contains "BROKER_CLUSTER_JOIN" (toJson .spec.template)) $.Values.cluster.enabled }}
 {{- fail "an upgrade cannot change cluster.enabled; install a second release and move the clients to it" }}
 {{- end }}
+{{- if ne (dig "metadata" "annotations" "leasemq-database" "" .) $database.type }}
+{{- fail "an upgrade cannot change cluster.database.type; install a second release and restore a backup into it" }}
+{{- end }}
+{{- end }}
+{{- if and (or $database.type $database.secretName) (not (and $database.type $database.secretName .Values.cluster.enabled)) }}
+{{- fail "a database requires cluster.enabled, cluster.database.type and cluster.database.secretName" }}
 {{- end }}
 {{- if and (gt (int .Values.shards) 1) (not .Values.cluster.enabled) }}
 {{- fail "more than one shard requires cluster.enabled" }}
@@ -23,10 +30,13 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "leasemq.labels" . | nindent 4 }}
+  {{- with $database.type }}
+  annotations: { leasemq-database: {{ . }} }
+  {{- end }}
 spec:
   replicas: {{ $replicas }}
   serviceName: {{ $name }}-headless
-  # No broker is ready until all three have started. Rolling updates still replace one pod at a time.
+  # No broker is ready until all of them have started. Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
@@ -101,6 +111,9 @@ spec:
             - { name: BROKER_CLUSTER_JOIN, value: {{ join "," $peers | quote }} }
             - { name: BROKER_CLUSTER_RELAY_LISTEN, value: ":7947" }
             - { name: BROKER_CLUSTER_SECRET_FILE, value: /run/secrets/leasemq/cluster-secret }
+            {{- with $database.type }}
+            - { name: BROKER_CLUSTER_{{ upper . }}_FILE, value: /run/secrets/database/{{ $database.urlKey }} }
+            {{- end }}
             {{- if $shard }}
             - { name: BROKER_CLUSTER_SHARD, value: {{ quote $shard }} }
             {{- else if gt (int .Values.shards) 1 }}
@@ -147,6 +160,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /run/secrets/tls, readOnly: true }
             {{- end }}
+            {{- if $database.type }}
+            - { name: database, mountPath: /run/secrets/database, readOnly: true }
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -162,6 +178,9 @@ spec:
         - { name: credentials, secret: { secretName: {{ include "leasemq.secretName" . | quote }}, defaultMode: 288 } }
         {{- with .Values.tls.secretName }}
         - { name: tls, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+        {{- end }}
+        {{- with $database.secretName }}
+        - { name: database, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}

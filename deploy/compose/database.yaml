@@ -1,0 +1,62 @@
+# Two brokers that keep their replication log in your database. docs/docker.md shows how to generate the passwords in
+# .env. Add either LEASEMQ_MYSQL_URL or LEASEMQ_POSTGRES_URL to that file.
+# The listeners do not use TLS, so they are published only on the host's loopback interface.
+x-broker: &broker
+  build: { context: ../.., dockerfile: deploy/Dockerfile }
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  stop_grace_period: 30s
+  # Other containers can connect to the name "leasemq", which resolves to all running brokers.
+  networks:
+    default: { aliases: [leasemq] }
+  environment: &environment
+    BROKER_USERS: >-
+      [{name: admin, password: "${LEASEMQ_ADMIN_PASSWORD:?see docs/docker.md}"},
+      {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
+    BROKER_SQS_ACCESS_KEYS: >-
+      [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+    BROKER_ADMIN_ROLES_ADMIN: admin
+    BROKER_OPENWIRE_LISTEN: ":61616"
+    BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
+    BROKER_QUEUES: "{orders: {}}"
+    # The login for commands that run inside the container, such as "broker queue ls".
+    BROKER_ADMIN_USER: admin
+    BROKER_ADMIN_PASSWORD: ${LEASEMQ_ADMIN_PASSWORD}
+    BROKER_CLUSTER_JOIN: mq-a,mq-b
+    BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/docker.md}
+    BROKER_CLUSTER_MYSQL: ${LEASEMQ_MYSQL_URL:-}
+    BROKER_CLUSTER_POSTGRES: ${LEASEMQ_POSTGRES_URL:-}
+
+services:
+  mq-a:
+    <<: *broker
+    environment:
+      <<: *environment
+      BROKER_CLUSTER_NODE: a
+    ports:
+      - 127.0.0.1:9324:9324 # SQS
+      - 127.0.0.1:9325:9325 # admin API and web console
+      - 127.0.0.1:61613:61613 # STOMP
+      - 127.0.0.1:61616:61616 # OpenWire
+      - 127.0.0.1:1883:1883 # MQTT
+    volumes: ["pair-a:/data"]
+
+  mq-b:
+    <<: *broker
+    environment:
+      <<: *environment
+      BROKER_CLUSTER_NODE: b
+    ports:
+      - 127.0.0.1:9424:9324 # SQS
+      - 127.0.0.1:9425:9325 # admin API and web console
+      - 127.0.0.1:61713:61613 # STOMP
+      - 127.0.0.1:61716:61616 # OpenWire
+      - 127.0.0.1:1983:1883 # MQTT
+    volumes: ["pair-b:/data"]
+
+# The names differ from those in cluster.yaml, because a data directory cannot move to another kind of log.
+volumes:
+  pair-a: {}
+  pair-b: {}
