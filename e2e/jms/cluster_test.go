@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +20,12 @@ import (
 const (
 	clusterUser     = "shop"
 	clusterPassword = "shop-password"
+)
+
+// Flags that select a database for the replication log.
+const (
+	mysqlFlag    = "--cluster-mysql"
+	postgresFlag = "--cluster-postgres"
 )
 
 // member is a cluster node. Its directory and addresses stay the same across restarts.
@@ -41,7 +48,7 @@ func (m *member) get(t *testing.T, path string, out any) bool {
 }
 
 // startCluster starts two brokers and a witness, and returns the brokers. Clients must log in as clusterUser. The
-// arguments are added to the brokers' command lines.
+// arguments are added to the brokers' command lines. If they select a database for the log, there is no witness.
 func startCluster(t *testing.T, args ...string) []*member {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte(clusterPassword), bcrypt.MinCost)
@@ -49,10 +56,14 @@ func startCluster(t *testing.T, args ...string) []*member {
 	users := filepath.Join(t.TempDir(), "users")
 	must(t, os.WriteFile(users, []byte(clusterUser+":"+string(hash)+"\n"), 0o600))
 
-	free := clustertest.FreeAddresses(t, 15)
-	gossip, free := free[:3], free[3:]
+	names := []string{"a", "b", "w"}
+	if slices.Contains(args, mysqlFlag) || slices.Contains(args, postgresFlag) {
+		names = names[:2]
+	}
+	free := clustertest.FreeAddresses(t, 5*len(names))
+	gossip, free := free[:len(names)], free[len(names):]
 	var members []*member
-	for i, name := range []string{"a", "b", "w"} {
+	for i, name := range names {
 		own := free[4*i:]
 		m := &member{ports: filepath.Join(t.TempDir(), "ports.json")}
 		m.args = []string{

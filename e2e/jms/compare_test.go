@@ -3,10 +3,16 @@ package jms
 import (
 	"bufio"
 	"fmt"
+	"net"
+	"net/url"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/mysqltest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
 )
@@ -20,15 +26,8 @@ type measurement struct {
 
 // TestCompareWithActiveMQ runs the load of testdata/Load.java against LeaseMQ and then against Debian's ActiveMQ. Both
 // brokers sync a message to disk before they confirm it. The test reports the results and sets no threshold.
-//
-// LEASEMQ_COMPARE is the duration of each of the two measured phases, such as 8s. The warmup takes twice as long.
 func TestCompareWithActiveMQ(t *testing.T) {
-	if os.Getenv("LEASEMQ_COMPARE") == "" {
-		t.Skip("set LEASEMQ_COMPARE to the duration of a phase, such as 8s")
-	}
-	phase, err := time.ParseDuration(os.Getenv("LEASEMQ_COMPARE"))
-	must(t, err)
-	load := compile(t, "client6", "Load.java")
+	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
 
 	// Most of LeaseMQ's memory is storage buffers, which shrink with the memory limit. The limit 0 is the default.
 	limits := []string{"0", "128MiB"}
@@ -56,6 +55,72 @@ func TestCompareWithActiveMQ(t *testing.T) {
 			t.Logf(row, name, "ratio", 2, a.rate/b.rate, 2, a.cpu/b.cpu, 2, a.rss/b.rss)
 		}
 	}
+}
+
+// TestCompareOnDatabase runs the same load against a pair of brokers on MySQL, a pair on PostgreSQL, and ActiveMQ with
+// its JDBC store on the same MySQL server. They take turns, so that a change in the machine's speed affects all of them.
+// The test reports the median of three runs and sets no threshold.
+func TestCompareOnDatabase(t *testing.T) {
+	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
+	// ActiveMQ keeps its backlog in the database, so the server gets more memory and redo log than in other tests.
+	db := mysqltest.Start(t, "innodb_buffer_pool_size=512M", "innodb_log_file_size=256M")
+	db.Exec("CREATE DATABASE activemq")
+	dbURL, err := url.Parse(db.URL())
+	must(t, err)
+	password, _ := dbURL.User.Password()
+	address := clustertest.FreeAddresses(t, 1)[0]
+	cmd := compile(t, "jdbc", "JDBCBroker.java").command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn256m", "-Xmx1g",
+		"JDBCBroker", "tcp://"+address, t.TempDir(), "jdbc:mariadb://"+db.Addr+"/activemq", dbURL.User.Username(), password)
+	activeMQ, err := servers.Start(cmd, cmd.Start)
+	must(t, err)
+	defer activeMQ.Kill()
+	must(t, activeMQ.Await(t.Context(), func() bool {
+		conn, err := net.Dial("tcp", address)
+		return err == nil && conn.Close() == nil
+	}))
+
+	type setup struct {
+		name, address string
+		pid           int
+		rates         [2][]float64 // of each run, by phase
+	}
+	pair := func(name string, args ...string) *setup {
+		primary := awaitPrimary(t, startCluster(t, args...))
+		login := "?jms.userName=" + clusterUser + "&jms.password=" + clusterPassword
+		return &setup{name: name, address: primary.Listeners["openwire"] + login, pid: primary.PID()}
+	}
+	setups := []*setup{
+		pair("LeaseMQ on MySQL", mysqlFlag, db.URL()),
+		pair("LeaseMQ on PostgreSQL", postgresFlag, postgrestest.Start(t).URL()),
+		{name: "ActiveMQ on MySQL", address: address, pid: activeMQ.PIDs[0]},
+	}
+	const runs = 3
+	for range runs {
+		for _, s := range setups {
+			for i, m := range measure(t, load, s.address, s.pid, phase) {
+				s.rates[i] = append(s.rates[i], m.rate)
+			}
+		}
+	}
+	for i, workload := range []string{"send and receive", "send only"} {
+		median := func(s *setup) float64 { return slices.Sorted(slices.Values(s.rates[i]))[runs/2] }
+		for _, s := range setups {
+			t.Logf("%-17s %-22s %6.0f messages/s, runs %6.0f; %s is %.2f times as fast",
+				workload, s.name, median(s), s.rates[i], setups[0].name, median(setups[0])/median(s))
+		}
+	}
+}
+
+// phaseDuration returns the duration of each of the two measured phases, from LEASEMQ_COMPARE. The warmup takes twice as
+// long. If the variable is not set, phaseDuration skips the test.
+func phaseDuration(t *testing.T) time.Duration {
+	t.Helper()
+	if os.Getenv("LEASEMQ_COMPARE") == "" {
+		t.Skip("set LEASEMQ_COMPARE to the duration of a phase, such as 8s")
+	}
+	phase, err := time.ParseDuration(os.Getenv("LEASEMQ_COMPARE"))
+	must(t, err)
+	return phase
 }
 
 // measure warms up the client and the broker. It then measures one phase with consumers and one phase without them.

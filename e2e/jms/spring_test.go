@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/mysqltest"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -26,12 +27,13 @@ func TestSpringApplicationSurvivesFailovers(t *testing.T) {
 	for _, libraries := range []string{"spring5", "spring7"} { // with ActiveMQ's clients 5.18 and 6
 		t.Run(libraries, func(t *testing.T) { testSpringFailovers(t, libraries) })
 	}
+	t.Run("mysql", func(t *testing.T) { testSpringFailovers(t, "spring7", mysqlFlag, mysqltest.Start(t).URL()) })
 }
 
-func testSpringFailovers(t *testing.T, libraries string) {
+func testSpringFailovers(t *testing.T, libraries string, brokerArgs ...string) {
 	random := harness.NewRand(t)
 	program := compile(t, libraries, "SpringApplication.java")
-	brokers := startCluster(t)
+	brokers := startCluster(t, brokerArgs...)
 	primary := awaitPrimary(t, brokers)
 	url := fmt.Sprintf("failover:(tcp://%s,tcp://%s)?randomize=false", brokers[0].Listeners["openwire"], brokers[1].Listeners["openwire"])
 	app := startSpring(t, program, url)

@@ -18,6 +18,8 @@ public class Load {
     private static final int PRODUCERS = 32;
     private static final int CONSUMERS = 4;
     private static final int BODY_BYTES = 128;
+    // Each run has its own queue, so that it does not start with the backlog of an earlier run.
+    private static final String QUEUE = "load-" + ProcessHandle.current().pid();
 
     private static final LongAdder sent = new LongAdder();
     private static final LongAdder received = new LongAdder();
@@ -30,7 +32,7 @@ public class Load {
         for (int i = 0; i < CONSUMERS; i++) {
             consumers[i] = factory.createConnection();
             Session session = consumers[i].createSession(false, Session.AUTO_ACKNOWLEDGE);
-            session.createConsumer(session.createQueue("load")).setMessageListener(message -> received.increment());
+            session.createConsumer(session.createQueue(QUEUE)).setMessageListener(message -> received.increment());
             consumers[i].start();
         }
         for (int i = 0; i < PRODUCERS; i++) {
@@ -50,7 +52,7 @@ public class Load {
 
     private static void produce(Session session) {
         try {
-            MessageProducer producer = session.createProducer(session.createQueue("load"));
+            MessageProducer producer = session.createProducer(session.createQueue(QUEUE));
             producer.setDeliveryMode(DeliveryMode.PERSISTENT);
             byte[] body = new byte[BODY_BYTES];
             while (true) {
