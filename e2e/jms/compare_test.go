@@ -28,13 +28,14 @@ type measurement struct {
 // brokers sync a message to disk before they confirm it. The test reports the results and sets no threshold.
 func TestCompareWithActiveMQ(t *testing.T) {
 	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
+	const consumers = 4
 
 	// Most of LeaseMQ's memory is storage buffers, which shrink with the memory limit. The limit 0 is the default.
 	limits := []string{"0", "128MiB"}
-	ours := make(map[string][2]measurement)
+	ours := make(map[string][]measurement)
 	for _, limit := range limits {
 		node := startBroker(t, "--memory-limit", limit)
-		ours[limit] = measure(t, load, node.Listeners["openwire"], node.PID(), phase)
+		ours[limit] = measure(t, load, node.Listeners["openwire"], node.PID(), consumers, phase)
 		node.Kill()
 	}
 
@@ -42,7 +43,7 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	activeMQ, err := servers.ActiveMQ(t.Context(), t.TempDir(), "-Xms64m", "-Xmx1g")
 	must(t, err)
 	defer activeMQ.Kill()
-	theirs := measure(t, load, activeMQ.Addresses["openwire"], activeMQ.PIDs[0], phase)
+	theirs := measure(t, load, activeMQ.Addresses["openwire"], activeMQ.PIDs[0], consumers, phase)
 
 	const row = "%-17s %-28s %10.*f %15.*f %8.*f"
 	t.Logf("%-17s %-28s %10s %15s %8s", "Workload", "Broker", "Messages/s", "CPU µs/message", "RSS MiB")
@@ -57,9 +58,9 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	}
 }
 
-// TestCompareOnDatabase runs the same load against a pair of brokers on MySQL, a pair on PostgreSQL, and ActiveMQ with
-// its JDBC store on the same MySQL server. They take turns, so that a change in the machine's speed affects all of them.
-// The test reports the median of three runs and sets no threshold.
+// TestCompareOnDatabase runs the same producers, without consumers, against a pair of brokers on MySQL, a pair on
+// PostgreSQL, and ActiveMQ with its JDBC store on the same MySQL server. They take turns, so that a change in the
+// machine's speed affects all of them. The test reports the median of three runs and sets no threshold.
 func TestCompareOnDatabase(t *testing.T) {
 	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
 	// ActiveMQ keeps its backlog in the database, so the server gets more memory and redo log than in other tests.
@@ -82,7 +83,7 @@ func TestCompareOnDatabase(t *testing.T) {
 	type setup struct {
 		name, address string
 		pid           int
-		rates         [2][]float64 // of each run, by phase
+		rates         []float64
 	}
 	pair := func(name string, args ...string) *setup {
 		primary := awaitPrimary(t, startCluster(t, args...))
@@ -97,22 +98,18 @@ func TestCompareOnDatabase(t *testing.T) {
 	const runs = 3
 	for range runs {
 		for _, s := range setups {
-			for i, m := range measure(t, load, s.address, s.pid, phase) {
-				s.rates[i] = append(s.rates[i], m.rate)
-			}
+			s.rates = append(s.rates, measure(t, load, s.address, s.pid, 0, phase)[0].rate)
 		}
 	}
-	for i, workload := range []string{"send and receive", "send only"} {
-		median := func(s *setup) float64 { return slices.Sorted(slices.Values(s.rates[i]))[runs/2] }
-		for _, s := range setups {
-			t.Logf("%-17s %-22s %6.0f messages/s, runs %6.0f; %s is %.2f times as fast",
-				workload, s.name, median(s), s.rates[i], setups[0].name, median(setups[0])/median(s))
-		}
+	median := func(s *setup) float64 { return slices.Sorted(slices.Values(s.rates))[runs/2] }
+	t.Logf("%-22s %10s %6s  %s", "Setup", "Messages/s", "Ratio", "Runs")
+	for _, s := range setups {
+		t.Logf("%-22s %10.0f %6.2f  %.0f", s.name, median(s), median(setups[0])/median(s), s.rates)
 	}
 }
 
-// phaseDuration returns the duration of each of the two measured phases, from LEASEMQ_COMPARE. The warmup takes twice as
-// long. If the variable is not set, phaseDuration skips the test.
+// phaseDuration returns the duration of each measured phase, from LEASEMQ_COMPARE. The warmup takes twice as long.
+// If the variable is not set, phaseDuration skips the test.
 func phaseDuration(t *testing.T) time.Duration {
 	t.Helper()
 	if os.Getenv("LEASEMQ_COMPARE") == "" {
@@ -123,10 +120,11 @@ func phaseDuration(t *testing.T) time.Duration {
 	return phase
 }
 
-// measure warms up the client and the broker. It then measures one phase with consumers and one phase without them.
-func measure(t *testing.T, load javaProgram, address string, pid int, phase time.Duration) [2]measurement {
+// measure warms up the client and the broker. It then measures one phase with the given number of consumers, unless that
+// is zero, and one phase without consumers.
+func measure(t *testing.T, load javaProgram, address string, pid, consumers int, phase time.Duration) []measurement {
 	t.Helper()
-	cmd := load.command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn128m", "Load", "tcp://"+address)
+	cmd := load.command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn128m", "Load", "tcp://"+address, fmt.Sprint(consumers))
 	cmd.Stderr = t.Output()
 	stdin, err := cmd.StdinPipe()
 	must(t, err)
@@ -153,12 +151,12 @@ func measure(t *testing.T, load javaProgram, address string, pid int, phase time
 		must(t, err)
 		return s
 	}
-	run := func(command string, consumers bool) measurement {
+	run := func(command string, consuming bool) measurement {
 		before := take(command)
 		time.Sleep(phase)
 		after := take("s")
 		messages := after.sent - before.sent
-		if consumers {
+		if consuming {
 			messages = min(messages, after.received-before.received)
 		}
 		if messages == 0 {
@@ -174,5 +172,8 @@ func measure(t *testing.T, load javaProgram, address string, pid int, phase time
 	}
 	take("s") // The response arrives once all clients are connected.
 	time.Sleep(2 * phase)
-	return [2]measurement{run("s", true), run("c", false)}
+	if consumers == 0 {
+		return []measurement{run("s", false)}
+	}
+	return []measurement{run("s", true), run("c", false)}
 }

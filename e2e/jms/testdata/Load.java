@@ -8,15 +8,14 @@ import javax.jms.Session;
 import org.apache.activemq.ActiveMQConnectionFactory;
 
 /**
- * Sends persistent 128-byte messages synchronously from 32 threads to one queue, which 4 consumers drain. Every producer
- * and consumer has its own connection. The only argument is the broker URL.
+ * Sends persistent 128-byte messages synchronously from 32 threads to one queue. Every producer and consumer has its own
+ * connection. The arguments are the broker URL and the number of consumers.
  *
  * <p>For each byte on standard input, the program prints the numbers of messages sent and received so far. The byte "c"
  * first closes the consumers. The program exits at the end of its input.
  */
 public class Load {
     private static final int PRODUCERS = 32;
-    private static final int CONSUMERS = 4;
     private static final int BODY_BYTES = 128;
     // Each run has its own queue, so that it does not start with the backlog of an earlier run.
     private static final String QUEUE = "load-" + ProcessHandle.current().pid();
@@ -28,8 +27,8 @@ public class Load {
         ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(args[0]);
         factory.setAlwaysSyncSend(true);
         factory.setExceptionListener(Load::fail);
-        Connection[] consumers = new Connection[CONSUMERS];
-        for (int i = 0; i < CONSUMERS; i++) {
+        Connection[] consumers = new Connection[Integer.parseInt(args[1])];
+        for (int i = 0; i < consumers.length; i++) {
             consumers[i] = factory.createConnection();
             Session session = consumers[i].createSession(false, Session.AUTO_ACKNOWLEDGE);
             session.createConsumer(session.createQueue(QUEUE)).setMessageListener(message -> received.increment());
