@@ -73,7 +73,7 @@ func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error 
 	for _, m := range members {
 		established := m.Node.PrimaryEpoch > 0 || m.Node.LogMembers != nil
 		if m.State == gossip.Alive && established && backendOf(m) != o.backendName() {
-			return fmt.Errorf("this node is configured for a log in %s, but node %s uses %s: set cluster.postgres or cluster.mysql on all nodes or on none",
+			return fmt.Errorf("this node is configured for a log in %s, but node %s uses %s: give all nodes the same cluster.postgres and cluster.mysql",
 				o.backendName(), m.Node.Name, backendOf(m))
 		}
 	}

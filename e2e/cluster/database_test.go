@@ -305,7 +305,7 @@ func (p *databasePair) useUnsafeSettings() {
 	}
 	must(p.t, os.RemoveAll(p.b.dataDir()))
 	p.b.useDatabase("")
-	p.b.requireStartFails("on all nodes or on none")
+	p.b.requireStartFails("give all nodes the same")
 	p.db.Exec("CREATE DATABASE other")
 	p.b.useDatabase(strings.NewReplacer("/postgres?", "/other?", "/leasemq?", "/other?").Replace(p.db.URL()))
 	p.b.start()

@@ -21,6 +21,7 @@ const maxIdle = 30 * time.Second
 
 var (
 	errUnsynced    = fmt.Errorf("%w (set innodb_flush_log_at_trx_commit and sync_binlog to 1)", sqllog.ErrUnsynced)
+	errReadOnly    = errors.New("the server is read only")
 	errUnsupported = errors.New("unsupported database server")
 )
 
@@ -47,10 +48,11 @@ func (Driver) NewPool(o sqllog.Options, size int32) (_ sqllog.Pool, err error) {
 	return p, err
 }
 
-// connect tries each host once.
+// connect tries each host once. If a host could not be reached, it may be the primary, so the error is not permanent
+// even if another host has refused the login.
 func (p *pool) connect(ctx context.Context) (*session, error) {
 	hosts, err := parseURL(p.o.URL) // picks up renewed certificates
-	first := int(p.first.Load())
+	first, unreachable := int(p.first.Load()), false
 	for i := range hosts {
 		i = (first + i) % len(hosts)
 		s, failure := dial(ctx, hosts[i], &p.o)
@@ -62,6 +64,10 @@ func (p *pool) connect(ctx context.Context) (*session, error) {
 			failure = fmt.Errorf("%w; enable TLS on the server, or add ssl-mode=DISABLED to the URL", failure)
 		}
 		err = errors.Join(err, fmt.Errorf("%s: %w", hosts[i].Addr, failure))
+		unreachable = unreachable || !(Driver{}).Permanent(failure) && !errors.Is(failure, errReadOnly)
+	}
+	if unreachable {
+		err = errors.New(err.Error())
 	}
 	return nil, err
 }

@@ -118,7 +118,7 @@ func checkSettings(v map[string]string) error {
 	setting := func(name string) string { return name + "=" + v[name] }
 	for _, name := range []string{"read_only", "innodb_read_only", "transaction_read_only", "tx_read_only"} {
 		if v[name] != "" && v[name] != "OFF" {
-			return fmt.Errorf("the server is read only: %s", setting(name))
+			return fmt.Errorf("%w: %s", errReadOnly, setting(name))
 		}
 	}
 	version, oldest := make([]int, 2), []int{8, 0}

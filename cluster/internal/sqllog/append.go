@@ -15,6 +15,8 @@ import (
 const (
 	maxQueued        = 1024 // limit on queued appends; far more than a cluster.Member ever has in flight
 	maxGroupRequests = 32
+	// keepAliveInterval is well below the time after which a driver or a server closes an idle connection.
+	keepAliveInterval = 10 * time.Second
 )
 
 // request asks the writer goroutine to append records atomically, starting at sequence number prev+1.
@@ -68,14 +70,40 @@ func (l *Log) enqueue(r request) {
 
 // writeLoop writes the queued requests in order until the log is closed.
 func (l *Log) writeLoop() {
-	for first := range l.queue {
-		pending := []request{first}
+	var wrote time.Time
+	for tick := time.Tick(keepAliveInterval); ; {
+		var pending []request
+		select {
+		case first, open := <-l.queue:
+			if !open {
+				return
+			}
+			pending = append(pending, first)
+		case <-tick:
+			if time.Since(wrote) >= keepAliveInterval/2 {
+				l.keepAlive()
+			}
+			continue
+		}
+		wrote = time.Now()
 		for len(l.queue) > 0 && len(pending) < maxGroupRequests {
 			pending = append(pending, <-l.queue)
 		}
 		for len(pending) > 0 {
 			pending = pending[l.writeGroup(pending):]
 		}
+	}
+}
+
+// keepAlive uses the idle write connection. A standby must be able to take over even if the server accepts no new
+// connections by then, for example because it has too many or because the password has changed.
+func (l *Log) keepAlive() {
+	err := try(l.open, l.writes, l.o.AckTimeout/2, func(ctx context.Context, conn Conn) error {
+		_, err := conn.Generations(ctx)
+		return err
+	})
+	if err != nil && l.open.Err() == nil {
+		l.o.Logger.Warn("cannot write to the database", "error", err)
 	}
 }
 

@@ -149,7 +149,7 @@ func (l *Log) Trim(ctx context.Context, seq uint64) error {
 	})
 	if blocked {
 		l.trimWarning.Do(func() {
-			l.o.Logger.Warn("cannot reclaim log space while another database session, such as a backup, locks the tables",
+			l.o.Logger.Warn("cannot reclaim log space while another database session, such as a backup or a stalled commit, holds a lock",
 				"tables", l.o.Prefix()+"_log_*")
 		})
 	}

@@ -23,6 +23,7 @@ import (
 	mysqldriver "github.com/go-sql-driver/mysql"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/mysql"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/cluster/mysqltest"
@@ -83,6 +84,8 @@ func TestMySQL(t *testing.T) {
 		{"a frozen broker holds no locks", mysqlFrozenBroker},
 		{"only the documented privileges are needed", mysqlPrivileges},
 		{"a server that becomes read-only is left", becomesReadOnly},
+		{"an idle broker needs no new login to write", idleWriter},
+		{"a refused login is not final while another host is down", refusedLogin},
 		{"unsupported servers are refused", func(f *fixture) { unsupported(f, s.MariaDB) }},
 	}, sharedCases()...)...)
 }
@@ -165,6 +168,27 @@ func largeRecords(f *fixture) {
 	f.want(<-send(l, 4, string(large[3:])), nil)
 	f.server.Set("max_allowed_packet", "16384") // rows that are already stored must stay readable
 	f.wantRecords(f.open(), 1, "first", string(large), "", string(large[1:]), string(large[3:]))
+}
+
+func idleWriter(f *fixture) {
+	f.server.Exec("CREATE USER standby IDENTIFIED BY 'secret'; GRANT ALL ON leasemq.* TO standby")
+	f.o.URL = "mysql://standby:secret" + f.url[strings.LastIndexByte(f.url, '@'):]
+	l := f.open()
+	f.server.Exec("ALTER USER standby IDENTIFIED BY 'changed'")
+	time.Sleep(31 * time.Second) // longer than the driver keeps an unused connection
+	f.want(<-send(l, 0, "first"), nil)
+}
+
+func refusedLogin(f *fixture) {
+	for hosts, final := range map[string]bool{f.addr: true, f.addr + "," + clustertest.FreeAddresses(f, 1)[0]: false} {
+		f.o.URL = strings.Replace("mysql://nobody:wrong"+f.url[strings.LastIndexByte(f.url, '@'):], f.addr, hosts, 1)
+		p, err := f.driver.NewPool(f.o, 1)
+		f.want(err, nil)
+		err = p.Try(f.ctx, func(context.Context, sqllog.Conn) error { return nil })
+		if p.Close(); err == nil || f.driver.Permanent(err) != final {
+			f.Errorf("hosts %s: got error %v, want one whose permanence is %v", hosts, err, final)
+		}
+	}
 }
 
 func splitGroup(f *fixture) {
