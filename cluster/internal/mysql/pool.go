@@ -144,6 +144,7 @@ func (Driver) Permanent(err error) bool {
 	switch number {
 	case noSuchTable, noSuchProcedure,
 		1044, 1045, 1142, 1370, 1698, // access is denied
+		1524,             // an authentication plugin is missing, which MySQL 8.4 may also report for an unknown user
 		1049, 1064, 3159: // an unknown database, a syntax error, TLS is required
 		return true
 	}
