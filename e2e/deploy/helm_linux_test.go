@@ -329,7 +329,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"cluster.enabled=true,cluster.database.type=mysql":           "cluster.database.secretName",
 		"cluster.enabled=true,cluster.database.secretName=db":        "cluster.database.type",
 	} {
-		args := []string{"template", root + "/" + chartDir, "--set", chartValues, "--set", values}
+		args := []string{"template", root + "/" + chartDir, "--kube-version", "1.31.0", "--set", chartValues, "--set", values}
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("--set %s: got %v, want an error about %q:\n%s", values, err, want, out)
 		}
