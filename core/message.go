@@ -104,6 +104,7 @@ const (
 	OriginMQTT            = message.OriginMQTT
 	OriginAdmin           = message.OriginAdmin
 	OriginOpenWire        = message.OriginOpenWire
+	OriginAMQP            = message.OriginAMQP
 	OriginPlugin          = message.OriginPlugin
 	DeadLetterNone        = message.DeadLetterNone
 	DeadLetterMaxReceives = message.DeadLetterMaxReceives

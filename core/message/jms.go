@@ -21,8 +21,8 @@ const (
 // TypeBoolean is the attribute type of a JMS boolean property. The value is "true" or "false".
 const TypeBoolean = "String.Boolean"
 
-// EncodedProperty names each system attribute that holds a null, char, map or list property of an OpenWire message.
-// Other protocols cannot represent such a property. The property's own name is part of the attribute's value, so a
+// EncodedProperty names each system attribute that holds a property, such as a null or a list, that only the sender's
+// protocol can represent. The property's own name is part of the attribute's value, so a
 // sender cannot choose the name of a system attribute.
 const EncodedProperty = "jms.property"
 
@@ -79,26 +79,36 @@ func (s *Stored) JMSRole(a *Attribute) JMSRole {
 	return JMSProperty
 }
 
-// typedJMSProperty reports whether a is an application property of an OpenWire message. Such a property always has a
-// type, whereas a header has none. A property named "type" therefore stays distinct from the header JMSType.
+// typedJMSProperty reports whether a is an application property of an OpenWire or AMQP message. Such a property always
+// has a type, whereas a header has none. A property named "type" therefore stays distinct from the header JMSType.
 func (s *Stored) typedJMSProperty(a *Attribute) bool {
 	return s.Origin.encoding().jms && a.Type != ""
 }
 
-// envelopeAttribute names the system attribute that stores an Envelope.
-const envelopeAttribute = "jms"
+// Internal reports whether a system attribute has a meaning only for the sender's frontend or for the broker.
+func (s *Stored) Internal(a *Attribute) bool {
+	return a.Kind == AttributeSystem && (s.Origin.encoding().jms || a.Name == SubjectAttribute)
+}
+
+// An Envelope is stored in a system attribute, whose type says whether the body is text.
+const (
+	envelopeAttribute = "jms"
+	envelopeType      = "Binary"
+	textEnvelopeType  = "Binary.text"
+)
 
 // envelopeIDBytes is the length of the message ID prefix with which a stored Envelope starts.
 const envelopeIDBytes = 8
 
-// Envelope holds the parts of an OpenWire message that have no equivalent in other protocols.
+// Envelope holds the parts of an OpenWire or AMQP message that have no equivalent in other protocols.
 type Envelope struct {
 	MessageID []byte // the JMSMessageID that the sender assigned
 	Timestamp int64  // the JMSTimestamp, in Unix milliseconds
 	// Transaction numbers the transaction in which the message was sent, within the connection that MessageID names. It
 	// is 0 outside a transaction.
 	Transaction int64
-	Private     []byte // further fields, which only the OpenWire frontend interprets
+	Text        bool   // the sender gave the body as a string, not as bytes
+	Private     []byte // further fields, which only the frontend of the message's Origin interprets
 }
 
 // Attribute encodes e for the message with the given ID.
@@ -106,11 +116,15 @@ func (e *Envelope) Attribute(id ID) Attribute {
 	b := make([]byte, 0, envelopeIDBytes+8+binary.MaxVarintLen64+len(e.MessageID)+len(e.Private))
 	b = binary.BigEndian.AppendUint64(append(b, id[:envelopeIDBytes]...), uint64(e.Timestamp))
 	b = append(binary.AppendUvarint(change.AppendBytes(b, e.MessageID), uint64(e.Transaction)), e.Private...)
-	return Attribute{Kind: AttributeSystem, Name: envelopeAttribute, Type: "Binary", Value: b}
+	a := Attribute{Kind: AttributeSystem, Name: envelopeAttribute, Type: envelopeType, Value: b}
+	if e.Text {
+		a.Type = textEnvelopeType
+	}
+	return a
 }
 
-// Envelope returns the envelope of a message that was sent over OpenWire. For any other message, it returns false and
-// an envelope that holds only the enqueue time.
+// Envelope returns the envelope of a message that was sent over OpenWire or AMQP. For any other message, it returns
+// false and an envelope that holds only the enqueue time.
 //
 // A redrive gives a message a new ID. The envelope's MessageID is then nil, because JMS clients would discard a message
 // with the old JMSMessageID as a duplicate.
@@ -124,7 +138,7 @@ func (s *Stored) Envelope() (Envelope, bool) {
 		}
 		r := change.Reader{Rest: a.Value}
 		id := r.Take(envelopeIDBytes)
-		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes(), Transaction: int64(r.Uvarint())}
+		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes(), Transaction: int64(r.Uvarint()), Text: a.Type == textEnvelopeType}
 		if e.Private = r.Rest; len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
 			e.MessageID = nil
 		}

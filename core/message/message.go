@@ -51,6 +51,7 @@ const (
 	OriginMQTT
 	OriginAdmin
 	OriginOpenWire
+	OriginAMQP
 	// OriginPlugin stands for any frontend that is not built in. It uses the largest value that fits in the 4 bits that
 	// a record has for the origin.
 	OriginPlugin Origin = 15

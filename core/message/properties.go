@@ -26,8 +26,8 @@ const (
 
 // UnverifiedIdentity reports whether the named attribute could be used to impersonate another sender.
 //
-// Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies both. The OpenWire frontend
-// controls HeaderJMSUserID only. Any other attribute with one of those names can have any value. Such an attribute is
+// Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies both. The OpenWire and AMQP
+// frontends control HeaderJMSUserID only. Any other attribute with one of those names can have any value. Such an attribute is
 // hidden from selectors and must not be delivered as a header.
 func (s *Stored) UnverifiedIdentity(name string) bool {
 	// Some clients trim header names, so a name padded with spaces or control characters could pass for a trusted
@@ -74,7 +74,7 @@ func (o Origin) encoding() encoding {
 	switch o {
 	case OriginSTOMP:
 		return encoding{style: StyleHeaders, verifiedJMSUserID: true, verifiedUserID: true}
-	case OriginOpenWire:
+	case OriginOpenWire, OriginAMQP:
 		return encoding{style: StyleHeaders, jms: true, verifiedJMSUserID: true}
 	case OriginPlugin:
 		return encoding{style: StyleHeaders}

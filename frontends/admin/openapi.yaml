@@ -1495,7 +1495,7 @@ components:
         attributes: {type: array, items: {$ref: "#/components/schemas/ExportedAttribute"}}
         protocol:
           type: string
-          enum: [core, sqs, stomp, mqtt, admin, openwire, plugin]
+          enum: [core, sqs, stomp, mqtt, admin, openwire, amqp, plugin]
           description: The protocol that published the message, which gives the attributes their meaning.
         topic: {type: string, description: The topic to which the message was published.}
         group: {$ref: "#/components/schemas/RawText"}

@@ -188,7 +188,7 @@ func apiBinding(b *core.Binding) Binding {
 
 // originNames lists the API names of core.Origin, indexed by value.
 func originNames() []string {
-	return []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", core.OriginPlugin: "plugin"}
+	return []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", "amqp", core.OriginPlugin: "plugin"}
 }
 
 // checkFilter refuses a topic filter that is invalid or that has the wildcards of another protocol.

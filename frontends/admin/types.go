@@ -287,7 +287,7 @@ type BindRequest struct {
 type Binding struct {
 	Filter string `json:"filter"`
 	Queue  string `json:"queue"`
-	Origin string `json:"origin"` // what created the binding: core, sqs, stomp, mqtt, admin, openwire or plugin
+	Origin string `json:"origin"` // what created the binding: core, sqs, stomp, mqtt, admin, openwire, amqp or plugin
 	// NoLocal, if set, is the ID of a publisher whose messages this binding does not copy. It keeps a subscriber from
 	// receiving its own messages.
 	NoLocal  string `json:"no_local,omitempty"`

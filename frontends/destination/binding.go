@@ -21,6 +21,7 @@ type topicBinding struct {
 	filters  []string
 	selector *selector.Selector // selects which of the topic's messages are copied to the queue
 	noLocal  bool               // skip the messages that this client publishes
+	existing bool               // the durable subscription exists, and keeps its bindings
 }
 
 // Removing a subscription deletes its queue only if subscribing created the queue. To record that fact, the broker
@@ -73,6 +74,9 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) error {
 // deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
 func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	ctx, durable := c.conn.Context(), strings.HasPrefix(t.queue, DurablePrefix)
+	if t.existing {
+		return c.client.ResumeBindings(ctx, t.queue)
+	}
 	if durable || c.server.options.Settings.AutoCreate {
 		created, err := c.declareBound(t, configure)
 		if err != nil {
@@ -91,8 +95,8 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if err != nil {
 		return err
 	}
-	if durable { // the operator may have added bindings, which do not define the subscription
-		bindings = slices.DeleteFunc(bindings, func(b core.Binding) bool { return b.Origin == core.OriginAdmin || b.Origin == core.OriginCore })
+	if durable {
+		bindings = slices.DeleteFunc(bindings, addedByOperator)
 	}
 	own := durable && !strings.HasPrefix(t.queue, globalPrefix(c.user))
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filters[0] })
@@ -119,6 +123,11 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		return c.initStored(t)
 	}
 	return c.bind(c.client, t, nil)
+}
+
+// addedByOperator reports whether a binding is not among those that define a durable subscription.
+func addedByOperator(b core.Binding) bool {
+	return b.Origin == core.OriginAdmin || b.Origin == core.OriginCore
 }
 
 // sameFilters reports whether the bindings have exactly the given filters, in any order.

@@ -41,8 +41,11 @@ func (c *Conn) ClaimClientID(id string) error {
 		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
 	}
 	key := claim.Key{Space: clientIDSpace, Name: userScope(c.user) + escapeName(id)}
-	optional := c.options.GeneratedID
-	err := c.takeOver(claim.Claim{Key: key, Value: id, Optional: optional})
+	optional := c.options.GeneratedID || c.options.SharedID
+	var err error
+	if !c.options.SharedID {
+		err = c.takeOver(claim.Claim{Key: key, Value: id, Optional: optional})
+	}
 	if optional && errors.Is(err, core.ErrShardUnavailable) {
 		err = nil
 	}

@@ -9,7 +9,7 @@ type Config struct {
 	TopicMessages  int           `yaml:"topic_messages" min:"1" max:"1000000" doc:"Maximum number of messages buffered for a non-durable topic subscription or a temporary queue."`
 	TopicSize      int64         `yaml:"topic_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages buffered for a non-durable topic subscription or a temporary queue."`
 	SlowSubscriber string        `yaml:"slow_subscriber" oneof:"drop-oldest|close" doc:"Action when topic_messages or topic_size is exceeded: drop-oldest drops the oldest buffered messages; close disconnects the subscriber."`
-	AckTimeout     time.Duration `yaml:"ack_timeout" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client is disconnected if it leaves a message unacknowledged for this long (STOMP), or if one of its consumers holds messages and acknowledges none for this long (OpenWire). 0 disables the timeout."`
+	AckTimeout     time.Duration `yaml:"ack_timeout" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client is disconnected if it leaves a message unacknowledged for this long (STOMP), or if one of its consumers holds messages and acknowledges none for this long (OpenWire and AMQP). 0 disables the timeout."`
 	StickyGroups   bool          `yaml:"sticky_groups" doc:"Assign each message group (JMSXGroupID) to one consumer for that consumer's lifetime, as ActiveMQ does. If false, all consumers share each group, and groups are served round-robin."`
 	PopulateUserID bool          `yaml:"populate_user_id" doc:"Add the name of the authenticated sender to each message, in the JMSXUserID header or property."`
 }

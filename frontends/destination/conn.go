@@ -33,6 +33,9 @@ type ConnOptions struct {
 	// The connection can then work while the home shard is down. The ID is only guaranteed to be exclusive once the
 	// connection has used a durable subscription or a temporary destination.
 	GeneratedID bool
+	// SharedID means that other connections may have the same client ID. The connection takes exclusive use of the ID only
+	// when it uses a durable subscription.
+	SharedID bool
 	// End closes the connection and must not block. The reason wraps [ErrReplaced], [ErrDeleted], [ErrSlowConsumer] or
 	// core.ErrShardUnavailable. End is called without the connection's lock, at any time after NewConn, and possibly
 	// more than once.
@@ -55,6 +58,7 @@ type Conn struct {
 	clientKey string // the client ID with the user's scope; see userScope
 	publisher string
 
+	openTxs    atomic.Int32
 	described  atomic.Uint64 // number of consumer IDs that have been generated
 	idOptional atomic.Bool   // the client ID's claim is optional, and may be missing
 

@@ -106,7 +106,7 @@ func (c *Conn) visitQueues(prefix string, visit func(name string) error) error {
 	}
 }
 
-// visitConsumers visits the STOMP and OpenWire consumers of the destinations that the client may read.
+// visitConsumers visits the STOMP, OpenWire and AMQP consumers of the destinations that the client may read.
 func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	// Take the user's turn first, so that concurrent requests cannot all get a long list before any has paid for it.
 	if err := cmp.Or(c.pace(listPage), c.conn.Account.Throttle(c.conn.Context())); err != nil {

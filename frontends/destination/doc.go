@@ -1,10 +1,10 @@
 // Package destination maps ActiveMQ's messaging model to the core. It is shared by the frontends that offer this model,
-// STOMP and OpenWire, so that their clients see the same queues, topics, durable subscriptions and client IDs.
+// STOMP, OpenWire and AMQP, so that their clients see the same queues, topics, durable subscriptions and client IDs.
 //
 // A frontend uses the package in these steps:
 //  1. Embed [Frontend] in the plugin and [Config] in its configuration. In Serve, call [NewServer] and [Server.Serve].
 //  2. After authenticating a client, call [Server.NewConn] and [Conn.ClaimClientID], and then push.Conn.BeginSession.
-//  3. To send a message, call [Conn.Targets] and publish to each target. To consume, call [Conn.Source] and
+//  3. To send a message, call [Conn.Targets] and [Conn.Publish]. To consume, call [Conn.Source] and
 //     [Conn.Subscribe].
 //  4. When the connection ends, release its core.Owner and then call [Conn.Release].
 //

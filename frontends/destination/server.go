@@ -43,15 +43,16 @@ type Options struct {
 
 // registry lists the node's running servers.
 type registry struct {
-	temporaries quota.Ledger // counts each user's temporary destinations as quota.Queues, and their creation as publishes
-	surveys     quota.Ledger // counts the entries that are listed for each user as publishes; see surveyRate
+	temporaries quota.Ledger  // counts each user's temporary destinations as quota.Queues, and their creation as publishes
+	surveys     quota.Ledger  // counts the entries that are listed for each user as publishes; see surveyRate
+	txMemory    *budget.Limit // shared by all open transactions
 
 	mu      sync.Mutex
 	servers map[string]*Server
 }
 
 func newRegistry(memory *budget.Pool) *registry {
-	r, shares := &registry{servers: map[string]*Server{}}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
+	r, shares := &registry{servers: map[string]*Server{}, txMemory: budget.NewLimit(maxTxMemory)}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
 	if memory != nil {
 		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
 	}

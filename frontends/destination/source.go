@@ -3,6 +3,9 @@ package destination
 import (
 	"fmt"
 	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
 )
 
 // Source is the core queue or the topics that a subscription reads. Exactly one of Queue and Filters is set.
@@ -19,7 +22,8 @@ type Source struct {
 	MustExist bool // never create Queue
 	Temporary bool // a temporary destination of this connection, to which the ACL does not apply
 
-	named Name // set for a temporary destination from CreateTemporary
+	named    Name // set for a temporary destination from CreateTemporary
+	existing bool // set by DurableSource
 }
 
 // Source returns the queue or topics that a consumer of n reads. A composite name may list only topics. Only the
@@ -54,6 +58,25 @@ func (c *Conn) Source(n Name) (Source, error) {
 		}
 	}
 	return from, nil
+}
+
+// DurableSource returns the topics of one of the client's durable subscriptions, or [ErrNotFound]. Subscribing to the
+// result under the same name resumes the subscription with its stored selector and noLocal option.
+func (c *Conn) DurableSource(name string) (Source, error) {
+	queue, err := c.ownDurable(name, false)
+	if err != nil {
+		return Source{}, err
+	}
+	bindings, err := c.client.Bindings(c.conn.Context(), queue, "", core.MaxQueueBindings)
+	from := Source{existing: true}
+	var names []string
+	for _, b := range slices.DeleteFunc(bindings, addedByOperator) {
+		from.Filters, names = append(from.Filters, b.Filter), append(names, TopicName(b.Filter).Text)
+	}
+	if from.Label = strings.Join(names, ","); ignoreNoQueue(err) == nil && names == nil {
+		err = fmt.Errorf("%w: there is no durable subscription %.200q", ErrNotFound, name)
+	}
+	return from, err
 }
 
 func (s Source) compositeError() error {

@@ -1,6 +1,7 @@
 package destination
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -8,10 +9,12 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -199,7 +202,7 @@ func (s *Subscription) openTopics(from Source, o SubscribeOptions) error {
 			s.conn.conn.WarnFilter(match.CheckDottedSyntax(TopicName(filter).Text))
 		}
 	}
-	t := topicBinding{filters: from.Filters, selector: sel, noLocal: o.NoLocal}
+	t := topicBinding{filters: from.Filters, selector: sel, noLocal: o.NoLocal, existing: from.existing}
 	switch {
 	case o.Queue != "":
 		err = s.chooseBoundQueue(o)
@@ -364,6 +367,37 @@ func (s *Subscription) ReleaseQuota() {
 		s.charged = false
 		s.conn.client.Account().Add(quota.Subscriptions, -1)
 	}
+}
+
+// CloseEndedGroups releases each sticky message group whose last message is in the batch (see endsGroup). If more messages
+// are later sent to such a group, they may go to another consumer.
+func (s *Subscription) CloseEndedGroups(batch []core.Delivery) {
+	if s.Options.Sticky == nil {
+		return
+	}
+	for i := range batch {
+		d := &batch[i]
+		if len(d.Group) == 0 || !endsGroup(d) {
+			continue
+		}
+		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
+		if !reopened {
+			s.Options.Sticky.CloseGroup(d.Receipt, string(d.Group))
+		}
+	}
+}
+
+// endsGroup reports whether d is marked as the last message of its group. As in ActiveMQ, the mark is a negative
+// JMSXGroupSeq header.
+func endsGroup(d *core.Delivery) (ends bool) {
+	d.AttributeViews(func(a core.Attribute) bool {
+		if a.Name != message.HeaderGroupSeq {
+			return true
+		}
+		ends = len(a.Value) > 1 && a.Value[0] == '-'
+		return false
+	})
+	return ends
 }
 
 func (s *Subscription) closeGroups() {

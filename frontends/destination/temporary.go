@@ -83,8 +83,10 @@ func (c *Conn) CreateTemporary(n Name) error {
 		return fmt.Errorf("%w: the temporary destination %.300q must be named after its connection, as in %.300q",
 			core.ErrForbidden, n.Text, id+":1")
 	}
-	if err := c.requireClientID(); err != nil {
-		return err
+	if !c.options.SharedID {
+		if err := c.requireClientID(); err != nil {
+			return err
+		}
 	}
 	if err := c.reserveConnectionID(); err != nil {
 		return fmt.Errorf("reserve the connection ID: %w", err)

@@ -1,18 +1,13 @@
 package openwire
 
 import (
-	"cmp"
-	"errors"
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
-	"github.com/leasemq/broker/internal/errmatch"
 )
-
-// defaultDeadLetterQueue receives the poison messages of a queue that has no dead-letter queue.
-const defaultDeadLetterQueue = "ActiveMQ.DLQ"
 
 // acknowledge handles MessageAck.
 //
@@ -47,7 +42,7 @@ func (c *conn) ackInTx(k *consumer, ack *wire.MessageAck) error {
 	now := c.server.broker.Now()
 	c.Lock()
 	defer c.Unlock()
-	t.failure = cmp.Or(t.failure, c.ackInTxLocked(t, k, ack)) // the commit reports the error
+	t.Fail(c.ackInTxLocked(t, k, ack)) // the commit reports the error
 	if k != nil {
 		k.activeAt = now
 		k.source.WakeLocked()
@@ -94,15 +89,7 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 // If the core refused to settle a message, endSettle closes the connection, which requeues the message. The client
 // never repeats an acknowledgement, and the cause of the refusal would usually prevent a release too.
 func (c *conn) endSettle(h wire.Header, errs []error, err error) {
-	if errors.Is(err, core.ErrNoQueue) {
-		err = nil // the messages were deleted with the queue
-	}
-	for _, e := range errs {
-		// These errors mean that the message is no longer leased, for example after a purge.
-		if e != nil && !errmatch.Any(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
-			err = cmp.Or(err, e)
-		}
-	}
+	err = destination.SettleError(errs, err)
 	c.Lock()
 	defer c.Unlock()
 	c.endCommitLocked(h, 0, err)
@@ -145,7 +132,7 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 // poisonSettlement returns the settlement for a message that the client has given up on. The queue's redelivery settings
 // apply, unless the client has refused the message as a duplicate, which it would only do again.
 func poisonSettlement(ack *wire.MessageAck) core.Settlement {
-	s := core.Settlement{Action: core.SettleReject, Fallback: defaultDeadLetterQueue, Cause: ack.PoisonCause.String()}
+	s := core.Settlement{Action: core.SettleReject, Fallback: destination.DeadLetterQueue, Cause: ack.PoisonCause.String()}
 	if text := ack.PoisonCause.Message; strings.HasPrefix(text, "Suppressing duplicate ") || strings.HasPrefix(text, "Duplicate ") {
 		s.Action = core.SettlePoison
 	}

@@ -80,7 +80,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		start := len(b)
 		if b, err = wire.Append(b, &dispatch, c.version); err != nil {
 			k.unsendable = append(k.unsendable, core.Settlement{
-				Receipt: d.Receipt, Action: core.SettlePoison, Fallback: defaultDeadLetterQueue, Cause: err.Error(),
+				Receipt: d.Receipt, Action: core.SettlePoison, Fallback: destination.DeadLetterQueue, Cause: err.Error(),
 			})
 			continue
 		}

@@ -1,7 +1,6 @@
 package openwire
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
@@ -9,7 +8,6 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/printable"
@@ -44,11 +42,6 @@ func unsupported(feature string) error {
 	return throw(classJMS, "LeaseMQ does not support %s", feature)
 }
 
-// unavailable reports whether err means that this node has stopped serving. The command may have taken effect.
-func unavailable(err error) bool {
-	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
-}
-
 // exceptionOf is like server.exceptionOf, but also logs the refusal of an oversized message.
 func (c *conn) exceptionOf(err error) wire.Exception {
 	if errmatch.Any(err, core.ErrTooLarge, wire.ErrTooLarge) {
@@ -81,7 +74,7 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrForward, core.ErrInvalidArgument):
 		class = classMessageFormat
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
-		destination.ErrUnsupported, jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
+		destination.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
 	case errmatch.Any(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:
 		s.LogError("command failed", err)

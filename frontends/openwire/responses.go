@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
 )
@@ -61,7 +62,7 @@ func (c *conn) respondLocked(h wire.Header, err error) {
 	case err == nil && h.ResponseRequired:
 		c.writeLocked(&wire.Response{CorrelationID: h.CommandID})
 	case err == nil, c.StoppedLocked():
-	case unavailable(err), c.faultTolerant && push.ShardLost(err):
+	case destination.Unavailable(err), c.faultTolerant && push.ShardLost(err):
 		// Send no exception, so that a failover client reconnects and repeats the command.
 		c.clean = true
 		c.StopLocked()

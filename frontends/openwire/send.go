@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
-	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
@@ -39,7 +37,7 @@ func (c *conn) addProducer(info *wire.ProducerInfo) error {
 			return err
 		}
 		for _, t := range targets {
-			if err := c.prepareTarget(t); err != nil {
+			if err := c.destinations.PrepareTarget(t); err != nil {
 				return fmt.Errorf("%.300s: %w", d, err)
 			}
 		}
@@ -65,14 +63,6 @@ func (c *conn) removeProducer(id localID) {
 	}
 }
 
-// prepareTarget checks that the client may send to t, and creates a missing queue.
-func (c *conn) prepareTarget(t destination.Target) error {
-	if err := c.destinations.AuthorizeSend(t); err != nil || t.Temporary || t.Topic != "" {
-		return err
-	}
-	return c.destinations.EnsureQueue(t.Queue)
-}
-
 // cachedTarget remembers the result of parsing a destination.
 type cachedTarget struct {
 	to      wire.Destination
@@ -95,20 +85,12 @@ func (c *conn) targets(d wire.Destination) ([]destination.Target, error) {
 	return targets, err
 }
 
-// outgoing is a message from a producer, with its destinations.
-type outgoing struct {
-	targets    []destination.Target
-	msg        core.Message
-	persistent bool
-	retain     bool // store as the topic's retained message
-}
-
 // maxBodyBytes returns the size limit of a body, which is lower than Config.MaxBody on a node with little memory.
 func (c *conn) maxBodyBytes() int { return min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()) }
 
 // convert returns the message to publish for m. The result points into m's byte slices. The caller must release
 // c.reserved when it no longer needs the result. If the reader has skipped the message, skipped is its error.
-func (c *conn) convert(m *wire.Message, skipped error) (o outgoing, err error) {
+func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, err error) {
 	switch {
 	case errors.Is(skipped, wire.ErrTooLarge):
 		return o, fmt.Errorf("%w: it has %d bytes; the limits are %d bytes for the body (openwire.max_body) and %d for the properties",
@@ -120,13 +102,13 @@ func (c *conn) convert(m *wire.Message, skipped error) (o outgoing, err error) {
 	case m.Kind == wire.TypeBlobMessage:
 		return o, unsupported("BlobMessage; send a BytesMessage")
 	}
-	if o.targets, err = c.targets(m.Destination); err != nil {
+	if o.Targets, err = c.targets(m.Destination); err != nil {
 		return o, err
 	}
 	// The core authorizes every publish. Authorize now as well if the message is costly to convert or will be buffered.
 	inTx := !m.TransactionID.IsZero()
 	if inTx || m.Compressed || c.reader.FrameBytes() > smallFrameBytes {
-		for _, t := range o.targets {
+		for _, t := range o.Targets {
 			if err := c.destinations.AuthorizeSend(t); err != nil {
 				return o, err
 			}
@@ -142,19 +124,12 @@ func (c *conn) convert(m *wire.Message, skipped error) (o outgoing, err error) {
 	if c.server.config.PopulateUserID {
 		options.UserID = c.Client.Principal().Name
 	}
-	o.persistent = m.Persistent
-	if o.msg, err = jms.ToCore(m, options); err != nil {
+	o.Persistent = m.Persistent
+	if o.Message, err = jms.ToCore(m, options); err != nil {
 		return o, err
 	}
-	if err = o.takeRetain(); err == nil {
-		err = c.destinations.CheckSend(o.targets, &o.msg, o.retain, func(i int) error { return c.destinations.EnsureQueue(o.targets[i].Queue) })
-	}
-	if o.msg.DedupID == "" && (o.msg.Group != "" && m.Destination.Kind == wire.Queue || strings.Contains(m.Destination.Name, ".fifo")) {
-		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
-		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
-		o.msg.DedupID = m.MessageID.String()
-	}
-	o.msg.DedupID = c.destinations.DedupID(o.msg.DedupID)
+	to, _ := nameOf(m.Destination) // c.targets has accepted it
+	err = c.destinations.Prepare(&o, to, m.MessageID.String)
 	return o, err
 }
 
@@ -165,21 +140,6 @@ func (c *conn) reserveMemory(bytes int) error {
 		c.reserved += bytes
 	}
 	return err
-}
-
-// takeRetain applies the property ActiveMQ.Retain. It removes the property, so that a consumer that forwards the message
-// does not retain it again.
-func (o *outgoing) takeRetain() error {
-	i := slices.IndexFunc(o.msg.Attributes, func(a core.Attribute) bool { return a.Name == "ActiveMQ.Retain" })
-	if i < 0 {
-		return nil
-	}
-	value := o.msg.Attributes[i].Value
-	if o.retain = bytes.EqualFold(value, []byte("true")); !o.retain && !bytes.EqualFold(value, []byte("false")) {
-		return throw(classJMS, "the property ActiveMQ.Retain must be true or false")
-	}
-	o.msg.Attributes = slices.Delete(o.msg.Attributes, i, i+1)
-	return nil
 }
 
 // send handles a message: it publishes the message or adds it to a transaction. See convert for skipped.
@@ -206,12 +166,11 @@ func (c *conn) send(m *wire.Message, skipped error) {
 		c.Account.Add(-c.reserved)
 		c.reserved = 0
 	}()
-	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.msg.Body))*max(len(o.targets), 1)
+	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.Message.Body))*max(len(o.Targets), 1)
 	c.beginCommit(size)
-	targets := o.targets
-	done := func(err error) {
-		if err != nil && !inTx && len(targets) == 1 && targets[0].Temporary && c.destinations.DropReply(targets[0].Queue, err) {
-			err = nil
+	done := func(duplicate bool, err error) {
+		if duplicate {
+			c.server.counters.duplicates.Add(1)
 		}
 		if err == nil {
 			c.server.counters.received.Add(1)
@@ -225,88 +184,17 @@ func (c *conn) send(m *wire.Message, skipped error) {
 			c.writeLocked(windowAck)
 		}
 	}
-	if inTx {
-		done(c.sendInTx(m, o, size, err))
-		return
-	}
-	if err == nil {
-		err = c.publish(m, &o, done)
-	}
-	if errors.Is(err, core.ErrNoQueue) {
-		if err = c.ensureQueues(o.targets); err == nil {
-			err = c.publish(m, &o, done)
+	switch id := m.MessageID; {
+	case inTx:
+		done(false, c.sendInTx(m, o, size, err))
+	case err != nil:
+		done(false, err)
+	default:
+		// Keep no record for a non-persistent asynchronous send, which must stay cheap and which the client does not replay
+		// for lack of a response.
+		if c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" {
+			o.Producer, o.Sequence = id.ProducerID.String(), id.ProducerSequenceID
 		}
-	}
-	if err != nil {
-		done(err)
-	}
-}
-
-// publish starts publishing a message. If it returns nil, the done callback is called later with the result.
-func (c *conn) publish(m *wire.Message, o *outgoing, done func(error)) error {
-	// Keep no record for a temporary destination, which does not survive a reconnect. Also keep none for a non-persistent
-	// asynchronous send, which must stay cheap and which the client does not replay for lack of a response.
-	id := m.MessageID
-	deduplicate := c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" &&
-		slices.ContainsFunc(o.targets, func(t destination.Target) bool { return !t.Temporary })
-	if t := o.targets[0]; !deduplicate && len(o.targets) == 1 {
-		if t.Topic != "" {
-			return c.Client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(err) })
-		}
-		return c.Client.PublishAsync(t.Queue, []core.Message{o.msg}, func(_ []core.Published, err error) { done(err) })
-	}
-	tx := c.Client.Begin()
-	if err := c.stage(tx, o); err != nil {
-		tx.Rollback()
-		return err
-	}
-	if deduplicate {
-		tx.Deduplicate(id.ProducerID.String(), id.ProducerSequenceID)
-	}
-	return tx.CommitAsync(func(_ []core.Published, err error) {
-		if tx.Duplicate() {
-			c.server.counters.duplicates.Add(1)
-		}
-		done(err)
-	})
-}
-
-// stage adds one copy of the message per destination to a core transaction.
-func (c *conn) stage(tx *core.Tx, o *outgoing) (err error) {
-	for _, t := range o.targets {
-		if t.Topic != "" {
-			err = tx.PublishTopic(c.topicPublish(t, o))
-		} else if !t.Temporary || !c.replyQueueGone(t.Queue) {
-			err = tx.Publish(t.Queue, o.msg)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// replyQueueGone reports whether a temporary queue has been deleted, and if so counts one message as discarded.
-func (c *conn) replyQueueGone(queue string) bool {
-	_, err := c.Client.Queue(c.Context(), queue)
-	return c.destinations.DropReply(queue, err)
-}
-
-// ensureQueues creates the missing ordinary queues among the targets.
-func (c *conn) ensureQueues(targets []destination.Target) error {
-	for _, t := range targets {
-		if t.Queue != "" && !t.Temporary {
-			if err := c.destinations.EnsureQueue(t.Queue); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func (c *conn) topicPublish(t destination.Target, o *outgoing) core.TopicPublish {
-	return core.TopicPublish{
-		Topic: t.Topic, Messages: []core.Message{o.msg}, From: c.destinations.Publisher(), Unreliable: !o.persistent, Reply: t.Temporary,
-		Retain: o.retain,
+		c.destinations.Publish(&o, done)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -21,7 +20,6 @@ type server struct {
 	broker      plugins.Broker
 	id          string // the broker ID that clients see
 	seed        maphash.Seed
-	txMemory    *budget.Limit // shared by all open transactions
 	readBuffers bufpool.Pool
 	counters    counters
 	temporaries temporaryLog
@@ -37,7 +35,7 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 	c := &p.config
 	s := &server{
 		config: c, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
-		seed: maphash.MakeSeed(), txMemory: budget.NewLimit(maxTxMemory),
+		seed:        maphash.MakeSeed(),
 		temporaries: temporaryLog{changed: make(chan struct{}, 1), live: map[destination.Name]*temporaryChange{}},
 	}
 	s.sequence.Store(b.Now() << 20)

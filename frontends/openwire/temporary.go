@@ -26,7 +26,7 @@ func (c *conn) changeDestination(cmd *wire.DestinationInfo) error {
 		return err
 	}
 	if add {
-		return c.ensureQueues(targets)
+		return c.destinations.EnsureQueues(targets)
 	}
 	for _, t := range targets {
 		if err := c.destinations.Destroy(t); err != nil {

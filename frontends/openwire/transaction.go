@@ -1,57 +1,28 @@
 package openwire
 
 import (
-	"cmp"
-	"errors"
 	"slices"
-	"unsafe"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-)
-
-// Limits on open transactions.
-const (
-	maxTxs      = 1000      // per connection; each transacted session has at most one
-	maxTxBytes  = 32 << 20  // size of one transaction's messages
-	maxTxMemory = 256 << 20 // memory of all connections' transactions
-	txBytes     = 256       // estimated memory of an empty transaction
-	txAckBytes  = 400       // estimated memory of one acknowledged message during the commit
 )
 
 const featureXA = "XA transactions; use a transacted session"
 
 // transaction buffers a local transaction's operations until its commit. Only the reader uses it.
 type transaction struct {
-	sends []outgoing
-	sent  map[messageKey]struct{} // IDs of the sends; used only for a failover client, which can send a message twice
+	*destination.Tx
+	sent map[messageKey]struct{} // IDs of the sends; used only for a failover client, which can send a message twice
 	// consumers lists the consumers that have deliveries acknowledged in this transaction; see delivery.tx.
 	consumers []*consumer
-	ops       int
-	bytes     int          // size of the sends
-	memory    int          // memory of the operations and consumers
-	share     budget.Share // reserves that memory in server.txMemory
-	// failure is the first error of an operation whose result the client did not wait for. It makes the commit fail.
-	failure error
-}
-
-// grow counts more operations, and fails if the transaction would become too large.
-func (t *transaction) grow(ops, bytes int) error {
-	if t.ops+ops > core.MaxTxOps || t.bytes+bytes > maxTxBytes {
-		return throw(classResourceAllocation, "a transaction is limited to %d operations and %d bytes", core.MaxTxOps, maxTxBytes)
-	}
-	t.ops += ops
-	t.bytes += bytes
-	return nil
 }
 
 // addConsumer adds k to t.consumers. The transaction pays for k, because it keeps k in memory even if k is closed.
 func (t *transaction) addConsumer(k *consumer) {
 	if !slices.Contains(t.consumers, k) {
-		t.consumers, t.memory = append(t.consumers, k), t.memory+k.memoryBytes()
-		k.conn.Account.Add(k.memoryBytes())
+		t.consumers = append(t.consumers, k)
+		t.Charge(k.memoryBytes())
 	}
 }
 
@@ -73,9 +44,9 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 	case t == nil:
 		err = throw(classRolledBack, "transaction %d is not open", id)
 	default:
-		h, size := cmd.Header, t.bytes
+		h, size := cmd.Header, t.Bytes()
 		c.beginCommit(size)
-		err := c.commit(t, func(err error) { c.endCommit(h, size, err) })
+		err := t.Commit(t.settlements, func(err error) { c.endCommit(h, size, err) })
 		c.endTx(id, err == nil)
 		if err != nil {
 			c.endCommit(h, size, c.rolledBack(err))
@@ -87,23 +58,24 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 
 // rolledBack returns the error to report for a commit that the broker refused.
 func (c *conn) rolledBack(cause error) error {
-	if unavailable(cause) {
+	if destination.Unavailable(cause) {
 		return cause
 	}
 	return throw(classRolledBack, "the transaction was rolled back: %s", c.exceptionOf(cause).Message)
 }
 
 func (c *conn) begin(id int64) error {
-	switch {
-	case c.txs[id] != nil:
+	if c.txs[id] != nil {
 		return nil // the failover transport can send a command twice
-	case len(c.txs) >= maxTxs:
-		return throw(classResourceAllocation, "a connection can have at most %d open transactions", maxTxs)
-	case c.txs == nil:
+	}
+	tx, err := c.destinations.Begin()
+	if err != nil {
+		return err
+	}
+	if c.txs == nil {
 		c.txs = make(map[int64]*transaction)
 	}
-	c.txs[id] = new(transaction)
-	c.Account.Add(txBytes)
+	c.txs[id] = &transaction{Tx: tx}
 	return nil
 }
 
@@ -118,7 +90,7 @@ func (c *conn) findTx(id wire.TransactionID) (*transaction, error) {
 }
 
 // sendInTx adds a message of the given size to its transaction. The arguments o and err are the results of converting m.
-func (c *conn) sendInTx(m *wire.Message, o outgoing, size int, err error) error {
+func (c *conn) sendInTx(m *wire.Message, o destination.Outgoing, size int, err error) error {
 	t, missing := c.findTx(m.TransactionID)
 	if missing != nil {
 		return missing
@@ -128,10 +100,10 @@ func (c *conn) sendInTx(m *wire.Message, o outgoing, size int, err error) error 
 		return nil
 	}
 	if err == nil {
-		err = c.bufferSend(t, o, size)
+		err = t.Send(o, size, c.reader.FrameBytes())
 	}
 	if err != nil && !m.ResponseRequired {
-		t.failure = cmp.Or(t.failure, err)
+		t.Fail(err)
 	}
 	if err == nil && c.faultTolerant {
 		if t.sent == nil {
@@ -142,72 +114,16 @@ func (c *conn) sendInTx(m *wire.Message, o outgoing, size int, err error) error 
 	return err
 }
 
-func (c *conn) bufferSend(t *transaction, o outgoing, size int) error {
-	// Count the frame's size again, because the message may hold both its original and its converted form.
-	memory := size + c.reader.FrameBytes() + int(unsafe.Sizeof(o)) + len(o.targets)*int(unsafe.Sizeof(destination.Target{})) +
-		cap(o.msg.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
-	if !c.server.txMemory.TryResize(&t.share, c.Account, int64(t.memory+memory)) {
-		c.Account.CountRefusal()
-		return throw(classResourceAllocation, "open transactions have reached the memory limit of this user or node")
-	}
-	if err := t.grow(len(o.targets), size); err != nil {
-		return err
-	}
-	t.sends = append(t.sends, o)
-	t.memory += memory
-	c.Account.Add(memory)
-	return nil
-}
-
-// commit starts committing t. If it returns nil, the done callback is called later with the result. Otherwise nothing
-// was applied.
-func (c *conn) commit(t *transaction, done func(error)) error {
-	if t.failure != nil {
-		return t.failure
-	}
-	err := c.tryCommit(t, done)
-	if !errors.Is(err, core.ErrNoQueue) {
-		return err
-	}
-	for i := range t.sends {
-		if err := c.ensureQueues(t.sends[i].targets); err != nil {
-			return err
-		}
-	}
-	return c.tryCommit(t, done)
-}
-
-// tryCommit commits t even if an operator has removed one of its messages. The client would otherwise redeliver that
-// message to itself and fail every commit, until it gave up on all messages of the transaction. A lease ends in no other
-// way while its connection is open, except that the loss of a shard first interrupts the connection.
-func (c *conn) tryCommit(t *transaction, done func(error)) error {
-	err := c.commitWith(t, (*core.Tx).SettleHeld, done)
-	if errors.Is(err, core.ErrNotHeld) && !c.Client.Interrupted() {
-		return c.commitWith(t, (*core.Tx).Settle, done)
-	}
-	return err
-}
-
-func (c *conn) commitWith(t *transaction, settle func(*core.Tx, string, core.Settlement) error, done func(error)) (err error) {
-	tx := c.Client.Begin()
-	for i := range t.sends {
-		if err == nil {
-			err = c.stage(tx, &t.sends[i])
-		}
-	}
+// settlements visits the transaction's acknowledgements.
+func (t *transaction) settlements(visit func(queue string, s core.Settlement)) {
 	for _, k := range t.consumers {
-		c.Lock()
+		k.conn.Lock()
 		receipts := k.unacked.receiptsOf(t)
-		c.Unlock()
+		k.conn.Unlock()
 		for _, r := range receipts {
-			err = cmp.Or(err, settle(tx, k.subscription.Queue, core.Settlement{Receipt: r, Action: core.SettleDelete}))
+			visit(k.subscription.Queue, core.Settlement{Receipt: r, Action: core.SettleDelete})
 		}
 	}
-	if err != nil {
-		tx.Rollback()
-		return err
-	}
-	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
 }
 
 // endTx forgets a transaction. After a rollback, its deliveries stay leased, because the client redelivers them itself.
@@ -215,8 +131,7 @@ func (c *conn) commitWith(t *transaction, settle func(*core.Tx, string, core.Set
 func (c *conn) endTx(id int64, committed bool) {
 	t := c.txs[id]
 	delete(c.txs, id)
-	c.server.txMemory.TryResize(&t.share, c.Account, 0)
-	c.Account.Add(-t.memory - txBytes)
+	t.End()
 	if committed {
 		c.server.counters.commits.Add(1)
 	} else {
@@ -267,14 +182,12 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 	if !cover.held {
 		return throw(classRolledBack, "message %.200s is not delivered to this consumer; the connection may have failed over", ack.LastMessageID)
 	}
-	if err := t.grow(count, 0); err != nil {
+	if err := t.CountAcks(count); err != nil {
 		return err
 	}
 	for d := range k.unacked.covered(cover) {
 		d.tx = t
 	}
-	t.memory += count * txAckBytes
-	c.Account.Add(count * txAckBytes)
 	t.addConsumer(k)
 	return nil
 }

@@ -156,6 +156,11 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
+// AllowsAnonymous reports whether a client may log in without credentials.
+func (c *Conn) AllowsAnonymous() bool {
+	return !c.server.options.Host.AuthRequired || c.accepted.AllowsAnonymous()
+}
+
 // Login authenticates the client with the given credentials and its TLS certificate, if any.
 // Authentication is canceled after the login timeout, when the client disconnects or when the server shuts down.
 //

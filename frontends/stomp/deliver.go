@@ -1,8 +1,6 @@
 package stomp
 
 import (
-	"bytes"
-	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -58,36 +56,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver releases each sticky message group whose last message is in the batch (see endsGroup). If more messages
-// are later sent to such a group, they may go to another consumer.
-func (s *subscription) AfterDeliver(batch []core.Delivery) {
-	if s.Options.Sticky == nil {
-		return
-	}
-	for i := range batch {
-		d := &batch[i]
-		if len(d.Group) == 0 || !endsGroup(d) {
-			continue
-		}
-		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
-		if !reopened {
-			s.Options.Sticky.CloseGroup(d.Receipt, string(d.Group))
-		}
-	}
-}
-
-// endsGroup reports whether d is marked as the last message of its group. As in ActiveMQ, the mark is a negative
-// JMSXGroupSeq header.
-func endsGroup(d *core.Delivery) (ends bool) {
-	d.Attributes(func(a core.Attribute) bool {
-		if a.Name != groupSeqName {
-			return true
-		}
-		ends = len(a.Value) > 1 && a.Value[0] == '-'
-		return false
-	})
-	return ends
-}
+// AfterDeliver releases the message groups that the batch has closed.
+func (s *subscription) AfterDeliver(batch []core.Delivery) { s.CloseEndedGroups(batch) }
 
 // IdleLocked is called when the queue has no more messages to deliver. If the client subscribed with browser:true,
 // IdleLocked signals the end of the queue by sending an empty MESSAGE with the header browser:end.

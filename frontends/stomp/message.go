@@ -153,7 +153,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
 			return true // already written by appendProperties
 		}
-		if m.UnverifiedIdentity(a.Name) || a.Kind == core.AttributeSystem && (m.Origin == core.OriginOpenWire || a.Name == message.SubjectAttribute) {
+		if m.UnverifiedIdentity(a.Name) || m.Internal(&a) {
 			return true
 		}
 		switch a.Name {

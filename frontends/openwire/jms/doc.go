@@ -8,6 +8,6 @@
 //   - Properties become attributes with SQS data types, such as "Number.int".
 //   - Everything else goes into a [message.Envelope], which other protocols can neither see nor set.
 //
-// A message from another protocol is a text message if its body is valid UTF-8, and a bytes message otherwise. The
-// package never deserializes a Java object.
+// A message from another protocol is a text message if its body is valid UTF-8 and was not sent as bytes over AMQP, and a
+// bytes message otherwise. The package never deserializes a Java object.
 package jms

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -17,26 +18,26 @@ import (
 // the length of a string, and OpenWire cannot send one that is longer than wire.MaxStringBytes.
 const maxForeignBytes = wire.MaxStringBytes / 3
 
-// expiryToleranceMS is how far the sender's JMSExpiration may be from the broker's expiry time and still be delivered.
-// Consumers discard messages by that header, so a sender's wrong clock must not determine it.
-const expiryToleranceMS = 10_000
-
 // FromCore fills m with a delivery. It keeps m.Destination and m.MessageID.BrokerSequenceID, which the caller sets, and
 // overwrites every other field. The result may point into d. The added properties replace those of the same names.
 func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
-	e, native := d.Envelope()
+	e, enveloped := d.Envelope()
+	native, shownID := enveloped && d.Origin == core.OriginOpenWire, ""
 	var p private
 	if native {
 		p, native = decodePrivate(e.Private)
+	} else if len(e.MessageID) <= maxForeignBytes {
+		// Clients would take IDs that are not in ActiveMQ's form for duplicates, so only the application sees this one.
+		shownID = string(e.MessageID)
 	}
-	if e.MessageID == nil {
+	if e.MessageID == nil || !native {
 		e.MessageID, e.Transaction = d.ID.AppendJMS(nil), 0
 	}
 	id := parseMessageID(string(e.MessageID))
-	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
+	id.BrokerSequenceID, id.TextView = m.MessageID.BrokerSequenceID, shownID
 	*m = wire.Message{
 		Kind: p.kind, Destination: m.Destination, MessageID: id, ProducerID: id.ProducerID, ReplyTo: p.replyTo,
-		Timestamp: e.Timestamp, Expiration: expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
+		Timestamp: e.Timestamp, Expiration: destination.Expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
 		Persistent: d.QoS() > 0, Priority: int8(d.Priority), GroupID: string(d.Group), GroupFirstForConsumer: d.FirstOfGroup,
 		RedeliveryCounter: int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
 	}
@@ -57,7 +58,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	}
 	if !native {
 		m.Kind = wire.TypeBytesMessage
-		if utf8.Valid(d.Body) {
+		if (e.Text || !enveloped) && utf8.Valid(d.Body) {
 			m.Kind = wire.TypeTextMessage
 		}
 	}
@@ -92,17 +93,6 @@ func distinguishCopy(d *core.Delivery, id *wire.MessageID) {
 	}
 }
 
-// expiration returns the JMSExpiration of a delivery. The sent argument is the sender's value, or 0.
-func expiration(d *core.Delivery, sent int64) int64 {
-	switch {
-	case d.ExpiresAt == 0 || d.Immediate(): // the client would discard a message whose time to live is zero
-		return 0
-	case sent >= d.ExpiresAt-expiryToleranceMS && sent <= d.ExpiresAt+expiryToleranceMS:
-		return sent
-	}
-	return d.ExpiresAt
-}
-
 // setAttributes sets the properties of m, and the headers that are stored as attributes. The native argument says
 // whether the message was sent over OpenWire. The message's own properties follow the given ones.
 func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wire.Map) {
@@ -122,7 +112,7 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 			}
 		case role == message.JMSProperty:
 			if native || len(a.Name) <= maxForeignBytes {
-				add(a.Name, propertyValue(&a))
+				add(a.Name, destination.PropertyValue(&a))
 			}
 		case native || len(a.Value) <= maxForeignBytes:
 			setHeader(m, role, &a)

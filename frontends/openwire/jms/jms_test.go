@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -114,9 +115,9 @@ func TestInvalidMessagesAreRefused(t *testing.T) {
 		m    wire.Message
 		want error
 	}{
-		"blob":           {wire.Message{Kind: wire.TypeBlobMessage}, ErrUnsupported},
-		"cron":           {wire.Message{Properties: one("AMQ_SCHEDULED_CRON", "* * * * *")}, ErrUnsupported},
-		"repeat":         {wire.Message{Properties: one("AMQ_SCHEDULED_REPEAT", int32(2))}, ErrUnsupported},
+		"blob":           {wire.Message{Kind: wire.TypeBlobMessage}, destination.ErrUnsupported},
+		"cron":           {wire.Message{Properties: one("AMQ_SCHEDULED_CRON", "* * * * *")}, destination.ErrUnsupported},
+		"repeat":         {wire.Message{Properties: one("AMQ_SCHEDULED_REPEAT", int32(2))}, destination.ErrUnsupported},
 		"huge delay":     {wire.Message{Properties: one("AMQ_SCHEDULED_DELAY", int64(math.MaxInt64))}, core.ErrInvalidArgument},
 		"bad properties": {wire.Message{Properties: []byte{0, 0, 0, 9}}, core.ErrInvalidArgument},
 		"map bomb":       {wire.Message{Kind: wire.TypeMapMessage, Compressed: true, Content: bomb}, core.ErrTooLarge},

@@ -2,20 +2,14 @@ package jms
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"math"
 	"strconv"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
-
-// ErrUnsupported means that a message uses a feature that the broker does not offer.
-var ErrUnsupported = errors.New("not supported")
 
 // Options controls ToCore.
 type Options struct {
@@ -41,10 +35,10 @@ const (
 // ToCore converts a message that a client sent. The result may point into m.Content and m.Properties. The caller must
 // not change the result's ID, because a new ID marks a message as redriven.
 //
-// Errors wrap ErrUnsupported, core.ErrTooLarge or core.ErrInvalidArgument.
+// Errors wrap destination.ErrUnsupported, core.ErrTooLarge or core.ErrInvalidArgument.
 func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	if m.Kind == wire.TypeBlobMessage {
-		return core.Message{}, fmt.Errorf("BlobMessage is %w: use a BytesMessage", ErrUnsupported)
+		return core.Message{}, fmt.Errorf("BlobMessage is %w: use a BytesMessage", destination.ErrUnsupported)
 	}
 	if len(m.GroupID) > core.MaxGroupBytes {
 		return core.Message{}, fmt.Errorf("%w: JMSXGroupID is longer than %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
@@ -73,7 +67,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		Priority: message.PriorityOf(uint8(min(max(m.Priority, 0), core.MaxPriority))), ContentType: opaqueContentType(m.Kind),
 	}
 	if m.Timestamp > 0 && m.Expiration > m.Timestamp {
-		out.TTL = milliseconds(m.Expiration - m.Timestamp) // independent of the difference between the two clocks
+		out.TTL = destination.Milliseconds(m.Expiration - m.Timestamp) // independent of the difference between the two clocks
 	} else {
 		out.ExpiresAt = max(m.Expiration, 0)
 	}
@@ -81,7 +75,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	var idBuffer, privateBuffer [96]byte
 	e := message.Envelope{
 		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Transaction: m.TransactionID.Value,
-		Private: p.append(privateBuffer[:0]),
+		Text: m.Kind == wire.TypeTextMessage, Private: p.append(privateBuffer[:0]),
 	}
 	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
@@ -117,80 +111,28 @@ func appendHeaders(attributes []core.Attribute, m *wire.Message, user string) []
 	return attributes
 }
 
-// addProperty adds p, which is one of all, to the message. As in ActiveMQ, scheduling properties are not stored, so a
-// consumer that forwards the message does not delay it again.
+// typeEncoded marks a system attribute that holds one property as an encoded wire.Map. It is used for null, char, map and
+// list values, which other protocols cannot represent.
+const typeEncoded = "Binary.openwire"
+
+// addProperty adds p, which is one of all, to the message.
 func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) error {
-	switch p.Name {
-	case message.HeaderJMSUserID:
+	if text, _ := p.Value.(string); p.Name == message.HeaderContentType && text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
+		out.ContentType = text
 		return nil
-	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
-		return setDelay(out, p, now)
-	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		repeats, _ := integer(all.Get("AMQ_SCHEDULED_REPEAT"))
-		if cron, _ := all.Get("AMQ_SCHEDULED_CRON").(string); repeats != 0 || cron != "" {
-			return fmt.Errorf("%s is %w: messages cannot be scheduled to repeat", p.Name, ErrUnsupported)
-		}
-		return nil
-	case "AMQ_SCHEDULER_ACTION":
-		return fmt.Errorf("%s is %w: scheduled messages cannot be managed over OpenWire", p.Name, ErrUnsupported)
-	case "_AMQ_LVQ_NAME":
-		return fmt.Errorf("%s is %w: there are no last-value queues; use ActiveMQ.Retain with a topic", p.Name, ErrUnsupported)
-	case message.HeaderContentType:
-		if text, _ := p.Value.(string); text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
-			out.ContentType = text
-			return nil
-		}
 	}
-	a, err := toAttribute(p)
-	if err != nil {
-		return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
+	store, err := destination.ApplyProperty(out, p.Name, p.Value, all.Get, now)
+	if !store {
+		return err
+	}
+	a, ok := destination.PropertyAttribute(p.Name, p.Value)
+	if !ok {
+		// The kind is not AttributeUser, so other protocols do not deliver the attribute.
+		a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: typeEncoded}
+		if a.Value, err = wire.AppendMap(nil, wire.Map{p}); err != nil {
+			return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
+		}
 	}
 	out.Attributes = append(out.Attributes, a)
-	switch { // Artemis's properties, which STOMP senders can use too
-	case a.Name != "_AMQ_DUPL_ID" && a.Name != "_AMQ_GROUP_ID":
-	case len(a.Value) > core.MaxGroupBytes:
-		return fmt.Errorf("%w: %s is longer than %d bytes", core.ErrInvalidArgument, a.Name, core.MaxGroupBytes)
-	case a.Name == "_AMQ_DUPL_ID":
-		out.DedupID = string(a.Value)
-	case out.Group == "":
-		out.Group = string(a.Value)
-	}
 	return nil
-}
-
-// setDelay applies a property that holds a delay or a delivery time. If there are several, the longest delay applies.
-func setDelay(out *core.Message, p wire.Property, now int64) error {
-	ms, ok := integer(p.Value)
-	if ok && p.Name != "AMQ_SCHEDULED_DELAY" {
-		now = cmp.Or(now, time.Now().UnixMilli())
-		ms = max(ms, now) - now
-	}
-	if !ok || ms < 0 || milliseconds(ms) > settings.MaxDelay {
-		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, p.Name)
-	}
-	out.Delay = core.Exactly(max(out.Delay, milliseconds(ms)))
-	return nil
-}
-
-// integer converts a property value as Message.getLongProperty does.
-func integer(value any) (int64, bool) {
-	switch v := value.(type) {
-	case int8:
-		return int64(v), true
-	case int16:
-		return int64(v), true
-	case int32:
-		return int64(v), true
-	case int64:
-		return v, true
-	case string:
-		n, err := strconv.ParseInt(v, 10, 64)
-		return n, err == nil
-	}
-	return 0, false
-}
-
-// milliseconds converts ms to a duration. A value that would overflow is capped at about 146 years.
-func milliseconds(ms int64) time.Duration {
-	return time.Duration(min(ms, math.MaxInt64/2/int64(time.Millisecond))) * time.Millisecond
 }

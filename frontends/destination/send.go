@@ -1,0 +1,181 @@
+package destination
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/errmatch"
+)
+
+// DeadLetterQueue receives the poison messages of a queue that has no dead-letter queue.
+const DeadLetterQueue = "ActiveMQ.DLQ"
+
+// maxDedupIDBytes is the length above which a message ID is hashed to serve as a deduplication ID.
+const maxDedupIDBytes = 128
+
+// Outgoing is a message from a producer, with its destinations.
+type Outgoing struct {
+	Targets    []Target
+	Message    core.Message
+	Persistent bool
+	// Producer and Sequence optionally identify a send that the client may repeat; see core.Tx.Deduplicate.
+	Producer string
+	Sequence int64
+
+	retain bool // store as the topic's retained message
+}
+
+// PrepareTarget checks that the client may send to t, and creates a missing queue.
+func (c *Conn) PrepareTarget(t Target) error {
+	if err := c.AuthorizeSend(t); err != nil {
+		return err
+	}
+	return c.EnsureQueues([]Target{t})
+}
+
+// EnsureQueues creates the missing ordinary queues among the targets.
+func (c *Conn) EnsureQueues(targets []Target) error {
+	for _, t := range targets {
+		if t.Queue != "" && !t.Temporary {
+			if err := c.EnsureQueue(t.Queue); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Prepare completes and checks a message for the destination to, before [Conn.Publish] or [Tx.Send]. The messageID
+// function returns the ID by which a FIFO queue recognizes a repeated message, unless that has a deduplication ID.
+func (c *Conn) Prepare(o *Outgoing, to Name, messageID func() string) error {
+	m := &o.Message
+	if err := o.takeRetain(); err != nil {
+		return err
+	}
+	if err := c.CheckSend(o.Targets, m, o.retain, func(i int) error { return c.EnsureQueue(o.Targets[i].Queue) }); err != nil {
+		return err
+	}
+	if m.DedupID == "" && (m.Group != "" && to.Kind == Queue || strings.Contains(to.Text, ".fifo")) {
+		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
+		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
+		if m.DedupID = messageID(); len(m.DedupID) > maxDedupIDBytes {
+			sum := sha256.Sum256([]byte(m.DedupID))
+			m.DedupID = hex.EncodeToString(sum[:])
+		}
+	}
+	m.DedupID = c.DedupID(m.DedupID)
+	return nil
+}
+
+// takeRetain applies the property ActiveMQ.Retain. It removes the property, so that a consumer that forwards the message
+// does not retain it again.
+func (o *Outgoing) takeRetain() error {
+	i := slices.IndexFunc(o.Message.Attributes, func(a core.Attribute) bool { return a.Name == "ActiveMQ.Retain" })
+	if i < 0 {
+		return nil
+	}
+	value := o.Message.Attributes[i].Value
+	if o.retain = bytes.EqualFold(value, []byte("true")); !o.retain && !bytes.EqualFold(value, []byte("false")) {
+		return fmt.Errorf("%w: the property ActiveMQ.Retain must be true or false", ErrUnsupported)
+	}
+	o.Message.Attributes = slices.Delete(o.Message.Attributes, i, i+1)
+	return nil
+}
+
+// Publish publishes a message to all its targets atomically, and creates missing queues. It calls done once the message
+// is durable or has failed, possibly from a core callback. The message may be modified as soon as Publish returns.
+func (c *Conn) Publish(o *Outgoing, done func(duplicate bool, err error)) {
+	if t := o.Targets[0]; len(o.Targets) == 1 && t.Temporary {
+		report := done
+		done = func(duplicate bool, err error) {
+			if c.DropReply(t.Queue, err) {
+				err = nil
+			}
+			report(duplicate, err)
+		}
+	}
+	err := c.tryPublish(o, done)
+	if isNoQueue(err) {
+		if err = c.EnsureQueues(o.Targets); err == nil {
+			err = c.tryPublish(o, done)
+		}
+	}
+	if err != nil {
+		done(false, err)
+	}
+}
+
+// tryPublish starts publishing a message. If it returns nil, done is called later.
+func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
+	// Keep no record for a temporary destination, which does not survive a reconnect.
+	deduplicate := o.Producer != "" && slices.ContainsFunc(o.Targets, func(t Target) bool { return !t.Temporary })
+	if t := o.Targets[0]; !deduplicate && len(o.Targets) == 1 {
+		if t.Topic != "" {
+			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(false, err) })
+		}
+		return c.client.PublishAsync(t.Queue, []core.Message{o.Message}, func(_ []core.Published, err error) { done(false, err) })
+	}
+	tx := c.client.Begin()
+	if err := c.stage(tx, o); err != nil {
+		tx.Rollback()
+		return err
+	}
+	if deduplicate {
+		tx.Deduplicate(o.Producer, o.Sequence)
+	}
+	return tx.CommitAsync(func(_ []core.Published, err error) { done(tx.Duplicate(), err) })
+}
+
+// stage adds one copy of the message per destination to a core transaction.
+func (c *Conn) stage(tx *core.Tx, o *Outgoing) (err error) {
+	for _, t := range o.Targets {
+		if t.Topic != "" {
+			err = tx.PublishTopic(c.topicPublish(t, o))
+		} else if !t.Temporary || !c.replyQueueGone(t.Queue) {
+			err = tx.Publish(t.Queue, o.Message)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replyQueueGone reports whether a temporary queue has been deleted, and if so counts one message as discarded.
+func (c *Conn) replyQueueGone(queue string) bool {
+	_, err := c.client.Queue(c.conn.Context(), queue)
+	return c.DropReply(queue, err)
+}
+
+func (c *Conn) topicPublish(t Target, o *Outgoing) core.TopicPublish {
+	return core.TopicPublish{
+		Topic: t.Topic, Messages: []core.Message{o.Message}, From: c.publisher, Unreliable: !o.Persistent, Reply: t.Temporary,
+		Retain: o.retain,
+	}
+}
+
+// Unavailable reports whether err means that this node has stopped serving. The request may have taken effect, so the
+// frontend must close the connection without a response.
+func Unavailable(err error) bool {
+	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
+}
+
+// SettleError takes the core's results of settling deliveries, for each one and for the whole call. It returns an error
+// if one of the messages may still be leased. The frontend must then close the connection, which requeues the message.
+func SettleError(errs []error, err error) error {
+	err = ignoreNoQueue(err) // the messages were deleted with the queue
+	for _, e := range errs {
+		// These errors mean that the message is no longer leased, for example after a purge.
+		if err == nil && e != nil && !errmatch.Any(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
+			err = e
+		}
+	}
+	return err
+}

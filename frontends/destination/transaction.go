@@ -1,0 +1,138 @@
+package destination
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"unsafe"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+)
+
+// Limits on open transactions.
+const (
+	maxTxs      = 1000      // per connection
+	maxTxBytes  = 32 << 20  // size of one transaction's messages
+	maxTxMemory = 256 << 20 // memory of all connections' transactions
+	txBytes     = 256       // estimated memory of an empty transaction
+	txAckBytes  = 400       // estimated memory of one acknowledged message during the commit
+)
+
+// Tx buffers a local transaction's sends until its commit, and enforces the limits on transactions. The frontend keeps
+// the acknowledgements. A Tx is not safe for concurrent use.
+type Tx struct {
+	conn    *Conn
+	sends   []Outgoing
+	ops     int
+	bytes   int          // size of the sends
+	memory  int          // memory of the operations
+	share   budget.Share // reserves that memory in registry.txMemory
+	failure error
+}
+
+// Begin opens a transaction, or returns [ErrLimit]. The caller must call [Tx.End].
+func (c *Conn) Begin() (*Tx, error) {
+	if c.openTxs.Add(1) > maxTxs {
+		c.openTxs.Add(-1)
+		return nil, fmt.Errorf("%w: a connection can have at most %d open transactions", ErrLimit, maxTxs)
+	}
+	c.conn.Account.Add(txBytes)
+	return &Tx{conn: c}, nil
+}
+
+// End frees the transaction's memory, whether or not it was committed.
+func (t *Tx) End() {
+	c := t.conn
+	c.openTxs.Add(-1)
+	c.server.shared.txMemory.TryResize(&t.share, c.conn.Account, 0)
+	c.conn.Account.Add(-t.memory - txBytes)
+}
+
+// Bytes returns the total size of the transaction's sends.
+func (t *Tx) Bytes() int { return t.bytes }
+
+// Fail makes the commit fail with err, unless err is nil. Call it for an error that the client may not have noticed.
+func (t *Tx) Fail(err error) { t.failure = cmp.Or(t.failure, err) }
+
+// Charge charges the connection for memory that the transaction holds until it ends. The caller may hold the connection's
+// lock.
+func (t *Tx) Charge(bytes int) {
+	t.memory += bytes
+	t.conn.conn.Account.Add(bytes)
+}
+
+// grow counts more operations, and fails if the transaction would become too large.
+func (t *Tx) grow(ops, bytes, memory int) error {
+	if t.ops+ops > core.MaxTxOps || t.bytes+bytes > maxTxBytes {
+		return fmt.Errorf("%w: a transaction is limited to %d operations and %d bytes", ErrLimit, core.MaxTxOps, maxTxBytes)
+	}
+	t.ops += ops
+	t.bytes += bytes
+	t.Charge(memory)
+	return nil
+}
+
+// CountAcks counts n acknowledgements, or returns [ErrLimit]. The caller may hold the connection's lock.
+func (t *Tx) CountAcks(n int) error { return t.grow(n, 0, n*txAckBytes) }
+
+// Send adds a message, or returns [ErrLimit]. The message must not point into a buffer that is reused. The size covers all
+// its copies. The encoded size counts as memory too, because the message may hold both its original and its converted form.
+func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
+	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +
+		cap(o.Message.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
+	if account := t.conn.conn.Account; !t.conn.server.shared.txMemory.TryResize(&t.share, account, int64(t.memory+memory)) {
+		account.CountRefusal()
+		return fmt.Errorf("%w: open transactions have reached the memory limit of this user or node", ErrLimit)
+	}
+	err := t.grow(len(o.Targets), size, memory)
+	if err == nil {
+		t.sends = append(t.sends, o)
+	}
+	return err
+}
+
+// Settlements visits the settlements of a transaction. It may be called more than once.
+type Settlements func(visit func(queue string, s core.Settlement))
+
+// Commit starts committing the sends together with the settlements. If it returns nil, the done callback is called later
+// with the result. Otherwise nothing was applied.
+func (t *Tx) Commit(settlements Settlements, done func(error)) error {
+	if t.failure != nil {
+		return t.failure
+	}
+	err := t.tryCommit(settlements, done)
+	if !isNoQueue(err) {
+		return err
+	}
+	for i := range t.sends {
+		if err := t.conn.EnsureQueues(t.sends[i].Targets); err != nil {
+			return err
+		}
+	}
+	return t.tryCommit(settlements, done)
+}
+
+// tryCommit commits t even if an operator has removed one of its messages. An OpenWire client would otherwise redeliver
+// that message to itself and fail every commit, until it gave up on all messages of the transaction. A lease ends in no
+// other way while its connection is open, except that the loss of a shard first interrupts the connection.
+func (t *Tx) tryCommit(settlements Settlements, done func(error)) error {
+	err := t.commitWith((*core.Tx).SettleHeld, settlements, done)
+	if errors.Is(err, core.ErrNotHeld) && !t.conn.client.Interrupted() {
+		return t.commitWith((*core.Tx).Settle, settlements, done)
+	}
+	return err
+}
+
+func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, settlements Settlements, done func(error)) (err error) {
+	tx := t.conn.client.Begin()
+	for i := 0; i < len(t.sends) && err == nil; i++ {
+		err = t.conn.stage(tx, &t.sends[i])
+	}
+	settlements(func(queue string, s core.Settlement) { err = cmp.Or(err, settle(tx, queue, s)) })
+	if err != nil {
+		tx.Rollback()
+		return err
+	}
+	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
+}
