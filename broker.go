@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/sqs"
@@ -31,6 +32,7 @@ func Standard() []plugins.Plugin {
 		stomp.New(),
 		mqtt.New(),
 		openwire.New(),
+		amqp.New(),
 		jwt.New(),
 		passwd.New(),
 		httpauth.New(),

@@ -1,0 +1,346 @@
+package amqp
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends/amqp/convert"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
+)
+
+// sectionOverhead estimates how much larger an encoded message is than its stored body and attributes.
+const sectionOverhead = 192
+
+// consumer is a link on which the client receives or browses. It implements [push.Sink].
+type consumer struct {
+	*link
+	conn         *conn
+	subscription *destination.Subscription
+	source       *push.Consumer
+	leased       bool   // false for a browser
+	presettled   bool   // the client has asked for settled transfers
+	maxBytes     uint64 // the client's limit on the size of a message; 0 for none
+	limit        int    // the queue's limit on unsettled messages; 0 for none
+	close        func() error
+
+	// Used only by the Sink methods.
+	batchTime int64 // in Unix milliseconds
+	encoder   convert.Encoder
+	encoded   []byte // the messages of the current batch
+	messages  []encodedMessage
+	next      partialMessage
+	tag       [4]byte
+
+	// Guarded by the connection's lock.
+	prefetch int   // the most credit that the client has granted at once, up to limit
+	unacked  int   // leased deliveries that have no outcome
+	activeAt int64 // time of the latest outcome, or of the delivery that ended an idle period
+	drain    bool  // the client waits for the link's credit to be used up
+	// requeuing counts the requeues that the core has not applied yet. Delivery waits for them, because a later message
+	// would otherwise overtake those messages.
+	requeuing int
+	failure   error // why the broker has stopped the consumer
+	done      bool  // the source has finished
+}
+
+type encodedMessage struct {
+	end       int // offset in consumer.encoded
+	expiresAt int64
+}
+
+// attachConsumer subscribes to the source of a link on which the client receives.
+func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
+	c, node := l.session.conn, &ours.Source
+	if node.Address == managementAddress {
+		return nil // no request is accepted, so the link never gets a response
+	}
+	var from destination.Source
+	o := destination.SubscribeOptions{Durable: theirs.Name}
+	if node.Type == 0 { // the client asks for its durable subscription
+		from, err = c.destinations.DurableSource(theirs.Name)
+		l.address = convert.Address(destination.Name{Kind: destination.Topic, Text: from.Label})
+		*node = wire.Terminus{Type: wire.TypeSource, Address: l.address, Durable: 2, ExpiryPolicy: "never", Capabilities: []string{"topic"}}
+	} else if o, err = l.subscribeOptions(theirs, node); err == nil {
+		from, err = c.destinations.Source(l.name)
+	}
+	k := &consumer{
+		link: l, conn: c, leased: !o.Browse, presettled: theirs.SenderMode == wire.Some(wire.ModeSettled), maxBytes: theirs.MaxMessageSize,
+	}
+	if err == nil {
+		if o.Browse {
+			c.awaitCommits() // show the browser the connection's earlier sends
+		}
+		k.subscription, err = c.destinations.Subscribe(from, o)
+	}
+	if err == nil {
+		if k.source, err = k.subscription.Consume(k); err != nil {
+			_ = k.subscription.Close() // the first error is the one to report
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("receive from %.200q: %w", cmp.Or(node.Address, theirs.Name), err)
+	}
+	k.limit, k.close, l.consumer = k.source.Prefetch(), sync.OnceValue(k.release), k
+	return nil
+}
+
+// subscribeOptions resolves the link's source, and returns the options that the client has asked for.
+func (l *link) subscribeOptions(theirs *wire.Attach, node *wire.Terminus) (o destination.SubscribeOptions, err error) {
+	if slices.Contains(node.Capabilities, "shared") {
+		return o, unsupported("shared subscriptions; use a virtual topic")
+	}
+	if node.Address == "" && !node.Dynamic {
+		return o, fail(wire.InvalidField, "the source of a receiving link needs an address")
+	}
+	options, err := l.resolve(node)
+	if err == nil {
+		o, err = parseOptions(options)
+	}
+	if err != nil {
+		return o, err
+	}
+	for _, name := range []string{"rabbitmq:priority", "priority"} {
+		if n, ok := theirs.Properties.Lookup(name).Int(); ok {
+			o.Priority = int(min(max(n, math.MinInt32), math.MaxInt32))
+		}
+	}
+	topic := l.name.Kind == destination.Topic || l.name.Kind == destination.TempTopic
+	if o.Browse = node.DistributionMode == "copy" && !topic; topic && node.Durable > 0 {
+		if o.Durable = theirs.Name; o.Durable == "" {
+			return o, fail(wire.InvalidField, "the link of a durable subscription needs a name")
+		}
+	}
+	return o, l.session.conn.parseFilters(node.Filter, &o)
+}
+
+// parseOptions parses the options of an address, in ActiveMQ's syntax.
+func parseOptions(options string) (o destination.SubscribeOptions, err error) {
+	for option := range strings.SplitSeq(options, "&") {
+		switch name, value, _ := strings.Cut(option, "="); name {
+		case "":
+		case "consumer.priority":
+			o.Priority, err = strconv.Atoi(value)
+		case "consumer.exclusive":
+			o.Exclusive, err = strconv.ParseBool(value)
+		default:
+			return o, unsupported(fmt.Sprintf("the option %.100q in an address", name))
+		}
+		if err != nil {
+			return o, fail(wire.InvalidField, "the option %.100q has an invalid value", option)
+		}
+	}
+	return o, nil
+}
+
+// parseFilters applies a source's filters. It recognizes them by their descriptors, because their keys differ between
+// clients. Ignoring a filter would give the client messages that it does not want.
+func (c *conn) parseFilters(filters wire.Value, o *destination.SubscribeOptions) (err error) {
+	e := filters.Elements(wire.CodeMap)
+	for e.Left > 0 && err == nil {
+		key, filter := e.Next(), e.Next()
+		d, v := filter.Described()
+		switch text, isText := v.Bytes(); {
+		case filter.IsNull():
+		case d == wire.TypeNoLocalFilter:
+			o.NoLocal = true
+		case d != wire.TypeSelectorFilter || o.Selector != nil:
+			err = unsupported(fmt.Sprintf("the filter %.100q; use one JMS selector", key.Content()))
+		case !isText && !v.IsNull():
+			err = fail(wire.InvalidField, "a selector must be a string")
+		case len(bytes.TrimSpace(text)) > 0:
+			o.Description.Selector = string(text)
+			o.Selector, err = c.ParseSelector(selector.ParseStrict, strings.TrimSpace(o.Description.Selector))
+		}
+	}
+	return cmp.Or(err, e.Err)
+}
+
+// prepareFlow does the part of handling a flow frame that must not hold the connection's lock.
+func (k *consumer) prepareFlow(f *wire.Flow) {
+	if f.Drain {
+		k.conn.awaitCommits() // let the consumer find the connection's earlier sends and requeues
+	}
+	// Only the reader modifies k.prefetch.
+	if n := min(int(min(f.Credit.N, core.MaxInFlight)), cmp.Or(k.limit, math.MaxInt)); n > k.prefetch {
+		k.source.SetPrefetch(n)
+		k.conn.Lock()
+		defer k.conn.Unlock()
+		k.prefetch = n
+	}
+}
+
+// flowLocked applies the link's part of a flow frame.
+func (k *consumer) flowLocked(f *wire.Flow) {
+	if f.Credit.Set {
+		k.credit = remaining(f.Credit.N, f.DeliveryCount.N, k.deliveryCount)
+	}
+	if k.drain = f.Drain; !k.drain {
+		k.source.WakeLocked()
+	} else if k.checkDrainLocked(); k.drain {
+		k.source.PollLocked()
+	}
+}
+
+// creditLocked returns how many more messages the link accepts, whatever the session's window.
+func (k *consumer) creditLocked() int {
+	credit := int(min(k.credit, math.MaxInt32))
+	if k.limit > 0 && !k.presettled {
+		return min(credit, k.limit-k.unacked)
+	}
+	return credit
+}
+
+// checkDrainLocked completes a drain if the link can take no more messages.
+func (k *consumer) checkDrainLocked() {
+	if k.creditLocked() <= 0 {
+		k.IdleLocked()
+	}
+}
+
+// IdleLocked is called when the queue has no more messages. It completes a drain by using up the link's credit.
+func (k *consumer) IdleLocked() {
+	if m := k.session.partial; k.drain && (m == nil || m.delivery.consumer != k) {
+		k.drain, k.deliveryCount, k.credit = false, k.deliveryCount+k.credit, 0
+		k.session.writeFlowLocked(k.link, true)
+	}
+}
+
+// CreditLocked returns how many more messages the consumer accepts. The write buffer bounds their size.
+func (k *consumer) CreditLocked() (messages int, bytes int64) {
+	if k.requeuing == 0 {
+		messages = min(k.creditLocked(), int(min(k.session.window, push.MaxBatch)))
+	}
+	return messages, math.MaxInt64
+}
+
+// BeforeDeliver encodes a batch.
+func (k *consumer) BeforeDeliver(batch []core.Delivery) {
+	s, size := k.conn.server, 0
+	for i := range batch {
+		size += batch[i].SizeBytes() + sectionOverhead
+	}
+	k.freeBatch() // AfterDeliver is not called for a consumer that has stopped
+	k.batchTime, k.encoded = s.broker.Now(), s.buffers.Get(max(size, minPooledBytes))
+	for i := range batch {
+		var expiresAt int64
+		k.encoded, expiresAt = k.encoder.Append(k.encoded, &batch[i], k.batchTime)
+		k.messages = append(k.messages, encodedMessage{len(k.encoded), expiresAt})
+	}
+	k.conn.Account.Add(cap(k.encoded))
+}
+
+// minPooledBytes is the size of the smallest buffer that a bufpool.Pool reuses.
+const minPooledBytes = 4 << 10
+
+func (k *consumer) freeBatch() {
+	k.conn.Account.Add(-cap(k.encoded))
+	k.conn.server.buffers.Put(k.encoded)
+	k.encoded, k.messages = nil, k.messages[:0]
+}
+
+// DeliverLocked writes the messages for which the link's credit and the session's window still have room. If the window
+// closes in the middle of a message, the session keeps the rest.
+func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
+	c, s := k.conn, k.session
+	for start := 0; taken < len(batch) && s.window > 0 && k.creditLocked() > 0 && k.requeuing == 0; taken++ {
+		m := k.messages[taken]
+		if size := m.end - start; k.maxBytes > 0 && uint64(size) > k.maxBytes {
+			k.failLocked(fail(wire.MessageSizeExceeded, "the next message has %d bytes, but the link's max-message-size is %d", size, k.maxBytes))
+			break
+		}
+		d := delivery{id: s.nextDelivery, consumer: k, receipt: batch[taken].Receipt, expiresAt: m.expiresAt}
+		s.nextDelivery, k.deliveryCount, k.credit = s.nextDelivery+1, k.deliveryCount+1, k.credit-1
+		if !k.presettled {
+			k.trackLocked(d)
+		}
+		binary.BigEndian.PutUint32(k.tag[:], uint32(d.id))
+		k.next = partialMessage{delivery: d, rest: k.encoded[start:m.end], transfer: wire.Transfer{
+			Handle: k.handle, ID: wire.Some(uint32(d.id)), Tag: k.tag[:], Format: wire.Some(0), Settled: k.presettled,
+		}}
+		if start = m.end; !s.writeFramesLocked(&k.next) {
+			s.partial = new(k.next)
+			s.partial.rest, s.partial.bytes = bytes.Clone(k.next.rest), len(k.next.rest)
+			c.Account.Add(s.partial.bytes)
+		}
+	}
+	if k.next.rest = nil; k.leased {
+		c.server.counters.delivered.Add(int64(taken))
+	}
+	k.checkDrainLocked()
+	return taken
+}
+
+// AfterDeliver releases the message groups that the batch has closed.
+func (k *consumer) AfterDeliver(taken []core.Delivery) {
+	k.freeBatch()
+	k.subscription.CloseEndedGroups(taken)
+}
+
+// failLocked stops the consumer, which then detaches its link.
+func (k *consumer) failLocked(reason error) {
+	k.failure = cmp.Or(k.failure, reason)
+	k.source.StopLocked()
+}
+
+// Done is called when the consumer stops delivering messages. If the client did not ask for that, Done detaches the link.
+// If reconnecting may help, it closes the whole connection instead.
+func (k *consumer) Done(err error) {
+	c := k.conn
+	k.freeBatch()
+	c.Lock()
+	err = cmp.Or(k.failure, err)
+	c.Unlock()
+	retry := destination.Unavailable(err) || push.ShardLost(err)
+	if err != nil && !retry {
+		_ = k.close() // the client may never respond to the detach frame
+	}
+	c.Lock()
+	defer c.Unlock()
+	switch {
+	case retry:
+		c.clean = true
+		c.endLocked(fail(wire.ConnectionForced, "receive from %.200q: %v", k.address, err))
+	case errors.Is(err, core.ErrNoQueue):
+		k.detachLocked(fail(wire.ResourceDeleted, "the queue of %.200q was deleted", k.address))
+	case err != nil:
+		k.detachLocked(fmt.Errorf("receive from %.200q: %w", k.address, err))
+	}
+	k.done = true
+	c.NotifyLocked()
+}
+
+// release requeues the messages of a stopped consumer, except those that await a transaction's commit, and closes its
+// subscription. Call it through k.close.
+//
+// The deliveries are not counted, whatever the source's default outcome. JMS clients report the messages that the
+// application has seen, but release those that were only prefetched too late or never.
+func (k *consumer) release() error {
+	c, s := k.conn, k.session
+	var unseen []outcome
+	c.Lock()
+	delete(c.consumers, k)
+	for _, d := range s.unsettled.takeIf(func(d delivery) bool { return d.consumer == k }) {
+		k.untrackLocked()
+		unseen = append(unseen, outcome{delivery: d, action: core.SettleUnseen})
+	}
+	if m := s.partial; m != nil && m.delivery.consumer == k {
+		if s.dropPartialLocked(); k.presettled {
+			unseen = append(unseen, outcome{delivery: m.delivery, action: core.SettleUnseen})
+		}
+	}
+	c.Unlock()
+	c.settle(unseen, nil)
+	return k.subscription.Close()
+}

@@ -1,0 +1,234 @@
+package convert
+
+import (
+	"bytes"
+	"math"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+)
+
+// annotationSource names the queue from which a dead letter came, as in Artemis.
+const annotationSource = "x-opt-ORIG-QUEUE"
+
+// Encoder encodes deliveries. The zero value is ready to use. It is not safe for concurrent use.
+type Encoder struct {
+	private
+	fields [numFields]wire.Value
+	// The added annotations and the application properties are the encoded elements of maps.
+	added, application       []byte
+	numAdded, numApplication int
+	values                   []byte          // holds the fields that are not taken from the envelope
+	names                    map[string]bool // of the application properties
+}
+
+// Append appends the encoded message of a delivery. The time now and the result expiresAt are in Unix milliseconds. The
+// latter is the time from which a client may consider the message expired, or 0.
+func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expiresAt int64) {
+	defer e.reset()
+	envelope, enveloped := d.Envelope()
+	native := enveloped && d.Origin == core.OriginAMQP
+	if native {
+		e.private, native = decodePrivate(envelope.Private)
+	}
+	if native = native && fields(e.properties, e.fields[:]) == nil; !native {
+		e.reset()
+		e.describeForeign(d, envelope, (envelope.Text || !enveloped) && utf8.Valid(d.Body))
+	}
+	sent, _ := e.fields[fieldExpiry].Int()
+	if expiresAt = destination.Expiration(d, sent); expiresAt != sent && (sent > 0 || !native) {
+		// A client would discard a dead letter that still had its old expiry time.
+		if e.fields[fieldExpiry] = nil; expiresAt != 0 {
+			e.fill(fieldExpiry, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(expiresAt)))
+		}
+	}
+	if len(d.Group) > 0 && utf8.Valid(d.Group) {
+		e.fill(fieldGroup, wire.AppendBytes(e.values, wire.CodeString, d.Group))
+	}
+	if d.DeadLetter.Source != "" {
+		e.annotate(annotationSource, wire.AppendBytes(nil, wire.CodeString, d.DeadLetter.Source))
+	}
+	d.AttributeViews(func(a core.Attribute) bool {
+		e.addAttribute(d, &a, native)
+		return true
+	})
+
+	b = e.appendAnnotations(e.appendHeader(b, d, expiresAt, now))
+	b = appendList(b, wire.TypeProperties, e.fields[:])
+	if e.numApplication > 0 {
+		var start int
+		b, start = wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeApplicationProperties), wire.CodeMap)
+		b = wire.EndCompound(append(b, e.application...), start, 2*e.numApplication)
+	}
+	if b = appendBody(b, e.form, d.Body); !e.footer.IsNull() {
+		b = append(wire.AppendDescriptor(b, wire.TypeFooter), e.footer...)
+	}
+	return b, expiresAt
+}
+
+// reset drops the references to a message. It keeps only small buffers.
+func (e *Encoder) reset() {
+	if cap(e.added)+cap(e.application)+cap(e.values) > 1<<10 {
+		*e = Encoder{}
+	}
+	clear(e.names)
+	*e = Encoder{added: e.added[:0], application: e.application[:0], values: e.values[:0], names: e.names}
+}
+
+// fill sets a field unless it has a value. The argument is e.values with the value appended.
+func (e *Encoder) fill(field int, values []byte) {
+	if e.fields[field].IsNull() {
+		e.fields[field], e.values = values[len(e.values):], values
+	}
+}
+
+func (e *Encoder) annotate(name string, v wire.Value) {
+	e.added, e.numAdded = append(wire.AppendBytes(e.added, wire.CodeSymbol, name), v...), e.numAdded+1
+}
+
+// annotateJMS adds one of the annotations of the AMQP JMS Mapping, which are bytes.
+func (e *Encoder) annotateJMS(name string, n uint8) {
+	e.annotate(name, wire.Value{byte(wire.CodeByte), n})
+}
+
+// describeForeign sets the fields of a message that was not sent over AMQP.
+func (e *Encoder) describeForeign(d *core.Delivery, envelope message.Envelope, text bool) {
+	// Without this annotation, Qpid JMS chooses the type by the content type, and may deserialize the body.
+	if text {
+		e.form = formString
+		e.annotateJMS(annotationType, jmsText)
+	} else {
+		e.form = formData
+		e.annotateJMS(annotationType, jmsBytes)
+	}
+	if !utf8.Valid(envelope.MessageID) || envelope.MessageID == nil {
+		envelope.MessageID = d.ID.AppendJMS(nil)
+	}
+	e.fill(fieldMessageID, wire.AppendBytes(e.values, wire.CodeString, envelope.MessageID))
+	e.fill(fieldCreated, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(envelope.Timestamp)))
+	if len(d.ContentType) > 0 && !bytes.ContainsFunc(d.ContentType, func(r rune) bool { return r >= utf8.RuneSelf }) {
+		e.fill(fieldContentType, wire.AppendBytes(e.values, wire.CodeSymbol, d.ContentType))
+	}
+	if len(d.Topic) > 0 && d.Topic[0] != '$' { // the name of a temporary topic is secret
+		e.fill(fieldTo, wire.AppendBytes(e.values, wire.CodeString, destination.TopicName(string(d.Topic)).Text))
+		e.annotateJMS(annotationTo, uint8(destination.Topic))
+	}
+}
+
+// addAttribute adds a field or an application property. The first value of a name wins, as in selectors.
+func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool) {
+	switch role := d.JMSRole(a); {
+	case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
+		key, rest, _ := wire.Cut(a.Value)
+		if v, _, err := wire.Cut(rest); err == nil && e.addName(string(key.Content())) {
+			e.application = append(e.application, v...)
+		}
+	case role == message.JMSProperty:
+		if e.addName(a.Name) {
+			e.application = appendValue(e.application, a)
+		}
+	case role == message.JMSUserID:
+		e.fill(fieldUserID, wire.AppendBytes(e.values, wire.CodeBinary, a.Value))
+	case native: // the envelope has the other fields
+	case role == message.JMSCorrelationID:
+		e.fill(fieldCorrelationID, appendID(e.values, string(a.Value)))
+	case role == message.JMSGroupSeq:
+		n, _ := strconv.ParseInt(string(a.Value), 10, 32) // 0 if invalid, and clamped if out of range
+		e.fill(fieldGroupSequence, wire.AppendNumber(e.values, wire.CodeUint, uint64(uint32(n))))
+	case !utf8.Valid(a.Value):
+	case role == message.JMSType:
+		e.fill(fieldSubject, wire.AppendBytes(e.values, wire.CodeString, a.Value))
+	case role == message.JMSReplyTo && e.fields[fieldReplyTo].IsNull():
+		n, ok := destination.TopicName(string(a.Value)), true
+		if a.Kind != core.AttributeProperty {
+			n, ok = destination.ParseReplyTo(string(a.Value))
+		}
+		if ok {
+			e.fill(fieldReplyTo, wire.AppendBytes(e.values, wire.CodeString, Address(n)))
+			e.annotateJMS(annotationReplyTo, uint8(n.Kind))
+		}
+	}
+}
+
+// addName starts an application property, unless its name is invalid or taken. The caller must append the value.
+func (e *Encoder) addName(name string) bool {
+	if e.names[name] || !utf8.ValidString(name) || strings.TrimSpace(name) == message.HeaderJMSUserID {
+		return false
+	}
+	if e.names == nil {
+		e.names = map[string]bool{}
+	}
+	e.names[name] = true
+	e.application, e.numApplication = wire.AppendBytes(e.application, wire.CodeString, name), e.numApplication+1
+	return true
+}
+
+func (e *Encoder) appendHeader(b []byte, d *core.Delivery, expiresAt, now int64) []byte {
+	b, start := wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeHeader), wire.CodeList)
+	priority := d.Priority
+	if priority == core.MaxPriority {
+		priority = max(priority, e.priority)
+	}
+	b = wire.AppendNumber(wire.AppendBool(b, d.QoS() > 0), wire.CodeUbyte, uint64(priority))
+	if left := d.ExpiresAt - now; expiresAt != 0 && left <= math.MaxUint32 {
+		b = wire.AppendNumber(b, wire.CodeUint, uint64(max(left, 1)))
+	} else {
+		b = wire.AppendNull(b)
+	}
+	earlier := max(d.State.Receives, 1) - 1
+	if d.Redelivered {
+		earlier = max(earlier, 1) // clients derive JMSRedelivered from the count
+	}
+	return wire.EndCompound(wire.AppendNumber(wire.AppendNull(b), wire.CodeUint, uint64(earlier)), start, 5)
+}
+
+// appendAnnotations appends the sender's message annotations, followed by those of the broker.
+func (e *Encoder) appendAnnotations(b []byte) []byte {
+	if e.numAdded == 0 && e.annotations.IsNull() {
+		return b
+	}
+	b, start := wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeMessageAnnotations), wire.CodeMap)
+	count := e.numAdded
+	for sent := e.annotations.Elements(wire.CodeMap); sent.Left > 0; {
+		if key, v := sent.Next(), sent.Next(); sent.Err == nil && (e.numAdded == 0 || string(key.Content()) != annotationSource) {
+			b, count = append(append(b, key...), v...), count+1
+		}
+	}
+	return wire.EndCompound(append(b, e.added...), start, 2*count)
+}
+
+// appendList appends a described list without its trailing nulls. It appends nothing if all fields are null.
+func appendList(b []byte, d wire.Descriptor, list []wire.Value) []byte {
+	for len(list) > 0 && list[len(list)-1].IsNull() {
+		list = list[:len(list)-1]
+	}
+	if len(list) == 0 {
+		return b
+	}
+	b, start := wire.BeginCompound(wire.AppendDescriptor(b, d), wire.CodeList)
+	for _, v := range list {
+		if b = append(b, v...); len(v) == 0 {
+			b = wire.AppendNull(b)
+		}
+	}
+	return wire.EndCompound(b, start, len(list))
+}
+
+func appendBody(b []byte, form bodyForm, body []byte) []byte {
+	switch {
+	case form == formSections:
+		return append(b, body...)
+	case form == formString:
+		return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeString, body)
+	case form == formBinary:
+		return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeBinary, body)
+	case form == formNull && len(body) == 0: // an interceptor may have added a body
+		return wire.AppendNull(wire.AppendDescriptor(b, wire.TypeValue))
+	}
+	return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeData), wire.CodeBinary, body)
+}

@@ -1,0 +1,160 @@
+package convert
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+)
+
+// typeEncoded marks a system attribute that holds a property's encoded name and value. It is used for null, char, decimal
+// and compound values, which other protocols cannot represent.
+const typeEncoded = "Binary.amqp"
+
+// extraType pairs an AMQP type that Java lacks with its attribute type, which is persisted.
+type extraType struct {
+	code wire.Code
+	name string
+}
+
+func extraTypes() [7]extraType {
+	return [...]extraType{
+		{wire.CodeUbyte, "Number.ubyte"},
+		{wire.CodeUshort, "Number.ushort"},
+		{wire.CodeUint, "Number.uint"},
+		{wire.CodeUlong, "Number.ulong"},
+		{wire.CodeTimestamp, "Number.timestamp"},
+		{wire.CodeSymbol, "String.symbol"},
+		{wire.CodeUUID, "String.uuid"},
+	}
+}
+
+// javaValue returns the closest value that [destination.PropertyAttribute] accepts, or nil if there is none.
+func javaValue(v wire.Value) any {
+	n, fits := v.Int()
+	f, _ := v.Float()
+	switch v.Type() {
+	case wire.CodeString, wire.CodeSymbol:
+		return string(v.Content())
+	case wire.CodeBinary:
+		return v.Content()
+	case wire.CodeBool:
+		b, _ := v.Bool()
+		return b
+	case wire.CodeByte:
+		return int8(n)
+	case wire.CodeShort:
+		return int16(n)
+	case wire.CodeInt:
+		return int32(n)
+	case wire.CodeFloat:
+		return float32(f)
+	case wire.CodeDouble:
+		return f
+	case wire.CodeUUID:
+		return core.MessageID(v.Content()).String()
+	}
+	if fits {
+		return n
+	} else if large, ok := v.Uint(); ok {
+		return strconv.FormatUint(large, 10)
+	}
+	return nil
+}
+
+// addProperties adds the application properties to a message.
+func addProperties(out *core.Message, properties wire.Value, now int64) error {
+	lookup := func(name string) any { return javaValue(properties.Lookup(name)) }
+	e := properties.Elements(wire.CodeMap)
+	for e.Left > 0 {
+		key, v := e.Next(), e.Next()
+		if e.Err != nil {
+			break
+		}
+		if t := key.Type(); t != wire.CodeString && t != wire.CodeSymbol {
+			return fmt.Errorf("%w: the name of an application property is not a string", wire.ErrMalformed)
+		}
+		name, value := string(key.Content()), javaValue(v)
+		if store, err := destination.ApplyProperty(out, name, value, lookup, now); err != nil {
+			return err
+		} else if !store {
+			continue
+		}
+		a, ok := destination.PropertyAttribute(name, value)
+		for _, t := range extraTypes() {
+			if t.code == v.Type() {
+				a.Type = t.name
+			}
+		}
+		if !ok || name == "" || name == message.HeaderUserID { // other protocols must not take the last for the sender's name
+			a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: typeEncoded, Value: append(key, v...)}
+		}
+		out.Attributes = append(out.Attributes, a)
+	}
+	return e.Err
+}
+
+// appendValue appends the value of a property. A value that does not suit its type becomes a string.
+func appendValue(b []byte, a *core.Attribute) []byte {
+	for _, t := range extraTypes() {
+		if t.name == a.Type {
+			if b, ok := appendExtra(b, t.code, string(a.Value)); ok {
+				return b
+			}
+		}
+	}
+	switch v := destination.PropertyValue(a).(type) {
+	case []byte:
+		return wire.AppendBytes(b, wire.CodeBinary, v)
+	case bool:
+		return wire.AppendBool(b, v)
+	case int8:
+		return wire.AppendNumber(b, wire.CodeByte, uint64(v))
+	case int16:
+		return wire.AppendNumber(b, wire.CodeShort, uint64(v))
+	case int32:
+		return wire.AppendNumber(b, wire.CodeInt, uint64(v))
+	case int64:
+		return wire.AppendNumber(b, wire.CodeLong, uint64(v))
+	case float32:
+		return wire.AppendNumber(b, wire.CodeFloat, uint64(math.Float32bits(v)))
+	case float64:
+		return wire.AppendNumber(b, wire.CodeDouble, math.Float64bits(v))
+	}
+	return appendText(b, string(a.Value))
+}
+
+// appendExtra appends a value of one of the extraTypes.
+func appendExtra(b []byte, t wire.Code, text string) (_ []byte, ok bool) {
+	bits := 64
+	switch t {
+	case wire.CodeSymbol:
+		return wire.AppendBytes(b, t, text), utf8.ValidString(text)
+	case wire.CodeUUID:
+		return appendUUID(b, text)
+	case wire.CodeTimestamp:
+		n, err := strconv.ParseInt(text, 10, bits)
+		return wire.AppendNumber(b, t, uint64(n)), err == nil
+	case wire.CodeUbyte:
+		bits = 8
+	case wire.CodeUshort:
+		bits = 16
+	case wire.CodeUint:
+		bits = 32
+	}
+	n, err := strconv.ParseUint(text, 10, bits)
+	return wire.AppendNumber(b, t, n), err == nil
+}
+
+// appendText appends a string. Text that is not UTF-8 becomes a binary value, because clients fail on an invalid string.
+func appendText(b []byte, text string) []byte {
+	if !utf8.ValidString(text) {
+		return wire.AppendBytes(b, wire.CodeBinary, text)
+	}
+	return wire.AppendBytes(b, wire.CodeString, text)
+}

@@ -1,0 +1,212 @@
+package amqp
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	// soleConnection is the capability with which a client asks for exclusive use of its container ID.
+	soleConnection = "sole-connection-for-container"
+	// generatedIDPrefix starts the client ID that Qpid JMS generates if the application sets none.
+	generatedIDPrefix = "ID:"
+	// minKeepAlive keeps a client from making the broker send empty frames at a very high rate.
+	minKeepAlive = 100 * time.Millisecond
+)
+
+// errRefused ends a connection whose client has already been told why.
+var errRefused = errors.New("connection refused")
+
+// handshake exchanges the protocol headers, authenticates the client and opens the connection.
+func (c *conn) handshake() error {
+	header, err := c.reader.ReadHeader()
+	if err != nil {
+		return err
+	}
+	var principal core.Principal
+	switch header {
+	case wire.SASLHeader:
+		if principal, err = c.authenticate(); err == nil {
+			header, err = c.reader.ReadHeader()
+		}
+		if err != nil {
+			return err
+		}
+		if c.writeHeader(wire.Header); header != wire.Header {
+			return errRefused
+		}
+	case wire.Header: // a client that skips SASL is anonymous
+		if principal, err = c.Login("", "", ""); err != nil {
+			c.writeHeader(wire.SASLHeader)
+			return errRefused
+		}
+		c.writeHeader(wire.Header)
+	default:
+		if strings.HasPrefix(header, "AMQP") {
+			c.server.oldClients.Warn(c.Socket.RemoteAddr(), "hint", "use an AMQP 1.0 client, and the TLS port for TLS; AMQP 0-9-1 is not supported")
+		}
+		c.writeHeader(wire.SASLHeader)
+		return errRefused
+	}
+	c.Lock()
+	c.state = stateNegotiated
+	c.Unlock()
+	open, err := expect[*wire.Open](c.reader)
+	if err != nil {
+		return err
+	}
+	return c.open(open, principal)
+}
+
+// expect reads the next frame that is not empty, which must have a body of the type T.
+func expect[T wire.Body](r *wire.Reader) (body T, err error) {
+	var f wire.Frame
+	for f.Body == nil && err == nil {
+		f, err = r.Read()
+	}
+	body, ok := f.Body.(T)
+	if err == nil && !ok {
+		err = fail(wire.IllegalState, "a frame with the descriptor %#x came before the connection was open", f.Body.Type())
+	}
+	return body, err
+}
+
+func (c *conn) writeHeader(header string) {
+	c.Lock()
+	defer c.Unlock()
+	c.WriteLocked(append(c.BufferLocked(), header...))
+}
+
+// authenticate runs the SASL exchange (part 5, section 5.3).
+func (c *conn) authenticate() (core.Principal, error) {
+	offered := []string{"PLAIN"}
+	if cert := frontends.PeerCertificate(c.Socket); cert != nil && cert.Subject.CommonName != "" {
+		offered = append(offered, "EXTERNAL")
+	}
+	if c.AllowsAnonymous() {
+		offered = append(offered, "ANONYMOUS")
+	}
+	c.writeHeader(wire.SASLHeader)
+	c.write(0, &wire.SASLMechanisms{Mechanisms: offered})
+	init, err := expect[*wire.SASLInit](c.reader)
+	if err != nil {
+		return core.Principal{}, err
+	}
+	valid, password := slices.Contains(offered, init.Mechanism), ""
+	if valid && init.Mechanism == "PLAIN" {
+		if len(init.Response) == 0 {
+			c.write(0, &wire.SASLChallenge{Challenge: []byte{}})
+			response, err := expect[*wire.SASLResponse](c.reader)
+			if err != nil {
+				return core.Principal{}, err
+			}
+			init.Response = response.Response
+		}
+		// RFC 4616: the identity to act as, the user name and the password.
+		parts := strings.SplitN(string(init.Response), "\x00", 3)
+		if valid = len(parts) == 3 && (parts[0] == "" || parts[0] == parts[1]); valid {
+			c.sender, password = strings.Clone(parts[1]), parts[2]
+		}
+	}
+	principal, err := core.Principal{}, plugins.ErrUnauthenticated
+	if valid {
+		principal, err = c.Login(c.sender, password, "")
+	}
+	switch {
+	case errors.Is(err, plugins.ErrUnavailable):
+		c.write(0, &wire.SASLOutcome{Code: wire.SASLTemporary})
+	case err != nil:
+		c.write(0, &wire.SASLOutcome{Code: wire.SASLRefused})
+	default:
+		c.write(0, &wire.SASLOutcome{Code: wire.SASLOK})
+		return principal, nil
+	}
+	return principal, errRefused
+}
+
+// open handles the client's open frame.
+func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
+	frameLimit := int(min(theirs.MaxFrameSize.Or(math.MaxUint32), math.MaxInt32))
+	if frameLimit < wire.MinFrameLimit {
+		return fail(wire.InvalidField, "max-frame-size is %d; the minimum is %d", frameLimit, wire.MinFrameLimit)
+	}
+	client, id := c.server.broker.Client(principal), theirs.ContainerID
+	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
+		ResumeID: generatedIDPrefix + core.NewMessageID().String(), End: c.Close,
+		GeneratedID: strings.HasPrefix(id, generatedIDPrefix), SharedID: !slices.Contains(theirs.Desired, soleConnection),
+	})
+	if err := c.destinations.ClaimClientID(id); errors.Is(err, destination.ErrClientID) || errors.Is(err, destination.ErrClientIDInUse) {
+		info := wire.Map(wire.Symbol("invalid-field"), wire.Symbol("container-id"))
+		return &wire.Error{Condition: wire.InvalidField, Description: err.Error(), Info: info}
+	} else if err != nil {
+		return err
+	}
+	c.sender = cmp.Or(principal.Name, c.sender)
+	c.Account.Add(len(id) + len(c.sender))
+	c.Lock()
+	c.containerID, c.frameLimit = id, frameLimit
+	c.Unlock()
+	if err := c.BeginSession(client); err != nil {
+		return err
+	}
+	c.Lock()
+	c.writeOpenLocked(false)
+	if theirs.IdleTimeout > 0 {
+		interval := max(time.Duration(theirs.IdleTimeout)*time.Millisecond/2, minKeepAlive)
+		c.keepAlive = time.AfterFunc(interval, func() { c.sendKeepAlive(interval) })
+	}
+	c.Unlock()
+	c.opened = true
+	c.Announce()
+	return nil
+}
+
+// writeOpenLocked writes the broker's open frame. If failed is set, it tells the client that a close frame follows.
+func (c *conn) writeOpenLocked(failed bool) {
+	text := func(s string) wire.Value { return wire.AppendBytes(nil, wire.CodeString, s) }
+	properties := []wire.Value{wire.Symbol("product"), text("LeaseMQ"), wire.Symbol("version"), text(c.server.host.Version)}
+	if failed {
+		properties = append(properties, wire.Symbol("amqp:connection-establishment-failed"), wire.AppendBool(nil, true))
+	}
+	c.state = stateOpen
+	c.writeLocked(0, &wire.Open{
+		ContainerID: c.server.id, MaxFrameSize: wire.Some(wire.MaxFrameBytes), ChannelMax: wire.Some(maxSessions - 1),
+		IdleTimeout: uint32(c.server.config.MaxInactivity.Milliseconds()),
+		Offered:     []string{"ANONYMOUS-RELAY", "DELAYED_DELIVERY", soleConnection}, Properties: wire.Map(properties...),
+	})
+}
+
+// sendKeepAlive writes an empty frame, unless other output is already on its way to the client.
+func (c *conn) sendKeepAlive(interval time.Duration) {
+	c.Lock()
+	defer c.Unlock()
+	if c.StoppedLocked() {
+		return
+	}
+	if c.BufferedLocked() == 0 {
+		c.WriteStatelessLocked(append(c.BufferLocked(), wire.EmptyFrame...))
+	}
+	c.keepAlive.Reset(interval)
+}
+
+// Read supplies the frame reader with bytes from the socket. After login, each call restarts the idle timeout.
+func (c *conn) Read(p []byte) (int, error) {
+	if !c.opened {
+		return c.Conn.Read(p)
+	}
+	var deadline time.Time
+	if timeout := c.server.config.MaxInactivity; timeout > 0 {
+		deadline = time.Now().Add(2 * timeout)
+	}
+	return c.ReadBy(p, deadline)
+}

@@ -1,0 +1,335 @@
+package amqp
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/amqp/convert"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/destination"
+)
+
+const (
+	// producerCredit is how many messages a client may send on a link before the broker has stored them.
+	producerCredit = 1000
+	// maxUnfinishedMessages limits the memory for a connection's partly received messages, in messages of the largest size.
+	maxUnfinishedMessages = 4
+	// managementAddress is the node to which RabbitMQ's own clients must attach before they do anything else.
+	managementAddress = "/management"
+)
+
+// producer is a link on which the client sends.
+type producer struct {
+	*link
+	conn *conn
+	// The target is the transaction coordinator, the anonymous relay, or the link's address.
+	coordinator, relay bool
+	targets            []destination.Target // nil if they must be looked up for each message
+
+	// Used only by the reader.
+	receiving bool // more frames of the current message follow
+	current   incoming
+	buffer    []byte // the current message, if it has several frames
+
+	pending uint32 // messages that await their result; guarded by the connection's lock
+}
+
+// incoming describes a delivery from the client.
+type incoming struct {
+	id      uint32
+	settled bool
+	tx      []byte // ID of the transaction, or nil
+	err     error  // why the message is discarded
+}
+
+// attachProducer authorizes a link on which the client sends, and creates its queue if necessary.
+func (l *link) attachProducer(theirs, ours *wire.Attach) error {
+	c, node := l.session.conn, &ours.Target
+	p := &producer{link: l, conn: c, coordinator: node.Type == wire.TypeCoordinator}
+	l.deliveryCount, ours.MaxMessageSize = theirs.InitialDeliveryCount.N, uint64(c.maxMessageBytes())
+	switch {
+	case node.Type == 0:
+		return fail(wire.InvalidField, "a sending link needs a target")
+	case p.coordinator:
+		node.Capabilities = []string{"amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"}
+	case node.Address == "" && !node.Dynamic:
+		p.relay = true
+	case node.Address == managementAddress:
+		l.address = managementAddress
+	default:
+		options, err := l.resolve(node)
+		if err != nil {
+			return err
+		}
+		targets, err := c.targets(l.name, options)
+		for i := 0; i < len(targets) && err == nil; i++ {
+			err = c.destinations.PrepareTarget(targets[i])
+		}
+		if err != nil {
+			return fmt.Errorf("send to %.200q: %w", l.address, err)
+		}
+		if len(targets) == 1 && !targets[0].Temporary {
+			p.targets = targets
+		}
+	}
+	l.producer = p
+	return nil
+}
+
+// targets returns the queues and topics of an address.
+func (c *conn) targets(n destination.Name, options string) ([]destination.Target, error) {
+	if n.IsStatistics() {
+		return nil, unsupported("statistics destinations over AMQP; use the admin API")
+	}
+	if _, err := parseOptions(options); err != nil { // a JMS application may use one destination to send and to receive
+		return nil, err
+	}
+	return c.destinations.Targets(n)
+}
+
+// maxBodyBytes returns the size limit of a body, which is lower than Config.MaxBody on a node with little memory.
+func (c *conn) maxBodyBytes() int { return min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()) }
+
+// maxMessageBytes returns the size limit of an encoded message.
+func (c *conn) maxMessageBytes() int { return c.maxBodyBytes() + core.MaxAttributeBytes }
+
+// grantLocked tops up the link's credit once the client has used half of it.
+func (p *producer) grantLocked() {
+	if p.credit+p.pending <= producerCredit/2 && !p.detached {
+		p.credit = producerCredit - p.pending
+		p.session.writeFlowLocked(p.link, false)
+	}
+}
+
+// transfer handles a transfer frame.
+func (s *session) transfer(t *wire.Transfer, payload []byte) error {
+	l, err := s.link(t.Handle)
+	if err != nil {
+		return err
+	}
+	p, c := l.producer, s.conn
+	c.Lock()
+	s.nextIncoming++
+	if p != nil && !p.receiving && l.credit == 0 {
+		l.detachLocked(fail(wire.TransferLimitExceeded, "the link has no credit"))
+	}
+	detached := l.detached
+	if p != nil && !p.receiving && !detached {
+		l.credit, l.deliveryCount, p.pending = l.credit-1, l.deliveryCount+1, p.pending+1
+	}
+	c.Unlock()
+	switch {
+	case detached:
+		return nil
+	case p == nil:
+		return fail(wire.IllegalState, "the client sent a transfer on a link on which it receives")
+	case p.receiving && t.ID.Or(p.current.id) != p.current.id:
+		return fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete", t.ID.N, p.current.id)
+	case !p.receiving && !t.ID.Set:
+		return fail(wire.InvalidField, "the first transfer of a delivery needs a delivery-id")
+	case !p.receiving:
+		if p.current = (incoming{id: t.ID.N}); t.Format.N != 0 || t.Resume {
+			p.current.err = unsupported("resumed deliveries or message formats other than 0")
+		}
+	}
+	return p.receive(t, payload)
+}
+
+// receive adds a frame to the current message, and handles the message if it is complete.
+func (p *producer) receive(t *wire.Transfer, payload []byte) error {
+	in := &p.current
+	if in.settled = in.settled || t.Settled; t.State.Transaction != nil {
+		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)]) // a longer ID is unknown anyway
+	}
+	several := p.receiving || t.More
+	p.receiving = t.More && !t.Aborted
+	if several && !t.Aborted {
+		if err := p.append(payload); err != nil {
+			return err
+		}
+		payload = p.buffer
+	}
+	if p.receiving {
+		return nil
+	}
+	defer p.discardMessage()
+	switch c := p.conn; {
+	case t.Aborted:
+		c.beginCommit(0)
+		p.finish(incoming{settled: true}, 0, wire.State{}, nil)
+	case p.coordinator:
+		p.coordinate(*in, payload)
+	default:
+		p.send(*in, payload)
+	}
+	return nil
+}
+
+// append buffers a part of the current message. If the message is too large, it is discarded up to its end and then rejected.
+func (p *producer) append(part []byte) error {
+	c, size := p.conn, len(p.buffer)+len(part)
+	if limit := c.maxMessageBytes(); size > limit {
+		p.current.err = cmp.Or(p.current.err, fmt.Errorf("%w: the limits are %d bytes for the body (amqp.max_body) and %d for the other sections",
+			core.ErrTooLarge, c.maxBodyBytes(), core.MaxAttributeBytes))
+	} else if size > cap(p.buffer) && p.current.err == nil {
+		grown := bufpool.Size(min(max(size, 2*cap(p.buffer)), limit))
+		total := c.unfinished - cap(p.buffer) + grown
+		if total > maxUnfinishedMessages*limit {
+			p.current.err = fail(wire.ResourceLimitExceeded, "the connection's unfinished messages exceed %d bytes", maxUnfinishedMessages*limit)
+		} else if err := c.ResizeReadBuffer(c.readerBytes + total); err != nil {
+			return err
+		} else {
+			old := p.buffer
+			p.buffer, c.unfinished = append(c.server.buffers.Get(grown), old...), total
+			c.server.buffers.Put(old)
+		}
+	}
+	if p.current.err != nil {
+		p.discardMessage()
+	} else {
+		p.buffer = append(p.buffer, part...)
+	}
+	return nil
+}
+
+// discardMessage frees the buffer of the current message.
+func (p *producer) discardMessage() {
+	if c := p.conn; p.buffer != nil {
+		c.unfinished -= cap(p.buffer)
+		c.server.buffers.Put(p.buffer)
+		p.buffer = nil
+		_ = c.ResizeReadBuffer(c.readerBytes + c.unfinished) // shrinking never fails
+	}
+}
+
+// send publishes a message, or adds it to its transaction.
+func (p *producer) send(in incoming, payload []byte) {
+	c := p.conn
+	var o destination.Outgoing
+	var tx *transaction
+	err := in.err
+	if in.tx != nil {
+		var missing error
+		tx, missing = c.findTx(in.tx)
+		err = cmp.Or(missing, err)
+	}
+	if err == nil {
+		err = p.convert(&o, payload, tx != nil)
+	}
+	size := len(payload) * max(len(o.Targets), 1)
+	c.beginCommit(size)
+	done := func(_ bool, err error) {
+		if err == nil {
+			c.server.counters.received.Add(1)
+		} else {
+			c.server.counters.refused.Add(1)
+		}
+		p.finish(in, size, wire.State{Outcome: wire.TypeAccepted}, err)
+	}
+	switch {
+	case tx != nil:
+		if err == nil {
+			err = tx.Send(o, size, len(payload))
+		}
+		tx.Fail(err) // clients do not wait for the outcome of a send before they commit
+		done(false, err)
+	case err != nil:
+		done(false, err)
+	default:
+		c.destinations.Publish(&o, done)
+	}
+}
+
+// convert fills in the message to publish. The message points into payload, unless inTx is set.
+func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (err error) {
+	c, to, options := p.conn, p.name, ""
+	if p.address == managementAddress {
+		return unsupported("management requests; queues are created on first use, or through the admin API")
+	}
+	s := &c.sections
+	defer func() { *s = convert.Sections{} }()
+	if err = s.Parse(payload); err == nil && p.relay {
+		to, options, err = s.To()
+	}
+	if o.Targets = p.targets; o.Targets == nil && err == nil {
+		o.Targets, err = c.targets(to, options)
+	}
+	// The core authorizes every publish. Authorize now as well if the message is costly to convert or will be buffered.
+	for i := 0; i < len(o.Targets) && err == nil && (inTx || len(payload) > budget.SmallBytes); i++ {
+		err = c.destinations.AuthorizeSend(o.Targets[i])
+	}
+	if err == nil && inTx { // the transaction outlives the read buffer
+		err = s.Parse(bytes.Clone(payload))
+	}
+	if err != nil {
+		return err
+	}
+	settings := convert.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.server.broker.Now()}
+	claimed := s.UserID()
+	if len(claimed) > 0 && string(claimed) != c.sender {
+		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user", claimed)
+	}
+	if len(claimed) > 0 || c.server.config.PopulateUserID {
+		settings.UserID = c.Client.Principal().Name
+	}
+	if o.Message, err = s.ToCore(settings); err != nil {
+		return err
+	}
+	o.Persistent = s.Durable()
+	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.MessageID()), o.Message.ID.String()) })
+}
+
+// finish undoes beginCommit and reports the result of a delivery, which is the given state unless err is set. A delivery
+// that the client has settled cannot be rejected, so its failure detaches the link.
+func (p *producer) finish(in incoming, size int, state wire.State, err error) {
+	c := p.conn
+	c.Lock()
+	defer c.Unlock()
+	c.endCommitLocked(size)
+	p.pending--
+	switch {
+	case unknownOutcome(err):
+		c.abandonLocked()
+	case in.settled && err != nil:
+		p.detachLocked(err)
+	case in.settled:
+	case err == nil && state.Outcome == wire.TypeAccepted && in.tx == nil:
+		p.session.acceptLocked(in.id)
+	default:
+		if err != nil {
+			state = wire.State{Outcome: wire.TypeRejected, Error: c.errorOf(err)}
+		}
+		if in.tx != nil {
+			state.Transaction = in.tx
+		}
+		c.writeLocked(p.session.channel, &wire.Disposition{Receiver: true, First: in.id, Settled: true, State: state})
+	}
+	p.grantLocked()
+}
+
+// acceptedRange describes the latest disposition that accepted deliveries.
+type acceptedRange struct {
+	session    *session
+	frame      wire.Disposition
+	start, end int64 // the frame's position in the output
+}
+
+// acceptLocked accepts a delivery. If the last frame in the write buffer accepts the preceding one, it extends that frame.
+func (s *session) acceptLocked(id uint32) {
+	c, r := s.conn, &s.conn.accepted
+	b, size := c.BufferLocked(), int(r.end-r.start)
+	if r.session == s && r.frame.Last.Or(r.frame.First)+1 == id && id != 0 && r.end == c.offsetLocked() && len(b) >= size && !c.StoppedLocked() {
+		b, r.frame.Last = b[:len(b)-size], wire.Some(id)
+	} else {
+		*r = acceptedRange{session: s, start: c.offsetLocked()}
+		r.frame = wire.Disposition{Receiver: true, First: id, Settled: true, State: wire.State{Outcome: wire.TypeAccepted}}
+		size = 0
+	}
+	c.WriteLocked(c.encoder.Append(b, wire.Frame{Channel: s.channel, Body: &r.frame}))
+	r.end = c.offsetLocked()
+	c.backlog.Responded(r.end - r.start - int64(size))
+}

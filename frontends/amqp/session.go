@@ -1,0 +1,154 @@
+package amqp
+
+import (
+	"math"
+
+	"github.com/leasemq/broker/frontends/amqp/wire"
+)
+
+// sessionBytes estimates the memory of a session.
+const sessionBytes = 512
+
+// openWindow is the session window that the broker announces. Link credit and TCP limit the client instead.
+const openWindow = math.MaxInt32
+
+// session is an AMQP session (part 2, section 2.5).
+type session struct {
+	conn    *conn
+	channel uint16
+	links   map[uint32]*link // by handle; used only by the reader
+
+	// Guarded by the connection's lock. The first three count transfer frames, and wrap around.
+	nextIncoming, nextOutgoing uint32
+	window                     uint32 // how many more the client accepts
+	nextDelivery               int64  // the low 32 bits are the next delivery ID
+	unsettled                  deliveries
+	partial                    *partialMessage // nil unless the window closed in the middle of a message
+	ended                      bool
+}
+
+// begin handles a begin frame.
+func (c *conn) begin(channel uint16, b *wire.Begin) error {
+	switch {
+	case channel >= maxSessions:
+		return fail(wire.FramingError, "channel %d exceeds channel-max %d", channel, maxSessions-1)
+	case c.sessions[channel] != nil, b.RemoteChannel.Set:
+		return fail(wire.IllegalState, "channel %d already has a session, or responds to one that the broker did not begin", channel)
+	}
+	c.Account.Add(sessionBytes)
+	c.sessions[channel] = &session{conn: c, channel: channel, links: map[uint32]*link{}, nextIncoming: b.NextOutgoingID, window: b.Incoming}
+	c.write(channel, &wire.Begin{RemoteChannel: wire.Some(uint32(channel)), Window: wire.Window{Incoming: openWindow, Outgoing: openWindow}})
+	return nil
+}
+
+// endSessions ends sessions in an orderly way, with all their links.
+func (c *conn) endSessions(sessions map[uint16]*session) {
+	var links []*link
+	for _, s := range sessions {
+		for _, l := range s.links {
+			links = append(links, l)
+		}
+	}
+	if err := c.removeLinks(links...); err != nil {
+		c.server.LogError("closing a link failed", err)
+	}
+	c.Lock()
+	defer c.Unlock()
+	for channel, s := range sessions {
+		s.ended = true
+		delete(c.sessions, channel)
+		c.Account.Add(-sessionBytes)
+	}
+}
+
+// remaining returns what is left of an allowance that started when a counter was at from, now that it is at now.
+func remaining(allowance, from, now uint32) uint32 { return allowance - min(now-from, allowance) }
+
+// flow handles a flow frame (part 2, sections 2.5.6 and 2.6.7).
+func (s *session) flow(f *wire.Flow) (err error) {
+	c := s.conn
+	var l *link
+	if f.Handle.Set {
+		if l, err = s.link(f.Handle.N); err != nil {
+			return err
+		}
+	}
+	if l != nil && l.consumer != nil {
+		l.consumer.prepareFlow(f)
+	}
+	c.Lock()
+	defer c.Unlock()
+	closed := s.window == 0
+	s.window = remaining(f.Incoming, f.NextIncomingID.N, s.nextOutgoing)
+	if l != nil && l.consumer != nil && !l.detached {
+		l.consumer.flowLocked(f)
+	}
+	if closed && s.window > 0 {
+		s.resumeLocked()
+		c.WakeLocked()
+	}
+	if f.Echo {
+		s.writeFlowLocked(l, false)
+	}
+	return nil
+}
+
+// writeFlowLocked writes the flow state of the session and, unless it is nil, of a link.
+func (s *session) writeFlowLocked(l *link, drain bool) {
+	f := wire.Flow{
+		NextIncomingID: wire.Some(s.nextIncoming), Window: wire.Window{NextOutgoingID: s.nextOutgoing, Incoming: openWindow, Outgoing: openWindow},
+	}
+	if l != nil && !l.detached {
+		f.Handle, f.DeliveryCount, f.Credit, f.Drain = wire.Some(l.handle), wire.Some(l.deliveryCount), wire.Some(l.credit), drain
+	}
+	s.conn.writeLocked(s.channel, &f)
+}
+
+// link returns the link with the given handle.
+func (s *session) link(handle uint32) (*link, error) {
+	if l := s.links[handle]; l != nil {
+		return l, nil
+	}
+	return nil, fail(wire.UnattachedHandle, "channel %d has no link with the handle %d", s.channel, handle)
+}
+
+// partialMessage is a message whose transfer frames have not all been written.
+type partialMessage struct {
+	delivery delivery
+	transfer wire.Transfer
+	rest     []byte // the part that has not been written
+	bytes    int    // charged to the connection
+}
+
+// writeFramesLocked writes as many frames of a message as the window allows, and reports whether it has written the last.
+func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
+	c, frameLimit := s.conn, min(s.conn.frameLimit, wire.MaxFrameBytes)
+	frames := min(int64(s.window), int64(len(m.rest)/(frameLimit/2)+1))
+	b := c.GrowLocked(int(min(int64(len(m.rest)), frames*int64(frameLimit)) + frames*transferOverhead))
+	for ; s.window > 0 && !finished; finished = len(m.rest) == 0 {
+		b, m.rest = c.encoder.AppendTransfer(b, s.channel, &m.transfer, m.rest, frameLimit)
+		s.window--
+		s.nextOutgoing++
+	}
+	c.WriteLocked(b)
+	if finished && m.transfer.Settled && m.delivery.consumer.leased {
+		c.written = append(c.written, writtenDelivery{m.delivery, c.offsetLocked()})
+	}
+	return finished
+}
+
+// transferOverhead estimates the size of a transfer frame without its payload.
+const transferOverhead = 32
+
+// resumeLocked continues the partial message, if there is one.
+func (s *session) resumeLocked() {
+	if m := s.partial; m != nil && s.writeFramesLocked(m) {
+		s.dropPartialLocked()
+		m.delivery.consumer.checkDrainLocked()
+	}
+}
+
+func (s *session) dropPartialLocked() {
+	s.conn.Account.Add(-s.partial.bytes)
+	s.partial = nil
+}

@@ -1,0 +1,236 @@
+package amqp
+
+import (
+	"cmp"
+	"slices"
+	"unsafe"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
+)
+
+// delivery is a message that the broker has sent.
+type delivery struct {
+	id        int64 // the low 32 bits are the delivery ID
+	consumer  *consumer
+	receipt   core.Receipt
+	expiresAt int64 // when the client may consider the message expired, in Unix milliseconds; 0 for never
+}
+
+// deliveryBytes estimates the memory of an unsettled delivery, including the spare capacity of its list.
+const deliveryBytes = 2 * int(unsafe.Sizeof(delivery{}))
+
+// writtenDelivery is a settled transfer whose message is deleted once the output up to end has reached the socket.
+type writtenDelivery struct {
+	delivery
+	end int64
+}
+
+// deliveries lists a session's unsettled deliveries in the order of their IDs.
+type deliveries []delivery
+
+// takeRange removes and returns the deliveries from first to last. Its work does not depend on the size of the range.
+func (l *deliveries) takeRange(first, last int64) deliveries {
+	all, compare := *l, func(d delivery, id int64) int { return cmp.Compare(d.id, id) }
+	i, _ := slices.BinarySearchFunc(all, first, compare)
+	j, _ := slices.BinarySearchFunc(all, last+1, compare)
+	taken := slices.Clone(all[i:j])
+	if i < len(all)-j { // move the shorter side
+		copy(all[j-i:], all[:i])
+		clear(all[:j-i])
+		*l = all[j-i:]
+	} else {
+		*l = slices.Delete(all, i, j)
+	}
+	l.shrink()
+	return taken
+}
+
+// takeIf removes and returns the deliveries that match.
+func (l *deliveries) takeIf(match func(delivery) bool) (taken deliveries) {
+	*l = slices.DeleteFunc(*l, func(d delivery) bool {
+		found := match(d)
+		if found {
+			taken = append(taken, d)
+		}
+		return found
+	})
+	l.shrink()
+	return taken
+}
+
+// shrink frees the capacity that the connection is no longer charged for.
+func (l *deliveries) shrink() {
+	if cap(*l) > 4*len(*l)+push.MaxBatch {
+		*l = append(deliveries(nil), *l...)
+	}
+}
+
+// trackLocked adds an unsettled delivery.
+func (k *consumer) trackLocked(d delivery) {
+	k.session.unsettled = append(k.session.unsettled, d)
+	k.conn.Account.Add(deliveryBytes)
+	if k.unacked == 0 {
+		k.activeAt = k.batchTime
+	}
+	if k.leased {
+		k.unacked++
+	}
+}
+
+// untrackLocked accounts for a delivery that has been taken from the session's list.
+func (k *consumer) untrackLocked() {
+	k.conn.Account.Add(-deliveryBytes)
+	if k.leased {
+		k.unacked--
+	}
+}
+
+// outcome is what the client has decided about a delivery.
+type outcome struct {
+	delivery
+	action core.SettleAction
+	cause  string // of a rejection
+}
+
+// maxCauseBytes is how much of a rejection's description a dead letter keeps.
+const maxCauseBytes = 1 << 10
+
+// decide returns the outcome of d for a delivery state. The time is in Unix milliseconds.
+func (d delivery) decide(state *wire.State, cause string, now int64) outcome {
+	switch poison := state.Outcome == wire.TypeRejected || state.Undeliverable; {
+	case state.Outcome == wire.TypeAccepted:
+		return outcome{d, core.SettleDelete, ""}
+	case poison && d.expiresAt != 0 && now >= d.expiresAt: // Qpid JMS reports an expired message in this way too
+		return outcome{d, core.SettleExpired, ""}
+	case poison:
+		return outcome{d, core.SettlePoison, cause}
+	case state.Outcome == wire.TypeReleased, state.Outcome == wire.TypeModified && !state.Failed:
+		return outcome{d, core.SettleUnseen, ""}
+	}
+	return outcome{d, core.SettleReject, ""}
+}
+
+func (o *outcome) settlement() core.Settlement {
+	s := core.Settlement{Receipt: o.receipt, Action: o.action, Cause: o.cause}
+	if o.action == core.SettlePoison {
+		s.Fallback = destination.DeadLetterQueue
+	}
+	return s
+}
+
+// disposition handles a disposition frame. It ignores unknown delivery IDs.
+func (s *session) disposition(f *wire.Disposition) error {
+	c, state := s.conn, &f.State
+	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
+		return nil // the broker settles first what it receives, and only an outcome ends a delivery
+	}
+	var tx *transaction
+	if state.Transaction != nil {
+		var err error
+		if tx, err = c.findTx(state.Transaction); err != nil {
+			return err
+		}
+	}
+	cause, now := "", c.server.broker.Now()
+	if state.Error.Condition != "" {
+		cause = state.Error.Error()
+		cause = string([]byte(cause[:min(len(cause), maxCauseBytes)]))
+	}
+	c.Lock()
+	first := s.nextDelivery - int64(uint32(s.nextDelivery)-f.First)
+	taken := s.unsettled.takeRange(first, first+int64(f.Last.Or(f.First)-f.First))
+	outcomes := make([]outcome, len(taken))
+	for i, d := range taken {
+		k := d.consumer
+		outcomes[i], k.activeAt = d.decide(state, cause, now), now
+		k.untrackLocked()
+		k.source.Acknowledged()
+		if k.limit > 0 && (tx != nil || outcomes[i].action == core.SettleDelete) {
+			k.source.WakeLocked() // otherwise it is woken once the message has been requeued
+		}
+	}
+	c.Unlock()
+	var respond func()
+	if !f.Settled && len(taken) > 0 {
+		response := &wire.Disposition{First: uint32(taken[0].id), Last: wire.Some(uint32(taken[len(taken)-1].id)), Settled: true}
+		response.State = wire.State{Outcome: state.Outcome, Failed: state.Failed, Undeliverable: state.Undeliverable}
+		respond = func() { c.writeLocked(s.channel, response) }
+		if tx != nil {
+			tx.addResponse(s, response)
+		}
+	}
+	if tx != nil {
+		tx.addAcks(outcomes)
+	} else {
+		c.settle(outcomes, respond)
+	}
+	return nil
+}
+
+// settle applies outcomes outside a transaction. Once they are durable, it calls respondLocked unless that is nil.
+func (c *conn) settle(outcomes []outcome, respondLocked func()) {
+	if len(outcomes) == 0 {
+		return
+	}
+	left := 1 // calls to the core that have not finished, and this function; guarded by the connection's lock
+	finishLocked := func() {
+		if left--; left == 0 && respondLocked != nil {
+			respondLocked()
+		}
+	}
+	for len(outcomes) > 0 {
+		k, requeues := outcomes[0].consumer, false
+		batch := make([]core.Settlement, 0, min(len(outcomes), push.MaxBatch))
+		for ; len(outcomes) > 0 && outcomes[0].consumer == k; outcomes = outcomes[1:] {
+			if o := &outcomes[0]; k.leased {
+				batch, requeues = append(batch, o.settlement()), requeues || o.action != core.SettleDelete
+				c.server.counters.settled(o.action)
+			}
+		}
+		if len(batch) > 0 {
+			c.Lock()
+			left++
+			c.Unlock()
+			k.settle(batch, requeues, respondLocked == nil && !requeues, finishLocked)
+		}
+	}
+	c.Lock()
+	defer c.Unlock()
+	finishLocked()
+}
+
+// settle passes settlements to the core, and calls doneLocked once they are durable. See push.Conn.SettleAsync for lazy.
+//
+// If the core refuses one, settle closes the connection, which requeues the message. The client never repeats an outcome,
+// and the cause of the refusal would usually prevent a release too.
+func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLocked func()) {
+	c := k.conn
+	c.Lock()
+	if c.backlog.Begin(0); requeues {
+		k.requeuing++
+	}
+	c.Unlock()
+	done := func(errs []error, err error) {
+		err = destination.SettleError(errs, err)
+		c.Lock()
+		defer c.Unlock()
+		if c.endCommitLocked(0); requeues {
+			k.requeuing--
+			k.source.WakeLocked()
+		}
+		switch {
+		case unknownOutcome(err), push.ShardLost(err):
+			c.abandonLocked()
+		case err != nil:
+			c.endLocked(err)
+		default:
+			doneLocked()
+		}
+	}
+	if err := c.SettleAsync(k.subscription.Queue, batch, lazy, done); err != nil {
+		done(nil, err)
+	}
+}

@@ -1,0 +1,206 @@
+package amqp
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/amqp/convert"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+)
+
+const (
+	txIDBytes     = 8
+	responseBytes = 256 // estimated memory of a txResponse
+)
+
+// transaction buffers a local transaction's operations until it is discharged (part 4). Only the reader uses it.
+type transaction struct {
+	*destination.Tx
+	coordinator *producer
+	acks        []outcome
+	responses   []txResponse
+}
+
+// txResponse settles outcomes that the client has sent unsettled, once their transaction has ended.
+type txResponse struct {
+	session     *session
+	disposition *wire.Disposition
+}
+
+func (t *transaction) addResponse(s *session, d *wire.Disposition) {
+	t.responses = append(t.responses, txResponse{s, d})
+	t.Charge(responseBytes)
+}
+
+// addAcks adds outcomes to the transaction. If it has too many, it keeps them anyway, so that its rollback requeues them.
+func (t *transaction) addAcks(outcomes []outcome) {
+	t.Fail(t.CountAcks(len(outcomes)))
+	for i, o := range outcomes {
+		if len(t.acks) == 0 || t.acks[len(t.acks)-1].consumer != o.consumer {
+			t.Charge(linkBytes + len(o.consumer.address)) // the transaction keeps a closed link in memory
+		}
+		if i == 0 {
+			t.Charge(len(o.cause))
+		}
+		t.acks = append(t.acks, o)
+	}
+}
+
+// settlements visits the transaction's outcomes.
+func (t *transaction) settlements(visit func(queue string, s core.Settlement)) {
+	for i := range t.acks {
+		if o := &t.acks[i]; o.consumer.leased {
+			visit(o.consumer.subscription.Queue, o.settlement())
+		}
+	}
+}
+
+func (c *conn) findTx(id []byte) (*transaction, error) {
+	if len(id) == txIDBytes {
+		if t := c.txs[binary.BigEndian.Uint64(id)]; t != nil {
+			return t, nil
+		}
+	}
+	return nil, fail(wire.UnknownTransaction, "the transaction %.16x is not open", id)
+}
+
+// coordinate handles a message to the coordinator, which declares or discharges a transaction.
+func (p *producer) coordinate(in incoming, payload []byte) {
+	c := p.conn
+	var sections convert.Sections
+	err := cmp.Or(in.err, sections.Parse(payload))
+	request, list := sections.Value().Described()
+	fields := list.Elements(wire.CodeList)
+	id, second := fields.Next(), fields.Next()
+	var state wire.State
+	in.tx = nil
+	switch err = cmp.Or(err, fields.Err); {
+	case err != nil:
+	case in.settled:
+		err = fail(wire.IllegalState, "a request to the coordinator must not be sent settled")
+	case request == wire.TypeDeclare && !id.IsNull():
+		err = unsupported("distributed transactions")
+	case request == wire.TypeDeclare:
+		state.Outcome = wire.TypeDeclared
+		state.Transaction, err = p.declare()
+	case request == wire.TypeDischarge:
+		var t *transaction
+		if t, err = c.findTx(id.Content()); err == nil {
+			delete(c.txs, binary.BigEndian.Uint64(id.Content()))
+			failed, _ := second.Bool()
+			p.discharge(in, t, !failed)
+			return
+		}
+	default:
+		err = fail(wire.DecodeError, "a message to the coordinator must hold declare or discharge")
+	}
+	c.beginCommit(0)
+	p.finish(in, 0, state, err)
+}
+
+// declare opens a transaction and returns its ID.
+func (p *producer) declare() ([]byte, error) {
+	c := p.conn
+	tx, err := c.destinations.Begin()
+	if err != nil {
+		return nil, err
+	}
+	if c.serial++; c.txs == nil {
+		c.txs = map[uint64]*transaction{}
+	}
+	c.txs[c.serial] = &transaction{Tx: tx, coordinator: p}
+	return binary.BigEndian.AppendUint64(nil, c.serial), nil
+}
+
+// discharge commits or rolls back a transaction, and responds to the request. A commit that is refused rolls back.
+func (p *producer) discharge(in incoming, t *transaction, commit bool) {
+	c, accepted := p.conn, wire.State{Outcome: wire.TypeAccepted}
+	var err error
+	if size := t.Bytes(); commit {
+		c.beginCommit(size)
+		// As outside a transaction, delivery waits for the messages that the commit requeues.
+		held := c.holdLinks(t.acks, func(o outcome) bool { return o.action != core.SettleDelete })
+		err = t.Commit(t.settlements, func(err error) {
+			c.Lock()
+			if held(); err == nil {
+				t.respondLocked(c, nil)
+			}
+			c.Unlock()
+			p.finish(in, size, accepted, err)
+		})
+		if err == nil {
+			c.server.counters.commits.Add(1)
+			t.settlements(func(_ string, s core.Settlement) { c.server.counters.settled(s.Action) })
+			t.End()
+			return
+		}
+		c.Lock()
+		held()
+		c.endCommitLocked(size)
+		c.Unlock()
+		if !unknownOutcome(err) {
+			err = fail(wire.TransactionRollback, "the transaction was rolled back: %s", c.errorOf(err).Description)
+		}
+	}
+	c.rollback(t)
+	c.awaitCommits() // the client expects the messages to be available again
+	c.beginCommit(0)
+	p.finish(in, 0, accepted, err)
+}
+
+// holdLinks pauses delivery on the links of the outcomes that match, until the result is called under the connection's lock.
+func (c *conn) holdLinks(outcomes []outcome, match func(outcome) bool) (resumeLocked func()) {
+	change := func(n int) {
+		for _, o := range outcomes {
+			if match(o) {
+				o.consumer.requeuing += n
+				o.consumer.source.WakeLocked()
+			}
+		}
+	}
+	c.Lock()
+	defer c.Unlock()
+	change(1)
+	return func() { change(-1) }
+}
+
+// respondLocked settles the outcomes that the client has sent unsettled. If state is not nil, it replaces theirs.
+func (t *transaction) respondLocked(c *conn, state *wire.State) {
+	for _, r := range t.responses {
+		if state != nil {
+			r.disposition.State = *state
+		}
+		if !r.session.ended {
+			c.writeLocked(r.session.channel, r.disposition)
+		}
+	}
+}
+
+// rollback ends a transaction, and requeues its deliveries as failed ones. Unlike an OpenWire client, an AMQP client relies
+// on the broker to redeliver them.
+func (c *conn) rollback(t *transaction) {
+	c.server.counters.rollbacks.Add(1)
+	for i := range t.acks {
+		t.acks[i].action, t.acks[i].cause = core.SettleReject, ""
+	}
+	// Settle each link's messages together and in order, so that none overtakes another.
+	slices.SortFunc(t.acks, func(a, b outcome) int {
+		x, y := a.consumer, b.consumer
+		return cmp.Or(cmp.Compare(x.session.channel, y.session.channel), cmp.Compare(x.handle, y.handle), cmp.Compare(a.id, b.id))
+	})
+	c.settle(t.acks, func() { t.respondLocked(c, &wire.State{Outcome: wire.TypeModified, Failed: true}) })
+	t.End()
+}
+
+// rollbackAll rolls back the transactions that were declared on a link.
+func (c *conn) rollbackAll(coordinator *producer) {
+	for id, t := range c.txs {
+		if t.coordinator == coordinator {
+			delete(c.txs, id)
+			c.rollback(t)
+		}
+	}
+}
