@@ -3,6 +3,7 @@ package amqp
 import (
 	"errors"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -52,7 +53,7 @@ type conn struct {
 	sessions    map[uint16]*session
 	links       int // in all sessions, including those that only the broker has detached
 	txs         map[uint64]*transaction
-	serial      uint64 // numbers the transactions and temporary destinations
+	serial      uint64 // numbers the consumers, transactions and temporary destinations
 	sections    convert.Sections
 	readerBytes int // size of the reader's buffer
 	unfinished  int // size of the buffers of partly received messages
@@ -290,13 +291,27 @@ func (c *conn) offsetLocked() int64 { return c.FlushedLocked() + c.BufferedLocke
 func (c *conn) flushed() {
 	c.Lock()
 	c.backlog.Flushed(c.BufferedLocked())
-	var done []outcome
-	for ; len(c.written) > 0 && c.written[0].end <= c.FlushedLocked(); c.written = c.written[1:] {
-		done = append(done, outcome{delivery: c.written[0].delivery, action: core.SettleDelete})
-		c.written[0] = writtenDelivery{}
+	n := 0
+	for n < len(c.written) && c.written[n].end <= c.FlushedLocked() {
+		n++
 	}
-	c.Unlock()
-	c.settle(done, nil)
+	sent := c.written[:n]
+	if c.Unlock(); n == 0 {
+		return
+	}
+	for rest := sent; len(rest) > 0; {
+		var batch []core.Settlement
+		k := rest[0].consumer
+		for ; len(rest) > 0 && rest[0].consumer == k; rest = rest[1:] {
+			batch = append(batch, core.Settlement{Receipt: rest[0].receipt, Action: core.SettleDelete})
+		}
+		c.Settle(k.subscription.Queue, batch)
+	}
+	c.server.counters.acked.Add(int64(n))
+	// Only now shorten the list, so that releaseLeases waits for these deletions.
+	c.Lock()
+	defer c.Unlock()
+	c.written = slices.Delete(c.written, 0, n)
 }
 
 // beginCommit counts a request of the given size as pending. Call endCommitLocked when its result is known.

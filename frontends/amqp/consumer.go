@@ -29,6 +29,7 @@ type consumer struct {
 	conn         *conn
 	subscription *destination.Subscription
 	source       *push.Consumer
+	serial       uint64 // unique within the connection
 	leased       bool   // false for a browser
 	presettled   bool   // the client has asked for settled transfers
 	maxBytes     uint64 // the client's limit on the size of a message; 0 for none
@@ -44,10 +45,11 @@ type consumer struct {
 	tag       [4]byte
 
 	// Guarded by the connection's lock.
-	prefetch int   // the most credit that the client has granted at once, up to limit
-	unacked  int   // leased deliveries that have no outcome
-	activeAt int64 // time of the latest outcome, or of the delivery that ended an idle period
-	drain    bool  // the client waits for the link's credit to be used up
+	firstDelivery int64 // the session's next delivery when the link was attached
+	prefetch      int   // the most credit that the client has granted at once, up to limit
+	unacked       int   // leased deliveries that have no outcome
+	activeAt      int64 // time of the latest outcome, or of the delivery that ended an idle period
+	drain         bool  // the client waits for the link's credit to be used up
 	// requeuing counts the requeues that the core has not applied yet. Delivery waits for them, because a later message
 	// would otherwise overtake those messages.
 	requeuing int
@@ -92,7 +94,8 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 	if err != nil {
 		return fmt.Errorf("receive from %.200q: %w", cmp.Or(node.Address, theirs.Name), err)
 	}
-	k.limit, k.close, l.consumer = k.source.Prefetch(), sync.OnceValue(k.release), k
+	c.serial++
+	k.serial, k.limit, k.close, l.consumer = c.serial, k.source.Prefetch(), sync.OnceValue(k.release), k
 	return nil
 }
 
@@ -186,9 +189,14 @@ func (k *consumer) flowLocked(f *wire.Flow) {
 	if f.Credit.Set {
 		k.credit = remaining(f.Credit.N, f.DeliveryCount.N, k.deliveryCount)
 	}
-	if k.drain = f.Drain; !k.drain {
-		k.source.WakeLocked()
-	} else if k.checkDrainLocked(); k.drain {
+	k.drain = f.Drain
+	k.resumeDrainLocked()
+	k.source.WakeLocked()
+}
+
+// resumeDrainLocked completes a drain if it can, and otherwise has the consumer look at its queue again.
+func (k *consumer) resumeDrainLocked() {
+	if k.checkDrainLocked(); k.drain {
 		k.source.PollLocked()
 	}
 }
@@ -331,7 +339,7 @@ func (k *consumer) release() error {
 	var unseen []outcome
 	c.Lock()
 	delete(c.consumers, k)
-	for _, d := range s.unsettled.takeIf(func(d delivery) bool { return d.consumer == k }) {
+	for _, d := range s.unsettled.takeOf(k) {
 		k.untrackLocked()
 		unseen = append(unseen, outcome{delivery: d, action: core.SettleUnseen})
 	}

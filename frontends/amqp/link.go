@@ -75,7 +75,7 @@ func (s *session) attach(theirs *wire.Attach) error {
 		if c.writeLocked(s.channel, &ours); l.producer != nil {
 			l.producer.grantLocked()
 		} else if l.consumer != nil {
-			c.consumers[l.consumer] = struct{}{}
+			c.consumers[l.consumer], l.consumer.firstDelivery = struct{}{}, s.nextDelivery
 			l.consumer.source.StartLocked()
 		}
 	}

@@ -31,9 +31,10 @@ type producer struct {
 	targets            []destination.Target // nil if they must be looked up for each message
 
 	// Used only by the reader.
-	receiving bool // more frames of the current message follow
-	current   incoming
-	buffer    []byte // the current message, if it has several frames
+	receiving    bool // more frames of the current message follow
+	current      incoming
+	buffer       []byte       // the current message, if it has several frames
+	unfinishedIn *transaction // counts the current message as unfinished; may be nil
 
 	pending uint32 // messages that await their result; guarded by the connection's lock
 }
@@ -124,6 +125,10 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	c.Unlock()
 	switch {
 	case detached:
+		// The client may commit before it learns that the link is gone.
+		if tx, err := c.findTx(t.State.Transaction); err == nil {
+			tx.Fail(fail(wire.IllegalState, "a message was sent on a detached link"))
+		}
 		return nil
 	case p == nil:
 		return fail(wire.IllegalState, "the client sent a transfer on a link on which it receives")
@@ -146,7 +151,14 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)]) // a longer ID is unknown anyway
 	}
 	several := p.receiving || t.More
-	p.receiving = t.More && !t.Aborted
+	if p.receiving = t.More && !t.Aborted; p.receiving && p.unfinishedIn == nil && in.tx != nil {
+		if p.unfinishedIn, _ = p.conn.findTx(in.tx); p.unfinishedIn != nil {
+			p.unfinishedIn.unfinished++
+		}
+	} else if !p.receiving && p.unfinishedIn != nil {
+		p.unfinishedIn.unfinished--
+		p.unfinishedIn = nil
+	}
 	if several && !t.Aborted {
 		if err := p.append(payload); err != nil {
 			return err

@@ -85,7 +85,6 @@ func (s *session) flow(f *wire.Flow) (err error) {
 	}
 	if closed && s.window > 0 {
 		s.resumeLocked()
-		c.WakeLocked()
 	}
 	if f.Echo {
 		s.writeFlowLocked(l, false)
@@ -131,7 +130,7 @@ func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
 		s.nextOutgoing++
 	}
 	c.WriteLocked(b)
-	if finished && m.transfer.Settled && m.delivery.consumer.leased {
+	if finished && m.transfer.Settled && m.delivery.consumer.leased && !c.StoppedLocked() {
 		c.written = append(c.written, writtenDelivery{m.delivery, c.offsetLocked()})
 	}
 	return finished
@@ -140,11 +139,16 @@ func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
 // transferOverhead estimates the size of a transfer frame without its payload.
 const transferOverhead = 32
 
-// resumeLocked continues the partial message, if there is one.
+// resumeLocked continues the session's deliveries after its window has opened. Only the reader may call it.
 func (s *session) resumeLocked() {
 	if m := s.partial; m != nil && s.writeFramesLocked(m) {
 		s.dropPartialLocked()
-		m.delivery.consumer.checkDrainLocked()
+		m.delivery.consumer.resumeDrainLocked()
+	}
+	for _, l := range s.links {
+		if l.consumer != nil && l.credit > 0 {
+			l.consumer.source.WakeLocked()
+		}
 	}
 }
 

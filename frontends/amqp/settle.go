@@ -2,6 +2,7 @@ package amqp
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"unsafe"
 
@@ -31,11 +32,15 @@ type writtenDelivery struct {
 // deliveries lists a session's unsettled deliveries in the order of their IDs.
 type deliveries []delivery
 
+// index returns the position of the first delivery whose ID is not below id.
+func (l deliveries) index(id int64) int {
+	i, _ := slices.BinarySearchFunc(l, id, func(d delivery, id int64) int { return cmp.Compare(d.id, id) })
+	return i
+}
+
 // takeRange removes and returns the deliveries from first to last. Its work does not depend on the size of the range.
 func (l *deliveries) takeRange(first, last int64) deliveries {
-	all, compare := *l, func(d delivery, id int64) int { return cmp.Compare(d.id, id) }
-	i, _ := slices.BinarySearchFunc(all, first, compare)
-	j, _ := slices.BinarySearchFunc(all, last+1, compare)
+	all, i, j := *l, l.index(first), l.index(last+1)
 	taken := slices.Clone(all[i:j])
 	if i < len(all)-j { // move the shorter side
 		copy(all[j-i:], all[:i])
@@ -48,15 +53,16 @@ func (l *deliveries) takeRange(first, last int64) deliveries {
 	return taken
 }
 
-// takeIf removes and returns the deliveries that match.
-func (l *deliveries) takeIf(match func(delivery) bool) (taken deliveries) {
-	*l = slices.DeleteFunc(*l, func(d delivery) bool {
-		found := match(d)
-		if found {
+// takeOf removes and returns a consumer's deliveries.
+func (l *deliveries) takeOf(k *consumer) (taken deliveries) {
+	from := l.index(k.firstDelivery)
+	rest := slices.DeleteFunc((*l)[from:], func(d delivery) bool {
+		if d.consumer == k {
 			taken = append(taken, d)
 		}
-		return found
+		return d.consumer == k
 	})
+	*l = (*l)[:from+len(rest)]
 	l.shrink()
 	return taken
 }
@@ -127,6 +133,10 @@ func (s *session) disposition(f *wire.Disposition) error {
 	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
 		return nil // the broker settles first what it receives, and only an outcome ends a delivery
 	}
+	span := f.Last.Or(f.First) - f.First
+	if span > math.MaxInt32 {
+		return fail(wire.InvalidField, "a disposition's last delivery %d precedes its first, %d", f.Last.N, f.First)
+	}
 	var tx *transaction
 	if state.Transaction != nil {
 		var err error
@@ -141,7 +151,7 @@ func (s *session) disposition(f *wire.Disposition) error {
 	}
 	c.Lock()
 	first := s.nextDelivery - int64(uint32(s.nextDelivery)-f.First)
-	taken := s.unsettled.takeRange(first, first+int64(f.Last.Or(f.First)-f.First))
+	taken := s.unsettled.takeRange(first, first+int64(span))
 	outcomes := make([]outcome, len(taken))
 	for i, d := range taken {
 		k := d.consumer
@@ -175,6 +185,10 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 	if len(outcomes) == 0 {
 		return
 	}
+	// Settle each link's messages together and in order, so that none overtakes another.
+	slices.SortFunc(outcomes, func(a, b outcome) int {
+		return cmp.Or(cmp.Compare(a.consumer.serial, b.consumer.serial), cmp.Compare(a.id, b.id))
+	})
 	left := 1 // calls to the core that have not finished, and this function; guarded by the connection's lock
 	finishLocked := func() {
 		if left--; left == 0 && respondLocked != nil {

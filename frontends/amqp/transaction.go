@@ -3,7 +3,6 @@ package amqp
 import (
 	"cmp"
 	"encoding/binary"
-	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/amqp/convert"
@@ -22,6 +21,7 @@ type transaction struct {
 	coordinator *producer
 	acks        []outcome
 	responses   []txResponse
+	unfinished  int // messages of which only a part has arrived
 }
 
 // txResponse settles outcomes that the client has sent unsettled, once their transaction has ended.
@@ -119,6 +119,9 @@ func (p *producer) declare() ([]byte, error) {
 func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 	c, accepted := p.conn, wire.State{Outcome: wire.TypeAccepted}
 	var err error
+	if t.unfinished > 0 {
+		t.Fail(fail(wire.IllegalState, "one of its messages is incomplete"))
+	}
 	if size := t.Bytes(); commit {
 		c.beginCommit(size)
 		// As outside a transaction, delivery waits for the messages that the commit requeues.
@@ -186,11 +189,6 @@ func (c *conn) rollback(t *transaction) {
 	for i := range t.acks {
 		t.acks[i].action, t.acks[i].cause = core.SettleReject, ""
 	}
-	// Settle each link's messages together and in order, so that none overtakes another.
-	slices.SortFunc(t.acks, func(a, b outcome) int {
-		x, y := a.consumer, b.consumer
-		return cmp.Or(cmp.Compare(x.session.channel, y.session.channel), cmp.Compare(x.handle, y.handle), cmp.Compare(a.id, b.id))
-	})
 	c.settle(t.acks, func() { t.respondLocked(c, &wire.State{Outcome: wire.TypeModified, Failed: true}) })
 	t.End()
 }

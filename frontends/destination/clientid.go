@@ -50,7 +50,9 @@ func (c *Conn) ClaimClientID(id string) error {
 		err = nil
 	}
 	if err == nil {
-		c.clientID, c.clientKey, c.publisher = id, key.Name, publisherPrefix+key.Name
+		if c.clientID, c.clientKey = id, key.Name; !c.options.SharedID {
+			c.publisher = publisherPrefix + key.Name
+		}
 		c.idOptional.Store(optional)
 	}
 	return err

@@ -175,8 +175,9 @@ func integer(value any) (int64, bool) {
 	case int64:
 		return v, true
 	case string:
-		n, err := strconv.ParseInt(v, 10, 64)
-		return n, err == nil
+		const maxDigits = 64 // an error would copy a longer text
+		n, err := strconv.ParseInt(v[:min(len(v), maxDigits)], 10, 64)
+		return n, err == nil && len(v) <= maxDigits
 	}
 	return 0, false
 }

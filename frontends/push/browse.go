@@ -93,7 +93,7 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	if errors.Is(err, core.ErrNoQueue) {
 		b.heads, b.complete, err = b.heads[:0], true, nil
 	}
-	return err == nil && b.complete && len(b.heads) == 0, err
+	return err == nil && b.complete && len(b.heads) == 0 && len(k.held) == 0, err
 }
 
 // findLane adds the head of the next lane to the cursor.

@@ -133,6 +133,7 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 			e.application = appendValue(e.application, a)
 		}
 	case role == message.JMSUserID:
+		e.fields[fieldUserID] = nil // the sender may have left it empty
 		e.fill(fieldUserID, wire.AppendBytes(e.values, wire.CodeBinary, a.Value))
 	case native: // the envelope has the other fields
 	case role == message.JMSCorrelationID:

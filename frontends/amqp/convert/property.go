@@ -3,6 +3,7 @@ package convert
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"unicode/utf8"
 
@@ -70,6 +71,7 @@ func javaValue(v wire.Value) any {
 // addProperties adds the application properties to a message.
 func addProperties(out *core.Message, properties wire.Value, now int64) error {
 	lookup := func(name string) any { return javaValue(properties.Lookup(name)) }
+	var applied []string
 	e := properties.Elements(wire.CodeMap)
 	for e.Left > 0 {
 		key, v := e.Next(), e.Next()
@@ -80,9 +82,12 @@ func addProperties(out *core.Message, properties wire.Value, now int64) error {
 			return fmt.Errorf("%w: the name of an application property is not a string", wire.ErrMalformed)
 		}
 		name, value := string(key.Content()), javaValue(v)
-		if store, err := destination.ApplyProperty(out, name, value, lookup, now); err != nil {
+		if slices.Contains(applied, name) { // applying a property can search all the others
+			continue
+		} else if store, err := destination.ApplyProperty(out, name, value, lookup, now); err != nil {
 			return err
 		} else if !store {
+			applied = append(applied, name)
 			continue
 		}
 		a, ok := destination.PropertyAttribute(name, value)

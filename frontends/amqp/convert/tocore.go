@@ -69,7 +69,11 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	} else if s.form != formSections {
 		s.body = bodyValue.Content()
 	}
-	return cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer))
+	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer))
+	if _, ok := s.fields[fieldUserID].Bytes(); !ok && !s.fields[fieldUserID].IsNull() { // a client might unwrap a described value
+		return fmt.Errorf("%w: user-id is not binary", wire.ErrMalformed)
+	}
+	return err
 }
 
 func formOf(section wire.Descriptor, v wire.Value) bodyForm {
