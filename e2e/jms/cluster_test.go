@@ -60,11 +60,11 @@ func startCluster(t *testing.T, args ...string) []*member {
 	if slices.Contains(args, mysqlFlag) || slices.Contains(args, postgresFlag) {
 		names = names[:2]
 	}
-	free := clustertest.FreeAddresses(t, 5*len(names))
+	free := clustertest.FreeAddresses(t, 6*len(names))
 	gossip, free := free[:len(names)], free[len(names):]
 	var members []*member
 	for i, name := range names {
-		own := free[4*i:]
+		own := free[5*i:]
 		m := &member{ports: filepath.Join(t.TempDir(), "ports.json")}
 		m.args = []string{
 			"--node", name, "--data", t.TempDir(), "--ports-file", m.ports, "--users-file", users,
@@ -73,7 +73,7 @@ func startCluster(t *testing.T, args ...string) []*member {
 		if name == "w" {
 			m.args = append(m.args, "--witness")
 		} else {
-			m.args = append(m.args, "--frontends", "openwire,stomp", "--openwire-listen", own[2],
+			m.args = append(m.args, "--frontends", "openwire,stomp,amqp", "--openwire-listen", own[2], "--amqp-listen", own[4],
 				"--stomp-listen", own[3], "--stomp-ws-listen", "127.0.0.1:0")
 			m.args = append(m.args, args...)
 		}

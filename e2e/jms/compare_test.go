@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -15,6 +17,12 @@ import (
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+)
+
+// Sizes of the messages in the comparisons.
+const (
+	openWireBodyBytes = 128
+	amqpBodyBytes     = 200
 )
 
 // measurement is a broker's performance in one phase of the load.
@@ -27,7 +35,7 @@ type measurement struct {
 // TestCompareWithActiveMQ runs the load of testdata/Load.java against LeaseMQ and then against Debian's ActiveMQ. Both
 // brokers sync a message to disk before they confirm it. The test reports the results and sets no threshold.
 func TestCompareWithActiveMQ(t *testing.T) {
-	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
+	phase, load := phaseDuration(t), compile(t, "client6", "Qpid.java", "Load.java")
 	const consumers = 4
 
 	// Most of LeaseMQ's memory is storage buffers, which shrink with the memory limit. The limit 0 is the default.
@@ -35,7 +43,7 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	ours := make(map[string][]measurement)
 	for _, limit := range limits {
 		node := startBroker(t, "--memory-limit", limit)
-		ours[limit] = measure(t, load, node.Listeners["openwire"], node.PID(), consumers, phase)
+		ours[limit] = measure(t, load, brokerURL(node), node.PID(), consumers, openWireBodyBytes, phase)
 		node.Kill()
 	}
 
@@ -43,7 +51,7 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	activeMQ, err := servers.ActiveMQ(t.Context(), t.TempDir(), "-Xms64m", "-Xmx1g")
 	must(t, err)
 	defer activeMQ.Kill()
-	theirs := measure(t, load, activeMQ.Addresses["openwire"], activeMQ.PIDs[0], consumers, phase)
+	theirs := measure(t, load, "tcp://"+activeMQ.Addresses["openwire"], activeMQ.PIDs[0], consumers, openWireBodyBytes, phase)
 
 	const row = "%-17s %-28s %10.*f %15.*f %8.*f"
 	t.Logf("%-17s %-28s %10s %15s %8s", "Workload", "Broker", "Messages/s", "CPU µs/message", "RSS MiB")
@@ -58,11 +66,52 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	}
 }
 
+// TestCompareOverAMQP runs the same load with Qpid JMS against LeaseMQ, ActiveMQ and Artemis, which .ci/compare installs.
+// All of them sync a message to disk before they accept it. The test reports the results and sets no threshold.
+func TestCompareOverAMQP(t *testing.T) {
+	phase, load := phaseDuration(t), compile(t, "qpid2", "Qpid.java", "Load.java")
+	const consumers = 4
+	t.Logf("%-17s %-16s %10s %15s %8s", "Workload", "Broker", "Messages/s", "CPU µs/message", "RSS MiB")
+	run := func(broker, address string, pid int, kill func()) {
+		defer kill()
+		results := measure(t, load, "amqp://"+address, pid, consumers, amqpBodyBytes, phase)
+		for i, name := range []string{"send and receive", "send only"} {
+			t.Logf("%-17s %-16s %10.0f %15.1f %8.0f", name, broker, results[i].rate, results[i].cpu, results[i].rss)
+		}
+	}
+	node := startAMQPBroker(t)
+	run("LeaseMQ", node.Listeners["amqp"], node.PID(), node.Kill)
+
+	// Debian's ActiveMQ has no AMQP connector. The heap limits are those of ActiveMQ's own start script.
+	address := clustertest.FreeAddresses(t, 1)[0]
+	activeMQ := startServer(t, compile(t, "activemq-amqp", "AMQPBroker.java").command(t.Context(),
+		"-XX:TieredStopAtLevel=4", "-Xms64m", "-Xmx1g", "AMQPBroker", "amqp://"+address, t.TempDir()), address)
+	run("ActiveMQ", address, activeMQ.PIDs[0], activeMQ.Kill)
+
+	home, err := filepath.Abs(filepath.Join("..", "..", ".cache", "artemis"))
+	must(t, err)
+	artemis, err := servers.Artemis(t.Context(), t.TempDir(), home)
+	must(t, err)
+	run("Artemis "+artemis.Version, artemis.Addresses["amqp"], artemis.PIDs[0], artemis.Kill)
+}
+
+// startServer starts a broker and waits until it accepts connections at the address. The caller must kill it.
+func startServer(t *testing.T, cmd *exec.Cmd, address string) *servers.Server {
+	t.Helper()
+	s, err := servers.Start(cmd, cmd.Start)
+	must(t, err)
+	must(t, s.Await(t.Context(), func() bool {
+		conn, err := net.Dial("tcp", address)
+		return err == nil && conn.Close() == nil
+	}))
+	return s
+}
+
 // TestCompareOnDatabase runs the same producers, without consumers, against a pair of brokers on MySQL, a pair on
 // PostgreSQL, and ActiveMQ with its JDBC store on the same MySQL server. They take turns, so that a change in the
 // machine's speed affects all of them. The test reports the median of three runs and sets no threshold.
 func TestCompareOnDatabase(t *testing.T) {
-	phase, load := phaseDuration(t), compile(t, "client6", "Load.java")
+	phase, load := phaseDuration(t), compile(t, "client6", "Qpid.java", "Load.java")
 	// ActiveMQ keeps its backlog in the database, so the server gets more memory and redo log than in other tests.
 	db := mysqltest.Start(t, "innodb_buffer_pool_size=512M", "innodb_log_file_size=256M")
 	db.Exec("CREATE DATABASE activemq")
@@ -72,13 +121,8 @@ func TestCompareOnDatabase(t *testing.T) {
 	address := clustertest.FreeAddresses(t, 1)[0]
 	cmd := compile(t, "jdbc", "JDBCBroker.java").command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn256m", "-Xmx1g",
 		"JDBCBroker", "tcp://"+address, t.TempDir(), "jdbc:mariadb://"+db.Addr+"/activemq", dbURL.User.Username(), password)
-	activeMQ, err := servers.Start(cmd, cmd.Start)
-	must(t, err)
+	activeMQ := startServer(t, cmd, address)
 	defer activeMQ.Kill()
-	must(t, activeMQ.Await(t.Context(), func() bool {
-		conn, err := net.Dial("tcp", address)
-		return err == nil && conn.Close() == nil
-	}))
 
 	type setup struct {
 		name, address string
@@ -98,7 +142,7 @@ func TestCompareOnDatabase(t *testing.T) {
 	const runs = 3
 	for range runs {
 		for _, s := range setups {
-			s.rates = append(s.rates, measure(t, load, s.address, s.pid, 0, phase)[0].rate)
+			s.rates = append(s.rates, measure(t, load, "tcp://"+s.address, s.pid, 0, openWireBodyBytes, phase)[0].rate)
 		}
 	}
 	median := func(s *setup) float64 { return slices.Sorted(slices.Values(s.rates))[runs/2] }
@@ -122,9 +166,9 @@ func phaseDuration(t *testing.T) time.Duration {
 
 // measure warms up the client and the broker. It then measures one phase with the given number of consumers, unless that
 // is zero, and one phase without consumers.
-func measure(t *testing.T, load javaProgram, address string, pid, consumers int, phase time.Duration) []measurement {
+func measure(t *testing.T, load javaProgram, brokerURL string, pid, consumers, bodyBytes int, phase time.Duration) []measurement {
 	t.Helper()
-	cmd := load.command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn128m", "Load", "tcp://"+address, fmt.Sprint(consumers))
+	cmd := load.command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn128m", "Load", brokerURL, fmt.Sprint(consumers), fmt.Sprint(bodyBytes))
 	cmd.Stderr = t.Output()
 	stdin, err := cmd.StdinPipe()
 	must(t, err)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -134,26 +135,38 @@ func TestJoram(t *testing.T) {
 	conformanceOnly(t)
 	// This test fails with every broker, because ActiveMQ's client accepts a list as a property value.
 	const clientFailure = "MessagePropertyTest.testSetObjectProperty_2"
-	p := compile(t, "joram", "Joram.java")
-	p.classpath += string(os.PathListSeparator) + filepath.Join("testdata", "joram")
+	p := compileJoram(t, "joram")
 	for name, start := range map[string]func(*testing.T) string{
 		"LeaseMQ":  func(t *testing.T) string { return brokerURL(startBroker(t)) },
 		"ActiveMQ": startReference,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			results, passed := p.results(t, "Joram", start(t)), 0
-			for test, result := range results {
-				if result == "ok" {
-					passed++
-				} else if test != clientFailure {
-					t.Errorf("%s: %s", test, result)
-				}
-			}
-			t.Logf("%d of %d tests passed", passed, len(results))
-			if len(results) != 196 {
-				t.Errorf("ran %d tests, want 196", len(results))
-			}
+			p.runJoram(t, start(t), clientFailure)
 		})
+	}
+}
+
+func compileJoram(t *testing.T, set string) javaProgram {
+	t.Helper()
+	p := compile(t, set, "Qpid.java", "Joram.java")
+	p.classpath += string(os.PathListSeparator) + filepath.Join("testdata", "joram")
+	return p
+}
+
+// runJoram runs the Joram suite. Only the named tests may fail.
+func (p javaProgram) runJoram(t *testing.T, url string, mayFail ...string) {
+	t.Helper()
+	results, passed := p.results(t, "Joram", url), 0
+	for test, result := range results {
+		if result == "ok" {
+			passed++
+		} else if !slices.Contains(mayFail, test) {
+			t.Errorf("%s: %s", test, result)
+		}
+	}
+	t.Logf("%d of %d tests passed", passed, len(results))
+	if len(results) != 196 {
+		t.Errorf("ran %d tests, want 196", len(results))
 	}
 }

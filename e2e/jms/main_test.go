@@ -1,5 +1,6 @@
-// Package jms tests the OpenWire frontend with ActiveMQ's unmodified Java clients. The Java programs are in testdata.
-// "make test" runs a smoke test, and "make conformance" runs all tests through .ci/jms.
+// Package jms tests the OpenWire frontend with ActiveMQ's unmodified Java clients, and the AMQP frontend with Qpid JMS.
+// The Java programs are in testdata. "make test" runs a smoke test, and "make conformance" runs all tests through
+// .ci/jms.
 package jms
 
 import (

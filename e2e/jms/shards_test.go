@@ -31,7 +31,7 @@ func startShards(t *testing.T, shards int) *harness.Cluster {
 func TestFailoverProducerMovesBetweenShards(t *testing.T) {
 	conformanceOnly(t)
 	random := harness.NewRand(t)
-	program := compile(t, "spring5", "SpringApplication.java")
+	program := compile(t, "spring5", "Qpid.java", "SpringApplication.java")
 	c := startShards(t, 2)
 	var urls []string
 	for _, m := range c.Brokers() {

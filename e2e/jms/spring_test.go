@@ -31,22 +31,27 @@ func TestSpringApplicationSurvivesFailovers(t *testing.T) {
 }
 
 func testSpringFailovers(t *testing.T, libraries string, brokerArgs ...string) {
-	random := harness.NewRand(t)
-	program := compile(t, libraries, "SpringApplication.java")
+	program := compile(t, libraries, "Qpid.java", "SpringApplication.java")
 	brokers := startCluster(t, brokerArgs...)
-	primary := awaitPrimary(t, brokers)
+	awaitPrimary(t, brokers)
 	url := fmt.Sprintf("failover:(tcp://%s,tcp://%s)?randomize=false", brokers[0].Listeners["openwire"], brokers[1].Listeners["openwire"])
 	app := startSpring(t, program, url)
+	app.verify(t, app.killPrimaries(t, brokers, springKills))
+}
 
-	for kill := 1; kill <= springKills; kill++ {
-		app.awaitProgress(t, 200+random.IntN(400))
+// killPrimaries kills and restarts the primary repeatedly while the application makes progress. It returns the last primary.
+func (a *springApplication) killPrimaries(t *testing.T, brokers []*member, kills int) *harness.Node {
+	t.Helper()
+	random, primary := harness.NewRand(t), awaitPrimary(t, brokers)
+	for kill := 1; kill <= kills; kill++ {
+		a.awaitProgress(t, 200+random.IntN(400))
 		primary.Kill()
 		primary.start(t)
 		primary.AwaitListeners(primary.ports)
 		primary = awaitPrimary(t, brokers)
-		t.Logf("kill %d: %d sent, %d received", kill, app.count("sent"), app.count("received"))
+		t.Logf("kill %d: %d sent, %d received", kill, a.count("sent"), a.count("received"))
 	}
-	app.verify(t, primary.Node)
+	return primary.Node
 }
 
 // springApplication is a running testdata/SpringApplication.java.
@@ -122,8 +127,8 @@ func (a *springApplication) awaitProgress(t *testing.T, n int) {
 	await(t, "the application to send and receive", func() bool { return a.count("sent") >= sent && a.count("received") >= received })
 }
 
-// verify stops the application, and checks that each acknowledged send was stored exactly once.
-func (a *springApplication) verify(t *testing.T, n *harness.Node) {
+// stop stops the senders, and then the application once it has consumed all orders.
+func (a *springApplication) stop(t *testing.T, n *harness.Node) {
 	t.Helper()
 	a.awaitProgress(t, 200)
 	a.advance(t)
@@ -132,7 +137,12 @@ func (a *springApplication) verify(t *testing.T, n *harness.Node) {
 	a.advance(t)
 	await(t, "the application to exit", func() bool { return a.count("exited") > 0 })
 	must(t, a.err)
+}
 
+// verify stops the application, and checks that each acknowledged send was stored exactly once.
+func (a *springApplication) verify(t *testing.T, n *harness.Node) {
+	t.Helper()
+	a.stop(t, n)
 	sent, received := a.bodies["sent"], a.bodies["received"]
 	ledger, deadLetters := drain(t, n, "ledger"), drain(t, n, "ActiveMQ.DLQ")
 	var orders int

@@ -61,7 +61,7 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 }
 
 // Artemis creates an instance of the ActiveMQ Artemis distribution at home in dir, and starts it. The instance has the
-// default journal, which "artemis create" tunes for the disk. It serves "stomp" and "openwire" on one port.
+// default journal, which "artemis create" tunes for the disk. It serves "stomp", "openwire" and "amqp" on one port.
 func Artemis(ctx context.Context, dir, home string) (*Server, error) {
 	ports, err := freePorts(1)
 	if err != nil {
@@ -90,7 +90,7 @@ func Artemis(ctx context.Context, dir, home string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Addresses["openwire"] = s.Addresses["stomp"]
+	s.Addresses["openwire"], s.Addresses["amqp"] = s.Addresses["stomp"], s.Addresses["stomp"]
 	return s, nil
 }
 

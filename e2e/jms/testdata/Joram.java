@@ -51,6 +51,10 @@ public class Joram implements Admin {
     }
 
     public void createConnectionFactory(String name) {
+        if (Qpid.handles(url)) {
+            BINDINGS.put(name, Qpid.factory(url));
+            return;
+        }
         ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(url);
         factory.setTrustAllPackages(true);
         BINDINGS.put(name, factory);
@@ -58,8 +62,15 @@ public class Joram implements Admin {
 
     public void createQueueConnectionFactory(String name) { createConnectionFactory(name); }
     public void createTopicConnectionFactory(String name) { createConnectionFactory(name); }
-    public void createQueue(String name) { BINDINGS.put(name, new ActiveMQQueue(name + testNumber)); }
-    public void createTopic(String name) { BINDINGS.put(name, new ActiveMQTopic(name + testNumber)); }
+
+    public void createQueue(String name) {
+        BINDINGS.put(name, Qpid.handles(url) ? Qpid.create("JmsQueue", name + testNumber) : new ActiveMQQueue(name + testNumber));
+    }
+
+    public void createTopic(String name) {
+        BINDINGS.put(name, Qpid.handles(url) ? Qpid.create("JmsTopic", name + testNumber) : new ActiveMQTopic(name + testNumber));
+    }
+
     public void deleteQueue(String name) { BINDINGS.remove(name); }
     public void deleteTopic(String name) { BINDINGS.remove(name); }
     public void deleteConnectionFactory(String name) { BINDINGS.remove(name); }

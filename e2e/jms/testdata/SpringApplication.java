@@ -6,7 +6,7 @@ import javax.jms.JMSException;
 import javax.jms.Session;
 import javax.jms.TextMessage;
 import org.apache.activemq.ActiveMQConnectionFactory;
-import org.apache.activemq.pool.PooledConnectionFactory;
+import org.apache.activemq.jms.pool.PooledConnectionFactory;
 import org.springframework.jms.JmsException;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.jms.listener.DefaultMessageListenerContainer;
@@ -18,15 +18,24 @@ import org.springframework.jms.listener.SessionAwareMessageListener;
  * <p>It sends messages with unique bodies to the queues "orders" and "ledger", and consumes only "orders". It reports
  * each event as a line on standard output. The first byte on standard input stops the senders, and the second byte stops
  * the application.
+ *
+ * <p>With an AMQP URL, it uses Qpid JMS and a transacted listener instead.
  */
 public class SpringApplication {
     private static final int SENDERS = 8;
 
     public static void main(String[] args) throws Exception {
-        ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(args[1], args[2], args[0]);
-        factory.setAlwaysSyncSend(true);
-        factory.getPrefetchPolicy().setQueuePrefetch(100);
-        PooledConnectionFactory pool = new PooledConnectionFactory(factory);
+        boolean amqp = Qpid.handles(args[0]);
+        PooledConnectionFactory pool;
+        if (amqp) {
+            pool = new PooledConnectionFactory();
+            pool.setConnectionFactory(Qpid.factory(args[0] + "&jms.username=" + args[1] + "&jms.password=" + args[2]));
+        } else {
+            ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(args[1], args[2], args[0]);
+            factory.setAlwaysSyncSend(true);
+            factory.getPrefetchPolicy().setQueuePrefetch(100);
+            pool = new org.apache.activemq.pool.PooledConnectionFactory(factory);
+        }
 
         JmsTemplate template = new JmsTemplate(pool);
         template.setExplicitQosEnabled(true);
@@ -38,6 +47,7 @@ public class SpringApplication {
         container.setDestinationName("orders");
         container.setConcurrency("2-5");
         container.setSessionAcknowledgeMode(Session.CLIENT_ACKNOWLEDGE);
+        container.setSessionTransacted(amqp);
         container.setMessageListener((SessionAwareMessageListener<TextMessage>) SpringApplication::receive);
         container.afterPropertiesSet();
         container.start();

@@ -26,7 +26,7 @@ public class Suite {
     String name;
     Queue queue;
     Topic topic;
-    private final List<Connection> connections = new CopyOnWriteArrayList<>();
+    final List<Connection> connections = new CopyOnWriteArrayList<>();
 
     public static void main(String[] args) throws Exception {
         Class<?> type = Class.forName(args[0]);
