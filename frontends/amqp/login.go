@@ -77,6 +77,8 @@ func expect[T wire.Body](r *wire.Reader) (body T, err error) {
 	body, ok := f.Body.(T)
 	if err == nil && !ok {
 		err = fail(wire.IllegalState, "a frame with the descriptor %#x came before the connection was open", f.Body.Type())
+	} else if err == nil && f.Channel != 0 && body.Type() == wire.TypeOpen {
+		err = fail(wire.FramingError, "the open frame must be on channel 0, not %d", f.Channel)
 	}
 	return body, err
 }
@@ -175,6 +177,8 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 func (c *conn) writeOpenLocked(failed bool) {
 	text := func(s string) wire.Value { return wire.AppendBytes(nil, wire.CodeString, s) }
 	properties := []wire.Value{wire.Symbol("product"), text("LeaseMQ"), wire.Symbol("version"), text(c.server.host.Version)}
+	// The policy is "weak": only the connections that ask for sole use of a container ID exclude each other.
+	properties = append(properties, wire.Symbol("sole-connection-detection-policy"), wire.AppendNumber(nil, wire.CodeUint, 1))
 	if failed {
 		properties = append(properties, wire.Symbol("amqp:connection-establishment-failed"), wire.AppendBool(nil, true))
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
@@ -29,6 +30,7 @@ type producer struct {
 	// The target is the transaction coordinator, the anonymous relay, or the link's address.
 	coordinator, relay bool
 	targets            []destination.Target // nil if they must be looked up for each message
+	rejects            bool                 // the client's source supports the rejected outcome
 
 	// Used only by the reader.
 	receiving    bool // more frames of the current message follow
@@ -43,6 +45,7 @@ type producer struct {
 type incoming struct {
 	id      uint32
 	settled bool
+	several bool   // it has more than one frame
 	tx      []byte // ID of the transaction, or nil
 	err     error  // why the message is discarded
 }
@@ -51,6 +54,8 @@ type incoming struct {
 func (l *link) attachProducer(theirs, ours *wire.Attach) error {
 	c, node := l.session.conn, &ours.Target
 	p := &producer{link: l, conn: c, coordinator: node.Type == wire.TypeCoordinator}
+	// Many clients list no outcomes, but understand all of them.
+	p.rejects = len(theirs.Source.Outcomes) == 0 || slices.Contains(theirs.Source.Outcomes, "amqp:rejected:list")
 	l.deliveryCount, ours.MaxMessageSize = theirs.InitialDeliveryCount.N, uint64(c.maxMessageBytes())
 	switch {
 	case node.Type == 0:
@@ -117,6 +122,8 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	s.nextIncoming++
 	if p != nil && !p.receiving && l.credit == 0 {
 		l.detachLocked(fail(wire.TransferLimitExceeded, "the link has no credit"))
+	} else if p != nil && p.receiving && t.ID.Or(p.current.id) != p.current.id {
+		l.detachLocked(fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete", t.ID.N, p.current.id))
 	}
 	detached := l.detached
 	if p != nil && !p.receiving && !detached {
@@ -132,14 +139,13 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 		return nil
 	case p == nil:
 		return fail(wire.IllegalState, "the client sent a transfer on a link on which it receives")
-	case p.receiving && t.ID.Or(p.current.id) != p.current.id:
-		return fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete", t.ID.N, p.current.id)
 	case !p.receiving && !t.ID.Set:
 		return fail(wire.InvalidField, "the first transfer of a delivery needs a delivery-id")
 	case !p.receiving:
-		if p.current = (incoming{id: t.ID.N}); t.Format.N != 0 || t.Resume {
-			p.current.err = unsupported("resumed deliveries or message formats other than 0")
-		}
+		p.current = incoming{id: t.ID.N, several: t.More}
+	}
+	if t.Format.N != 0 || t.Resume {
+		p.current.err = unsupported("resumed deliveries or message formats other than 0")
 	}
 	return p.receive(t, payload)
 }
@@ -150,7 +156,6 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 	if in.settled = in.settled || t.Settled; t.State.Transaction != nil {
 		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)]) // a longer ID is unknown anyway
 	}
-	several := p.receiving || t.More
 	if p.receiving = t.More && !t.Aborted; p.receiving && p.unfinishedIn == nil && in.tx != nil {
 		if p.unfinishedIn, _ = p.conn.findTx(in.tx); p.unfinishedIn != nil {
 			p.unfinishedIn.unfinished++
@@ -159,13 +164,13 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 		p.unfinishedIn.unfinished--
 		p.unfinishedIn = nil
 	}
-	if several && !t.Aborted {
+	if in.several && !t.Aborted {
 		if err := p.append(payload); err != nil {
 			return err
 		}
 		payload = p.buffer
 	}
-	if p.receiving {
+	if p.receiving && (in.err == nil || !in.settled) { // the failure of a settled delivery detaches the link at once
 		return nil
 	}
 	defer p.discardMessage()
@@ -228,6 +233,8 @@ func (p *producer) send(in incoming, payload []byte) {
 		var missing error
 		tx, missing = c.findTx(in.tx)
 		err = cmp.Or(missing, err)
+		// Do not let the immediate response overtake those to the link's earlier messages outside the transaction.
+		c.Wait(func() bool { return p.pending == 1 })
 	}
 	if err == nil {
 		err = p.convert(&o, payload, tx != nil)
@@ -295,8 +302,8 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.MessageID()), o.Message.ID.String()) })
 }
 
-// finish undoes beginCommit and reports the result of a delivery, which is the given state unless err is set. A delivery
-// that the client has settled cannot be rejected, so its failure detaches the link.
+// finish undoes beginCommit and reports the result of a delivery, which is the given state unless err is set. If the
+// delivery cannot be rejected, for example because the client has settled it, its failure detaches the link.
 func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	c := p.conn
 	c.Lock()
@@ -306,10 +313,10 @@ func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	switch {
 	case unknownOutcome(err):
 		c.abandonLocked()
-	case in.settled && err != nil:
+	case err != nil && (in.settled || !p.rejects):
 		p.detachLocked(err)
 	case in.settled:
-	case err == nil && state.Outcome == wire.TypeAccepted && in.tx == nil:
+	case err == nil && state.Outcome == wire.TypeAccepted && in.tx == nil && !in.several: // merging pays only for small messages
 		p.session.acceptLocked(in.id)
 	default:
 		if err != nil {

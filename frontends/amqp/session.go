@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"fmt"
 	"math"
 
 	"github.com/leasemq/broker/frontends/amqp/wire"
@@ -103,12 +104,18 @@ func (s *session) writeFlowLocked(l *link, drain bool) {
 	s.conn.writeLocked(s.channel, &f)
 }
 
-// link returns the link with the given handle.
+// link returns the link with the given handle. If there is none, it ends the session (part 2, section 2.7.4), and then
+// the connection.
 func (s *session) link(handle uint32) (*link, error) {
 	if l := s.links[handle]; l != nil {
 		return l, nil
 	}
-	return nil, fail(wire.UnattachedHandle, "channel %d has no link with the handle %d", s.channel, handle)
+	c, err := s.conn, &wire.Error{Condition: wire.UnattachedHandle, Description: fmt.Sprintf("channel %d has no link with the handle %d", s.channel, handle)}
+	c.Lock()
+	defer c.Unlock()
+	c.writeLocked(s.channel, &wire.End{Error: *err})
+	c.endLocked(err)
+	return nil, err
 }
 
 // partialMessage is a message whose transfer frames have not all been written.

@@ -126,7 +126,7 @@ func (r *Reader) Read() (f Frame, err error) {
 		return f, err
 	}
 	r.start += len(b)
-	if f.Channel = binary.BigEndian.Uint16(b[6:]); offset == size {
+	if f.Channel = binary.BigEndian.Uint16(b[6:]); offset == size && kind == 0 { // a SASL frame must have a body
 		return f, nil
 	}
 	v, payload, err := Cut(b[offset:])
