@@ -66,6 +66,7 @@ type encodedMessage struct {
 func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 	c, node := l.session.conn, &ours.Source
 	if node.Address == managementAddress {
+		l.address = managementAddress
 		return nil // no request is accepted, so the link never gets a response
 	}
 	var from destination.Source

@@ -16,7 +16,7 @@ import (
 )
 
 // errorOverhead is the room that a frame needs beside an error's description.
-const errorOverhead = 192
+const errorOverhead = 256
 
 // fail returns an error with the given AMQP condition.
 func fail(condition, format string, args ...any) error {
@@ -26,6 +26,14 @@ func fail(condition, format string, args ...any) error {
 func unsupported(feature string) error {
 	return fail(wire.NotImplemented, "LeaseMQ does not support %s", feature)
 }
+
+// relayError is the failure of a delivery to the anonymous relay, which must name the delivery's tag.
+type relayError struct {
+	error
+	tag []byte
+}
+
+func (e relayError) Unwrap() error { return e.error }
 
 // unknownOutcome reports whether a request that failed with err may have taken effect.
 func unknownOutcome(err error) bool {
@@ -85,6 +93,9 @@ func (c *conn) errorOf(err error) wire.Error {
 		c.LogTooLarge(err)
 	case errors.Is(err, core.ErrMissingGroup):
 		e.Description = "a FIFO queue needs a group-id (JMSXGroupID) on every message"
+	}
+	if relayed, ok := errors.AsType[relayError](err); ok {
+		e.Info = wire.Map(wire.Symbol("delivery-tag"), wire.AppendBytes(nil, wire.CodeBinary, relayed.tag))
 	}
 	text := printable.Escape(e.Description, "")
 	e.Description = strings.ToValidUTF8(text[:min(len(text), c.frameLimit-errorOverhead)], "")

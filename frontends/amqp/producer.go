@@ -19,6 +19,8 @@ const (
 	producerCredit = 1000
 	// maxUnfinishedMessages limits the memory for a connection's partly received messages, in messages of the largest size.
 	maxUnfinishedMessages = 4
+	// maxTagBytes is the size limit of a delivery tag (part 2, section 2.8.7).
+	maxTagBytes = 32
 	// managementAddress is the node to which RabbitMQ's own clients must attach before they do anything else.
 	managementAddress = "/management"
 )
@@ -47,6 +49,7 @@ type incoming struct {
 	settled bool
 	several bool   // it has more than one frame
 	tx      []byte // ID of the transaction, or nil
+	tag     []byte // kept only by the anonymous relay
 	err     error  // why the message is discarded
 }
 
@@ -142,7 +145,9 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	case !p.receiving && !t.ID.Set:
 		return fail(wire.InvalidField, "the first transfer of a delivery needs a delivery-id")
 	case !p.receiving:
-		p.current = incoming{id: t.ID.N, several: t.More}
+		if p.current = (incoming{id: t.ID.N, several: t.More}); p.relay && len(t.Tag) <= maxTagBytes {
+			p.current.tag = bytes.Clone(t.Tag)
+		}
 	}
 	if t.Format.N != 0 || t.Resume {
 		p.current.err = unsupported("resumed deliveries or message formats other than 0")
@@ -267,7 +272,7 @@ func (p *producer) send(in incoming, payload []byte) {
 func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (err error) {
 	c, to, options := p.conn, p.name, ""
 	if p.address == managementAddress {
-		return unsupported("management requests; queues are created on first use, or through the admin API")
+		return p.session.refuseManagement()
 	}
 	s := &c.sections
 	defer func() { *s = convert.Sections{} }()
@@ -302,6 +307,20 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.MessageID()), o.Message.ID.String()) })
 }
 
+// refuseManagement returns the error for a management request. It also detaches the link on which the client waits for the
+// response, because the client would otherwise wait forever.
+func (s *session) refuseManagement() error {
+	err := unsupported("management requests; queues are created on first use, or through the admin API")
+	s.conn.Lock()
+	defer s.conn.Unlock()
+	for _, l := range s.links {
+		if l.address == managementAddress && l.producer == nil {
+			l.detachLocked(err)
+		}
+	}
+	return err
+}
+
 // finish undoes beginCommit and reports the result of a delivery, which is the given state unless err is set. If the
 // delivery cannot be rejected, for example because the client has settled it, its failure detaches the link.
 func (p *producer) finish(in incoming, size int, state wire.State, err error) {
@@ -309,7 +328,9 @@ func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	c.Lock()
 	defer c.Unlock()
 	c.endCommitLocked(size)
-	p.pending--
+	if p.pending--; err != nil && in.tag != nil {
+		err = relayError{err, in.tag}
+	}
 	switch {
 	case unknownOutcome(err):
 		c.abandonLocked()

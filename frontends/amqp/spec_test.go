@@ -151,6 +151,23 @@ func TestOversizedSettledDeliveryDetachesBeforeItsEnd(t *testing.T) {
 	c.wantDetach(wire.MessageSizeExceeded)
 }
 
+func TestRelayErrorNamesTheDeliveryTag(t *testing.T) {
+	c := connectSpec(t)
+	c.writeFrames(specTransfer(c.attach(amqptest.Sender("")).Handle, 7, wire.Transfer{Settled: true}, amqptest.Text("no address")))
+	if d, ok := c.response().(*wire.Detach); !ok || string(d.Error.Info.Lookup("delivery-tag").Content()) != "7" {
+		t.Fatalf("got %+v, want a detach frame with the tag 7", d)
+	}
+}
+
+func TestManagementRequestDetachesTheResponseLink(t *testing.T) {
+	c := connectSpec(t)
+	requests, responses := c.attach(amqptest.Sender("/management")).Handle, c.attach(amqptest.Receiver("/management")).Handle
+	c.writeFrames(specTransfer(requests, 0, wire.Transfer{Settled: true}, amqptest.Text("declare")))
+	if d, ok := c.response().(*wire.Detach); !ok || d.Handle != responses || d.Error.Condition != wire.NotImplemented {
+		t.Fatalf("got %+v, want the detach frame of link %d", d, responses)
+	}
+}
+
 func TestUnattachedHandleEndsTheSession(t *testing.T) {
 	c := connectSpec(t)
 	c.check(c.Flow(7, 1, false))
