@@ -35,6 +35,8 @@ EXPOSE 9325
 EXPOSE 61613 15674
 # OpenWire, which is off unless BROKER_OPENWIRE_LISTEN=:61616 is set
 EXPOSE 61616
+# AMQP, which is off unless BROKER_AMQP_LISTEN=:5672 is set
+EXPOSE 5672
 # MQTT over TCP and WebSocket
 EXPOSE 1883 8083
 HEALTHCHECK --interval=5s --timeout=5s --start-period=1m CMD ["broker", "health"]

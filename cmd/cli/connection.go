@@ -134,7 +134,7 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "close [ID...]", Short: "Disconnect clients by connection ID or by filter",
-		Long:    "Unacknowledged STOMP, MQTT and OpenWire messages return to their queues. The clients may connect again.",
+		Long:    "Unacknowledged STOMP, MQTT, OpenWire and AMQP messages return to their queues. The clients may connect again.",
 		Example: "  broker connection close --user ann",
 	}
 	query := addClientFilter(cmd, true)

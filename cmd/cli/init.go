@@ -61,6 +61,10 @@ mqtt:
 openwire:
   tls_listen: 0.0.0.0:61617
 {{- end}}
+{{- if .Plugins.amqp}}
+amqp:
+  tls_listen: 0.0.0.0:5671
+{{- end}}
 
 # Raise this limit if more clients share one address, for example behind NAT.
 max_connections_per_address: 5000
@@ -88,7 +92,7 @@ export BROKER_ADMIN_CA={{path "ca.pem" | shell}}
 export BROKER_CONFIG={{path "broker.yaml" | shell}}
 `
 
-const initAppEnv = `# The login for STOMP, MQTT and OpenWire clients.
+const initAppEnv = `# The login for STOMP, MQTT, OpenWire and AMQP clients.
 export APP_USER=app
 export APP_PASSWORD={{.AppPassword}}
 # The access key for SQS clients.
@@ -108,7 +112,7 @@ Then manage it from another terminal, or at https://{{.Console}}/console/:
   broker user add NAME
 
 Applications need the credentials in {{path "app.env"}} and must trust {{path "ca.pem"}}.
-TLS ports: SQS 9334, STOMP 61614, MQTT 8883, OpenWire 61617, admin 9335.
+TLS ports: SQS 9334, STOMP 61614, MQTT 8883, OpenWire 61617, AMQP 5671, admin 9335.
 The certificate is valid for: {{.Hosts}}
 `
 

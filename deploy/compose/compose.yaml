@@ -15,6 +15,7 @@ services:
         [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
       BROKER_ADMIN_ROLES_ADMIN: admin
       BROKER_OPENWIRE_LISTEN: ":61616"
+      BROKER_AMQP_LISTEN: ":5672"
       BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
       BROKER_QUEUES: "{orders: {}}"
       # The login for commands that run inside the container, such as "broker queue ls".
@@ -27,6 +28,7 @@ services:
       - 127.0.0.1:61613:61613 # STOMP
       - 127.0.0.1:15674:15674 # STOMP over WebSocket
       - 127.0.0.1:61616:61616 # OpenWire
+      - 127.0.0.1:5672:5672 # AMQP
       - 127.0.0.1:1883:1883 # MQTT
       - 127.0.0.1:8083:8083 # MQTT over WebSocket
     volumes: ["data:/data"]

@@ -19,6 +19,7 @@ x-broker: &broker
       [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
     BROKER_ADMIN_ROLES_ADMIN: admin
     BROKER_OPENWIRE_LISTEN: ":61616"
+    BROKER_AMQP_LISTEN: ":5672"
     BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
     BROKER_QUEUES: "{orders: {}}"
     # The login for commands that run inside the container, such as "broker queue ls".
@@ -40,6 +41,7 @@ services:
       - 127.0.0.1:9325:9325 # admin API and web console
       - 127.0.0.1:61613:61613 # STOMP
       - 127.0.0.1:61616:61616 # OpenWire
+      - 127.0.0.1:5672:5672 # AMQP
       - 127.0.0.1:1883:1883 # MQTT
     volumes: ["pair-a:/data"]
 
@@ -53,6 +55,7 @@ services:
       - 127.0.0.1:9425:9325 # admin API and web console
       - 127.0.0.1:61713:61613 # STOMP
       - 127.0.0.1:61716:61616 # OpenWire
+      - 127.0.0.1:5772:5672 # AMQP
       - 127.0.0.1:1983:1883 # MQTT
     volumes: ["pair-b:/data"]
 

@@ -11,7 +11,7 @@ import (
 )
 
 func TestOneNamespace(t *testing.T) {
-	n := harness.StartNode(t, harness.WithOpenWire("--memory", "--set", `policies=[{match: "ordered-*", fifo: true}]`)...)
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory", "--set", `policies=[{match: "ordered-*", fifo: true}]`)...)
 	for name, test := range map[string]func(*testing.T, *harness.Node){
 		"topics": topicsKeepTheirNames, "queues": queuesAreReadAlike, "durable list": durableSubscriptionToAList,
 		"FIFO by prefix": fifoQueueByPrefixPolicy, "foreign wildcards": foreignWildcardsAreLogged,

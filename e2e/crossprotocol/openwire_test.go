@@ -95,7 +95,7 @@ func (c jmsClient) expect(kind wire.Type, body string, properties map[string]any
 }
 
 func TestOpenWireWithOtherProtocols(t *testing.T) {
-	n := harness.StartNode(t, harness.WithOpenWire("--memory")...)
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory")...)
 	for name, test := range map[string]func(*testing.T, *harness.Node){
 		"request to STOMP": jmsRequestToSTOMP, "request from STOMP": jmsRequestFromSTOMP, "SQS": jmsToSQSAndBack,
 		"MQTT": jmsToMQTTAndBack, "forgery": jmsForgery, "delay": jmsDelay, "redrive": jmsRedrive,
@@ -256,7 +256,7 @@ func jmsRedrive(t *testing.T, n *harness.Node) {
 
 // A temporary queue is kept in memory. A selector must also find the messages that arrived before its consumer did.
 func TestSelectorFindsEarlierMessagesInTemporaryQueue(t *testing.T) {
-	jms := dialJMS(t, harness.StartNode(t, harness.WithOpenWire("--memory")...))
+	jms := dialJMS(t, harness.StartNode(t, harness.WithAllProtocols("--memory")...))
 	replies := wire.Destination{Kind: wire.TempQueue, Name: string(jms.Producer.ConnectionID) + ":1"}
 	jms.must(jms.Request(&wire.DestinationInfo{ConnectionID: jms.Producer.ConnectionID, Destination: replies}))
 	for _, id := range []string{"a", "b", "c"} {

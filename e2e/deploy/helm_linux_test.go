@@ -246,7 +246,7 @@ func TestHelmChartKeepsInternalPortsPrivate(t *testing.T) {
 			internal += fmt.Sprint(rule.Ports)
 		}
 	}
-	if want := "[{TCP 1883} {TCP 8083} {TCP 61616} {TCP 9324} {TCP 61613} {TCP 15674}]"; public != want {
+	if want := "[{TCP 5672} {TCP 1883} {TCP 8083} {TCP 61616} {TCP 9324} {TCP 61613} {TCP 15674}]"; public != want {
 		t.Errorf("everyone can reach %s, want %s", public, want)
 	}
 	if want := "[{TCP 6222} {TCP 7946} {UDP 7946} {TCP 7947}]"; internal != want {

@@ -75,6 +75,7 @@ type Node struct {
 	Err    error // result of Cmd.Wait; valid once Exited is closed
 
 	OpenWire  string            // address of the OpenWire listener; empty unless the node serves OpenWire
+	AMQP      string            // address of the AMQP listener; empty unless the node serves AMQP
 	Listeners map[string]string // addresses of all listeners, by name
 }
 
@@ -94,9 +95,9 @@ func StartNode(t *testing.T, args ...string) *Node {
 	return n
 }
 
-// WithOpenWire adds the arguments that make [StartNode] serve OpenWire as well, on a free port.
-func WithOpenWire(args ...string) []string {
-	return append([]string{"--frontends", "sqs,stomp,mqtt,openwire", "--openwire-listen", "127.0.0.1:0"}, args...)
+// WithAllProtocols adds the arguments that make [StartNode] serve OpenWire and AMQP as well, on free ports.
+func WithAllProtocols(args ...string) []string {
+	return append([]string{"--frontends", "sqs,stomp,mqtt,openwire,amqp", "--openwire-listen", "127.0.0.1:0", "--amqp-listen", "127.0.0.1:0"}, args...)
 }
 
 // spawn starts a node and does not wait for it.
@@ -147,7 +148,8 @@ func (n *Node) AwaitListeners(ports string) {
 		n.T.Fatalf("the broker did not come up: %v\n%s", err, n.Log)
 	}
 	n.SQS, n.STOMP, n.WS, n.Admin = listeners["sqs"], listeners["stomp"], listeners["stomp_ws"], listeners["admin"]
-	n.MQTT, n.MQTTWS, n.OpenWire, n.Listeners = listeners["mqtt"], listeners["mqtt_ws"], listeners["openwire"], listeners
+	n.MQTT, n.MQTTWS, n.OpenWire, n.AMQP = listeners["mqtt"], listeners["mqtt_ws"], listeners["openwire"], listeners["amqp"]
+	n.Listeners = listeners
 }
 
 // URL returns the SQS endpoint.

@@ -61,7 +61,7 @@ type Shard struct {
 }
 
 // Member is a node of a shard. Its directory and addresses stay the same across restarts. A broker serves SQS, STOMP,
-// MQTT and OpenWire.
+// MQTT, OpenWire and AMQP.
 type Member struct {
 	*Node   // the latest process; Start replaces it
 	Name    string
@@ -200,7 +200,7 @@ func (s *Shard) newMember(letter string) *Member {
 	if m.Witness {
 		m.Args = append(m.Args, "--witness")
 	} else {
-		listeners = append(listeners, "sqs", "stomp", "stomp_ws", "mqtt", "mqtt_ws", "openwire")
+		listeners = append(listeners, "sqs", "stomp", "stomp_ws", "mqtt", "mqtt_ws", "openwire", "amqp")
 	}
 	for i, free := range clustertest.FreeAddresses(c.t, len(listeners)) {
 		_, port, _ := net.SplitHostPort(free)

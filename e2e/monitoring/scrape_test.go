@@ -27,7 +27,7 @@ func TestPrometheusMonitorsRealBrokers(t *testing.T) {
 		"--max-connections", "3", // the three connections of a workload
 	}
 	primary, standby, witness := startCluster(t, args)
-	solo := harness.StartNode(t, harness.WithOpenWire(append(args, "--data", t.TempDir())...)...)
+	solo := harness.StartNode(t, harness.WithAllProtocols(append(args, "--data", t.TempDir())...)...)
 	p := startPrometheus(t, map[string][]*harness.Node{"trio": {primary, standby, witness}, "solo": {solo}})
 	workloads := []*workload{startWorkload(t, standby), startWorkload(t, solo)}
 	underLoad := func(f func() error) {
@@ -188,7 +188,7 @@ func startCluster(t *testing.T, args []string) (primary, standby, witness *harne
 		if name == "w" {
 			own = append(own, "--witness")
 		} else {
-			for _, listener := range []string{"sqs", "stomp", "stomp-ws", "mqtt", "mqtt-ws", "openwire"} {
+			for _, listener := range []string{"sqs", "stomp", "stomp-ws", "mqtt", "mqtt-ws", "openwire", "amqp"} {
 				own = append(own, "--"+listener+"-listen", "127.0.0.1:0")
 			}
 		}

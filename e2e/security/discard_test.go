@@ -20,7 +20,7 @@ func TestFullQueueFailsPublishOnEveryProtocol(t *testing.T) {
 	config := f.write("full.yaml", `
 queues: {b-full: {max_messages: 1}, b-free: {}, b-in: {publish_topic: b/x}}
 topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}`)
-	f.node = harness.StartNode(t, harness.WithOpenWire("--memory", "--config", config)...)
+	f.node = harness.StartNode(t, harness.WithAllProtocols("--memory", "--config", config)...)
 	publish := func() error {
 		_, err := f.tryAdmin("POST", "/api/v1/topics/messages", `{"topic":"b/x","messages":[{"body":"x"}]}`)
 		return err

@@ -92,7 +92,7 @@ func (f *fixture) writeConfig() string {
 }
 
 func (f *fixture) start(args ...string) {
-	f.node = harness.StartNode(f.t, harness.WithOpenWire(append(args, "--memory", "--config", f.writeConfig())...)...)
+	f.node = harness.StartNode(f.t, harness.WithAllProtocols(append(args, "--memory", "--config", f.writeConfig())...)...)
 	f.t.Cleanup(func() {
 		if log := f.node.Log.String(); strings.Contains(log, secret) {
 			f.t.Errorf("the log contains a password or a message body:\n%s", log)

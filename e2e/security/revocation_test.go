@@ -61,7 +61,7 @@ func TestRevokeADeviceAfterInit(t *testing.T) {
 	}
 	shell("broker init leasemq")
 	args := []string{"--config", filepath.Join(f.dir, "leasemq", "broker.yaml")}
-	for _, name := range []string{"admin", "sqs", "stomp", "mqtt", "openwire"} {
+	for _, name := range []string{"admin", "sqs", "stomp", "mqtt", "openwire", "amqp"} {
 		args = append(args, "--"+name+"-tls-listen", "127.0.0.1:0")
 	}
 	f.node = harness.StartNode(t, args...)

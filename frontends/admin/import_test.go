@@ -56,7 +56,7 @@ func TestImportRestoresEveryStoredField(t *testing.T) {
 		},
 	}
 	msgs := []core.Message{full, {Priority: core.PriorityLowest}}
-	for origin := range core.OriginOpenWire {
+	for origin := range core.OriginAMQP + 1 {
 		msgs = append(msgs, core.Message{Body: []byte("text <\u2028>\n"), Origin: origin})
 	}
 	msgs[1].Origin = core.OriginPlugin
@@ -138,6 +138,7 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 		letter("reserved/lamp"):                                                      {"admin"},
 		`{"protocol":"stomp","attributes":[{"name":"user-id","value":"ann"}]}`:       {"admin"},
 		`{"protocol":"openwire","attributes":[{"name":"JMSXUserID","value":"ann"}]}`: {"admin"},
+		`{"protocol":"amqp","attributes":[{"name":"JMSXUserID","value":"ann"}]}`:     {"admin"},
 		`{"protocol":"sqs","attributes":[{"name":"user-id","value":"ann"}]}`:         {"admin", "operator"},
 	} {
 		for _, role := range []string{"operator", "admin"} {

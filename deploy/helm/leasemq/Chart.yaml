@@ -4,4 +4,4 @@ description: A durable message broker that serves the same queues over several p
 type: application
 version: 0.1.0
 kubeVersion: ">=1.25.0-0"
-keywords: [message-broker, sqs, stomp, mqtt, openwire, jms]
+keywords: [message-broker, sqs, stomp, mqtt, openwire, amqp, jms]

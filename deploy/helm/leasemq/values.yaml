@@ -51,6 +51,7 @@ listeners:
   mqtt: { port: 1883, tlsPort: 8883 }
   mqtt-ws: { port: 8083, tlsPort: 8084 }
   openwire: { port: 61616, tlsPort: 61617 }
+  amqp: { port: 5672, tlsPort: 5671 }
 
 # Broker settings, as in broker.yaml. The chart adds its own users, access key and admin role to those listed here.
 config:

@@ -171,13 +171,15 @@ func TestExamplesEscapeQueueNames(t *testing.T) {
 		globalThis.location = { origin: 'http://127.0.0.1:9325' };
 		globalThis.document = { baseURI: location.origin };
 		const { examples } = await import('./snippets.js');
-		const node = { listeners: { sqs: 'h:1', stomp: 'h:2', mqtt: 'h:3', openwire: 'h:4' }, sqs: {} };
+		const node = { listeners: { sqs: 'h:1', stomp: 'h:2', mqtt: 'h:3', openwire: 'h:4', amqp: 'h:5' }, sqs: {} };
 		for (const name of process.argv.slice(1)) console.log(examples(node, name, true).map((e) => e.text).join('\n') + '\0');`
 	cases := []struct{ name, want, omitted string }{
 		{"a b\nsendfile /queue/x F", "send /amq/queue/a%20b%0Asendfile%20%2Fqueue%2Fx%20F hello", "sqs "},
 		{"a,/queue/b?x", "send /amq/queue/a%2C%2Fqueue%2Fb%3Fx hello", "createQueue"},
 		{`a\'; "b`, `broker pub 'a'\\''\''; "b' hello`, "sqs "},
 		{`a\'; "b`, `createQueue("a\\'; \"b")`, "sqs "},
+		{`/topic/"a`, `create_sender("queue:///topic/\"a")`, "sqs "},
+		{"a?b", "broker pub", "create_sender"},
 		{"topic://t/#", "broker pub 'topic://t/#'", "mosquitto"},
 		{"--debug", "--queue-name=--debug", "broker pub --debug"},
 	}

@@ -21,7 +21,7 @@ const connections = {
   action: 'Disconnect',
   confirm: (c) => ({
     title: `Disconnect ${c.remote}`,
-    about: 'Unacknowledged STOMP, MQTT and OpenWire messages return to their queues. The client may connect again.',
+    about: 'Unacknowledged STOMP, MQTT, OpenWire and AMQP messages return to their queues. The client may connect again.',
     command: () => cli('connection close', [String(c.id)]),
   }),
 };

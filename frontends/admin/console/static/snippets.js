@@ -19,6 +19,8 @@ export function examples(node, queue, create) {
   if (at.mqtt && !/[+#]/.test(queue)) all.push({ name: 'MQTT', text: mqtt(node, queue) });
   // ActiveMQ's client trims a name, and reads lists, options, wildcards and other kinds of destination from it.
   if (at.openwire && !/[,?*>]|:\/\/|^ID:|^\s|\s$/.test(queue)) all.push({ name: 'JMS (OpenWire)', text: jms(node, queue) });
+  // An AMQP address can also hold a list, options or wildcards.
+  if (at.amqp && !/[,?*>]|:\/\/|^\s|\s$/.test(queue)) all.push({ name: 'AMQP (Python)', text: amqp(node, queue) });
   return all;
 }
 
@@ -71,6 +73,16 @@ function jms(node, queue) {
     `var connection = factory.createConnection(${node.users ? '"USER", "PASSWORD"' : ''});`,
     'var session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);',
     `session.createProducer(session.createQueue(${JSON.stringify(queue)})).send(session.createTextMessage("hello"));`,
+  ].join('\n');
+}
+
+function amqp(node, queue) {
+  return [
+    'from proton import Message',
+    'from proton.utils import BlockingConnection',
+    `connection = BlockingConnection("amqp://${clientAddress(node.listeners.amqp)}"${node.users ? ', user="USER", password="PASSWORD"' : ''})`,
+    `connection.create_sender(${JSON.stringify(`queue://${queue}`)}).send(Message(body="hello", durable=True))`,
+    'connection.close()',
   ].join('\n');
 }
 
