@@ -38,6 +38,8 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 			f.wantError(err, "0x97")
 		} else if f.name == "openwire" {
 			f.wantError(err, "ResourceAllocationException")
+		} else if f.name == "amqp" {
+			f.wantError(err, f.overQuota)
 		} else {
 			f.wantError(err, "Queue is full")
 		}

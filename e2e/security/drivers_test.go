@@ -79,6 +79,7 @@ func drivers() []driver {
 			badLogin: "SecurityException", denied: "SecurityException", revoked: "SecurityException",
 			overQuota: "ResourceAllocationException", throttled: "ResourceAllocationException",
 		},
+		amqpDriver(),
 	}
 }
 
