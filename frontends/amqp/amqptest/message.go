@@ -61,7 +61,7 @@ func (d *Delivery) Body() string {
 	return string(d.Section(wire.TypeValue).Content()) + string(d.Section(wire.TypeData).Content())
 }
 
-// Count returns the header's delivery-count, which is the number of earlier failed deliveries.
+// Count returns the header's delivery-count, which is the number of earlier deliveries that count.
 func (d *Delivery) Count() int {
 	n, _ := d.Field(wire.TypeHeader, 4).Int()
 	return int(n)
