@@ -21,7 +21,7 @@ import (
 
 // drivers lists the protocols.
 func drivers() []*driver {
-	return []*driver{sqsDriver(), stompDriver(), mqttDriver(), openWireDriver()}
+	return []*driver{sqsDriver(), stompDriver(), mqttDriver(), openWireDriver(), amqpDriver()}
 }
 
 // A driver connects the scenarios to one protocol.

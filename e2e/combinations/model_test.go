@@ -39,6 +39,10 @@ type traits struct {
 	rejectsInTransactions bool
 	// keepsCredit means that the room that an acknowledgement has made in a transaction remains after a rollback.
 	keepsCredit bool
+	// rollbackRejects means that a rollback rejects the transaction's messages. Otherwise, the consumer keeps them.
+	rollbackRejects bool
+	// leavesUncounted means that the deliveries that are unsettled when a consumer closes do not count.
+	leavesUncounted bool
 	// resends means that a durable subscription sends an unacknowledged message again even if it has expired.
 	resends bool
 }
@@ -313,7 +317,9 @@ func (q *model) settle(m *stored, ack bool) {
 func (q *model) leave(c *consumer) {
 	q.consumers = slices.DeleteFunc(q.consumers, func(other *consumer) bool { return other == c })
 	for _, m := range c.held {
-		m.holder = nil
+		if m.holder = nil; q.protocol.leavesUncounted {
+			m.deliveries--
+		}
 		if q.protocol.resends && q.has(durable) {
 			m.expires = time.Time{}
 		}

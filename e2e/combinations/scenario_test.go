@@ -293,8 +293,10 @@ func (s *scenario) work(seconds, n int) {
 					s.settle(c, true, m)
 				}
 			}
+			if s.transacted() && len(accepted) > 0 && s.rollBack(c, accepted[0]) {
+				accepted = accepted[1:]
+			}
 			if s.transacted() && len(accepted) > 0 {
-				s.rollBack(c, accepted[0])
 				s.settle(c, true, accepted...)
 			}
 			s.request(c)
@@ -349,15 +351,21 @@ func (s *scenario) stage(c *session, ack bool, batch ...*stored) {
 	})
 }
 
-// rollBack acknowledges m in a transaction that it does not commit, if the consumers use transactions. They keep m.
-func (s *scenario) rollBack(c *session, m *stored) {
-	if s.transacted() {
-		s.stage(c, true, m)
-		s.asReceiver(c.name+" rolls back", func() error {
-			m.credited = s.model.protocol.keepsCredit
-			return c.client.(transactor).end(false)
-		})
+// rollBack acknowledges m in a transaction that it does not commit, if the consumers use transactions. It reports
+// whether that has rejected m, which it does only to a message that has not failed yet.
+func (s *scenario) rollBack(c *session, m *stored) (rejected bool) {
+	rejected = s.model.protocol.rollbackRejects
+	if !s.transacted() || rejected && m.failed > 0 {
+		return false
 	}
+	s.stage(c, true, m)
+	s.asReceiver(c.name+" rolls back", func() error {
+		if m.credited = s.model.protocol.keepsCredit; rejected {
+			s.model.settle(m, false)
+		}
+		return c.client.(transactor).end(false)
+	})
+	return rejected
 }
 
 func (s *scenario) checkDeadLetters() {
