@@ -45,6 +45,7 @@ func drivers() []driver {
 		{name: "stomp", login: loginSTOMP, wsPath: "/ws", wsProtocol: "v12.stomp", has: jms},
 		{name: "mqtt", login: loginMQTT, wsPath: "/mqtt", wsProtocol: "mqtt", has: topics | retained | sessions},
 		{name: "openwire", login: loginOpenWire, has: jms | polls | compression | announcements},
+		{name: "amqp", login: loginAMQP, has: jms},
 	}
 }
 
