@@ -109,7 +109,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 			-run 'Boto3|Celery|SDK|SQSConsumer|(AWS|Signed)CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
 	done
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -p 1 -timeout 30m -run '^($(CONFORMANCE_ONLY))$$' \
-		-skip 'Celery|AWSCommandLine' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/durability
+		-skip 'Celery|AWSCommandLine' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/crossprotocol ./e2e/durability
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -timeout 30m \
 		-run '^(TestCLIRedrivesOneOfManyDeadLetters|TestConsoleInABrowser)$$' ./e2e/clients
 	.ci/mysql

@@ -38,6 +38,7 @@ type traceClient struct {
 
 func traceClients() []traceClient {
 	return []traceClient{
+		amqpTraceClient(),
 		{"sqs-json", "sqs", sendSQSJSON, throughForwarding(sendSQSJSON), receiveSQSJSON},
 		{"sqs-query", "sqs", sendSQSQuery, throughForwarding(sendSQSQuery), receiveSQSQuery},
 		{

@@ -125,7 +125,7 @@ func traceRoutes(n *harness.Node) map[string]func(t *testing.T, queue string) in
 // TestTraceContextSurvivesEveryPairOfProtocols also checks the spans that the broker exports for those messages.
 func TestTraceContextSurvivesEveryPairOfProtocols(t *testing.T) {
 	endpoint, exported := startCollector(t)
-	n := harness.StartNode(t, "--memory", "--set", "otel.endpoint="+endpoint)
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory", "--set", "otel.endpoint="+endpoint)...)
 	consumers := map[string]string{} // the consumer's protocol by message body
 	for route, fill := range traceRoutes(n) {
 		for _, to := range traceClients() {
@@ -221,7 +221,7 @@ func TestTraceContextTakesPrecedenceWithinTheSQSAttributeLimit(t *testing.T) {
 }
 
 func TestInvalidAndRepeatedTraceParentsAreDelivered(t *testing.T) {
-	n := harness.StartNode(t, "--memory")
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory")...)
 	for _, to := range traceClients() {
 		harness.DialSQS(t, n).CreateQueue(t, to.name, nil)
 		repeated := []string{"traceparent", "not a trace", "traceparent", "second"}
