@@ -4,6 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"io"
 	"log/slog"
@@ -28,6 +33,8 @@ type passwords struct{}
 
 func (passwords) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
 	switch c.Password {
+	case "":
+		return core.Principal{}, plugins.ErrSkip
 	case "secret":
 		return core.Principal{Name: c.User}, nil
 	case "unavailable":
@@ -74,6 +81,30 @@ func TestSASL(t *testing.T) {
 			t.Errorf("%s %q ended with the code %d and then %v, want %d", tc.mechanism, tc.response, code, err, tc.code)
 		}
 	}
+}
+
+func TestSASLExternalUsesTheClientCertificate(t *testing.T) {
+	t.Parallel()
+	public, private, err := ed25519.GenerateKey(nil)
+	check(t, err)
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: "ann"}, DNSNames: []string{"broker"}, NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	check(t, err)
+	cert, err := x509.ParseCertificate(der)
+	check(t, err)
+	roots := x509.NewCertPool()
+	roots.AddCert(cert)
+	config := &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}},
+		RootCAs:      roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, ServerName: "broker",
+	}
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	check(t, err)
+	f := newFixture(t, withPasswords)
+	f.serveOn(listener)
+	f.address = listener.Addr().String()
+	c := connect(t, tls.Client(f.dial(), config), amqptest.Options{SASL: &wire.SASLInit{Mechanism: "EXTERNAL"}})
+	c.sendOn(c.attach(amqptest.Sender("q")), nil, amqptest.Text("a", properties(fieldUser, wire.AppendBytes(nil, wire.CodeBinary, "ann"))))
 }
 
 func TestOtherHeadersGetTheSASLHeader(t *testing.T) {

@@ -154,6 +154,22 @@ func TestExclusiveConsumerLeavesOthersNothingToDrain(t *testing.T) {
 	c.drain(other, "a", "b")
 }
 
+func TestConsumerPriorityAndStickyGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, preferred := connect(t, newFixture(t).servePipes().Dial(t), amqptest.Options{}), amqptest.Receiver("q")
+		defer c.Close()
+		preferred.Properties = wire.Map(wire.Symbol("priority"), wire.AppendNumber(nil, wire.CodeInt, 1))
+		low, high, out := c.consume("q", 10), c.attach(preferred), c.attach(amqptest.Sender("q"))
+		check(t, c.Flow(high, 2, false))
+		for _, text := range []string{"a1", "b1", "a2", "c1"} {
+			synctest.Wait()
+			c.sendOn(out, nil, amqptest.Text(text, properties(fieldGroup, amqptest.String(text[:1]))))
+		}
+		c.drain(low, "c1")
+		c.drain(high, "a1", "b1", "a2")
+	})
+}
+
 // readByFrame receives a link's messages through a session window of one frame, until the link has been drained.
 func readByFrame(c client, link uint32) (payloads [][]byte) {
 	c.t.Helper()

@@ -57,7 +57,13 @@ func (f *fixture) serve(engine *core.Engine) *fixture {
 
 // servePipes serves in-memory connections, which work with fake time.
 func (f *fixture) servePipes() *frontendtest.PipeListener {
-	engine, listener, done := f.newEngine(), frontendtest.NewPipeListener(), make(chan error)
+	listener := frontendtest.NewPipeListener()
+	f.serveOn(listener)
+	return listener
+}
+
+func (f *fixture) serveOn(listener net.Listener) {
+	engine, done := f.newEngine(), make(chan error)
 	f.core = engine.Client(core.Principal{Broker: true})
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
@@ -67,7 +73,6 @@ func (f *fixture) servePipes() *frontendtest.PipeListener {
 		cancel()
 		check(f.t, <-done)
 	})
-	return listener
 }
 
 func start(t *testing.T, tune ...func(*fixture, *amqp.Config)) *fixture {

@@ -5,78 +5,31 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// specClient is a client whose methods end the test on an error.
-type specClient struct {
-	*amqptest.Client
-	t      *testing.T
-	socket net.Conn
-}
-
-// dialSpec starts a broker that accepts bodies of 1 KiB, and returns a client that has sent nothing yet.
-func dialSpec(t *testing.T) *specClient {
-	p := amqp.New()
-	config := p.Config().(*amqp.Config)
-	config.Listen, config.MaxBody = ":0", 1<<10
-	plugintest.Init(t, p)
-	addresses, _ := frontendtest.Serve(t, p, frontendtest.NewEngine(t, frontendtest.WithPlugins(p)))
-	socket, err := net.Dial("tcp", addresses["amqp"])
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = socket.Close() })
-	return &specClient{amqptest.New(socket), t, socket}
-}
-
-func connectSpec(t *testing.T) *specClient {
-	var err error
-	c := dialSpec(t)
-	c.Client, err = amqptest.Connect(c.socket, amqptest.Options{})
-	c.check(err)
-	return c
-}
-
-func (c *specClient) check(err error) {
-	if c.t.Helper(); err != nil {
-		c.t.Fatal(err)
-	}
-}
-
-func (c *specClient) attach(a wire.Attach) *wire.Attach {
-	c.t.Helper()
-	got, err := c.Attach(a)
-	c.check(err)
-	return got
-}
-
 // writeFrames sends frames in one write, so that the broker handles them together.
-func (c *specClient) writeFrames(frames ...wire.Frame) {
+func (c client) writeFrames(frames ...wire.Frame) {
 	c.t.Helper()
 	var b []byte
 	for _, f := range frames {
 		b = new(wire.Encoder).Append(b, f)
 	}
-	c.check(c.WriteBytes(b))
+	check(c.t, c.WriteBytes(b))
 }
 
 // response returns the next frame that is not a flow frame.
-func (c *specClient) response() wire.Body {
+func (c client) response() wire.Body {
 	c.t.Helper()
 	f, err := c.Next(amqptest.Timeout, func(f wire.Frame) bool { return f.Body != nil && f.Body.Type() != wire.TypeFlow })
-	c.check(err)
+	check(c.t, err)
 	return f.Body
 }
 
-func (c *specClient) wantDetach(condition string) {
+func (c client) wantNextDetach(condition string) {
 	c.t.Helper()
 	got := c.response()
 	if d, ok := got.(*wire.Detach); !ok || d.Error.Condition != condition {
@@ -90,10 +43,10 @@ func specTransfer(link, id uint32, t wire.Transfer, payload []byte) wire.Frame {
 }
 
 func TestDeliveriesOfOneLinkAreSettledInOrder(t *testing.T) {
-	c := connectSpec(t)
-	link, message := c.attach(amqptest.Sender("q")).Handle, amqptest.Text("x")
-	tx, err := c.Declare(c.attach(amqptest.Coordinator()).Handle)
-	c.check(err)
+	c := start(t, smallBodies).connect()
+	link, message := c.attach(amqptest.Sender("q")), amqptest.Text("x")
+	tx, err := c.Declare(c.attach(amqptest.Coordinator()))
+	check(t, err)
 	c.writeFrames(specTransfer(link, 1, wire.Transfer{}, message), specTransfer(link, 2, wire.Transfer{State: wire.State{Transaction: tx}}, message))
 	for id := uint32(1); id <= 2; id++ {
 		if d, ok := c.response().(*wire.Disposition); !ok || d.First != id {
@@ -104,8 +57,8 @@ func TestDeliveriesOfOneLinkAreSettledInOrder(t *testing.T) {
 
 func TestDeliveriesWithSeveralFramesAreAcceptedSeparately(t *testing.T) {
 	const count = 20
-	c := connectSpec(t)
-	link := c.attach(amqptest.Sender("q")).Handle
+	c := start(t, smallBodies).connect()
+	link := c.attach(amqptest.Sender("q"))
 	var frames []wire.Frame
 	for id := range uint32(count) {
 		frames = append(frames, specTransfer(link, id, wire.Transfer{More: true}, amqptest.Text("x")), specTransfer(link, id, wire.Transfer{}, nil))
@@ -132,36 +85,38 @@ func TestFaultyDeliveryDetachesItsLink(t *testing.T) {
 		{"source does not support rejected", wire.DecodeError, []string{"amqp:accepted:list"}, []wire.Frame{specTransfer(link, 0, wire.Transfer{}, []byte{0xff})}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c, sender := connectSpec(t), amqptest.Sender("q")
+			c, sender := start(t, smallBodies).connect(), amqptest.Sender("q")
 			sender.Source = wire.Terminus{Type: wire.TypeSource, Outcomes: test.outcomes}
 			c.attach(sender)
 			c.writeFrames(test.frames...)
-			c.wantDetach(test.condition)
+			c.wantNextDetach(test.condition)
 			c.attach(sender) // the connection is still usable
 		})
 	}
 }
 
 func TestOversizedSettledDeliveryDetachesBeforeItsEnd(t *testing.T) {
-	c := connectSpec(t)
-	link, part := c.attach(amqptest.Sender("q")), make([]byte, 32<<10)
+	c := start(t, smallBodies).connect()
+	link, err := c.Attach(amqptest.Sender("q"))
+	check(t, err)
+	part := make([]byte, 32<<10)
 	for size := 0; uint64(size) <= link.MaxMessageSize; size += len(part) {
 		c.writeFrames(specTransfer(link.Handle, 0, wire.Transfer{More: true, Settled: true}, part))
 	}
-	c.wantDetach(wire.MessageSizeExceeded)
+	c.wantNextDetach(wire.MessageSizeExceeded)
 }
 
 func TestRelayErrorNamesTheDeliveryTag(t *testing.T) {
-	c := connectSpec(t)
-	c.writeFrames(specTransfer(c.attach(amqptest.Sender("")).Handle, 7, wire.Transfer{Settled: true}, amqptest.Text("no address")))
+	c := start(t, smallBodies).connect()
+	c.writeFrames(specTransfer(c.attach(amqptest.Sender("")), 7, wire.Transfer{Settled: true}, amqptest.Text("no address")))
 	if d, ok := c.response().(*wire.Detach); !ok || string(d.Error.Info.Lookup("delivery-tag").Content()) != "7" {
 		t.Fatalf("got %+v, want a detach frame with the tag 7", d)
 	}
 }
 
 func TestManagementRequestDetachesTheResponseLink(t *testing.T) {
-	c := connectSpec(t)
-	requests, responses := c.attach(amqptest.Sender("/management")).Handle, c.attach(amqptest.Receiver("/management")).Handle
+	c := start(t, smallBodies).connect()
+	requests, responses := c.attach(amqptest.Sender("/management")), c.attach(amqptest.Receiver("/management"))
 	c.writeFrames(specTransfer(requests, 0, wire.Transfer{Settled: true}, amqptest.Text("declare")))
 	if d, ok := c.response().(*wire.Detach); !ok || d.Handle != responses || d.Error.Condition != wire.NotImplemented {
 		t.Fatalf("got %+v, want the detach frame of link %d", d, responses)
@@ -169,34 +124,34 @@ func TestManagementRequestDetachesTheResponseLink(t *testing.T) {
 }
 
 func TestUnattachedHandleEndsTheSession(t *testing.T) {
-	c := connectSpec(t)
-	c.check(c.Flow(7, 1, false))
+	c := start(t, smallBodies).connect()
+	check(t, c.Flow(7, 1, false))
 	if end, ok := c.response().(*wire.End); !ok || end.Error.Condition != wire.UnattachedHandle {
 		t.Fatalf("got %+v, want an end frame with %s", end, wire.UnattachedHandle)
 	}
 }
 
 func TestOpenMustUseChannelZero(t *testing.T) {
-	c := dialSpec(t)
-	c.check(c.Greet(wire.Header))
+	c := client{amqptest.New(start(t).dial()), t}
+	check(t, c.Greet(wire.Header))
 	c.writeFrames(wire.Frame{Channel: 1, Body: &wire.Open{ContainerID: "c"}}, wire.Frame{Body: &wire.Close{}})
 	end, err := amqptest.Await[*wire.Close](c.Client, nil)
-	if c.check(err); end.Error.Condition != wire.FramingError {
+	if check(t, err); end.Error.Condition != wire.FramingError {
 		t.Fatalf("got %+v, want %s", end, wire.FramingError)
 	}
 }
 
 func TestEmptySASLFrameClosesTheConnection(t *testing.T) {
-	c := dialSpec(t)
+	c := client{amqptest.New(start(t).dial()), t}
 	login := new(wire.Encoder).Append([]byte("\x00\x00\x00\x08\x02\x01\x00\x00"), wire.Frame{Body: amqptest.Plain("ann", "secret")})
-	c.check(cmp.Or(c.Greet(wire.SASLHeader), c.WriteBytes(login)))
+	check(t, cmp.Or(c.Greet(wire.SASLHeader), c.WriteBytes(login)))
 	if outcome, err := amqptest.Await[*wire.SASLOutcome](c.Client, nil); !errors.Is(err, io.EOF) {
 		t.Fatalf("got %+v, %v; want the end of the stream", outcome, err)
 	}
 }
 
 func TestOpenAnnouncesWeakDetectionOfDuplicateContainers(t *testing.T) {
-	if policy, _ := connectSpec(t).Remote.Properties.Lookup("sole-connection-detection-policy").Uint(); policy != 1 {
+	if policy, _ := start(t, smallBodies).connect().Remote.Properties.Lookup("sole-connection-detection-policy").Uint(); policy != 1 {
 		t.Fatalf("the detection policy is %d, want 1", policy)
 	}
 }
