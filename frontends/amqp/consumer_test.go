@@ -230,6 +230,24 @@ func TestBrowserShowsAllGroupsThroughSmallWindow(t *testing.T) {
 	f.wantMessages("q", 9, 0)
 }
 
+func TestBrowseContinuesIfWindowClosesInItsLastBatch(t *testing.T) {
+	o := narrowest()
+	o.Window = 8
+	c, large := start(t).connectWith(o), strings.Repeat("x", 4000)
+	c.sendOn(c.attach(amqptest.Sender("q")), nil, amqptest.Text("grouped", properties(fieldGroup, amqptest.String("g"))))
+	c.send("q", "a", large, "last")
+	link := c.attach(browser("q"))
+	check(t, c.Flow(link, 100, false))
+	c.expect(link, "grouped", "a")
+	for range o.Window - 2 {
+		await[*wire.Transfer](c)
+	}
+	check(t, c.Flow(link, 100, false))
+	c.next(link) // the rest of the large message
+	c.expect(link, "last")
+	c.drain(link)
+}
+
 func TestDetachInTheMiddleOfMessageRequeuesIt(t *testing.T) {
 	for _, mode := range []uint32{wire.ModeUnsettled, wire.ModeSettled} {
 		t.Run(fmt.Sprint("mode ", mode), func(t *testing.T) {
