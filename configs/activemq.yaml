@@ -8,6 +8,8 @@ max_connections: 1000
 
 openwire:
   listen: ":61616"
+amqp:
+  listen: ":5672"
 
 advisory:
   enabled: true   # as in ActiveMQ

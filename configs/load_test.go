@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/sqs"
@@ -399,7 +400,7 @@ func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 }
 
 func sections() []configs.Section {
-	return []configs.Section{sqs.New(), stomp.New(), mqtt.New(), openwire.New()}
+	return []configs.Section{sqs.New(), stomp.New(), mqtt.New(), openwire.New(), amqp.New()}
 }
 
 func tryLoad(s configs.Sources) (*configs.Loaded, error) { return configs.Load(s, sections()...) }

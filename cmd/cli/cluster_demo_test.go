@@ -23,7 +23,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 	}
 	seen := map[int]bool{}
 	for node, listeners := range first {
-		if want := map[string]int{"a": 9, "b": 9, "w": 3}[node]; len(listeners) != want {
+		if want := map[string]int{"a": 10, "b": 10, "w": 3}[node]; len(listeners) != want {
 			t.Errorf("node %s has %d ports, want %d", node, len(listeners), want)
 		}
 		for name, port := range listeners {

@@ -45,7 +45,7 @@ func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), over
 	synctest.Test(t, func(t *testing.T) {
 		n, disk := &exampleNode{t: t}, vfs.NewMem()
 		n.options = []broker.Option{
-			broker.FromConfig(l.Config), broker.WithFrontends("stomp", "openwire"),
+			broker.FromConfig(l.Config), broker.WithFrontends("stomp", "openwire", "amqp"),
 			internal.WithStorage(func(o *storage.Options) { o.FS, o.Profile.MemTableBytes = disk, 1<<20 }),
 			internal.WithListen(func(address string) net.Listener {
 				if strings.HasSuffix(address, ":61613") {
