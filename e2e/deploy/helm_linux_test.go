@@ -261,7 +261,7 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 		{"service", "service.labels.team=shop", "$.metadata.labels.team", "shop"},
 		{"service", "service.sessionAffinity=ClientIP", "$.spec.sessionAffinity", "ClientIP"},
 		{"service", "service.type=NodePort,service.externalTrafficPolicy=Local", "$.spec.externalTrafficPolicy", "Local"},
-		{"service", "service.type=NodePort,service.nodePorts.mqtt=31883", "$.spec.ports[0].nodePort", "31883"},
+		{"service", "service.type=NodePort,service.nodePorts.amqp=31672", "$.spec.ports[0].nodePort", "31672"},
 		{"service", "service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}", "$.spec.loadBalancerSourceRanges", "[10.0.0.0/8]"},
 		{"service-admin", "service.type=LoadBalancer", "$.spec.type", "ClusterIP"},
 		{"service-admin", "adminService.type=LoadBalancer", "$.spec.type", "LoadBalancer"},
