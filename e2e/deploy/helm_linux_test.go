@@ -20,6 +20,7 @@ import (
 const (
 	chartDir    = "deploy/helm/leasemq"
 	chartValues = "image.repository=leasemq,image.tag=test,config.queues.orders.retention=1d"
+	kubeVersion = "--kube-version=1.31.0" // a helm that was built with go install assumes 1.20
 )
 
 // manifest holds the fields of a Kubernetes object that the tests use.
@@ -108,7 +109,7 @@ type manifests map[string]manifest
 func renderChart(t *testing.T, values string) manifests {
 	t.Helper()
 	toolOutput(t, "helm", "lint", "--strict", chartDir, "--set", chartValues, "--set", values)
-	text := toolOutput(t, "helm", "template", "mq", chartDir, "--namespace", "shop", "--set", chartValues, "--set", values)
+	text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--namespace", "shop", "--set", chartValues, "--set", values)
 	objects := manifests{}
 	for document := range strings.SplitSeq(text, "\n---\n") {
 		var m manifest
@@ -286,7 +287,7 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 			"$.spec.jobTemplate.spec.template.spec.containers[0].image", "leasemq@" + digest,
 		},
 	} {
-		text := toolOutput(t, "helm", "template", "mq", chartDir, "--set", chartValues, "--set", c.values, "--show-only", "templates/"+c.template+".yaml")
+		text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--set", chartValues, "--set", c.values, "--show-only", "templates/"+c.template+".yaml")
 		path, err := yaml.PathString(c.path)
 		noError(t, err)
 		var got any
@@ -298,7 +299,7 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 
 func TestHelmChartRestartsPodsUnlessTheBrokerReloadsTheChange(t *testing.T) {
 	render := func(values string) string {
-		return toolOutput(t, "helm", "template", "mq", chartDir, "--set", chartValues, "--show-only", "templates/statefulset.yaml",
+		return toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--set", chartValues, "--show-only", "templates/statefulset.yaml",
 			"--set", "config.acl_file=/etc/leasemq/acl,config.users_file=/etc/leasemq/users,files.acl=a,files.users=a,files.schema=a", "--set", values)
 	}
 	before := render("files.acl=a")
@@ -329,7 +330,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"cluster.enabled=true,cluster.database.type=mysql":           "cluster.database.secretName",
 		"cluster.enabled=true,cluster.database.secretName=db":        "cluster.database.type",
 	} {
-		args := []string{"template", root + "/" + chartDir, "--kube-version", "1.31.0", "--set", chartValues, "--set", values}
+		args := []string{"template", root + "/" + chartDir, kubeVersion, "--set", chartValues, "--set", values}
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("--set %s: got %v, want an error about %q:\n%s", values, err, want, out)
 		}
