@@ -24,7 +24,9 @@ public class Load {
     private static final LongAdder received = new LongAdder();
 
     public static void main(String[] args) throws Exception {
-        ConnectionFactory factory = Qpid.handles(args[0]) ? Qpid.factory(args[0] + "?jms.forceSyncSend=true") : openWire(args[0]);
+        // With a thread for each connection, Qpid JMS would take most of a small machine's processors from the broker.
+        String qpidOptions = "?jms.forceSyncSend=true&transport.sharedEventLoopThreads=1";
+        ConnectionFactory factory = Qpid.handles(args[0]) ? Qpid.factory(args[0] + qpidOptions) : openWire(args[0]);
         Connection[] consumers = new Connection[Integer.parseInt(args[1])];
         for (int i = 0; i < consumers.length; i++) {
             consumers[i] = factory.createConnection();
