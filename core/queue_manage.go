@@ -44,12 +44,13 @@ type Queue struct {
 type loadedQueues struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
-	limit    int           // size above which idle queues are evicted
-	trimWake chan struct{} // signaled when limit is exceeded
+	demanded map[*queue]struct{} // the queues that may have demand; see Client.Demand
+	limit    int                 // size above which idle queues are evicted
+	trimWake chan struct{}       // signaled when limit is exceeded
 }
 
 func newLoadedQueues() loadedQueues {
-	return loadedQueues{byName: make(map[string]*queue), limit: minLoadedLimit, trimWake: make(chan struct{}, 1)}
+	return loadedQueues{byName: make(map[string]*queue), demanded: make(map[*queue]struct{}), limit: minLoadedLimit, trimWake: make(chan struct{}, 1)}
 }
 
 // get returns the named queue, or nil if it is not loaded.
@@ -81,8 +82,17 @@ func (c *loadedQueues) add(q *queue) {
 func (c *loadedQueues) remove(q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.byName[q.name] == q {
+	if delete(c.demanded, q); c.byName[q.name] == q {
 		delete(c.byName, q.name)
+	}
+}
+
+// setDemanded adds q to c.demanded or removes it. The caller holds q.mu.
+func (c *loadedQueues) setDemanded(q *queue, demanded bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if delete(c.demanded, q); demanded && c.byName[q.name] == q {
+		c.demanded[q] = struct{}{}
 	}
 }
 

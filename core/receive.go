@@ -73,11 +73,16 @@ type ReceiveOptions struct {
 
 // demand returns what the dispatcher needs to know about a waiting receive.
 func (o *ReceiveOptions) demand() lanes.Demand {
-	d := lanes.Demand{Selector: o.Selector, Session: o.Owner != nil}
+	d := lanes.Demand{Selector: o.Selector, Session: o.Owner != nil, Passive: o.passive()}
 	if o.Consumer != nil {
 		d.Holder = &o.Consumer.groups
 	}
 	return d
+}
+
+// passive reports whether the receive does not count for [Client.Demand].
+func (o *ReceiveOptions) passive() bool {
+	return o.Selector != nil || o.Attachment != nil && o.Attachment.options.Priority < 0
 }
 
 // pick is a message that a receive has chosen.
@@ -333,6 +338,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 			q.dispatch.Waiters.ParkAgain(list, w)
 		}
 		q.dispatch.WakeSkipped()
+		q.noteDemandLocked(o)
 		return out, false, nil
 	}
 	commit, err := q.writePicksLocked(picks, o.Owner)

@@ -67,6 +67,8 @@ type Router interface {
 	// Operations on the messages in all partitions of a queue.
 
 	Stats(ctx context.Context, c *Client, name string) (QueueStats, error)
+	// Demand returns the demand on the other shards that are reachable, whatever the ACL.
+	Demand(ctx context.Context, prefix string) []string
 	Purge(ctx context.Context, c *Client, name string) error
 	Search(ctx context.Context, c *Client, name string, o SearchOptions) (SearchPage, error)
 	StartMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error)

@@ -4,7 +4,7 @@
 // [core.Interceptor], [event.Observer] or [core.Tracer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
-// [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
+// [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
 // [Warner] and [io.Closer].
 package plugins
 
@@ -43,13 +43,14 @@ type Host struct {
 	Logger  *slog.Logger
 	Version string // broker version
 	Dev     bool   // development mode (--dev)
+	Shard   int    // number of the node's shard; 0 unless the cluster is sharded
 	// Metrics is where the plugin registers its metrics. Their names get the prefix broker_NAME_, where NAME is the
 	// plugin's name.
 	Metrics prometheus.Registerer
 	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
 	// as "GET /stats", and may be called only during Init. Clients need the admin role to use the handler.
 	//
-	// A standby serves these requests itself instead of forwarding them to the primary.
+	// A standby serves these requests itself, unless the handler is a [StatusRoute].
 	Admin func(pattern string, h http.Handler)
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
@@ -76,6 +77,10 @@ type Host struct {
 	// Shared is the same for all plugins of the node. Use it through [Share].
 	Shared *Shared
 }
+
+// StatusRoute marks a handler for [Host.Admin] that reports on the work of a [Runner], and that changes nothing and shows no
+// secrets or messages. The monitor role may use it. Only the primary of shard 0 serves it, and other nodes forward to that.
+type StatusRoute struct{ http.Handler }
 
 // Broker gives access to the queues for one term, that is, until this node stops being the primary.
 type Broker interface {
@@ -126,6 +131,8 @@ type Listener struct {
 type Runner interface {
 	// Run is called each time the node becomes primary, and must return when ctx is canceled. If Run fails or
 	// panics before then, the failure is logged and Run is not called again until the next promotion.
+	//
+	// Every shard has a primary. To run only once in a sharded cluster, return at once unless Host.Shard is 0.
 	//
 	// Call [core.Client.ConfirmPrimary] before passing messages or other results to an external system.
 	Run(ctx context.Context, b Broker) error
@@ -234,4 +241,19 @@ type Describer interface {
 	//
 	// Describe must work without Init, because it is also called on disabled plugins and on witness nodes.
 	Describe() any
+}
+
+// A QueueExplainer adds findings to "broker queue explain".
+type QueueExplainer interface {
+	// ExplainQueue returns the plugin's reasons why the named queue's messages are not moving, if it has any. It is called
+	// on the primary of every shard, and must not block.
+	ExplainQueue(queue string) []Finding
+}
+
+// Finding is one reason why messages are not moving. The code "ok" says that there is none.
+type Finding struct {
+	Code    string `json:"code"` // stable; the sentences may change
+	Text    string `json:"text"`
+	Advice  string `json:"advice,omitempty"`
+	Command string `json:"command,omitempty"` // carries out the advice; if it deletes a message, Text names that message
 }

@@ -50,6 +50,14 @@ func (v backlogRouter) Stats(ctx context.Context, c *core.Client, name string) (
 	return sum, cmp.Or(errs...)
 }
 
+// Demand implements core.Router.
+func (v backlogRouter) Demand(ctx context.Context, prefix string) (names []string) {
+	for _, part := range askReachable(ctx, v.router, demandMethod, prefix) {
+		names = append(names, part...)
+	}
+	return names
+}
+
 // purgeCall purges a partition if it is still in the state that the shard has reported.
 type purgeCall struct {
 	Queue    queueRef

@@ -46,6 +46,7 @@ const (
 	queueReportsMethod method[[]string, []core.QueueReport] = 200
 	digestsMethod      method[none, map[string]string]      = 201
 	confirmMethod      method[bool, []string]               = 202 // see Router.Confirm
+	demandMethod       method[string, []string]             = 203
 )
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.

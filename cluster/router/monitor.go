@@ -78,6 +78,9 @@ func serveQueueReports(ctx context.Context, s *inbound, _ *core.Client, names []
 
 func handleMonitoring(h handlers) {
 	queueReportsMethod.handleBlocking(h, serveQueueReports)
+	demandMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, prefix string) ([]string, error) {
+		return c.Local().Demand(ctx, prefix)
+	})
 	digestsMethod.handleBlocking(h, func(_ context.Context, s *inbound, _ *core.Client, _ none) (map[string]string, error) {
 		return s.router.ownDigests(), nil
 	})

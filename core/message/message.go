@@ -110,7 +110,7 @@ type Message struct {
 	// messages that were already published.
 	Internal bool
 	Topic    string // set by PublishTopic
-	// Imported is set only on a dead letter that an operator imports, so that it can still be redriven.
+	// Imported is set only on a dead letter that comes from outside, as by an import, so that it can be redriven.
 	Imported *ImportedDeadLetter
 }
 

@@ -320,3 +320,29 @@ func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 func ValidQueueName(name string) bool {
 	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
 }
+
+// Default limits of a queue that holds a topic subscription. The auto_create_queue settings override them.
+const (
+	SubscriptionMessages = 1_000_000
+	SubscriptionBytes    = 1 << 30
+)
+
+// ImplicitQueueConfig returns the default settings of a queue that is created on first use. Set subscription if the queue
+// will hold a topic subscription.
+//
+// A name ending in .fifo selects a FIFO queue. Messages never expire, as in ActiveMQ and RabbitMQ.
+func ImplicitQueueConfig(name string, subscription bool) QueueConfig {
+	kind := KindStandard
+	if strings.HasSuffix(name, ".fifo") {
+		kind = KindFIFO
+	}
+	c := DefaultQueueConfig(kind)
+	c.ContentDedup, c.Retention = kind == KindFIFO, 0
+	if subscription {
+		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
+		// instead of blocking publishers.
+		c.MaxMessages, c.MaxBytes, c.Overflow = SubscriptionMessages, SubscriptionBytes, OverflowDropOldest
+	}
+	c.SaveDefaults()
+	return c
+}

@@ -95,6 +95,11 @@ func importRules() []importRule {
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
+		{
+			"plugins/bridge",
+			[]string{"core/...", "configs", "plugins", "plugins/advisory", "plugins/bridge/...", "frontends/destination", "frontends/amqp/wire", "frontends/amqp/convert"},
+			[]string{"storage", "plugins/plugintest", "frontends/...", "cluster/..."},
+		},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
 		{"plugins", []string{"core/..."}, nil},
 		{

@@ -105,7 +105,9 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 
 // shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.
 func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out explain.Shard, err error) {
-	out.Number = a.engine.Shard()
+	if out.Number = a.engine.Shard(); s.options.ExplainQueue != nil {
+		out.Plugins = s.options.ExplainQueue(name)
+	}
 	if !a.suspended() {
 		if out.Facts, err = a.engine.Explain(name); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return out, err

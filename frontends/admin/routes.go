@@ -42,6 +42,9 @@ func (s *Server) routes(metrics http.Handler) []route {
 	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.nodeRoutes())))
 	for name, h := range s.options.Plugins {
 		all = append(all, s.pluginRoute(name, h))
+		for _, pattern := range s.options.StatusRoutes[name] {
+			all = append(all, s.statusRoute(s.pluginRoute(name, h), pattern))
+		}
 	}
 	if s.options.Console {
 		all = append(all,
@@ -279,6 +282,18 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 		}()
 		h.ServeHTTP(tracked, r)
 	})}
+}
+
+// statusRoute narrows a plugin's route to the pattern of a [plugins.StatusRoute].
+func (s *Server) statusRoute(all route, pattern string) route {
+	_, path, _ := strings.Cut(pattern, "/")
+	return route{"GET " + all.pattern + path, roleMonitor, all.action, s.atHome(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if s.backend.Load() == nil {
+			s.relay(w, r)
+		} else {
+			all.handler.ServeHTTP(w, r)
+		}
+	}))}
 }
 
 // trackedWriter records the status of a response.

@@ -89,6 +89,10 @@ type Options struct {
 	Sessions map[string]plugins.SessionManager
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler
+	// StatusRoutes lists the patterns of each plugin's [plugins.StatusRoute] handlers, such as "GET /links".
+	StatusRoutes map[string][]string
+	// ExplainQueue returns the findings of the plugins; see plugins.QueueExplainer. The function is optional.
+	ExplainQueue func(queue string) []plugins.Finding
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
 	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The server reads no

@@ -66,7 +66,8 @@ type conn struct {
 	keepAlive *time.Timer
 	accepted  acceptedRange
 	written   []writtenDelivery // in the order of the output
-	// clean is true if the connection was ended on purpose. Its unsettled messages then do not count as failed deliveries.
+	// clean is true if the connection was ended on purpose, or belongs to a bridge. Its unsettled messages then do not count
+	// as failed deliveries.
 	clean bool
 }
 

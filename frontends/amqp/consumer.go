@@ -188,7 +188,7 @@ func (k *consumer) prepareFlow(f *wire.Flow) {
 // flowLocked applies the link's part of a flow frame.
 func (k *consumer) flowLocked(f *wire.Flow) {
 	if f.Credit.Set {
-		k.credit = remaining(f.Credit.N, f.DeliveryCount.N, k.deliveryCount)
+		k.credit = wire.Remaining(f.Credit.N, f.DeliveryCount.N, k.deliveryCount)
 	}
 	k.drain = f.Drain
 	k.resumeDrainLocked()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins"
@@ -157,6 +158,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	c.Account.Add(len(id) + len(c.sender))
 	c.Lock()
 	c.containerID, c.frameLimit = id, frameLimit
+	c.clean = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.Unlock()
 	if err := c.BeginSession(client); err != nil {
 		return err

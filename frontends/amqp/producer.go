@@ -304,7 +304,7 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 		return err
 	}
 	o.Persistent = s.Durable()
-	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.MessageID()), o.Message.ID.String()) })
+	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.Key()), string(s.MessageID()), o.Message.ID.String()) })
 }
 
 // refuseManagement returns the error for a management request. It also detaches the link on which the client waits for the

@@ -62,9 +62,6 @@ func (c *conn) endSessions(sessions map[uint16]*session) {
 	}
 }
 
-// remaining returns what is left of an allowance that started when a counter was at from, now that it is at now.
-func remaining(allowance, from, now uint32) uint32 { return allowance - min(now-from, allowance) }
-
 // flow handles a flow frame (part 2, sections 2.5.6 and 2.6.7).
 func (s *session) flow(f *wire.Flow) (err error) {
 	c := s.conn
@@ -80,7 +77,7 @@ func (s *session) flow(f *wire.Flow) (err error) {
 	c.Lock()
 	defer c.Unlock()
 	closed := s.window == 0
-	s.window = remaining(f.Incoming, f.NextIncomingID.N, s.nextOutgoing)
+	s.window = wire.Remaining(f.Incoming, f.NextIncomingID.N, s.nextOutgoing)
 	if l != nil && l.consumer != nil && !l.detached {
 		l.consumer.flowLocked(f)
 	}

@@ -17,12 +17,6 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// Default limits of a durable subscription. The auto_create_queue settings override them.
-const (
-	maxDurableMessages = 1_000_000
-	maxDurableBytes    = 1 << 30
-)
-
 // Target is a core queue or topic that a message is sent to. Exactly one of Queue and Topic is set.
 type Target struct {
 	Queue, Topic string
@@ -219,21 +213,8 @@ func (c *Conn) declare(name string, cfg settings.QueueConfig, bindings ...core.B
 
 // prepareQueue returns the configuration for a queue that the client is about to create, and creates the dead-letter
 // queue that the client named. Set bound if the queue will hold a topic subscription. The configure function is optional.
-//
-// A name ending in .fifo selects a FIFO queue. Messages never expire by default, as in ActiveMQ and RabbitMQ.
 func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (settings.QueueConfig, error) {
-	kind := settings.KindStandard
-	if strings.HasSuffix(name, ".fifo") {
-		kind = settings.KindFIFO
-	}
-	cfg := settings.DefaultQueueConfig(kind)
-	cfg.ContentDedup, cfg.Retention = kind == settings.KindFIFO, 0
-	if bound {
-		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
-		// instead of blocking publishers.
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = maxDurableMessages, maxDurableBytes, settings.OverflowDropOldest
-	}
-	cfg.SaveDefaults()
+	cfg := settings.ImplicitQueueConfig(name, bound)
 	c.client.ApplyVirtualDefaults(name, &cfg)
 	c.server.options.Host.NewQueue(name, &cfg)
 	if configure == nil {
@@ -256,7 +237,7 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (s
 // Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
 // disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
 func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
-	messages, bytes := cmp.Or(cfg.MaxMessages, maxDurableMessages), cmp.Or(cfg.MaxBytes, maxDurableBytes)
+	messages, bytes := cmp.Or(cfg.MaxMessages, settings.SubscriptionMessages), cmp.Or(cfg.MaxBytes, settings.SubscriptionBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = settings.ChargeSubscription, settings.OverflowDropOldest, 0
 	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
 	cfg.SaveDefaults()

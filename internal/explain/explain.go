@@ -15,13 +15,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Finding is one reason why messages are not moving. The code "ok" says that there is none.
-type Finding struct {
-	Code    string `json:"code"` // stable; the sentences may change
-	Text    string `json:"text"`
-	Advice  string `json:"advice,omitempty"`
-	Command string `json:"command,omitempty"` // carries out the advice; if it deletes a message, Text names that message
-}
+// Finding is one reason why messages are not moving.
+type Finding = plugins.Finding
 
 // Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
 type Queue struct {
@@ -42,6 +37,7 @@ type Shard struct {
 	Number        int
 	Subscriptions []Subscription   // of the clients that are connected to the shard
 	Offline       *plugins.Session // the session that the queue belongs to, if it has no connection
+	Plugins       []Finding        // see plugins.QueueExplainer
 }
 
 // Subscription is a subscription to the queue, with its connection.
@@ -73,6 +69,7 @@ func Explain(q *Queue) []Finding {
 	x := explainer{Queue: q}
 	for i := range q.Shards {
 		x.subscriptions = append(x.subscriptions, q.Shards[i].Subscriptions...)
+		x.findings = append(x.findings, q.Shards[i].Plugins...)
 		x.busy = x.busy || q.Now-q.Shards[i].AckedAt < brief
 	}
 	if q.Config.Paused() {
@@ -100,7 +97,7 @@ func Explain(q *Queue) []Finding {
 
 // add appends a finding, unless another shard has had the same one.
 func (x *explainer) add(code, advice, command, format string, args ...any) {
-	if f := (Finding{code, fmt.Sprintf(format, args...), advice, command}); !slices.Contains(x.findings, f) {
+	if f := (Finding{Code: code, Text: fmt.Sprintf(format, args...), Advice: advice, Command: command}); !slices.Contains(x.findings, f) {
 		x.findings = append(x.findings, f)
 	}
 }

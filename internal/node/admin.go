@@ -30,6 +30,8 @@ func (n *Node) openAdmin() (err error) {
 		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
 		Gatherers:     n.plugins.metrics,
 		Plugins:       n.plugins.routes,
+		StatusRoutes:  n.plugins.statusRoutes,
+		ExplainQueue:  n.plugins.explainQueue,
 		Connections:   n.conns.list,
 		Resources:     n.resources,
 		Policies:      n.policies.describe,

@@ -184,7 +184,7 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.init(plugins.Host{
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
+		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
 		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {

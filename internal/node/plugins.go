@@ -32,8 +32,9 @@ type pluginSet struct {
 	hostAuth  plugins.Authenticator // the value of Host.Auth; set by init
 
 	// pluginSet.init collects the plugins' admin routes and metrics here.
-	routes  map[string]http.Handler // by plugin name
-	metrics prometheus.Gatherers
+	routes       map[string]http.Handler // by plugin name
+	statusRoutes map[string][]string     // patterns, by plugin name
+	metrics      prometheus.Gatherers
 
 	mu      sync.Mutex // guards the list below; not held during calls to plugins
 	running []*plugin  // plugins that are initialized and not yet closed
@@ -44,7 +45,7 @@ type pluginSet struct {
 // The returned pluginSet is usable even if there is an error. The caller can therefore go on to look for further
 // configuration errors.
 func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
-	s := &pluginSet{routes: map[string]http.Handler{}}
+	s := &pluginSet{routes: map[string]http.Handler{}, statusRoutes: map[string][]string{}}
 	c = c.With(Sections(list)...)
 	var errs []error
 	for _, impl := range list {
@@ -122,7 +123,12 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	s.hostAuth, host.Shared = host.Auth, new(plugins.Shared)
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
-		host.Admin, host.Metrics = mux.Handle, metrics
+		host.Metrics, host.Admin = metrics, func(pattern string, h http.Handler) {
+			mux.Handle(pattern, h)
+			if _, ok := h.(plugins.StatusRoute); ok {
+				s.statusRoutes[p.name] = append(s.statusRoutes[p.name], pattern)
+			}
+		}
 		host.Track = func(c plugins.Conn) (func(), error) { return conns.track(p, c) }
 		if err := p.run("Init", func() error { return p.impl.Init(host) }); err != nil {
 			return err
@@ -130,6 +136,14 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 		s.running, s.metrics, s.routes[p.name] = append(s.running, p), append(s.metrics, metrics), mux
 	}
 	return nil
+}
+
+// explainQueue collects the plugins' findings about a queue.
+func (s *pluginSet) explainQueue(queue string) (findings []plugins.Finding) {
+	for p, explainer := range implementing[plugins.QueueExplainer](s.enabled) {
+		_ = p.do("ExplainQueue", func() { findings = append(findings, explainer.ExplainQueue(queue)...) }) // a panic is already logged
+	}
+	return findings
 }
 
 // addHooks adds the plugins' hooks to the engine options. The engine itself recovers from panics in the

@@ -63,6 +63,7 @@ type Demand struct {
 	Selector *selector.Selector // nil if any message will do
 	Holder   *GroupHolder       // nil unless the receive has a sticky consumer
 	Session  bool               // the leases belong to a session
+	Passive  bool               // the receive gives no reason to fetch messages from elsewhere
 }
 
 // waiterList is a linked list of waiting receives that compete for the same messages, oldest first.
@@ -256,6 +257,18 @@ func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *
 		return nil, true
 	}
 	return &v.Waiters, v.available(to)
+}
+
+// Wanted reports whether a receive that is not passive is waiting for messages.
+func (dp *Dispatcher) Wanted() bool {
+	for _, w := range [...]*Waiter{dp.Waiters.Plain.First, dp.Waiters.Sticky.First} {
+		for ; w != nil; w = w.Next {
+			if !w.Demand.Passive {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // Parked returns the number of receives that are waiting for messages.

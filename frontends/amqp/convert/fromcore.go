@@ -30,6 +30,11 @@ type Encoder struct {
 // Append appends the encoded message of a delivery. The time now and the result expiresAt are in Unix milliseconds. The
 // latter is the time from which a client may consider the message expired, or 0.
 func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expiresAt int64) {
+	return e.append(b, d, now, nil)
+}
+
+// append implements Append and, if hop is not nil, Forward.
+func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []byte, expiresAt int64) {
 	defer e.reset()
 	envelope, enveloped := d.Envelope()
 	native := enveloped && d.Origin == core.OriginAMQP
@@ -39,6 +44,11 @@ func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expir
 	if native = native && fields(e.properties, e.fields[:]) == nil; !native {
 		e.reset()
 		e.describeForeign(d, envelope, (envelope.Text || !enveloped) && utf8.Valid(d.Body))
+	}
+	if hop != nil {
+		e.describeHop(hop)
+	} else if !native && len(d.Topic) > 0 && d.Topic[0] != '$' { // the name of a temporary topic is secret
+		e.setTopic(destination.TopicName(string(d.Topic)).Text)
 	}
 	sent, _ := e.fields[fieldExpiry].Int()
 	if expiresAt = destination.Expiration(d, sent); expiresAt != sent && (sent > 0 || !native) {
@@ -58,7 +68,10 @@ func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expir
 		return true
 	})
 
-	b = e.appendAnnotations(e.appendHeader(b, d, expiresAt, now))
+	if b = e.appendHeader(b, d, expiresAt, now); hop != nil {
+		b, e.fields[fieldUserID] = hop.appendKey(b), nil // the next broker would compare it with the bridge's user
+	}
+	b = e.appendAnnotations(b, hop)
 	b = appendList(b, wire.TypeProperties, e.fields[:])
 	if e.numApplication > 0 {
 		var start int
@@ -114,10 +127,12 @@ func (e *Encoder) describeForeign(d *core.Delivery, envelope message.Envelope, t
 	if len(d.ContentType) > 0 && !bytes.ContainsFunc(d.ContentType, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		e.fill(fieldContentType, wire.AppendBytes(e.values, wire.CodeSymbol, d.ContentType))
 	}
-	if len(d.Topic) > 0 && d.Topic[0] != '$' { // the name of a temporary topic is secret
-		e.fill(fieldTo, wire.AppendBytes(e.values, wire.CodeString, destination.TopicName(string(d.Topic)).Text))
-		e.annotateJMS(annotationTo, uint8(destination.Topic))
-	}
+}
+
+func (e *Encoder) setTopic(address string) {
+	e.fields[fieldTo] = nil
+	e.fill(fieldTo, wire.AppendBytes(e.values, wire.CodeString, address))
+	e.annotateJMS(annotationTo, uint8(destination.Topic))
 }
 
 // addAttribute adds a field or an application property. The first value of a name wins, as in selectors.
@@ -189,14 +204,15 @@ func (e *Encoder) appendHeader(b []byte, d *core.Delivery, expiresAt, now int64)
 }
 
 // appendAnnotations appends the sender's message annotations, followed by those of the broker.
-func (e *Encoder) appendAnnotations(b []byte) []byte {
+func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
 	if e.numAdded == 0 && e.annotations.IsNull() {
 		return b
 	}
 	b, start := wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeMessageAnnotations), wire.CodeMap)
 	count := e.numAdded
 	for sent := e.annotations.Elements(wire.CodeMap); sent.Left > 0; {
-		if key, v := sent.Next(), sent.Next(); sent.Err == nil && (e.numAdded == 0 || string(key.Content()) != annotationSource) {
+		key, v := sent.Next(), sent.Next()
+		if name := string(key.Content()); sent.Err == nil && (e.numAdded == 0 || name != annotationSource) && !hop.replaces(name) {
 			b, count = append(append(b, key...), v...), count+1
 		}
 	}

@@ -16,10 +16,10 @@ import (
 // Sections holds the sections of an encoded message, as views into it.
 type Sections struct {
 	private
-	header                [3]wire.Value // durable, priority and ttl
-	fields                [numFields]wire.Value
-	applicationProperties wire.Value
-	body                  []byte
+	header                                     [3]wire.Value // durable, priority and ttl
+	fields                                     [numFields]wire.Value
+	applicationProperties, deliveryAnnotations wire.Value
+	body                                       []byte
 }
 
 // Parse splits a message into its sections, and allocates nothing. Errors wrap wire.ErrMalformed or core.ErrTooLarge.
@@ -48,6 +48,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 			s.body, bodyValue = payload[bodyStart:len(payload)-len(rest)], v
 		case d == wire.TypeHeader:
 			header = v
+		case d == wire.TypeDeliveryAnnotations:
+			s.deliveryAnnotations = v
 		case d == wire.TypeMessageAnnotations:
 			s.annotations = v
 		case d == wire.TypeProperties:

@@ -166,6 +166,10 @@ func (o *Open) fields(c *coder) {
 // Window is the flow state of a session (part 2, section 2.5.6), counted in transfer frames.
 type Window struct{ NextOutgoingID, Incoming, Outgoing uint32 }
 
+// Remaining returns what is left of a window or credit that started when a counter was at from, now that it is at now. The
+// counter can wrap around.
+func Remaining(allowance, from, now uint32) uint32 { return allowance - min(now-from, allowance) }
+
 // Begin starts a session (part 2, section 2.7.2).
 type Begin struct {
 	RemoteChannel Optional

@@ -1,0 +1,65 @@
+package convert
+
+import (
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+)
+
+// BridgeCapability is the capability that a bridge desires when it opens a connection. The loss of such a connection says
+// nothing about its messages, so the broker counts no failed deliveries.
+const BridgeCapability = "leasemq:bridge"
+
+// annotationKey is the delivery annotation that holds Hop.Key.
+const annotationKey = "x-opt-leasemq-key"
+
+// Hop describes what changes when a message is forwarded to another broker.
+type Hop struct {
+	Topic string // if set, replaces the field "to"
+	// Key, if set, lets a FIFO queue of another LeaseMQ broker recognize a repeated message. Other queues ignore it.
+	Key string
+	// Properties holds names and values that replace the message's application properties. An empty value removes one.
+	Properties [][2]string
+}
+
+// Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a delay or a
+// user-id.
+func (e *Encoder) Forward(b []byte, d *core.Delivery, now int64, hop *Hop) []byte {
+	b, _ = e.append(b, &core.Delivery{Stored: d.Stored}, now, hop)
+	return b
+}
+
+func (e *Encoder) describeHop(hop *Hop) {
+	if hop.Topic != "" {
+		e.setTopic(hop.Topic)
+	}
+	for _, p := range hop.Properties {
+		if start := len(e.application); e.addName(p[0]) && p[1] != "" {
+			e.application = appendText(e.application, p[1])
+		} else {
+			e.application, e.numApplication = e.application[:start], e.numApplication-1 // the name stays taken
+		}
+	}
+}
+
+func (h *Hop) appendKey(b []byte) []byte {
+	if h.Key == "" {
+		return b
+	}
+	return append(wire.AppendDescriptor(b, wire.TypeDeliveryAnnotations), wire.Map(wire.Symbol(annotationKey), wire.AppendBytes(nil, wire.CodeString, h.Key))...)
+}
+
+// replaces reports whether the sender's message annotation must be left out. The Hop may be nil.
+func (h *Hop) replaces(annotation string) bool {
+	return h != nil && (annotation == "x-opt-delivery-delay" || annotation == "x-opt-delivery-time" || annotation == annotationTo && h.Topic != "")
+}
+
+// Key returns the Hop.Key of a forwarded message. It is empty for any other message.
+func (s *Sections) Key() []byte { return s.deliveryAnnotations.Lookup(annotationKey).Content() }
+
+// RemoveUserID removes the field "user-id", if the caller cannot verify it.
+func (s *Sections) RemoveUserID() {
+	if !s.fields[fieldUserID].IsNull() {
+		s.fields[fieldUserID] = nil
+		_, s.properties = wire.Value(appendList(nil, wire.TypeProperties, s.fields[:])).Described()
+	}
+}
