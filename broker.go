@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/advisory"
+	"github.com/leasemq/broker/plugins/bridge"
 	"github.com/leasemq/broker/plugins/httpauth"
 	"github.com/leasemq/broker/plugins/jsonschema"
 	"github.com/leasemq/broker/plugins/jwt"
@@ -33,6 +34,7 @@ func Standard() []plugins.Plugin {
 		mqtt.New(),
 		openwire.New(),
 		amqp.New(),
+		bridge.New(),
 		jwt.New(),
 		passwd.New(),
 		httpauth.New(),

@@ -1,0 +1,219 @@
+package bridge
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+const (
+	defaultWindow = 100
+	// placeholder stands for the name of the local queue or topic in an address.
+	placeholder  = "{name}"
+	maxFileBytes = 1 << 20 // of a certificate or key file
+)
+
+// Config is the bridge section of the configuration.
+type Config struct {
+	Site    string   `yaml:"site" doc:"Name of this broker or cluster among the sites that bridges join. Required with remotes, and the same on all nodes of a cluster."`
+	Remotes []Remote `yaml:"remotes" doc:"Other brokers to connect to. Changes require a restart."`
+}
+
+// Remote is another broker.
+type Remote struct {
+	Name         string         `yaml:"name" required:"true" doc:"Name of the remote: 1-64 letters, digits, - or _."`
+	URLs         []string       `yaml:"urls" required:"true" doc:"URLs to try in turn: amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION[?endpoint=URL]."`
+	User         string         `yaml:"user" doc:"User name, or the access key ID for SQS. Without it, SQS uses the default AWS credential chain."`
+	Password     configs.Secret `yaml:"password" doc:"Password, or the secret access key for SQS."`
+	PasswordFile string         `yaml:"password_file" doc:"File containing the password."`
+	CAFile       string         `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
+	CertFile     string         `yaml:"cert_file" doc:"PEM file with a client certificate. Requires key_file."`
+	KeyFile      string         `yaml:"key_file" doc:"PEM file with the client certificate's key."`
+	Links        []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
+}
+
+// Link moves a queue, a queue pattern or a topic filter in one direction.
+type Link struct {
+	Name      string `yaml:"name" required:"true" doc:"Name of the link: 1-64 letters, digits, - or _."`
+	Direction string `yaml:"direction" required:"true" oneof:"in|out" doc:"in moves messages from the remote to this broker, and out the other way."`
+	Queue     string `yaml:"queue" doc:"Local queue, or a pattern such as jobs.> that selects existing queues. Set either queue or topic."`
+	Topic     string `yaml:"topic" doc:"Local topic filter, with the wildcards + and #."`
+	Address   string `yaml:"address" doc:"The remote's name of the queue or topic, in which {name} stands for the local name. The default is the local name."`
+	Selector  string `yaml:"selector" doc:"JMS selector for the messages to move. Only for queues over AMQP."`
+	OnDemand  bool   `yaml:"on_demand" doc:"Pull messages only while a local consumer is waiting for some. Only for incoming links of standard queues on one shard."`
+	Relay     bool   `yaml:"relay" doc:"Also forward messages that arrived over another link. Only for outgoing topic links, and only if the sites form a tree."`
+	Window    int    `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
+}
+
+// The protocols of a remote.
+const (
+	protocolAMQP = "amqp"
+	protocolMQTT = "mqtt"
+	protocolSQS  = "sqs"
+)
+
+// protocolOf returns the protocol of a URL, or "" if the bridge does not support it.
+func protocolOf(address string) string {
+	switch scheme, _, _ := strings.Cut(address, "://"); scheme {
+	case "amqp", "amqps", "mqtt", "mqtts":
+		return strings.TrimSuffix(scheme, "s")
+	case protocolSQS:
+		return scheme
+	}
+	return ""
+}
+
+func (r *Remote) protocol() string { return protocolOf(r.URLs[0]) }
+
+func (l *Link) incoming() bool { return l.Direction == "in" }
+
+func (l *Link) window() int { return cmp.Or(l.Window, defaultWindow) }
+
+// isPattern reports whether the link can serve several queues.
+func (l *Link) isPattern() bool { return strings.ContainsAny(l.Queue, "*>") }
+
+// address returns the remote's name of a local queue, topic or topic filter.
+func (l *Link) address(protocol, name string) string {
+	template := cmp.Or(l.Address, placeholder)
+	if protocol == protocolAMQP && l.Topic != "" {
+		template, name = cmp.Or(l.Address, "topic://"+placeholder), string(match.AppendDotted(nil, name))
+	}
+	if protocol == protocolAMQP && (strings.HasPrefix(template, "/queues/") || strings.HasPrefix(template, "/exchanges/")) {
+		name = url.PathEscape(name) // RabbitMQ's addresses are percent-encoded
+	}
+	return strings.Replace(template, placeholder, name, 1)
+}
+
+// checker collects errors of the form "key: problem", to which the node adds the file and line.
+type checker struct{ errs []error }
+
+func (k *checker) refuse(wrong bool, key, format string, args ...any) {
+	if wrong {
+		k.errs = append(k.errs, fmt.Errorf("%s: %s", key, fmt.Sprintf(format, args...)))
+	}
+}
+
+func (k *checker) name(key, name string, taken bool) {
+	k.refuse(name != "" && !regexp.MustCompile(`^[\w-]{1,64}$`).MatchString(name), key, `invalid name %q: use 1-64 letters, digits, "-" or "_"`, name)
+	k.refuse(name != "" && taken, key, "the name %q is used twice", name)
+}
+
+// Validate checks the settings without reading files.
+func (c *Config) Validate() error {
+	var k checker
+	k.name("bridge.site", c.Site, false)
+	k.refuse(c.Site == "" && len(c.Remotes) > 0, "bridge.remotes", "set bridge.site to a name for this broker")
+	for i := range c.Remotes {
+		r, key := &c.Remotes[i], fmt.Sprintf("bridge.remotes[%d]", i)
+		k.name(key+".name", r.Name, slices.ContainsFunc(c.Remotes[:i], func(other Remote) bool { return other.Name == r.Name }))
+		k.remote(key, r)
+		for j := 0; j < len(r.Links) && len(r.URLs) > 0; j++ {
+			key := fmt.Sprintf("%s.links[%d]", key, j)
+			k.link(key, &r.Links[j], r.protocol())
+			for other := range r.Links[:j] {
+				k.pair(key, &r.Links[j], &r.Links[other], r.protocol())
+			}
+		}
+	}
+	return errors.Join(k.errs...)
+}
+
+func (k *checker) remote(key string, r *Remote) {
+	for i, text := range r.URLs {
+		// Do not quote the URL, which may hold a password.
+		key := fmt.Sprintf("%s.urls[%d]", key, i)
+		u, err := url.Parse(text)
+		if protocol := protocolOf(text); err != nil || protocol == "" || u.Hostname() == "" {
+			k.refuse(true, key, "use amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION")
+		} else {
+			query := u.Query()
+			if endpoint := query.Get("endpoint"); protocol == protocolSQS && endpoint != "" {
+				k.errs = append(k.errs, configs.CheckHTTPURL(key, endpoint))
+				query.Del("endpoint")
+			}
+			k.refuse(strings.Contains(text, "@"), key, "put the credentials in user and password_file, not in the URL")
+			k.refuse(protocol != r.protocol(), key, "all URLs of a remote must use the same protocol")
+			k.refuse(len(query) > 0, key, "the only query parameter is endpoint, for SQS")
+			k.refuse(len(u.Path) > 1 && protocol != protocolAMQP, key, "only an AMQP URL can have a path, which is RabbitMQ's virtual host")
+			k.refuse(u.Scheme == protocol && protocol != protocolSQS && r.CAFile+r.CertFile != "", key, "ca_file and cert_file need %ss://", protocol)
+		}
+	}
+	k.refuse((r.CertFile == "") != (r.KeyFile == ""), key, "set both cert_file and key_file, or neither")
+	k.refuse(r.User == "" && r.Password != "", key+".user", "a password needs a user")
+}
+
+func (k *checker) link(key string, l *Link, protocol string) {
+	k.name(key+".name", l.Name, false)
+	queue, placeholders := l.Queue != "", strings.Count(l.Address, placeholder)
+	switch {
+	case queue == (l.Topic != ""):
+		k.refuse(true, key, "set either queue or topic")
+		return
+	case queue:
+		_, err := match.ParsePattern(l.Queue)
+		k.refuse(err != nil && l.isPattern(), key+".queue", "%v", err)
+		k.refuse(!settings.ValidQueueName(l.Queue), key+".queue", "invalid queue name %q", l.Queue)
+		k.refuse(protocol == protocolMQTT, key+".queue", "an MQTT remote has only topics")
+		k.refuse(l.incoming() && l.isPattern() && l.Address != "" && placeholders == 0, key+".address", "the address of an incoming pattern needs %s", placeholder)
+	default:
+		err := cmp.Or(match.CheckFilter(l.Topic), match.CheckFilterSyntax(l.Topic))
+		k.refuse(err != nil, key+".topic", "%v", err)
+		k.refuse(strings.HasPrefix(l.Topic, "$"), key+".topic", "system topics cannot cross a bridge")
+		k.refuse(protocol == protocolSQS, key+".topic", "an SQS remote has only queues; bind a queue to the topic, and move that queue")
+		k.refuse(protocol == protocolAMQP && l.incoming(), key+".direction", "topics cross AMQP only outward; give the remote an outgoing link, or use MQTT")
+		prefix, ok := strings.CutSuffix(cmp.Or(l.Address, placeholder), placeholder)
+		k.refuse(protocol == protocolMQTT && (!ok || strings.ContainsAny(prefix, "+#") || prefix != "" && !strings.HasSuffix(prefix, "/")),
+			key+".address", "an MQTT address must be a prefix followed by %s, such as site/eu/%[1]s", placeholder)
+	}
+	k.refuse(placeholders > 1, key+".address", "%s may appear only once", placeholder)
+	if l.Selector != "" {
+		_, err := selector.ParseStrict(l.Selector)
+		k.refuse(err != nil, key+".selector", "%v", err)
+		k.refuse(!queue || protocol != protocolAMQP, key+".selector", "only a queue link over AMQP can have a selector")
+	}
+	k.refuse(l.OnDemand && (!queue || !l.incoming()), key+".on_demand", "only an incoming queue link can be on demand")
+	k.refuse(l.OnDemand && strings.HasSuffix(l.Queue, ".fifo"), key+".on_demand", "a FIFO queue cannot be on demand, because order does not hold across sites")
+	k.refuse(l.Relay && (queue || l.incoming()), key+".relay", "only an outgoing topic link can relay")
+}
+
+// pair checks two links of one remote against each other.
+func (k *checker) pair(key string, l, other *Link, protocol string) {
+	k.refuse(l.Name == other.Name && l.Name != "", key+".name", "the name %q is used twice", l.Name)
+	a, errA := match.ParsePattern(l.Queue)
+	b, errB := match.ParsePattern(other.Queue)
+	k.refuse(l.Queue != "" && other.Queue != "" && l.Direction != other.Direction && !l.OnDemand && !other.OnDemand &&
+		(l.Queue == other.Queue || errA == nil && errB == nil && a.Overlaps(b)),
+		key, "messages would circle, because link %q moves the same queue the other way; give each site an incoming link with on_demand instead", other.Name)
+	k.refuse(l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming() && match.Overlap(l.address(protocol, l.Topic), other.address(protocol, other.Topic)),
+		key+".topic", "messages would arrive twice, because the filter overlaps that of link %q", other.Name)
+}
+
+// tlsConfig reads the remote's certificates.
+func (r *Remote) tlsConfig() (*tls.Config, error) {
+	c := &tls.Config{MinVersion: tls.VersionTLS12}
+	if r.CAFile != "" {
+		pem, err := configs.ReadFile(r.CAFile, maxFileBytes)
+		if c.RootCAs = x509.NewCertPool(); err != nil || !c.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("ca_file: %w", cmp.Or(err, fmt.Errorf("%s has no PEM certificate", r.CAFile)))
+		}
+	}
+	if r.CertFile != "" {
+		cert, err := tls.LoadX509KeyPair(r.CertFile, r.KeyFile)
+		if err != nil {
+			return nil, fmt.Errorf("cert_file: %w", err)
+		}
+		c.Certificates = []tls.Certificate{cert}
+	}
+	return c, nil
+}

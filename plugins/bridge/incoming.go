@@ -1,0 +1,281 @@
+package bridge
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/errmatch"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+const (
+	// grantInterval is how often an on-demand flow looks at its queue while it has less than a window of credit.
+	grantInterval = 20 * time.Millisecond
+	// incomingBytes estimates the memory of a driver.Incoming, not counting its Bytes.
+	incomingBytes = 512
+	// maxCauseBytes is how much of the cause a dead letter keeps.
+	maxCauseBytes = 1 << 10
+)
+
+// inbox holds the state of an incoming flow while it is attached.
+type inbox struct {
+	*flow
+	receiver driver.Receiver
+	fifo     bool
+	room     *semaphore.Weighted // limits the size of the messages that wait
+	slots    *semaphore.Weighted // limits their number, even if the remote ignores its credit
+	arrived  chan struct{}
+
+	mu      sync.Mutex
+	waiting []driver.Incoming
+	closed  bool
+}
+
+// receive stores the remote's messages until something fails.
+func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
+	in := &inbox{flow: f, room: semaphore.NewWeighted(maxWindowBytes), slots: semaphore.NewWeighted(int64(f.window())), arrived: make(chan struct{}, 1)}
+	if f.queue != "" {
+		queue, err := f.client.Queue(ctx, f.queue)
+		if err != nil {
+			return err
+		}
+		if in.fifo = queue.Config.Kind == settings.KindFIFO; f.OnDemand && (in.fifo || queue.Placement.Partitioned()) {
+			return errors.New("on_demand needs a standard queue on one shard")
+		}
+	}
+	defer func() {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		in.closed = true
+		in.free(in.waiting)
+	}()
+	in.receiver, err = f.conn.Receiver(ctx, driver.ReceiverOptions{
+		Address: f.address(f.remote.protocol(), cmp.Or(f.queue, f.Topic)), Selector: f.Selector, Background: f.OnDemand,
+		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
+		Skip:    func(err error) { f.status.note(err); signal(in.arrived) },
+	}, fail)
+	if err != nil {
+		return err
+	}
+	defer in.receiver.Close()
+	// A remote may report only later that it refuses the flow, and the link must not appear to have recovered meanwhile.
+	defer time.AfterFunc(minRetry, func() { in.recovered(ctx) }).Stop()
+	for err == nil {
+		err = in.step(ctx)
+	}
+	fail(err) // Close needs the context to have ended
+	return err
+}
+
+// recovered clears the flow's problem if it is attached and has nothing to store.
+func (in *inbox) recovered(ctx context.Context) {
+	if window := int64(in.window()); ctx.Err() == nil && in.slots.TryAcquire(window) {
+		in.status.unblock(in.queue)
+		in.slots.Release(window)
+	}
+}
+
+func weight(m *driver.Incoming) int64 { return int64(min(incomingBytes+m.Bytes, maxWindowBytes)) }
+
+// add queues a message, once there is room for it.
+func (in *inbox) add(ctx context.Context, m driver.Incoming) error {
+	// After an error, the flow ends, so only the connection's account needs to stay exact.
+	if err := cmp.Or(in.slots.Acquire(ctx, 1), in.room.Acquire(ctx, weight(&m))); err != nil {
+		return err
+	}
+	if err := in.conn.account.Reserve(ctx, incomingBytes+m.Bytes); err != nil {
+		return err
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.closed {
+		in.free([]driver.Incoming{m})
+		return context.Canceled
+	}
+	in.waiting = append(in.waiting, m)
+	signal(in.arrived)
+	return nil
+}
+
+func (in *inbox) free(batch []driver.Incoming) {
+	for i := range batch {
+		in.conn.account.Add(-incomingBytes - batch[i].Bytes)
+		in.room.Release(weight(&batch[i]))
+	}
+	in.slots.Release(int64(len(batch)))
+}
+
+// step grants credit, waits for messages, stores them and accepts them.
+func (in *inbox) step(ctx context.Context) error {
+	credit := in.window()
+	var tick <-chan time.Time
+	if in.OnDemand { // pull no more than the local consumers are about to take
+		stats, err := in.client.Stats(ctx, in.queue)
+		if err != nil {
+			return err
+		}
+		if credit -= int(min(stats.Ready, int64(credit))); in.unwanted.Load() {
+			credit = 0
+		}
+		if tick = time.After(demandInterval); credit < in.window() {
+			tick = time.After(grantInterval)
+		}
+	}
+	if err := in.receiver.Grant(credit); err != nil {
+		return err
+	}
+	select {
+	case <-in.arrived:
+	case <-tick:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	in.mu.Lock()
+	batch := in.waiting
+	in.waiting = nil
+	in.mu.Unlock()
+	if len(batch) == 0 {
+		return nil
+	}
+	defer in.free(batch)
+	for i := range batch {
+		in.describe(&batch[i])
+	}
+	return in.store(ctx, batch)
+}
+
+// describe completes a message for its local destination. It sets m.Err if the message must not be published there.
+func (in *inbox) describe(m *driver.Incoming) {
+	if m.Err != nil {
+		return
+	}
+	m.Topic = strings.TrimPrefix(m.Topic, strings.TrimSuffix(in.Address, placeholder))
+	out, path := &m.Message, ""
+	out.StickyGroup = false // groups do not hold across sites
+	if id := cmp.Or(out.DedupID, m.ID); !in.fifo {
+		out.DedupID = ""
+	} else if out.Group = cmp.Or(out.Group, in.Name); id == "" {
+		out.DedupID = core.NewMessageID().String()
+	} else {
+		key := dedup.MakeKey(queuePrefix+in.remote.Name, id) // keeps a remote from suppressing the messages of others
+		out.DedupID = dedup.ScopedPrefix + hex.EncodeToString(key[:])
+	}
+	isPath := func(a core.Attribute) bool { return a.Kind == core.AttributeUser && a.Name == driver.PathAttribute }
+	if i := slices.IndexFunc(out.Attributes, isPath); i >= 0 {
+		path = string(out.Attributes[i].Value)
+	}
+	if path, m.Err = in.extend(path); m.Err == nil && path != "" {
+		out.Attributes = append(slices.DeleteFunc(out.Attributes, isPath), core.Attribute{Name: driver.PathAttribute, Type: "String", Value: []byte(path)})
+	}
+}
+
+// store publishes and accepts messages in order. After a failure, it continues one message at a time, and repeats a
+// message for as long as the failure is temporary. Holding the messages keeps the remote from counting failed deliveries.
+func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
+	for most := len(batch); len(batch) > 0; {
+		n := 1
+		for n < min(most, len(batch)) && batch[0].Err == nil && batch[n].Err == nil {
+			n++
+		}
+		var counts Counts
+		var err error
+		// A publish that has begun must finish, or its messages would be repeated.
+		switch m, ctx := &batch[0], context.WithoutCancel(ctx); {
+		case m.Err == nil:
+			counts.Forwarded, err = int64(n), in.publish(ctx, batch[:n])
+		case errors.Is(m.Err, errSkipped):
+			counts.Skipped = 1
+		default:
+			counts.Poison, err = 1, in.deadLetter(ctx, m)
+		}
+		switch {
+		case err == nil:
+			in.retry = 0
+			in.status.count(counts)
+			in.status.unblock(in.queue)
+			if err := in.receiver.Accept(batch[:n]); err != nil {
+				return err
+			}
+			batch = batch[n:]
+		case errors.Is(err, core.ErrNoQueue) && batch[0].Err == nil:
+			return err
+		case n > 1:
+			most = 1
+		case batch[0].Err == nil && permanent(err):
+			batch[0].Err = err
+		default:
+			_ = in.receiver.Grant(0) // a failure ends the context
+			if in.status.block(in.queue, fmt.Errorf("store a message: %w", err)); !in.retry.wait(ctx) {
+				return context.Cause(ctx)
+			}
+		}
+	}
+	return nil
+}
+
+// permanent reports whether the core has refused a message for what it is.
+func permanent(err error) bool {
+	return errmatch.Any(err, core.ErrRejected, core.ErrTooLarge, core.ErrInvalidArgument, core.ErrInvalidTopic, core.ErrForbidden,
+		core.ErrMissingGroup, core.ErrMissingDedupID)
+}
+
+// publish publishes messages to their queue or topics.
+func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (err error) {
+	if in.queue != "" {
+		messages := make([]core.Message, len(batch))
+		for i := range batch {
+			messages[i] = batch[i].Message
+		}
+		_, err = in.client.Publish(ctx, in.queue, messages, nil)
+		return err
+	}
+	tx := in.client.Begin()
+	for _, m := range batch {
+		if err := tx.PublishTopic(core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable}); err != nil {
+			tx.Rollback()
+			return err
+		}
+	}
+	_, err = tx.Commit(ctx)
+	return err
+}
+
+// deadLetter stores a poison message, from where an operator can redrive it to the link's queue.
+func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
+	if err := in.declare(ctx, deadLetterQueue); err != nil {
+		return err
+	}
+	cause := in.cause(m.Err)
+	if m.Topic != "" {
+		cause = fmt.Sprintf("%s (topic %.300q)", cause, m.Topic)
+	}
+	note := core.Attribute{Name: message.HeaderFailureCause, Type: "String", Value: []byte(strings.ToValidUTF8(cause[:min(len(cause), maxCauseBytes)], ""))}
+	letter := m.Message
+	letter.Attributes = append([]core.Attribute{note}, letter.Attributes...)
+	letter.Internal, letter.DedupID, letter.TTL, letter.ExpiresAt, letter.Delay = true, "", 0, 0, core.Immediately
+	if in.queue != "" {
+		letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: in.queue, Reason: core.DeadLetterRejected, FirstAt: in.broker.Now()}}
+	}
+	_, err := in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
+	if permanent(err) { // the properties themselves are invalid
+		letter = core.Message{Body: letter.Body, Attributes: letter.Attributes[:1], Internal: true, Imported: letter.Imported}
+		_, err = in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
+	}
+	if err == nil {
+		in.status.note(fmt.Errorf("an incoming message was stored in %s: %w", deadLetterQueue, m.Err))
+	}
+	return err
+}

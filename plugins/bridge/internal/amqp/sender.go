@@ -1,0 +1,130 @@
+package amqp
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/frontends/amqp/convert"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// freshLink is how long after an attach the permission for the link's address is taken to be still in effect.
+const freshLink = 10 * time.Second
+
+// maxWriteBytes is the size from which the frames that have been encoded are written.
+const maxWriteBytes = 256 << 10
+
+// sender implements [driver.Sender].
+type sender struct {
+	link
+	relay      bool // each message names its topic
+	attachedAt time.Time
+	encoder    convert.Encoder
+	unsettled  map[uint32]*driver.Outgoing // by delivery ID; guarded by conn.mu
+}
+
+// Sender implements [driver.Conn].
+func (c *conn) Sender(ctx context.Context, address string, fail func(error)) (driver.Sender, error) {
+	s := &sender{link: link{conn: c, ctx: ctx, fail: fail}, relay: address == "", attachedAt: time.Now(), unsettled: map[uint32]*driver.Outgoing{}}
+	s.onDisposition = s.disposition
+	source := wire.Terminus{Type: wire.TypeSource, Outcomes: outcomes()}
+	return s, s.attach(&wire.Attach{
+		SenderMode: wire.Some(wire.ModeUnsettled), Source: source, Target: terminus(wire.TypeTarget, address), InitialDeliveryCount: wire.Some(0),
+	})
+}
+
+func outcomes() []string {
+	return []string{"amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"}
+}
+
+// Send implements [driver.Sender].
+func (s *sender) Send(batch []*driver.Outgoing) error {
+	c := s.conn
+	var t wire.Transfer
+	var message, rest []byte // of batch[0]
+	for len(batch) > 0 {
+		if err := s.await(func() bool { return s.window > 0 && (s.credit > 0 || t.More) }); err != nil {
+			return err
+		}
+		err := c.write(func(b []byte) []byte {
+			for len(batch) > 0 && len(b) < maxWriteBytes && s.window > 0 && (s.credit > 0 || t.More) {
+				if m := batch[0]; !t.More {
+					message = s.encode(message[:0], m)
+					if limit := s.maxMessageBytes; limit > 0 && uint64(len(message)) > limit {
+						m.Done(driver.Poison("the message has %d bytes, but the remote accepts only %d", len(message), limit))
+						batch = batch[1:]
+						continue
+					}
+					id := s.deliveryCount // the session has no other link
+					s.unsettled[id], s.deliveryCount, s.credit = m, id+1, s.credit-1
+					t, rest = wire.Transfer{ID: wire.Some(id), Tag: binary.BigEndian.AppendUint32(nil, id), Format: wire.Some(0)}, message
+				}
+				b, rest = c.encoder.AppendTransfer(b, s.channel, &t, rest, c.frameLimit)
+				if s.window, s.nextOutgoing = s.window-1, s.nextOutgoing+1; !t.More {
+					batch = batch[1:]
+				}
+			}
+			return b
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *sender) encode(b []byte, m *driver.Outgoing) []byte {
+	hop := convert.Hop{Topic: m.To, Properties: [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", m.Key}}}
+	if s.conn.product == "LeaseMQ" { // its standard queues refuse that property, because they would not honor it
+		hop.Key, hop.Properties[1][1] = m.Key, ""
+	}
+	return s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
+}
+
+// disposition reports the results of the deliveries in a disposition frame.
+func (s *sender) disposition(d *wire.Disposition) {
+	if d.State.Outcome < wire.TypeAccepted && !d.Settled {
+		return
+	}
+	err, span := s.result(&d.State), d.Last.Or(d.First)-d.First
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	settle := func(id uint32) {
+		if m := s.unsettled[id]; m != nil && id-d.First <= span {
+			delete(s.unsettled, id)
+			m.Done(err)
+		}
+	}
+	if int64(span) < int64(len(s.unsettled)) {
+		for i := range span + 1 {
+			settle(d.First + i)
+		}
+		return
+	}
+	for id := range s.unsettled {
+		settle(id)
+	}
+}
+
+func (s *sender) result(state *wire.State) error {
+	switch e := &state.Error; {
+	case state.Outcome == wire.TypeAccepted:
+		return nil
+	case state.Outcome == wire.TypeReleased && s.relay:
+		return driver.ErrUnrouted
+	case state.Outcome != wire.TypeRejected:
+		return errors.New("the remote returned the message without accepting it; check that its queue exists")
+	case e.Condition == "":
+		return errors.New("the remote rejected the message without a reason; its queue may be full")
+	case e.Condition == wire.UnauthorizedAccess && !s.relay && time.Since(s.attachedAt) > freshLink:
+		// The user may have lost access to the queue. Attaching again tells whether only this message is forbidden.
+	case e.Condition == wire.UnauthorizedAccess, e.Condition == wire.MessageSizeExceeded, e.Condition == wire.DecodeError,
+		e.Condition == wire.InvalidField, e.Condition == wire.NotAllowed, e.Condition == wire.NotImplemented:
+		return driver.Poison("%.500s", e.Error())
+	}
+	return fmt.Errorf("the remote rejected the message: %.500s", state.Error.Error())
+}

@@ -1,0 +1,132 @@
+// Package driver defines what a bridge needs from a client of another broker's protocol.
+package driver
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+)
+
+// PathAttribute names the string attribute that lists the links a message has crossed, separated by commas.
+const PathAttribute = "bridge_path"
+
+// KeepAlive is the interval at which a remote must show that it is alive. It is taken to be gone after twice that time.
+const KeepAlive = 15 * time.Second
+
+// Results of a send, other than success and temporary failures.
+var (
+	ErrPoison   = errors.New("refused permanently")         // sending the message again would not help
+	ErrUnrouted = errors.New("the topic has no subscriber") // the remote has dropped the message for that reason
+)
+
+// Poison returns an error that wraps ErrPoison.
+func Poison(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrPoison, fmt.Sprintf(format, args...))
+}
+
+// Dial connects and logs in. The context limits only the call.
+type Dial func(context.Context, Options) (Conn, error)
+
+// Options describes a connection.
+type Options struct {
+	URL            *url.URL
+	TLS            *tls.Config // for a URL that uses TLS
+	User, Password string
+	ClientID       string
+	// Filters lists the topic filters for which the connection will have receivers, and Window is their smallest window.
+	Filters []string
+	Window  int
+
+	Account      *budget.Account // charged for input until it is passed to ReceiverOptions.Deliver
+	MaxBodyBytes int             // of an incoming message
+	Now          func() int64    // the broker's time in Unix milliseconds
+	Fail         func(error)     // reports that the connection is unusable; may be called more than once
+}
+
+// Connect opens a socket to the URL's host. The ports are the defaults without and with TLS. Until the returned function
+// is called, the end of ctx closes the socket.
+func (o *Options) Connect(ctx context.Context, plainPort, tlsPort string) (_ net.Conn, keep func() bool, err error) {
+	dial, port := new(net.Dialer).DialContext, plainPort
+	if o.URL.Scheme[len(o.URL.Scheme)-1] == 's' {
+		dial, port = (&tls.Dialer{Config: o.TLS}).DialContext, tlsPort
+	}
+	if o.URL.Port() != "" {
+		port = o.URL.Port()
+	}
+	socket, err := dial(ctx, "tcp", net.JoinHostPort(o.URL.Hostname(), port))
+	if err != nil {
+		return nil, nil, err
+	}
+	return socket, context.AfterFunc(ctx, func() { _ = socket.Close() }), nil
+}
+
+// Conn is a connection to a remote. It is safe for concurrent use.
+//
+// A sender or receiver works until its context ends, and must then be closed. It reports a failure that concerns only
+// itself to the fail function, which ends that context.
+type Conn interface {
+	// Sender returns a sender to a queue's address, or to topics if the address is empty.
+	Sender(ctx context.Context, address string, fail func(error)) (Sender, error)
+	Receiver(ctx context.Context, o ReceiverOptions, fail func(error)) (Receiver, error)
+	// Close interrupts all calls, and waits for the connection's goroutines. It may be called more than once.
+	Close()
+}
+
+// Sender sends messages. It is not safe for concurrent use.
+type Sender interface {
+	// Send starts sending messages in order. It may wait for the remote's flow control.
+	Send(batch []*Outgoing) error
+	Close()
+}
+
+// Outgoing is a message for a remote.
+type Outgoing struct {
+	core.Delivery
+	To   string // the remote's name of the topic, if the sender has no address
+	Path string // replaces the message's PathAttribute
+	Key  string // the same whenever the message is sent again
+	// Done takes the result once the remote has confirmed or refused the message. It does not block. Call it at most once.
+	Done func(error)
+}
+
+// ReceiverOptions describes a receiver.
+type ReceiverOptions struct {
+	Address  string // of a queue, or a topic filter
+	Selector string
+	// Background gives the remote's own consumers precedence.
+	Background bool
+	// Deliver takes each message, in order. It blocks while the bridge has no room, and fails if the receiver has ended.
+	Deliver func(Incoming) error
+	// Skip reports a message that is too large to be stored, and that therefore stays at the remote.
+	Skip func(error)
+}
+
+// Receiver receives messages. It is not safe for concurrent use.
+type Receiver interface {
+	// Grant limits the number of messages that have been delivered but not accepted. The limit starts at 0.
+	Grant(n int) error
+	// Accept starts settling messages at the remote.
+	Accept(batch []Incoming) error
+	// Close leaves the messages that have not been accepted at the remote.
+	Close()
+}
+
+// Incoming is a message from a remote.
+type Incoming struct {
+	Message core.Message
+	ID      string // the remote's ID of the message; empty if there is none
+	Topic   string // the remote's name of the topic, if the message has one
+	// Retain and Unreliable are as in core.TopicPublish.
+	Retain, Unreliable bool
+	// Err says why the message could not be converted. Its body then holds what the remote sent.
+	Err   error
+	Bytes int // estimated memory
+	Token any // for Receiver.Accept
+}

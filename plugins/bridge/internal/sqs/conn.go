@@ -1,0 +1,113 @@
+// Package sqs is the bridge's client of Amazon SQS and of compatible servers.
+package sqs
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/credentials"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/smithy-go/logging"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// Limits of SQS.
+const (
+	maxBatch      = 10
+	maxAttributes = 10
+	pollWait      = 20 * time.Second
+)
+
+const (
+	// maxResponseBytes has room for a batch of the largest messages, with escaped characters.
+	maxResponseBytes = 32 << 20
+	// responseCopies is how many times a response's size is reserved. The SDK decodes it, and the driver copies the bodies.
+	responseCopies = 3
+	traceHeader    = "AWSTraceHeader"
+)
+
+// conn implements [driver.Conn]. SQS has no connections to keep, so all errors concern one sender or receiver.
+type conn struct {
+	client    *sqs.Client
+	transport *http.Transport
+	account   *budget.Account
+}
+
+// Dial implements [driver.Dial] for a URL of the form sqs://REGION, which can have the query parameter "endpoint". Without
+// a user, which is an access key ID, it uses the SDK's default credential chain.
+func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
+	settings, err := config.LoadDefaultConfig(ctx, config.WithRegion(o.URL.Host), config.WithLogger(logging.Nop{}))
+	if err != nil {
+		return nil, err
+	}
+	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account}
+	c.transport.TLSClientConfig, c.transport.DisableCompression = o.TLS, true
+	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
+		// The bridge retries by itself, and reports each failure.
+		s.HTTPClient, s.Retryer = &http.Client{Transport: c, Timeout: pollWait + driver.KeepAlive}, aws.NopRetryer{}
+		if endpoint := o.URL.Query().Get("endpoint"); endpoint != "" {
+			s.BaseEndpoint = &endpoint
+		}
+		if o.User != "" {
+			s.Credentials = credentials.NewStaticCredentialsProvider(o.User, o.Password, "")
+		}
+	})
+	return c, nil
+}
+
+// RoundTrip implements [http.RoundTripper]. It limits the size of responses, and reserves memory for them.
+func (c *conn) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := c.transport.RoundTrip(r)
+	if err == nil {
+		response.Body = &chargedBody{ReadCloser: http.MaxBytesReader(nil, response.Body, maxResponseBytes), ctx: r.Context(), account: c.account}
+	}
+	return response, err
+}
+
+// chargedBody reserves memory for what has been read, until it is closed.
+type chargedBody struct {
+	io.ReadCloser
+	ctx      context.Context
+	account  *budget.Account
+	reserved int
+}
+
+// Read implements [io.Reader].
+func (b *chargedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err := b.account.Reserve(b.ctx, responseCopies*n); err != nil {
+		return 0, err
+	}
+	b.reserved += responseCopies * n
+	return n, err
+}
+
+// Close implements [io.Closer].
+func (b *chargedBody) Close() error {
+	b.account.Add(-b.reserved)
+	b.reserved = 0
+	return b.ReadCloser.Close()
+}
+
+// queueURL returns the URL for an address, which is a queue's name or its URL.
+func (c *conn) queueURL(ctx context.Context, address string) (*string, error) {
+	if strings.Contains(address, "://") {
+		return &address, nil
+	}
+	out, err := c.client.GetQueueUrl(ctx, &sqs.GetQueueUrlInput{QueueName: &address})
+	if err != nil {
+		return nil, err
+	}
+	return out.QueueUrl, nil
+}
+
+// Close implements [driver.Conn].
+func (c *conn) Close() { c.transport.CloseIdleConnections() }

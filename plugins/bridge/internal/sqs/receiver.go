@@ -1,0 +1,143 @@
+package sqs
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+const (
+	maxPolls = 8 // that one receiver has in flight while the queue has messages
+	// minEmptyPoll is the least time between empty polls, in case a server does not wait.
+	minEmptyPoll = time.Second
+	// deleteGrace is how long deletions may continue after the receiver has ended.
+	deleteGrace = time.Second
+)
+
+// receiver implements [driver.Receiver].
+type receiver struct {
+	conn     *conn
+	o        driver.ReceiverOptions
+	ctx      context.Context
+	fail     func(error)
+	queue    *string
+	requests sync.WaitGroup
+
+	mu      sync.Mutex
+	limit   int
+	taken   int // messages that have been asked for, and that are neither deleted nor known to be missing
+	polls   int
+	backlog bool // the latest poll got all that it asked for
+}
+
+// Receiver implements [driver.Conn].
+func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func(error)) (driver.Receiver, error) {
+	queue, err := c.queueURL(ctx, o.Address)
+	return &receiver{conn: c, o: o, ctx: ctx, fail: fail, queue: queue}, err
+}
+
+// Grant implements [driver.Receiver].
+func (r *receiver) Grant(n int) error {
+	r.update(func() { r.limit = n })
+	return nil
+}
+
+// update changes the receiver's state, and then starts as many polls as there is room for.
+func (r *receiver) update(change func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for change(); r.ctx.Err() == nil && r.taken < r.limit && (r.polls == 0 || r.backlog && r.polls < maxPolls); {
+		n := min(r.limit-r.taken, maxBatch)
+		r.taken, r.polls = r.taken+n, r.polls+1
+		r.requests.Go(func() {
+			got, err := r.poll(n)
+			if err != nil {
+				r.fail(err)
+			}
+			r.update(func() { r.taken, r.polls, r.backlog = r.taken-n+got, r.polls-1, got == n })
+		})
+	}
+}
+
+// poll receives and delivers up to n messages.
+func (r *receiver) poll(n int) (got int, err error) {
+	began := time.Now()
+	out, err := r.conn.client.ReceiveMessage(r.ctx, &sqs.ReceiveMessageInput{
+		QueueUrl: r.queue, MaxNumberOfMessages: int32(n), WaitTimeSeconds: int32(pollWait / time.Second), MessageAttributeNames: []string{"All"},
+		MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameAll},
+	})
+	if err != nil {
+		return 0, err
+	}
+	if len(out.Messages) == 0 {
+		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
+	}
+	for i := 0; i < len(out.Messages) && err == nil; i++ {
+		err = r.o.Deliver(convert(&out.Messages[i]))
+	}
+	return len(out.Messages), err
+}
+
+func convert(from *types.Message) driver.Incoming {
+	const attributeBytes = 96 // estimated memory, not counting the name and the value
+	m := core.Message{Body: []byte(aws.ToString(from.Body)), Origin: core.OriginSQS, Group: from.Attributes["MessageGroupId"]}
+	for _, name := range slices.Sorted(maps.Keys(from.MessageAttributes)) {
+		v := from.MessageAttributes[name]
+		if v.StringValue != nil {
+			v.BinaryValue = []byte(*v.StringValue)
+		}
+		m.Attributes = append(m.Attributes, core.Attribute{Name: name, Type: aws.ToString(v.DataType), Value: v.BinaryValue})
+	}
+	if trace := from.Attributes[traceHeader]; trace != "" {
+		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: []byte(trace)})
+	}
+	in := driver.Incoming{Message: m, ID: aws.ToString(from.MessageId), Token: from.ReceiptHandle}
+	in.Bytes = len(m.Body) + len(m.Group) + len(in.ID) + len(aws.ToString(from.ReceiptHandle))
+	for _, a := range m.Attributes {
+		in.Bytes += attributeBytes + len(a.Name) + len(a.Type) + len(a.Value)
+	}
+	return in
+}
+
+// Accept implements [driver.Receiver].
+func (r *receiver) Accept(batch []driver.Incoming) error {
+	for part := range slices.Chunk(batch, maxBatch) {
+		in := &sqs.DeleteMessageBatchInput{QueueUrl: r.queue}
+		for i, m := range part {
+			in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{Id: aws.String(strconv.Itoa(i)), ReceiptHandle: m.Token.(*string)})
+		}
+		r.requests.Go(func() {
+			if err := r.delete(in); err != nil {
+				r.fail(err)
+			}
+			r.update(func() { r.taken -= len(in.Entries) })
+		})
+	}
+	return nil
+}
+
+func (r *receiver) delete(in *sqs.DeleteMessageBatchInput) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer context.AfterFunc(r.ctx, func() { time.AfterFunc(deleteGrace, cancel) })()
+	out, err := r.conn.client.DeleteMessageBatch(ctx, in)
+	if err == nil && len(out.Failed) > 0 {
+		err = fmt.Errorf("the remote did not delete a message, which will arrive again: %.100s", aws.ToString(out.Failed[0].Code))
+	}
+	return err
+}
+
+// Close implements [driver.Receiver]. The messages that have not been accepted return after their visibility timeout.
+func (r *receiver) Close() { r.requests.Wait() }

@@ -1,0 +1,157 @@
+package sqs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"unicode/utf8"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/aws/smithy-go"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+const (
+	// maxBatchBytes is the total size up to which messages share a request. It is the limit of older compatible servers.
+	maxBatchBytes = 256 << 10
+	maxRequests   = 16 // that one sender has in flight
+	// defaultGroup is the group of a message that has none, if the remote queue is a FIFO queue.
+	defaultGroup = "bridge"
+)
+
+// sender implements [driver.Sender].
+type sender struct {
+	conn     *conn
+	ctx      context.Context
+	queue    *string
+	fifo     bool
+	slots    chan struct{}
+	requests sync.WaitGroup
+}
+
+// entry is a converted message.
+type entry struct {
+	types.SendMessageBatchRequestEntry
+	done func(error)
+}
+
+// Sender implements [driver.Conn].
+func (c *conn) Sender(ctx context.Context, address string, _ func(error)) (driver.Sender, error) {
+	queue, err := c.queueURL(ctx, address)
+	return &sender{conn: c, ctx: ctx, queue: queue, fifo: strings.HasSuffix(address, ".fifo"), slots: make(chan struct{}, maxRequests)}, err
+}
+
+// Send implements [driver.Sender]. Requests are concurrent, which only a FIFO queue could notice. The bridge sends such a
+// queue one message per group at a time.
+func (s *sender) Send(batch []*driver.Outgoing) error {
+	for len(batch) > 0 {
+		var entries []entry
+		for size := 0; len(batch) > 0 && len(entries) < maxBatch; batch = batch[1:] {
+			m := batch[0]
+			if size += m.SizeBytes() + len(m.Path); size > maxBatchBytes && entries != nil {
+				break
+			}
+			if e, err := s.convert(m); err != nil {
+				m.Done(err)
+			} else {
+				entries = append(entries, e)
+			}
+		}
+		if entries != nil {
+			s.slots <- struct{}{}
+			s.requests.Go(func() { s.send(entries); <-s.slots })
+		}
+	}
+	return nil
+}
+
+func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
+	if !utf8.Valid(m.Body) {
+		return e, driver.Poison("SQS accepts only text, but the body is binary")
+	}
+	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(m.Body)), map[string]types.MessageAttributeValue{}
+	if s.fifo {
+		e.MessageGroupId, e.MessageDeduplicationId = aws.String(cmp.Or(string(m.Group), defaultGroup)), &m.Key
+	}
+	m.Attributes(func(a core.Attribute) bool {
+		_, repeated := e.MessageAttributes[a.Name]
+		switch {
+		case a.Kind == core.AttributeSystem && a.Name == traceHeader:
+			e.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{traceHeader: {DataType: &a.Type, StringValue: aws.String(string(a.Value))}}
+		case a.Kind != core.AttributeUser, a.Name == driver.PathAttribute, len(a.Value) == 0, repeated: // SQS has no empty values
+		case strings.HasPrefix(a.Type, "Binary"):
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, BinaryValue: a.Value}
+		case !utf8.Valid(a.Value):
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: aws.String("Binary"), BinaryValue: a.Value}
+		default:
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: aws.String(cmp.Or(a.Type, "String")), StringValue: aws.String(string(a.Value))}
+		}
+		return true
+	})
+	if n := len(e.MessageAttributes); n > maxAttributes {
+		return e, driver.Poison("the message has %d attributes, but SQS accepts only %d", n, maxAttributes)
+	} else if n < maxAttributes { // the path must not make a valid message poison
+		e.MessageAttributes[driver.PathAttribute] = types.MessageAttributeValue{DataType: aws.String("String"), StringValue: &m.Path}
+	}
+	return e, nil
+}
+
+// send makes one request, and reports the result of each entry.
+func (s *sender) send(entries []entry) {
+	in := &sqs.SendMessageBatchInput{QueueUrl: s.queue}
+	for i, e := range entries {
+		e.Id = aws.String(strconv.Itoa(i))
+		in.Entries = append(in.Entries, e.SendMessageBatchRequestEntry)
+	}
+	out, err := s.conn.client.SendMessageBatch(s.ctx, in)
+	if refusal, ok := errors.AsType[smithy.APIError](err); ok && invalid(refusal.ErrorCode()) {
+		if err = driver.Poison("%s: %.500s", refusal.ErrorCode(), refusal.ErrorMessage()); len(entries) > 1 {
+			for i := range entries { // find out which one is invalid
+				s.send(entries[i : i+1])
+			}
+			return
+		}
+	}
+	for i, e := range entries {
+		if err != nil {
+			e.done(err)
+		} else {
+			e.done(entryResult(out, *in.Entries[i].Id))
+		}
+	}
+}
+
+func entryResult(out *sqs.SendMessageBatchOutput, id string) error {
+	if slices.ContainsFunc(out.Successful, func(e types.SendMessageBatchResultEntry) bool { return aws.ToString(e.Id) == id }) {
+		return nil
+	}
+	for _, e := range out.Failed {
+		if code := aws.ToString(e.Code); aws.ToString(e.Id) == id && invalid(code) {
+			return driver.Poison("%s: %.500s", code, aws.ToString(e.Message))
+		} else if aws.ToString(e.Id) == id {
+			return fmt.Errorf("the remote refused the message: %.100s: %.500s", code, aws.ToString(e.Message))
+		}
+	}
+	return errors.New("the remote's response does not mention the message")
+}
+
+// invalid reports whether an error code blames a message's content.
+func invalid(code string) bool {
+	switch strings.TrimPrefix(code, "AWS.SimpleQueueService.") {
+	case "InvalidParameterValue", "InvalidParameterValueException", "InvalidMessageContents", "InvalidAttributeValue", "BatchRequestTooLong", "EmptyValue":
+		return true
+	}
+	return false
+}
+
+// Close implements [driver.Sender].
+func (s *sender) Close() { s.requests.Wait() }

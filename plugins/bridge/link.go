@@ -1,0 +1,229 @@
+package bridge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+const (
+	// queuePrefix starts the names of the queues that the plugin creates for itself. Patterns do not select them.
+	queuePrefix = "bridge."
+	// deadLetterQueue receives the poison messages that have no other dead-letter queue.
+	deadLetterQueue = queuePrefix + "DLQ"
+	// bindingMark is the data of a topic link's binding, which tells it from those that an operator has added.
+	bindingMark = "bridge"
+
+	maxFlows       = 1000     // per link
+	maxWindowBytes = 16 << 20 // of one flow's unconfirmed messages
+	maxHops        = 16       // entries in the path of a queue's message
+
+	demandInterval  = 100 * time.Millisecond // between checks for demand
+	patternInterval = time.Second            // between searches for a pattern's queues
+	// linger is how long a flow stays attached, without credit, after its queue's demand has ended.
+	linger = time.Second
+)
+
+// link runs a [Link] during one term.
+type link struct {
+	*Link
+	remote  *Remote
+	host    *plugins.Host
+	broker  plugins.Broker
+	client  *core.Client
+	pattern match.Pattern // of a pattern link
+	hop     string        // the link's entry in a message's path
+	status  status
+}
+
+func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
+	l := &link{Link: config, remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
+	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name()})
+	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
+	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
+	return l
+}
+
+// topicQueue returns the name of the queue from which an outgoing topic link forwards. It is "" for other links.
+func (l *link) topicQueue() string {
+	if l.Topic == "" || l.incoming() {
+		return ""
+	}
+	return queuePrefix + l.remote.Name + "." + l.Name
+}
+
+func isTopicQueue(name string) bool {
+	return strings.Count(name, ".") == 2 && !strings.HasPrefix(name, deadLetterQueue+".")
+}
+
+// serves reports whether the link moves messages into or out of a queue.
+func (l *link) serves(queue string) bool {
+	if l.isPattern() {
+		return l.pattern.MatchesName(queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
+	}
+	return queue == l.Queue || queue == l.topicQueue()
+}
+
+// prepare creates the link's queue and its binding, if they are missing.
+func (l *link) prepare(ctx context.Context) error {
+	queue := l.topicQueue()
+	if queue == "" {
+		if l.Queue == "" || l.isPattern() {
+			return nil
+		}
+		return l.declare(ctx, l.Queue)
+	}
+	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: core.BindingOptions{Data: []byte(bindingMark)}}
+	if err := l.declare(ctx, queue, wanted); err != nil {
+		return err
+	}
+	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
+	if err == nil && !slices.ContainsFunc(bindings, func(b core.Binding) bool { return b.Filter == l.Topic }) {
+		err = l.client.Bind(ctx, wanted)
+	}
+	for _, b := range bindings {
+		if err == nil && b.Filter != l.Topic && string(b.Options.Data) == bindingMark { // the link's filter has changed
+			err = l.client.Unbind(ctx, b.Filter, queue)
+		}
+	}
+	return err
+}
+
+// declare creates a missing queue as a frontend would. A queue with a binding gets the limits of a durable subscription.
+func (l *link) declare(ctx context.Context, name string, bindings ...core.Binding) error {
+	_, err := l.client.Queue(ctx, name)
+	if errors.Is(err, core.ErrNoQueue) {
+		cfg := settings.ImplicitQueueConfig(name, bindings != nil)
+		if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
+			l.host.NewQueue(name, &cfg)
+		}
+		_, _, err = l.client.DeclareBound(ctx, name, cfg, bindings...)
+	}
+	if err != nil {
+		return fmt.Errorf("local queue %q: %w", name, err)
+	}
+	return nil
+}
+
+// queues returns the local queues that need a flow now. An incoming topic link has one flow, whose queue is "".
+func (l *link) queues(ctx context.Context) (names []string, err error) {
+	switch {
+	case l.OnDemand && !l.isPattern():
+		names, err = l.client.Demand(ctx, l.Queue)
+	case l.OnDemand:
+		names, err = l.client.Demand(ctx, l.pattern.LiteralPrefix())
+	case l.isPattern():
+		for after, more := "", true; more && err == nil; {
+			var page []string
+			page, err = l.client.Queues(ctx, l.pattern.LiteralPrefix(), after, maxFlows)
+			if names, more = append(names, page...), len(page) == maxFlows; more {
+				after = page[maxFlows-1]
+			}
+		}
+	case l.Topic != "":
+		return []string{l.topicQueue()}, nil
+	default:
+		return []string{l.Queue}, nil
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !l.serves(name) }), err
+}
+
+// flow moves the messages of one queue over a connection.
+type flow struct {
+	*link
+	conn  *connection
+	queue string
+	retry backoff
+	// wantedAt is when the queue last needed a flow. Only the link's goroutine uses it.
+	wantedAt time.Time
+	unwanted atomic.Bool
+	stop     context.CancelFunc
+}
+
+// run keeps a flow running for each queue that needs one, until ctx ends.
+func (l *link) run(ctx context.Context, c *connection) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	interval, flows := patternInterval, map[string]*flow{}
+	if l.OnDemand {
+		interval = demandInterval
+	}
+	for more := true; more; more = wait.For(ctx.Done(), interval) {
+		names, err := l.queues(ctx)
+		if err != nil {
+			l.status.note(err)
+			continue
+		}
+		now := time.Now()
+		for _, name := range names {
+			f := flows[name]
+			if f == nil && len(flows) == maxFlows {
+				l.status.block(name, fmt.Errorf("a link can serve at most %d queues at a time", maxFlows))
+				continue
+			} else if f == nil {
+				ctx, stop := context.WithCancel(ctx)
+				f = &flow{link: l, conn: c, queue: name, stop: stop}
+				flows[name] = f
+				running.Go(func() { f.run(ctx) })
+			}
+			f.wantedAt = now
+		}
+		for name, f := range flows {
+			if f.unwanted.Store(f.wantedAt != now); now.Sub(f.wantedAt) >= linger {
+				f.stop()
+				delete(flows, name)
+			}
+		}
+		l.status.keepOnly(names)
+	}
+}
+
+// run moves messages until ctx ends. After a failure, it pauses and attaches again.
+func (f *flow) run(ctx context.Context) {
+	for {
+		attempt, fail := context.WithCancelCause(ctx)
+		err := f.prepare(attempt) // the queue may have been deleted
+		if err == nil && f.incoming() {
+			err = f.receive(attempt, fail)
+		} else if err == nil {
+			err = f.send(attempt, fail)
+		}
+		if fail(err); ctx.Err() != nil {
+			return
+		}
+		if f.status.block(f.queue, context.Cause(attempt)); !f.retry.wait(ctx) {
+			return
+		}
+	}
+}
+
+// extend returns a message's path with the link's entry. It returns errSkipped if a topic's message must not cross the
+// link, and a poison error if a queue's message has crossed too many.
+func (l *link) extend(path string) (string, error) {
+	switch hops := strings.Count(path, ",") + 1; {
+	case l.OnDemand:
+		return path, nil
+	case path == "":
+		return l.hop, nil
+	case l.Topic != "" && (!l.incoming() && !l.Relay || slices.Contains(strings.Split(path, ","), l.hop)):
+		return "", errSkipped
+	case l.Topic == "" && hops >= maxHops:
+		return "", driver.Poison("the message has crossed %d links, which may form a loop: %.500s", hops, path)
+	}
+	return path + "," + l.hop, nil
+}
+
+// errSkipped is the result of a topic's message that would loop, or reach a site twice.
+var errSkipped = errors.New("skipped")

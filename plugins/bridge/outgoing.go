@@ -1,0 +1,259 @@
+package bridge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/plugins/advisory"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// A flow is blocked once a message has been unconfirmed for stallTimeout. After confirmTimeout, its connection is closed.
+const (
+	stallTimeout   = 10 * time.Second
+	confirmTimeout = time.Minute
+)
+
+// pending is a leased message that has not been settled.
+type pending struct {
+	driver.Outgoing
+	sentAt   time.Time
+	result   error
+	finished bool
+}
+
+// outbox holds the state of an outgoing flow while it is attached.
+type outbox struct {
+	*flow
+	sender  driver.Sender
+	options core.ReceiveOptions
+	ordered bool // send one message per group at a time, so that a refused message is not overtaken
+
+	messages, bytes int
+	sent            []*pending            // in the order of sending; the first has no result
+	groups          map[string][]*pending // if ordered: the messages behind each group's unconfirmed one
+	next            []*pending            // to be sent
+	results         chan *pending
+	refusal         error // a temporary failure; the flow ends once the other results are known
+	stall, timeout  *time.Timer
+}
+
+// send forwards the queue's messages until something fails.
+func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
+	queue, err := f.client.Queue(ctx, f.queue)
+	if err != nil {
+		return err
+	}
+	address := ""
+	if f.Topic == "" {
+		address = f.address(f.remote.protocol(), f.queue)
+	}
+	o := &outbox{
+		flow: f, ordered: queue.Config.Kind == settings.KindFIFO || strings.HasSuffix(address, ".fifo"),
+		groups: map[string][]*pending{}, results: make(chan *pending, f.window()),
+	}
+	if o.sender, err = f.conn.Sender(ctx, address, fail); err != nil {
+		return err
+	}
+	defer o.sender.Close()
+	defer func() { fail(err) }() // Close needs the context to have ended
+
+	// The negative priority keeps the bridge from counting as demand.
+	if o.options.Attachment, err = f.client.Attach(f.queue, core.AttachOptions{Priority: -1}); err != nil {
+		return err
+	}
+	defer o.options.Attachment.Close()
+	if f.Selector != "" {
+		o.options.Selector, _ = selector.ParseStrict(f.Selector) // Validate has accepted it
+	}
+	ready := make(chan struct{}, 1)
+	o.options.Watch, o.options.Owner = core.NewWatch(func() { signal(ready) }), f.client.NewOwner()
+	o.options.Owner.Account = f.conn.account
+	defer func() {
+		o.options.Watch.Cancel()
+		_ = f.client.ReleaseOwner(o.options.Owner, nil) // fails only if the engine has stopped, which ends the leases too
+		f.conn.account.Add(-o.bytes)
+	}()
+	o.stall = time.AfterFunc(stallTimeout, func() {
+		f.status.block(f.queue, fmt.Errorf("the remote has not confirmed a message for %v", stallTimeout))
+	})
+	o.timeout = time.AfterFunc(confirmTimeout, func() { f.conn.fail(fmt.Errorf("the remote has not confirmed a message for %v", confirmTimeout)) })
+	defer o.stall.Stop()
+	defer o.timeout.Stop()
+	return o.run(ctx, ready)
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
+	for o.refusal == nil || len(o.sent) > 0 {
+		more, err := o.lease(ctx)
+		if err = cmp.Or(err, o.flush()); err != nil {
+			return err
+		}
+		if more && len(o.results) == 0 {
+			continue
+		}
+		select {
+		case p := <-o.results:
+			if err := o.settle(p); err != nil {
+				return err
+			}
+		case <-ready:
+		case <-ctx.Done():
+			if len(o.results) > 0 { // these need not be repeated
+				_ = o.settle(<-o.results)
+			}
+			return context.Cause(ctx)
+		}
+	}
+	return o.refusal
+}
+
+// lease receives as many messages as the window has room for, and reports whether the queue may have more.
+func (o *outbox) lease(ctx context.Context) (more bool, err error) {
+	window := o.window()
+	if o.retry != 0 { // find out whether the remote accepts messages again
+		window = 1
+	}
+	if o.options.Max, o.options.MaxBytes = window-o.messages, int64(maxWindowBytes-o.bytes); o.options.Max <= 0 || o.options.MaxBytes <= 0 || o.refusal != nil {
+		o.options.Watch.Cancel() // let other consumers have the next message
+		return false, nil
+	}
+	if o.conn.account.OverShare() && o.messages > 0 { // memory is short
+		return false, nil
+	}
+	batch, err := o.client.Receive(ctx, o.queue, o.options, nil)
+	if err == nil && len(batch)+o.messages == 0 {
+		o.status.unblock(o.queue)
+	}
+	for i := range batch {
+		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}}
+		o.messages, o.bytes = o.messages+1, o.bytes+p.SizeBytes()
+		o.conn.account.Add(p.SizeBytes())
+		if behind, busy := o.groups[string(p.Group)]; busy {
+			o.groups[string(p.Group)] = append(behind, p)
+		} else if o.next = append(o.next, p); o.ordered {
+			o.groups[string(p.Group)] = nil
+		}
+	}
+	return len(batch) > 0, err
+}
+
+// flush sends the messages in o.next, except those that must not cross the link.
+func (o *outbox) flush() error {
+	var batch []*driver.Outgoing
+	now := time.Now()
+	for _, p := range o.next {
+		p.sentAt, p.Done = now, func(err error) {
+			p.result = err
+			o.results <- p
+		}
+		o.sent = append(o.sent, p)
+		if err := o.describe(&p.Outgoing); err != nil {
+			p.Done(err)
+		} else {
+			batch = append(batch, &p.Outgoing)
+		}
+	}
+	if o.next = nil; len(o.sent) == 0 {
+		o.stall.Stop()
+		o.timeout.Stop()
+	} else {
+		age := now.Sub(o.sent[0].sentAt)
+		o.stall.Reset(stallTimeout - age)
+		o.timeout.Reset(confirmTimeout - age)
+	}
+	if batch == nil {
+		return nil
+	}
+	if err := o.client.ConfirmPrimary(); err != nil {
+		return err
+	}
+	return o.sender.Send(batch)
+}
+
+// describe fills in what the remote needs besides the message.
+func (o *outbox) describe(m *driver.Outgoing) (err error) {
+	if o.Topic != "" {
+		if len(m.Topic) == 0 {
+			return driver.Poison("the message was sent to the link's queue, and has no topic")
+		} else if strings.HasPrefix(string(m.Topic), advisory.TopicPrefix) { // each broker has its own
+			return errSkipped
+		}
+		m.To = o.address(o.remote.protocol(), string(m.Topic))
+	}
+	m.AttributeViews(func(a core.Attribute) bool {
+		if a.Kind == core.AttributeUser && a.Name == driver.PathAttribute {
+			m.Path = string(a.Value)
+		}
+		return m.Path == ""
+	})
+	// The sequence number keeps the remote from dropping a message that has returned here and is sent again.
+	m.Key = m.ID.String() + "-" + strconv.FormatUint(uint64(m.Seq), 10)
+	m.Path, err = o.extend(m.Path)
+	return err
+}
+
+// settle applies the result of a message and all others that are known, and waits until that is durable.
+func (o *outbox) settle(first *pending) error {
+	finished := []*pending{first}
+	for len(o.results) > 0 {
+		finished = append(finished, <-o.results)
+	}
+	var batch []core.Settlement
+	var n Counts
+	for _, p := range finished {
+		s := core.Settlement{Receipt: p.Receipt, Action: core.SettleDelete}
+		switch err := p.result; {
+		case err == nil:
+			n.Forwarded++
+		case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
+			n.Skipped++
+		case errors.Is(err, driver.ErrPoison):
+			n.Poison++
+			s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
+			o.status.note(fmt.Errorf("message %s: %w", p.ID, err))
+		default:
+			s.Action, o.refusal = core.SettleUnseen, cmp.Or(o.refusal, err)
+		}
+		batch, p.finished = append(batch, s), true
+	}
+	for _, p := range finished {
+		o.messages, o.bytes = o.messages-1, o.bytes-p.SizeBytes()
+		o.conn.account.Add(-p.SizeBytes())
+		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
+			o.groups[string(p.Group)], o.next = behind[1:], append(o.next, behind[0])
+		} else {
+			delete(o.groups, string(p.Group))
+		}
+		p.Outgoing = driver.Outgoing{} // p may stay in o.sent for a long time
+	}
+	for len(o.sent) > 0 && o.sent[0].finished {
+		o.sent = o.sent[1:]
+	}
+	if o.status.count(n); o.refusal == nil && n.Forwarded+n.Poison > 0 {
+		o.retry = 0
+		o.status.unblock(o.queue)
+	}
+	return destination.SettleError(o.client.Settle(context.Background(), o.queue, batch, nil))
+}
+
+// cause returns the text that a dead letter carries.
+func (l *link) cause(err error) string {
+	return fmt.Sprintf("bridge link %s/%s: %v", l.remote.Name, l.Name, err)
+}

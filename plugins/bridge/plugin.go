@@ -1,0 +1,108 @@
+package bridge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Plugin runs the configured links.
+type Plugin struct {
+	config Config
+	host   plugins.Host
+
+	mu    sync.Mutex
+	links []*link // nil unless this node is the primary of shard 0
+}
+
+// New returns the plugin. It is disabled unless a remote is configured.
+func New() *Plugin { return new(Plugin) }
+
+// Name returns "bridge".
+func (*Plugin) Name() string { return "bridge" }
+
+// Config returns a pointer to the plugin's [Config].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler].
+func (p *Plugin) Enabled() bool { return len(p.config.Remotes) > 0 }
+
+// Describe implements [plugins.Describer].
+func (p *Plugin) Describe() any { return map[string]any{"enabled": p.Enabled(), "site": p.config.Site} }
+
+// CheckFiles implements [plugins.FileChecker].
+func (p *Plugin) CheckFiles() (err error) {
+	for i := range p.config.Remotes {
+		if _, problem := p.config.Remotes[i].tlsConfig(); problem != nil {
+			err = errors.Join(err, fmt.Errorf("bridge.remotes[%d].%w", i, problem))
+		}
+	}
+	return err
+}
+
+// Init implements [plugins.Plugin].
+func (p *Plugin) Init(host plugins.Host) error {
+	p.host = host
+	host.Admin("GET /links", plugins.StatusRoute{Handler: http.HandlerFunc(p.serveLinks)})
+	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
+}
+
+// Run implements [plugins.Runner].
+func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
+	if p.host.Shard != core.HomeShard { // that shard has the topics, and reaches every queue
+		return nil
+	}
+	var all []*link
+	var running sync.WaitGroup
+	for i := range p.config.Remotes {
+		r := &p.config.Remotes[i]
+		var links []*link
+		for j := range r.Links {
+			links = append(links, newLink(p, b, r, &r.Links[j]))
+		}
+		all = append(all, links...)
+		// With a connection per link, a remote that blocks one link does not block the others. MQTT has only one session.
+		perConnection := 1
+		if r.protocol() == protocolMQTT {
+			perConnection = len(links)
+		}
+		for group := range slices.Chunk(links, perConnection) {
+			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group}).run(ctx) })
+		}
+	}
+	p.setLinks(all)
+	defer p.setLinks(nil)
+	p.warnAboutLeftovers(ctx, b.Client(core.Principal{Broker: true}), all)
+	running.Wait()
+	return nil
+}
+
+func (p *Plugin) setLinks(links []*link) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.links = links
+}
+
+func (p *Plugin) runningLinks() []*link {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.links
+}
+
+// warnAboutLeftovers logs the queues of topic links that have been removed. They are kept, because they may hold messages.
+func (p *Plugin) warnAboutLeftovers(ctx context.Context, client *core.Client, links []*link) {
+	names, _ := client.Queues(ctx, queuePrefix, "", maxFlows) // the warning is not worth a retry
+	for _, name := range names {
+		if isTopicQueue(name) && !slices.ContainsFunc(links, func(l *link) bool { return l.topicQueue() == name }) {
+			p.host.Logger.Warn("bridge queue has no link; delete it unless the link will return", "queue", name)
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package bridge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/url"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+	"github.com/leasemq/broker/plugins/bridge/internal/mqtt"
+	"github.com/leasemq/broker/plugins/bridge/internal/sqs"
+)
+
+const (
+	minRetry, maxRetry = 500 * time.Millisecond, 30 * time.Second
+	dialTimeout        = 10 * time.Second
+	// stableAfter is how long a connection must last for the delay between attempts to start again from minRetry.
+	stableAfter = 10 * time.Second
+	// closeGrace is how long flows may take to send their last acknowledgements before their connection is closed.
+	closeGrace = time.Second
+)
+
+// backoff is the upper bound of the latest delay between attempts. It is zero after a success.
+type backoff time.Duration
+
+// wait sleeps for a random time, up to twice as long as before. It returns false if ctx ends first.
+func (b *backoff) wait(ctx context.Context) bool {
+	limit := min(max(2*time.Duration(*b), 2*minRetry), maxRetry)
+	*b = backoff(limit)
+	return wait.For(ctx.Done(), limit/2+rand.N(limit/2))
+}
+
+// supervisor keeps one connection to a remote open, and runs links on it.
+type supervisor struct {
+	plugin *Plugin
+	broker plugins.Broker
+	remote *Remote
+	links  []*link
+}
+
+// connection is an open connection to a remote.
+type connection struct {
+	driver.Conn
+	account *budget.Account
+	fail    func(error) // ends the connection's context
+}
+
+// run connects again whenever the connection fails, until ctx ends.
+func (s *supervisor) run(ctx context.Context) {
+	var retry backoff
+	for {
+		var err error
+		for _, l := range s.links { // topic messages must be kept while the remote is down
+			err = errors.Join(err, l.prepare(ctx))
+		}
+		began, confirmed := time.Now(), s.confirmed()
+		if err == nil {
+			err = s.connect(ctx)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		for _, l := range s.links {
+			l.status.disconnect(err)
+		}
+		if errors.Is(err, errLost) && (time.Since(began) > stableAfter || s.confirmed() > confirmed) {
+			retry = 0
+		}
+		if !retry.wait(ctx) {
+			return
+		}
+	}
+}
+
+func (s *supervisor) confirmed() (n int64) {
+	for _, l := range s.links {
+		n += l.status.snapshot().Forwarded
+	}
+	return n
+}
+
+// errLost marks the failure of a connection that had been established.
+var errLost = errors.New("connection lost")
+
+// connect tries the remote's URLs in turn, and runs the links on the first connection until that fails.
+func (s *supervisor) connect(ctx context.Context) (err error) {
+	for _, address := range s.remote.URLs {
+		failure := s.serve(ctx, address)
+		if failure = fmt.Errorf("%s: %w", address, failure); errors.Is(failure, errLost) || err == nil {
+			err = failure
+		} else {
+			err = fmt.Errorf("%w; %w", err, failure)
+		}
+		if errors.Is(err, errLost) {
+			break
+		}
+	}
+	return err
+}
+
+// serve connects to one URL, and runs the links until the connection fails or ctx ends.
+func (s *supervisor) serve(ctx context.Context, address string) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	c := &connection{fail: fail, account: s.plugin.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
+	defer c.account.Close()
+	c.account.SetUser(queuePrefix + s.remote.Name)
+	var err error
+	if c.Conn, err = s.dial(ctx, address, c); err != nil {
+		return err
+	}
+	var running sync.WaitGroup
+	for _, l := range s.links {
+		l.status.connect(address)
+		running.Go(func() { l.run(ctx, c) })
+	}
+	<-ctx.Done()
+	closeConn := sync.OnceFunc(c.Close)
+	defer time.AfterFunc(closeGrace, closeConn).Stop()
+	running.Wait()
+	closeConn()
+	return fmt.Errorf("%w: %w", errLost, context.Cause(ctx))
+}
+
+func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_ driver.Conn, err error) {
+	r := s.remote
+	o := driver.Options{
+		User: r.User, Password: string(r.Password), ClientID: s.plugin.config.Site + "." + r.Name, Window: s.links[0].window(),
+		Account: c.account, MaxBodyBytes: s.broker.Client(core.Principal{Broker: true}).MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
+	}
+	for _, l := range s.links {
+		if l.incoming() && l.Topic != "" {
+			if o.Filters == nil || l.window() < o.Window {
+				o.Window = l.window()
+			}
+			o.Filters = append(o.Filters, l.address(r.protocol(), l.Topic))
+		}
+	}
+	o.URL, _ = url.Parse(address)               // Validate has accepted it
+	if o.TLS, err = r.tlsConfig(); err != nil { // picks up renewed certificates
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	return map[string]driver.Dial{protocolAMQP: amqp.Dial, protocolMQTT: mqtt.Dial, protocolSQS: sqs.Dial}[r.protocol()](ctx, o)
+}
