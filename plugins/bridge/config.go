@@ -149,6 +149,7 @@ func (k *checker) remote(key string, r *Remote) {
 			k.refuse(u.Scheme == protocol && protocol != protocolSQS && r.CAFile+r.CertFile != "", key, "ca_file and cert_file need %ss://", protocol)
 		}
 	}
+	k.refuse(len(r.URLs) > 1 && r.protocol() == protocolSQS, key+".urls", "an SQS remote has only one URL")
 	k.refuse((r.CertFile == "") != (r.KeyFile == ""), key, "set both cert_file and key_file, or neither")
 	k.refuse(r.User == "" && r.Password != "", key+".user", "a password needs a user")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -35,6 +36,7 @@ type inbox struct {
 	*flow
 	receiver driver.Receiver
 	fifo     bool
+	largest  int                 // size of the largest message in the latest batch
 	room     *semaphore.Weighted // limits the size of the messages that wait
 	slots    *semaphore.Weighted // limits their number, even if the remote ignores its credit
 	arrived  chan struct{}
@@ -65,27 +67,18 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 	in.receiver, err = f.conn.Receiver(ctx, driver.ReceiverOptions{
 		Address: f.address(f.remote.protocol(), cmp.Or(f.queue, f.Topic)), Selector: f.Selector, Background: f.OnDemand,
 		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
-		Skip:    func(err error) { f.status.note(err); signal(in.arrived) },
+		Working: func() { f.status.unblock(f.queue) },
+		Skip:    func(err error) { f.status.block(f.queue, err); signal(in.arrived) },
 	}, fail)
 	if err != nil {
 		return err
 	}
 	defer in.receiver.Close()
-	// A remote may report only later that it refuses the flow, and the link must not appear to have recovered meanwhile.
-	defer time.AfterFunc(minRetry, func() { in.recovered(ctx) }).Stop()
 	for err == nil {
 		err = in.step(ctx)
 	}
 	fail(err) // Close needs the context to have ended
 	return err
-}
-
-// recovered clears the flow's problem if it is attached and has nothing to store.
-func (in *inbox) recovered(ctx context.Context) {
-	if window := int64(in.window()); ctx.Err() == nil && in.slots.TryAcquire(window) {
-		in.status.unblock(in.queue)
-		in.slots.Release(window)
-	}
 }
 
 func weight(m *driver.Incoming) int64 { return int64(min(incomingBytes+m.Bytes, maxWindowBytes)) }
@@ -120,7 +113,9 @@ func (in *inbox) free(batch []driver.Incoming) {
 
 // step grants credit, waits for messages, stores them and accepts them.
 func (in *inbox) step(ctx context.Context) error {
-	credit := in.window()
+	// Ask for no more than there is room for, because a driver that waits for room delays the connection's other flows.
+	window := min(in.window(), max(maxWindowBytes/max(in.largest, 1), 1))
+	credit := window
 	var tick <-chan time.Time
 	if in.OnDemand { // pull no more than the local consumers are about to take
 		stats, err := in.client.Stats(ctx, in.queue)
@@ -130,7 +125,7 @@ func (in *inbox) step(ctx context.Context) error {
 		if credit -= int(min(stats.Ready, int64(credit))); in.unwanted.Load() {
 			credit = 0
 		}
-		if tick = time.After(demandInterval); credit < in.window() {
+		if tick = time.After(demandInterval); credit < window {
 			tick = time.After(grantInterval)
 		}
 	}
@@ -151,7 +146,9 @@ func (in *inbox) step(ctx context.Context) error {
 		return nil
 	}
 	defer in.free(batch)
+	in.largest = 0
 	for i := range batch {
+		in.largest = max(in.largest, batch[i].Bytes)
 		in.describe(&batch[i])
 	}
 	return in.store(ctx, batch)
@@ -163,6 +160,10 @@ func (in *inbox) describe(m *driver.Incoming) {
 		return
 	}
 	m.Topic = strings.TrimPrefix(m.Topic, strings.TrimSuffix(in.Address, placeholder))
+	if in.Topic != "" && !match.Matches(in.Topic, m.Topic) { // the remote's wildcard covers more, such as PREFIX/$name
+		m.Err = errSkipped
+		return
+	}
 	out, path := &m.Message, ""
 	out.StickyGroup = false // groups do not hold across sites
 	if id := cmp.Or(out.DedupID, m.ID); !in.fifo {
@@ -170,7 +171,7 @@ func (in *inbox) describe(m *driver.Incoming) {
 	} else if out.Group = cmp.Or(out.Group, in.Name); id == "" {
 		out.DedupID = core.NewMessageID().String()
 	} else {
-		key := dedup.MakeKey(queuePrefix+in.remote.Name, id) // keeps a remote from suppressing the messages of others
+		key := dedup.MakeKey(queuePrefix+in.remote.Name+"."+in.Name, id) // keeps a link from suppressing the messages of others
 		out.DedupID = dedup.ScopedPrefix + hex.EncodeToString(key[:])
 	}
 	isPath := func(a core.Attribute) bool { return a.Kind == core.AttributeUser && a.Name == driver.PathAttribute }
@@ -244,7 +245,9 @@ func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (err erro
 	}
 	tx := in.client.Begin()
 	for _, m := range batch {
-		if err := tx.PublishTopic(core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable}); err != nil {
+		// As from a client, a message with QoS 0 does not wait for a full queue.
+		p := core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable, SkipFull: m.Unreliable}
+		if err := tx.PublishTopic(p); err != nil {
 			tx.Rollback()
 			return err
 		}

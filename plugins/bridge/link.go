@@ -163,7 +163,7 @@ func (l *link) run(ctx context.Context, c *connection) {
 	for more := true; more; more = wait.For(ctx.Done(), interval) {
 		names, err := l.queues(ctx)
 		if err != nil {
-			l.status.note(err)
+			l.status.block("", err)
 			continue
 		}
 		now := time.Now()

@@ -34,9 +34,10 @@ type pending struct {
 // outbox holds the state of an outgoing flow while it is attached.
 type outbox struct {
 	*flow
-	sender  driver.Sender
-	options core.ReceiveOptions
-	ordered bool // send one message per group at a time, so that a refused message is not overtaken
+	sender     driver.Sender
+	options    core.ReceiveOptions
+	fifoTarget bool
+	ordered    bool // send one message per group at a time, so that a refused message is not overtaken
 
 	messages, bytes int
 	sent            []*pending            // in the order of sending; the first has no result
@@ -58,9 +59,10 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		address = f.address(f.remote.protocol(), f.queue)
 	}
 	o := &outbox{
-		flow: f, ordered: queue.Config.Kind == settings.KindFIFO || strings.HasSuffix(address, ".fifo"),
+		flow: f, ordered: queue.Config.Kind == settings.KindFIFO, fifoTarget: strings.HasSuffix(address, ".fifo"),
 		groups: map[string][]*pending{}, results: make(chan *pending, f.window()),
 	}
+	o.ordered = o.ordered || o.fifoTarget
 	if o.sender, err = f.conn.Sender(ctx, address, fail); err != nil {
 		return err
 	}
@@ -145,6 +147,9 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}}
 		o.messages, o.bytes = o.messages+1, o.bytes+p.SizeBytes()
 		o.conn.account.Add(p.SizeBytes())
+		if o.fifoTarget && len(p.Group) == 0 {
+			p.Group = []byte(o.Name) // the remote would refuse the message
+		}
 		if behind, busy := o.groups[string(p.Group)]; busy {
 			o.groups[string(p.Group)] = append(behind, p)
 		} else if o.next = append(o.next, p); o.ordered {

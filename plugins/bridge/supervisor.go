@@ -44,6 +44,7 @@ type supervisor struct {
 	broker plugins.Broker
 	remote *Remote
 	links  []*link
+	first  int // index of the URL to try first
 }
 
 // connection is an open connection to a remote.
@@ -92,8 +93,12 @@ var errLost = errors.New("connection lost")
 
 // connect tries the remote's URLs in turn, and runs the links on the first connection until that fails.
 func (s *supervisor) connect(ctx context.Context) (err error) {
-	for _, address := range s.remote.URLs {
+	for range s.remote.URLs {
+		address, confirmed := s.remote.URLs[s.first], s.confirmed()
 		failure := s.serve(ctx, address)
+		if s.confirmed() == confirmed { // a node can accept connections and still confirm nothing
+			s.first = (s.first + 1) % len(s.remote.URLs)
+		}
 		if failure = fmt.Errorf("%s: %w", address, failure); errors.Is(failure, errLost) || err == nil {
 			err = failure
 		} else {

@@ -58,6 +58,7 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 		r.Close()
 		return nil, errors.New("the remote does not support selectors for this address")
 	}
+	o.Working()
 	return r, nil
 }
 

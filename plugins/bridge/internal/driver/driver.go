@@ -104,6 +104,8 @@ type ReceiverOptions struct {
 	Background bool
 	// Deliver takes each message, in order. It blocks while the bridge has no room, and fails if the receiver has ended.
 	Deliver func(Incoming) error
+	// Working reports that the remote has accepted the receiver. It may be called more than once.
+	Working func()
 	// Skip reports a message that is too large to be stored, and that therefore stays at the remote.
 	Skip func(error)
 }

@@ -52,12 +52,12 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	maxPacket := uint32(o.MaxBodyBytes + core.MaxAttributeBytes)
 	c := &conn{o: o, session: state.NewInMemory(), receivers: map[string]*receiver{}}
 	c.closed, c.stop = context.WithCancel(context.Background())
-	c.changed.L, c.input = &c.mu, &limitedConn{Conn: socket, owner: c, reader: bufio.NewReader(socket), maxPacket: int(maxPacket)}
+	c.changed.L, c.input = &c.mu, &limitedConn{Conn: socket, owner: c, reader: bufio.NewReaderSize(socket, maxHeadBytes), maxPacket: int(maxPacket)}
 	c.socket = packets.NewThreadSafeConn(c.input)
 	c.client = paho.NewClient(paho.ClientConfig{
 		Conn: c.socket, Session: c.session, EnableManualAcknowledgment: true, SendAcksInterval: ackInterval, PacketTimeout: 2 * driver.KeepAlive,
 		OnPublishReceived: []func(paho.PublishReceived) (bool, error){c.received},
-		OnClientError:     c.fail,
+		OnClientError:     c.fail, AuthHandler: noAuth{c},
 		OnServerDisconnect: func(d *paho.Disconnect) {
 			c.fail(fmt.Errorf("the remote closed the connection: %s", reason(d.ReasonCode, d.Properties.ReasonString)))
 		},
@@ -79,6 +79,20 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	}
 	c.limits = ack.Properties
 	return c, nil
+}
+
+// noAuth refuses enhanced authentication. Without a handler, the client would panic if a remote used it unasked.
+type noAuth struct{ conn *conn }
+
+// Authenticate implements [paho.Auther].
+func (a noAuth) Authenticate(*paho.Auth) *paho.Auth {
+	a.Authenticated()
+	return &paho.Auth{Properties: &paho.AuthProperties{}}
+}
+
+// Authenticated implements [paho.Auther].
+func (a noAuth) Authenticated() {
+	a.conn.fail(errors.New("the remote uses enhanced authentication, which the bridge did not ask for"))
 }
 
 // firstFailure is the lowest reason code that reports an error (MQTT 5, section 2.4).
@@ -118,8 +132,18 @@ type limitedConn struct {
 	reserved []int // for each PUBLISH that has been read, but not handled
 }
 
-// packetCopies is how many times a packet's size is reserved. The client copies it, and decodes its properties.
-const packetCopies = 3
+const (
+	// maxHeadBytes has room for a PUBLISH up to the length of its properties. It also limits the size of other packets.
+	maxHeadBytes = 65 << 10
+	// The client copies a packet, and a property of 5 bytes takes over 100 once it is decoded.
+	packetCopies, propertyCopies = 3, 24
+)
+
+// Close reports the end of the connection at once. The client does so only after its handlers have returned.
+func (l *limitedConn) Close() error {
+	time.AfterFunc(ackInterval, func() { l.owner.fail(errors.New("the connection was closed")) }) // a better reason may come first
+	return l.Conn.Close()
+}
 
 // Read reads a part of one packet.
 func (l *limitedConn) Read(p []byte) (int, error) {
@@ -146,18 +170,37 @@ func (l *limitedConn) nextPacket() error {
 		if width == 0 {
 			continue
 		}
-		if l.left = n + int(size); l.left > l.maxPacket {
-			break
-		}
-		if header[0]>>4 != packets.PUBLISH {
+		if l.left = n + int(size); header[0]>>4 == packets.PUBLISH && l.left <= l.maxPacket {
+			return l.reserve(n)
+		} else if l.left <= maxHeadBytes {
 			return nil
 		}
-		l.mu.Lock()
-		l.reserved = append(l.reserved, packetCopies*l.left)
-		l.mu.Unlock()
-		return l.owner.o.Account.Reserve(l.owner.closed, packetCopies*l.left)
 	}
-	return fmt.Errorf("the remote sent a packet of more than %d bytes", l.maxPacket)
+	return errors.New("the remote sent a packet that exceeds the size limit")
+}
+
+// reserve reserves the memory for a PUBLISH whose topic starts at the given offset.
+func (l *limitedConn) reserve(offset int) error {
+	head, err := l.reader.Peek(min(l.left, maxHeadBytes))
+	if err != nil {
+		return err
+	}
+	var properties uint64
+	if offset+2 <= len(head) { // otherwise the client refuses the packet
+		offset += 2 + int(binary.BigEndian.Uint16(head[offset:]))
+		if head[0]&0b110 != 0 { // above QoS 0, a packet ID follows
+			offset += 2
+		}
+		properties, _ = binary.Uvarint(head[min(offset, len(head)):])
+	}
+	size := packetCopies*l.left + propertyCopies*int(min(properties, uint64(l.left)))
+	l.mu.Lock()
+	l.reserved = append(l.reserved, size)
+	l.mu.Unlock()
+	if properties > 2*core.MaxAttributeBytes {
+		return errors.New("the remote sent a message whose properties exceed the size limit")
+	}
+	return l.owner.o.Account.Reserve(l.owner.closed, size)
 }
 
 // release frees the reservation of the oldest PUBLISH.

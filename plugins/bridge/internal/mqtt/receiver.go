@@ -45,6 +45,8 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 		}
 		if err != nil {
 			fail(err)
+		} else {
+			o.Working()
 		}
 	})
 	return r, nil

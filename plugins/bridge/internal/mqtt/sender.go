@@ -94,6 +94,9 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 	if !validText(m.To) || match.CheckTopic(m.To) != nil {
 		return nil, driver.Poison("%.200q is not a valid MQTT topic", m.To)
 	}
+	if !validText(m.Path) {
+		return nil, driver.Poison("the attribute %s is not valid text", driver.PathAttribute)
+	}
 	properties := &packets.Properties{User: []packets.User{{Key: driver.PathAttribute, Value: m.Path}}}
 	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.limits.RetainAvailable, Properties: properties}
 	if text := string(m.ContentType); validText(text) {
@@ -113,7 +116,7 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 				properties.User = append(properties.User, packets.User{Key: a.Name, Value: value})
 			}
 		case a.Kind != core.AttributeProperty:
-		case a.Name == message.PropertyReplyTo && validText(value):
+		case a.Name == message.PropertyReplyTo && validText(value) && match.CheckTopic(value) == nil:
 			properties.ResponseTopic = value
 		case a.Name == message.PropertyCorrelationID && len(value) <= math.MaxUint16:
 			properties.CorrelationData = a.Value

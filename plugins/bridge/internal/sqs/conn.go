@@ -3,6 +3,7 @@ package sqs
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
@@ -29,6 +30,8 @@ const (
 const (
 	// maxResponseBytes has room for a batch of the largest messages, with escaped characters.
 	maxResponseBytes = 32 << 20
+	// maxResponseValues limits what the SDK decodes, because a small value takes far more memory than its text.
+	maxResponseValues = 20_000
 	// responseCopies is how many times a response's size is reserved. The SDK decodes it, and the driver copies the bodies.
 	responseCopies = 3
 	traceHeader    = "AWSTraceHeader"
@@ -78,11 +81,29 @@ type chargedBody struct {
 	ctx      context.Context
 	account  *budget.Account
 	reserved int
+
+	values            int // in the JSON so far
+	inString, escaped bool
 }
 
 // Read implements [io.Reader].
 func (b *chargedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
+	for _, c := range p[:n] {
+		switch {
+		case b.escaped:
+			b.escaped = false
+		case c == '"':
+			b.inString = !b.inString
+		case b.inString:
+			b.escaped = c == '\\'
+		case c == ',' || c == '[' || c == '{':
+			b.values++
+		}
+	}
+	if b.values > maxResponseValues {
+		return 0, errors.New("the response has too many values")
+	}
 	if err := b.account.Reserve(b.ctx, responseCopies*n); err != nil {
 		return 0, err
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -34,6 +35,7 @@ type receiver struct {
 	fail     func(error)
 	queue    *string
 	requests sync.WaitGroup
+	working  atomic.Bool // a poll has succeeded
 
 	mu      sync.Mutex
 	limit   int
@@ -73,21 +75,37 @@ func (r *receiver) update(change func()) {
 
 // poll receives and delivers up to n messages.
 func (r *receiver) poll(n int) (got int, err error) {
-	began := time.Now()
+	began, patience := time.Now(), pollWait
+	if !r.working.Load() { // learn soon whether the remote works
+		patience = minEmptyPoll
+	}
 	out, err := r.conn.client.ReceiveMessage(r.ctx, &sqs.ReceiveMessageInput{
-		QueueUrl: r.queue, MaxNumberOfMessages: int32(n), WaitTimeSeconds: int32(pollWait / time.Second), MessageAttributeNames: []string{"All"},
+		QueueUrl: r.queue, MaxNumberOfMessages: int32(n), WaitTimeSeconds: int32(patience / time.Second), MessageAttributeNames: []string{"All"},
 		MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameAll},
 	})
 	if err != nil {
 		return 0, err
 	}
+	if len(out.Messages) > n {
+		return 0, fmt.Errorf("the remote returned %d messages instead of at most %d", len(out.Messages), n)
+	}
+	if !r.working.Swap(true) {
+		r.o.Working()
+	}
 	if len(out.Messages) == 0 {
 		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
 	}
-	for i := 0; i < len(out.Messages) && err == nil; i++ {
-		err = r.o.Deliver(convert(&out.Messages[i]))
+	batch, size := make([]driver.Incoming, len(out.Messages)), 0
+	for i := range batch {
+		batch[i] = convert(&out.Messages[i])
+		size += batch[i].Bytes
 	}
-	return len(out.Messages), err
+	r.conn.account.Add(size) // Deliver may block for a long time
+	defer r.conn.account.Add(-size)
+	for i := 0; i < len(batch) && err == nil; i++ {
+		err = r.o.Deliver(batch[i])
+	}
+	return len(batch), err
 }
 
 func convert(from *types.Message) driver.Incoming {

@@ -24,8 +24,6 @@ const (
 	// maxBatchBytes is the total size up to which messages share a request. It is the limit of older compatible servers.
 	maxBatchBytes = 256 << 10
 	maxRequests   = 16 // that one sender has in flight
-	// defaultGroup is the group of a message that has none, if the remote queue is a FIFO queue.
-	defaultGroup = "bridge"
 )
 
 // sender implements [driver.Sender].
@@ -80,7 +78,7 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 	}
 	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(m.Body)), map[string]types.MessageAttributeValue{}
 	if s.fifo {
-		e.MessageGroupId, e.MessageDeduplicationId = aws.String(cmp.Or(string(m.Group), defaultGroup)), &m.Key
+		e.MessageGroupId, e.MessageDeduplicationId = aws.String(string(m.Group)), &m.Key
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		_, repeated := e.MessageAttributes[a.Name]
