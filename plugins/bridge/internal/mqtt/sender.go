@@ -72,10 +72,15 @@ func result(response packets.ControlPacket) error {
 	if !ok {
 		return errors.New("the connection ended before the remote confirmed the message")
 	}
-	switch text := reason(ack.ReasonCode, ack.Properties.ReasonString); ack.ReasonCode {
+	code, text := ack.ReasonCode, reason(ack.ReasonCode, ack.Properties.ReasonString)
+	if code == packets.PubackQuotaExceeded && strings.Contains(text, core.ErrTooLarge.Error()) { // LeaseMQ has one code for both
+		code = tooLarge
+	}
+	switch code {
 	case packets.PubackSuccess, packets.PubackNoMatchingSubscribers:
 		return nil
-	case packets.PubackNotAuthorized, packets.PubackTopicNameInvalid, packets.PubackPayloadFormatInvalid, tooLarge:
+	case packets.PubackNotAuthorized, packets.PubackTopicNameInvalid, packets.PubackPayloadFormatInvalid, tooLarge,
+		packets.PubackImplementationSpecificError: // the packet is valid, but the remote declines it
 		return driver.Poison("%s", text)
 	default:
 		return fmt.Errorf("the remote refused the message: %s", text)
