@@ -188,7 +188,11 @@ func (l *limitedConn) reserve(offset int) error {
 	var properties uint64
 	if offset+2 <= len(head) { // otherwise the client refuses the packet
 		offset += 2 + int(binary.BigEndian.Uint16(head[offset:]))
-		if head[0]&0b110 != 0 { // above QoS 0, a packet ID follows
+		if qos := head[0] >> 1 & 3; qos > 0 { // a packet ID follows
+			// The client would drop some of these packets silently, so that their memory would never be released.
+			if qos > 1 || offset+2 > len(head) || binary.BigEndian.Uint16(head[offset:]) == 0 {
+				return errors.New("the remote sent a message with a QoS above 1, or without a packet ID")
+			}
 			offset += 2
 		}
 		properties, _ = binary.Uvarint(head[min(offset, len(head)):])
