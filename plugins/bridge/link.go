@@ -146,6 +146,8 @@ type flow struct {
 	conn  *connection
 	queue string
 	retry backoff
+	// forbidden is the key of the message whose driver.ErrForbidden has made the flow attach again.
+	forbidden string
 	// wantedAt is when the queue last needed a flow. Only the link's goroutine uses it.
 	wantedAt time.Time
 	unwanted atomic.Bool

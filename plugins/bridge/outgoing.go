@@ -229,11 +229,15 @@ func (o *outbox) settle(first *pending) error {
 			n.Forwarded++
 		case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
 			n.Skipped++
-		case errors.Is(err, driver.ErrPoison):
+		// If the remote accepts a new sender but still forbids the message, the permission for the queue is not the cause.
+		case errors.Is(err, driver.ErrPoison), errors.Is(err, driver.ErrForbidden) && p.Key == o.forbidden:
 			n.Poison++
 			s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
 			o.status.note(fmt.Errorf("message %s: %w", p.ID, err))
 		default:
+			if o.refusal == nil && errors.Is(err, driver.ErrForbidden) {
+				o.forbidden = p.Key
+			}
 			s.Action, o.refusal = core.SettleUnseen, cmp.Or(o.refusal, err)
 		}
 		batch, p.finished = append(batch, s), true

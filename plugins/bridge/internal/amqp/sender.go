@@ -5,15 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
-
-// freshLink is how long after an attach the permission for the link's address is taken to be still in effect.
-const freshLink = 10 * time.Second
 
 // maxWriteBytes is the size from which the frames that have been encoded are written.
 const maxWriteBytes = 256 << 10
@@ -21,15 +17,14 @@ const maxWriteBytes = 256 << 10
 // sender implements [driver.Sender].
 type sender struct {
 	link
-	relay      bool // each message names its topic
-	attachedAt time.Time
-	encoder    convert.Encoder
-	unsettled  map[uint32]*driver.Outgoing // by delivery ID; guarded by conn.mu
+	relay     bool // each message names its topic
+	encoder   convert.Encoder
+	unsettled map[uint32]*driver.Outgoing // by delivery ID; guarded by conn.mu
 }
 
 // Sender implements [driver.Conn].
 func (c *conn) Sender(ctx context.Context, address string, fail func(error)) (driver.Sender, error) {
-	s := &sender{link: link{conn: c, ctx: ctx, fail: fail}, relay: address == "", attachedAt: time.Now(), unsettled: map[uint32]*driver.Outgoing{}}
+	s := &sender{link: link{conn: c, ctx: ctx, fail: fail}, relay: address == "", unsettled: map[uint32]*driver.Outgoing{}}
 	s.onDisposition = s.disposition
 	source := wire.Terminus{Type: wire.TypeSource, Outcomes: outcomes()}
 	return s, s.attach(&wire.Attach{
@@ -120,8 +115,8 @@ func (s *sender) result(state *wire.State) error {
 		return errors.New("the remote returned the message without accepting it; check that its queue exists")
 	case e.Condition == "":
 		return errors.New("the remote rejected the message without a reason; its queue may be full")
-	case e.Condition == wire.UnauthorizedAccess && !s.relay && time.Since(s.attachedAt) > freshLink:
-		// The user may have lost access to the queue. Attaching again tells whether only this message is forbidden.
+	case e.Condition == wire.UnauthorizedAccess && !s.relay:
+		return fmt.Errorf("%w: %.500s", driver.ErrForbidden, e.Error())
 	case e.Condition == wire.UnauthorizedAccess, e.Condition == wire.MessageSizeExceeded, e.Condition == wire.DecodeError,
 		e.Condition == wire.InvalidField, e.Condition == wire.NotAllowed, e.Condition == wire.NotImplemented:
 		return driver.Poison("%.500s", e.Error())

@@ -24,6 +24,8 @@ const KeepAlive = 15 * time.Second
 var (
 	ErrPoison   = errors.New("refused permanently")         // sending the message again would not help
 	ErrUnrouted = errors.New("the topic has no subscriber") // the remote has dropped the message for that reason
+	// ErrForbidden means that the remote forbids either the message or, by now, the sender's address.
+	ErrForbidden = errors.New("forbidden by the remote")
 )
 
 // Poison returns an error that wraps ErrPoison.
