@@ -1,0 +1,290 @@
+package bridge_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/eclipse/paho.golang/packets"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+	"github.com/leasemq/broker/plugins/bridge/internal/mqtt"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+const connack = "\x20\x03\x00\x00\x00"
+
+func frames(channel uint16, bodies ...wire.Body) (b []byte) {
+	for _, body := range bodies {
+		b = new(wire.Encoder).Append(b, wire.Frame{Channel: channel, Body: body})
+	}
+	return b
+}
+
+// transfer returns the frames of a message on channel 0.
+func transfer(id uint32, message []byte) (b []byte) {
+	for t, first := (wire.Transfer{ID: wire.Some(id), Tag: []byte{1}}), true; first || t.More; first = false {
+		b, message = new(wire.Encoder).AppendTransfer(b, 0, &t, message, wire.MaxFrameBytes)
+	}
+	return b
+}
+
+func data(body string) []byte {
+	return wire.AppendBytes(wire.AppendDescriptor(nil, wire.TypeData), wire.CodeBinary, body)
+}
+
+// publish returns an MQTT PUBLISH packet.
+func publish(p packets.Publish) []byte {
+	var b bytes.Buffer
+	p.Topic = "t/a"
+	if p.Properties == nil {
+		p.Properties = &packets.Properties{}
+	}
+	_, _ = p.WriteTo(&b)
+	return b.Bytes()
+}
+
+// greet plays a remote that accepts a login and, for AMQP, a number of links. Until it has all links, it accepts
+// every message that does not contain the word "forbidden".
+func greet(c net.Conn, protocol string, links int) {
+	if protocol == "mqtt" {
+		_, _ = packets.ReadPacket(c)
+		_, _ = io.WriteString(c, connack)
+		return
+	}
+	_, _ = fmt.Fprintf(c, "%s%s%s%s", wire.SASLHeader, frames(0, &wire.SASLMechanisms{Mechanisms: []string{"PLAIN"}}, &wire.SASLOutcome{}),
+		wire.Header, frames(0, &wire.Open{ContainerID: "remote"}))
+	r := wire.NewReader(c, nil)
+	_, _ = r.ReadHeader()
+	_, _ = r.Read()
+	_, _ = r.ReadHeader()
+	for links > 0 {
+		f, err := r.Read()
+		if err != nil {
+			return
+		}
+		if a, ok := f.Body.(*wire.Attach); ok {
+			links, a.Receiver = links-1, !a.Receiver
+			window := wire.Window{Incoming: 1000, Outgoing: 1000}
+			_, _ = c.Write(frames(f.Channel, &wire.Begin{RemoteChannel: wire.Some(uint32(f.Channel)), Window: window}, a,
+				&wire.Flow{Window: window, Handle: wire.Some(0), Credit: wire.Some(1000)}))
+		} else if t, ok := f.Body.(*wire.Transfer); ok {
+			state := wire.State{Outcome: wire.TypeAccepted}
+			if bytes.Contains(f.Payload, []byte("forbidden")) {
+				state = wire.State{Outcome: wire.TypeRejected, Error: wire.Error{Condition: wire.UnauthorizedAccess}}
+			}
+			_, _ = c.Write(frames(f.Channel, &wire.Disposition{Receiver: true, First: t.ID.N, Settled: true, State: state}))
+		}
+	}
+}
+
+// attack starts an incoming link with a window of 2, to a remote that sends the input on its first connection.
+func attack(t *testing.T, protocol string, greets bool, input []byte, edit ...func(*settings.QueueConfig)) *site {
+	s, link := newSite(t, "local", smallBodies), bridge.Link{Direction: "in", Queue: "q", Window: 2}
+	s.declare("q", edit...)
+	if protocol == "mqtt" {
+		link.Queue, link.Topic = "", "t/#"
+		check(t, s.client.Bind(t.Context(), core.Binding{Queue: "q", Filter: "t/#"}))
+	}
+	s.connect(remoteAt("remote", protocol, serve(t, func(c net.Conn) {
+		if greets {
+			greet(c, protocol, 1)
+		}
+		var reading sync.WaitGroup
+		reading.Go(func() { _, _ = io.Copy(io.Discard, c) })
+		_, _ = c.Write(input)
+		reading.Wait()
+	}), link))
+	return s
+}
+
+type hostileInput struct {
+	protocol, name string
+	greets         bool
+	input, want    string
+}
+
+func (h hostileInput) String() string { return h.protocol + " " + h.name }
+
+func TestHostileInputEndsTheConnection(t *testing.T) {
+	manyProperties := &packets.Properties{User: make([]packets.User, core.MaxAttributeBytes/2)}
+	each(t, []hostileInput{
+		{"amqp", "other protocol", false, "HTTP/1.1 400 Bad Request\r\n", "check the URL's scheme and port"},
+		{"amqp", "huge frame", true, "\x7f\xff\xff\xff\x02\x00\x00\x00", "connection lost"},
+		{"amqp", "garbage", true, "\x00\x00\x00\x0c\x02\x00\x00\x00\xff\xff\xff\xff", "connection lost"},
+		{"amqp", "unknown channel", true, string(frames(9, &wire.End{})), "unexpected frame"},
+		{"amqp", "no delivery ID", true, string(frames(0, &wire.Transfer{})), "has no ID"},
+		{"amqp", "control characters", true, string(frames(0, &wire.Close{Error: wire.Error{Condition: "a", Description: "\x1b[2J"}})), "[2J"},
+		{"mqtt", "other protocol", false, "\x00TTP/1.1 400 Bad Request\r\n", "unknown packet type"},
+		{"mqtt", "huge CONNACK", false, "\x20\xff\xff\xff\x7f", "size limit"},
+		{"mqtt", "authentication method", false, "\x20\x07\x00\x00\x04\x15\x00\x01x", "enhanced authentication"},
+		{"mqtt", "huge PUBLISH", true, "\x30\xff\xff\xff\x7f", "size limit"},
+		{"mqtt", "endless length", true, "\x30\xff\xff\xff\xff\xff", "size limit"},
+		{"mqtt", "many properties", true, string(publish(packets.Publish{Properties: manyProperties})), "size limit"},
+		{"mqtt", "no packet ID", true, string(publish(packets.Publish{QoS: 1})), "packet ID"},
+		{"mqtt", "QoS 2", true, string(publish(packets.Publish{QoS: 2, PacketID: 1})), "QoS"},
+	}, func(t *testing.T, h hostileInput) {
+		s := attack(t, h.protocol, h.greets, []byte(h.input))
+		if text := s.awaitState(bridge.StateDisconnected, h.want).LastError; strings.Contains(text, "\x1b") {
+			t.Errorf("the error %q is not escaped", text)
+		}
+		if s.stop(); s.host.Memory.Stats().Used != 0 {
+			t.Errorf("memory = %+v", s.host.Memory.Stats())
+		}
+	})
+}
+
+func TestMalformedIncomingMessageIsPoison(t *testing.T) {
+	s := attack(t, "amqp", true, append(transfer(0, []byte("\xffgarbage")), transfer(1, data("next"))...))
+	s.expect("q", "next")
+	if letter := s.expect(dlq, "\xffgarbage")[0]; len(letter.FailureCause()) == 0 || letter.DeadLetter.Source != "q" {
+		t.Errorf("dead letter = %+v", letter)
+	}
+}
+
+func TestRemoteThatIgnoresItsCreditTakesLimitedMemory(t *testing.T) {
+	each(t, []string{"amqp", "mqtt"}, func(t *testing.T, protocol string) {
+		const n, size = 100, 100 << 10
+		var input []byte
+		for i, body := 0, strings.Repeat("x", size); i < n; i++ {
+			if protocol == "amqp" {
+				input = append(input, transfer(uint32(i), data(body))...)
+			} else {
+				input = append(input, publish(packets.Publish{QoS: 1, PacketID: uint16(i + 1), Payload: []byte(body)})...)
+			}
+		}
+		s := attack(t, protocol, true, input, func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+		s.awaitState(bridge.StateBlocked, "full")
+		refused := s.offered.Load()
+		s.await("a retry", func() bool { return s.offered.Load() > refused }) // meanwhile, the remote sends what it can
+		if used := s.host.Memory.Stats().Used; used < size || used > 20*size {
+			t.Errorf("the link is charged %d bytes, want a few messages", used)
+		}
+		s.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+		s.awaitCounts(bridge.Counts{Forwarded: n})
+		s.await("free memory", func() bool { used := s.host.Memory.Stats().Used; return max(used, -used) < 2*size })
+	})
+}
+
+func TestHostileSQSResponseBlocksTheLinkUntilAPollSucceeds(t *testing.T) {
+	responses := map[string]string{
+		"too many values":    `{"Messages":[` + strings.Repeat("{},", 30_000) + `{}]}`,
+		"instead of at most": `{"Messages":[` + strings.Repeat(`{},`, 10) + `{}]}`,
+		"deserialization":    `<html>`,
+	}
+	each(t, []string{"too many values", "instead of at most", "deserialization"}, func(t *testing.T, want string) {
+		var polls atomic.Int32
+		proceed := make(chan struct{})
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if _, _ = io.Copy(io.Discard, r.Body); polls.Add(1) == 1 {
+				fmt.Fprint(w, responses[want])
+				return
+			}
+			select {
+			case <-proceed:
+				fmt.Fprint(w, "{}")
+			case <-r.Context().Done():
+			}
+		}))
+		t.Cleanup(server.Close)
+		s := newSite(t, "local")
+		s.connect(remoteAt("remote", "sqs", server.Listener.Addr().String(), bridge.Link{Direction: "in", Queue: "q", Address: server.URL + "/1/q"}))
+		s.await("a second poll", func() bool { return polls.Load() > 1 })
+		s.awaitState(bridge.StateBlocked, want)
+		close(proceed)
+		s.awaitState(bridge.StateIdle, want)
+		s.expect("q")
+	})
+}
+
+// fuzzDriver feeds a driver that has a receiver and an unconfirmed message. The driver must not panic, and must end when
+// the remote closes the connection.
+func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	check(f, err)
+	f.Cleanup(func() { ln.Close() })
+	pool := plugintest.NewHost().Memory
+	f.Fuzz(func(t *testing.T, input []byte) {
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		var remote sync.WaitGroup
+		defer remote.Wait()
+		sent := make(chan struct{})
+		remote.Go(func() {
+			c, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			defer c.Close()
+			if protocol == "amqp" { // the MQTT input includes the CONNACK
+				greet(c, protocol, 2)
+				<-sent
+			}
+			_, _ = c.Write(input)
+			_, _ = c.(*net.TCPConn).CloseWrite(), c.(*net.TCPConn).SetLinger(0)
+			_, _ = io.Copy(io.Discard, c)
+		})
+		account := pool.Open(0, cancel)
+		defer account.Close()
+		fail := func(error) { cancel() }
+		conn, err := dial(ctx, driver.Options{
+			URL: &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
+			Account: account, MaxBodyBytes: 1 << 10, Now: func() int64 { return time.Now().UnixMilli() }, Fail: fail,
+		})
+		if err != nil {
+			close(sent)
+			return
+		}
+		defer conn.Close()
+		receiver, err := conn.Receiver(ctx, driver.ReceiverOptions{
+			Address: "t/#", Deliver: func(driver.Incoming) error { return nil }, Skip: func(error) {}, Working: func() {},
+		}, fail)
+		if err == nil {
+			defer receiver.Close()
+		}
+		if sender, err := conn.Sender(ctx, "q", fail); err == nil {
+			defer sender.Close()
+			var results atomic.Int32
+			_ = sender.Send([]*driver.Outgoing{{To: "t/a", Done: func(error) {
+				if results.Add(1) > 1 {
+					t.Error("a message has two results")
+				}
+			}}})
+		}
+		close(sent)
+		if <-ctx.Done(); ctx.Err() == context.DeadlineExceeded {
+			t.Error("the driver has not noticed the end of the connection")
+		}
+	})
+}
+
+func FuzzAMQPRemote(f *testing.F) {
+	f.Add(append(transfer(0, data("m")), transfer(1, data(strings.Repeat("x", 1100)))...))
+	f.Add(frames(0, &wire.Transfer{ID: wire.Some(0), More: true}, &wire.Transfer{Aborted: true}, &wire.Detach{}, &wire.End{}, &wire.Close{}))
+	f.Add(frames(1, &wire.Disposition{Receiver: true, Last: wire.Some(1 << 31), State: wire.State{Outcome: wire.TypeRejected}}, &wire.Flow{}, &wire.Begin{}))
+	fuzzDriver(f, "amqp", amqp.Dial)
+}
+
+func FuzzMQTTRemote(f *testing.F) {
+	properties := &packets.Properties{User: []packets.User{{Key: "k", Value: "v"}}, ResponseTopic: "r", MessageExpiry: new(uint32(1)), TopicAlias: new(uint16(1))}
+	f.Add(append([]byte(connack), publish(packets.Publish{QoS: 1, PacketID: 1, Properties: properties})...))
+	f.Add([]byte(connack + "\x90\x04\x00\x01\x00\x87\x40\x03\x00\x02\x97\x50\x02\x00\x01\x62\x02\x00\x01\x70\x02\x00\x02\xd0\x00\xf0\x02\x18\x00\xe0\x01\x8b"))
+	f.Add([]byte("\xf0\x02\x18\x00\x20\x0e\x00\x00\x0b\x21\x00\x00\x27\x00\x00\x00\x01\x13\x00\x00"))
+	fuzzDriver(f, "mqtt", mqtt.Dial)
+}
