@@ -1,0 +1,72 @@
+package core_test
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// expectDemand sleeps for d, then checks that exactly the named queues have demand.
+func (n idleNode) expectDemand(c *core.Client, prefix string, d time.Duration, want ...string) {
+	n.t.Helper()
+	time.Sleep(d)
+	got, err := c.Demand(n.t.Context(), prefix)
+	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+		n.t.Fatalf("demand = %q, %v; want %q", got, err, want)
+	}
+}
+
+func TestDemandComesFromConsumersThatFindNothing(t *testing.T) {
+	withIdleNode(t, func(n idleNode) {
+		ctx := n.t.Context()
+		n.declare(settings.QueueConfig{}, "bridged", "deleted", "paused", "polled", "selected", "served", "waiting", "watched")
+		n.send("served")
+		bridge := n.attach("bridged", core.AttachOptions{Priority: -1})
+		defer bridge.Close()
+		sel, err := selector.ParseStrict("a = 1")
+		n.must(sel, err)
+		watch := core.NewWatch(func() {})
+		var receives sync.WaitGroup
+		defer receives.Wait()
+		for name, o := range map[string]core.ReceiveOptions{
+			"bridged": {Wait: time.Minute, Attachment: bridge}, "selected": {Wait: time.Minute, Selector: sel}, "polled": {}, "served": {},
+			"deleted": {Wait: time.Minute}, "paused": {Wait: time.Minute}, "waiting": {Wait: time.Minute},
+			"watched": {Watch: watch, Consumer: n.client.NewStickyConsumer()},
+		} {
+			receives.Go(func() { _, _ = n.client.Receive(ctx, name, o, nil) })
+		}
+		n.expectDemand(n.client, "", time.Second/2, "deleted", "paused", "polled", "waiting", "watched")
+		n.must(nil, n.client.Delete(ctx, "deleted"))
+		n.must(n.client.Configure(ctx, "paused", func(c *settings.QueueConfig) error { c.PausedAt = 1; return nil }))
+		n.expectDemand(n.client, "", 2*time.Second, "waiting", "watched")
+		n.expectDemand(n.client, "wai", 0, "waiting")
+		n.must(n.client.Configure(ctx, "paused", func(c *settings.QueueConfig) error { c.PausedAt = 0; return nil }))
+		watch.Cancel()
+		n.expectDemand(n.client, "", 2*time.Second, "paused", "waiting")
+		n.expectDemand(n.client, "", time.Minute)
+		n.must(n.client.Receive(ctx, "polled", core.ReceiveOptions{}, nil))
+		n.expectDemand(n.client, "", 0, "polled")
+	})
+}
+
+func TestDemandListsOnlyReadableQueues(t *testing.T) {
+	withIdleNode(t, func(n idleNode) {
+		n.declare(settings.QueueConfig{}, "mine", "other")
+		policy, err := access.Parse(strings.NewReader("user ann\nqueue read mine"))
+		n.must(policy, err)
+		n.close()
+		n.tune = func(o *core.Options) { o.Access = func() *access.Policy { return policy } }
+		n.open()
+		for _, name := range []string{"mine", "other"} {
+			n.must(n.engine.Client(core.Principal{Broker: true}).Receive(n.t.Context(), name, core.ReceiveOptions{}, nil))
+		}
+		n.expectDemand(n.engine.Client(core.Principal{Name: "ann"}), "", 0, "mine")
+	})
+}

@@ -1,0 +1,43 @@
+package admin_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/plugins"
+)
+
+func TestStatusRouteIsForMonitorsAndServedByThePrimary(t *testing.T) {
+	plugin := func(node string) func(*admin.Options) {
+		return func(o *admin.Options) {
+			o.Plugins = map[string]http.Handler{"p": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, node, r.URL.Path) })}
+			o.StatusRoutes = map[string][]string{"p": {"GET /links"}}
+		}
+	}
+	primary := start(t, secured, plugin("primary"))
+	for name, n := range map[string]*node{"primary": primary, "standby": serve(t, nil, secured, plugin("standby"), follows(primary.base))} {
+		const path = " /api/v1/plugins/p/"
+		if _, body := n.expect(200, "GET"+path+"links", bearer("monitor")); body != "primary/links" {
+			t.Errorf("the status route of the %s returned %q", name, body)
+		}
+		if _, body := n.expect(200, "GET"+path+"other", bearer("admin")); body != name+"/other" {
+			t.Errorf("another route of the %s returned %q", name, body)
+		}
+		n.expect(403, "GET"+path+"links", bearer("none"))
+		n.expect(403, "POST"+path+"links", bearer("operator"))
+		n.expect(403, "GET"+path+"links/secret", bearer("operator"))
+	}
+}
+
+func TestExplainIncludesTheFindingsOfPlugins(t *testing.T) {
+	n := start(t, func(o *admin.Options) {
+		o.ExplainQueue = func(queue string) []plugins.Finding { return []plugins.Finding{{Code: "stuck_" + queue}} }
+	})
+	n.create("q", "")
+	if _, body := n.call("GET", "/api/v1/queues/q/explain", ""); !strings.Contains(body, `"stuck_q"`) || strings.Contains(body, `"ok"`) {
+		t.Errorf("explain = %s", body)
+	}
+}
