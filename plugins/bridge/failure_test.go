@@ -255,7 +255,7 @@ func TestSilentRemoteDeadLettersNothing(t *testing.T) {
 			p.reports(bridge.StateBlocked, "has not confirmed")
 		}
 		if r.protocol == "sqs" {
-			p.reports(bridge.StateBlocked, "Timeout")
+			p.reports(bridge.StateBlocked, "operation error SQS")
 		} else {
 			p.reports(bridge.StateDisconnected, "")
 		}
