@@ -256,4 +256,6 @@ type Finding struct {
 	Text    string `json:"text"`
 	Advice  string `json:"advice,omitempty"`
 	Command string `json:"command,omitempty"` // carries out the advice; if it deletes a message, Text names that message
+	// Consumer says that the plugin normally consumes the queue. The explanation then does not ask for a consumer.
+	Consumer bool `json:"consumer,omitzero"`
 }

@@ -1945,10 +1945,11 @@ components:
             others are paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
             consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted,
             selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
-            producers_blocked. More may be added.
+            producers_blocked. Plugins add their own, such as bridge_blocked and bridge_disconnected. More may be added.
         text: {type: string, description: What the broker has found. The wording may change.}
         advice: {type: string, description: What to do.}
         command: {type: string, description: A command that follows the advice.}
+        consumer: {type: boolean, description: 'True if the finding is about a plugin that normally consumes the queue, such as a bridge link.'}
     Poller:
       type: object
       description: A client that receives messages without a subscription, over SQS or this API.

@@ -148,7 +148,7 @@ func (x *explainer) noConsumer() {
 		}
 	}
 	switch at, by := x.LastPoll(); {
-	case x.Consumers > browsers, x.Now-at < recent:
+	case x.Consumers > browsers, x.Now-at < recent, slices.ContainsFunc(x.findings, func(f Finding) bool { return f.Consumer }):
 	case x.DeadLetters:
 		x.add("dead_letters", "Fix the cause of the failures, and then return the messages with 'broker queue redrive'.", x.command("failures"),
 			"This is a dead-letter queue without a consumer. It has %s waiting for an operator.", waiting)

@@ -31,6 +31,8 @@ func TestFindings(t *testing.T) {
 		{"no_consumer", "none has polled", func(q *Queue, _ *Shard) {
 			subscribe(q, plugins.Subscription{Description: event.Consumer{Browser: true}})
 		}},
+		{"link", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link", Consumer: true}} }},
+		{"link no_consumer", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link"}} }},
 		{"dead_letters", "broker queue failures", func(q *Queue, _ *Shard) { q.DeadLetters = true }},
 		{"paused", "broker queue resume -- '-my q'", func(q *Queue, _ *Shard) { q.Config.PausedAt = 1 }},
 		{"shard_unreachable", "Shard 2", func(q *Queue, _ *Shard) { q.Ready, q.Unreachable = 0, []int{2} }},

@@ -213,7 +213,7 @@ func (p *Plugin) ExplainQueue(queue string) (findings []plugins.Finding) {
 		s.mu.Unlock()
 		if reason != "" && l.serves(queue) {
 			findings = append(findings, plugins.Finding{
-				Code: "bridge_" + state, Command: "broker bridge ls",
+				Code: "bridge_" + state, Command: "broker bridge ls", Consumer: !l.incoming(),
 				Text: fmt.Sprintf("The bridge link %s/%s, which moves this queue's messages %s, is %s: %s.",
 					l.remote.Name, l.Name, l.Direction, state, reason),
 				Advice: "Fix the cause. The link retries by itself, and the messages wait at their source.",
