@@ -40,20 +40,27 @@ func TestConfigurationReference(t *testing.T) {
 			fmt.Fprintf(&b, "\n### %s\n\n| Key | Flag | Default | Description |\n| --- | --- | --- | --- |\n", group)
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), settingHelp(f))
-		for _, child := range f.Children() {
-			if f.Key == "policies" && child.Key != "match" && child.Key != "apply_to" {
-				continue // the queue settings have their own table
-			}
-			if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
-				fmt.Fprintf(&b, "| `%s%s.%s` | none | none | %s |\n", f.Key, item, child.Key, settingHelp(child))
-			}
-		}
+		describeItems(&b, f.Key, f)
 	}
 	b.WriteString("\n## Keys of a queue\n\n| Key | Type | Description |\n| --- | --- | --- |\n")
 	for _, f := range configs.QueueFields() {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.Key, f.Kind, settingHelp(f))
 	}
 	checkGenerated(t, "../../docs/configuration.md", b.String())
+}
+
+// describeItems writes a table row for each key of a list's or a map's items, at any depth.
+func describeItems(b *strings.Builder, key string, f configs.Field) {
+	for _, child := range f.Children() {
+		if key == "policies" && child.Key != "match" && child.Key != "apply_to" {
+			continue // the queue settings have their own table
+		}
+		if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
+			key := key + item + "." + child.Key
+			fmt.Fprintf(b, "| `%s` | none | none | %s |\n", key, settingHelp(child))
+			describeItems(b, key, child)
+		}
+	}
 }
 
 // checkGenerated checks that the generated part of a page has the expected text. With -update, it rewrites the page.

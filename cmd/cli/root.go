@@ -42,7 +42,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newHealthCommand(std, settings))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
-		newConnectionCommand(std), newSessionCommand(std))
+		newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
 	group("Other commands", newVersionCommand(std))
 	root.SetCompletionCommandGroupID("Other commands")
 	addAliases(root)
@@ -55,7 +55,7 @@ func addAliases(cmd *cobra.Command) {
 		"ls": {"list"}, "rm": {"delete", "remove"}, "show": {"describe", "get", "info"}, "set": {"update"},
 		"pub": {"publish", "send"}, "sub": {"subscribe", "receive"}, "rm-message": {"delete-message"},
 		"queue": {"queues"}, "topic": {"topics"}, "connection": {"connections"}, "session": {"sessions"},
-		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"},
+		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"}, "bridge": {"bridges"},
 	}
 	for _, sub := range cmd.Commands() {
 		sub.Aliases = append(sub.Aliases, aliases[sub.Name()]...)

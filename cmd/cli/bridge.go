@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"errors"
+	"net/http"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/plugins/bridge"
+)
+
+func newBridgeCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "bridge", Short: "Show the links to other brokers",
+		Args: onlyCommands, RunE: action(needSubcommand),
+	}
+	cmd.AddCommand(newBridgeListCommand(std, addClient(cmd)))
+	return cmd
+}
+
+func newBridgeListCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "ls", Short: "List the bridge links with their progress and last error", Args: cobra.NoArgs,
+		Long: "A link is idle, forwarding, blocked or disconnected. Only outgoing links have a backlog.\n" +
+			"The counts start at zero after a restart or failover.",
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		var list struct {
+			Links []bridge.Status `json:"links"`
+		}
+		err := c.do(cmd.Context(), http.MethodGet, "/api/v1/plugins/bridge/links", nil, &list)
+		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
+			return failf(exitNotFound, "no bridge is configured; set bridge.site and bridge.remotes in the configuration file, and restart the broker")
+		} else if err != nil {
+			return err
+		}
+		t := table{header: []string{"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED", "POISON", "LAST-CONFIRMED", "LAST-ERROR"}}
+		names := make([]string, len(list.Links))
+		for i, l := range list.Links {
+			direction, moves, backlog, lastError := l.Direction, "queue "+l.Queue, "-", "-"
+			if l.OnDemand {
+				direction += ", on demand"
+			}
+			if l.Topic != "" {
+				moves = "topic " + l.Topic
+			}
+			if l.Backlog != nil {
+				backlog = count(*l.Backlog)
+			}
+			if l.LastError != "" {
+				lastError = age(l.LastErrorAt) + " ago: " + l.LastError
+			}
+			names[i] = l.Remote + "/" + l.Name
+			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded), count(l.Skipped), count(l.Poison), age(l.LastConfirmedAt), lastError)
+		}
+		return out.show(list.Links, t, names...)
+	})
+	return cmd
+}
