@@ -18,6 +18,12 @@ func TestConsoleInABrowser(t *testing.T) {
 	const settings = `admin:
   roles: { admin: [ann], monitor: [bob] }
   tokens: [{ name: ann, secret: token-of-the-admin }, { name: bob, secret: token-of-the-monitor }]
+bridge: # nothing listens on the remote's port
+  site: eu
+  remotes:
+    - name: us
+      urls: ["amqp://127.0.0.1:1"]
+      links: [{ name: audit, direction: out, queue: audit }, { name: work, direction: in, queue: "jobs.>", on_demand: true }]
 `
 	const policies = `policies:
   - { match: dead, retention: 14d, tags: { team: billing } }

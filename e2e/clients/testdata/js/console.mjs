@@ -463,6 +463,7 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "tags.team billing" }).getByRole("link").click();
   await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
   await accessible("the policies");
+  assert.equal(await page.getByRole("link", { name: "Bridges", exact: true }).count(), 0, "a broker without bridges offers their page");
   await create("orders.eu");
   await page.getByRole("link", { name: "DLQ.orders.eu", exact: true }).waitFor();
 
@@ -557,6 +558,9 @@ async function checkAllPages() {
   await page.getByRole("link", { name: "Policies", exact: true }).click();
   await page.getByText("No policies.").waitFor();
   await accessible("the policies of a broker that has none");
+  await page.getByRole("link", { name: "Bridges", exact: true }).click();
+  await page.getByRole("row", { name: "us/audit out queue audit disconnected 0" }).getByText("ago: amqp://127.0.0.1:1").waitFor();
+  await accessible("the bridges");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await page.getByText("Resident").waitFor();
   assert.ok(await chart("Disk").isHidden(), "a broker without a data directory shows the disk panel");

@@ -9,6 +9,7 @@ import { APIError, get, identity } from './api.js';
 import { el, fill, setText } from './dom.js';
 import { notice, reason } from './components.js';
 import { backupsPage } from './backupspage.js';
+import { bridgesPage } from './bridgespage.js';
 import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
@@ -26,6 +27,7 @@ const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
 const slowPollFactor = 10;
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
+// The navigation lists a page only if its needs function, if any, accepts the response of GET /node.
 const pages = [
   { at: '', name: 'Overview', open: overviewPage },
   { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
@@ -34,8 +36,9 @@ const pages = [
   { at: 'policies', name: 'Policies', open: policiesPage },
   { at: 'connections', name: 'Connections', open: connectionsPage },
   { at: 'sessions', name: 'Sessions', open: sessionsPage },
-  { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
-  { at: 'shards', name: 'Shards', open: shardsPage, clustered: true },
+  { at: 'bridges', name: 'Bridges', open: bridgesPage, needs: (n) => n.bridge?.enabled },
+  { at: 'cluster', name: 'Cluster', open: clusterPage, needs: (n) => n.name },
+  { at: 'shards', name: 'Shards', open: shardsPage, needs: (n) => n.name },
   { at: 'backups', name: 'Backups', open: backupsPage },
 ];
 
@@ -86,7 +89,7 @@ function draw(page) {
 }
 
 function drawNav(page) {
-  fill(document.getElementById('nav'), pages.filter((p) => !p.clustered || node.name).map((p) => el('a', {
+  fill(document.getElementById('nav'), pages.filter((p) => !p.needs || p.needs(node)).map((p) => el('a', {
     href: `#/${p.at}`, 'aria-current': p === page ? 'page' : null,
   }, p.name)));
 }

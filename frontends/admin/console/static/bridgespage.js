@@ -1,0 +1,36 @@
+// The Bridges page shows the progress and the last error of each link to another broker.
+
+import { get } from './api.js';
+import { el, setText, sync } from './dom.js';
+import { code, queueLink, row, table } from './components.js';
+import { age, cli, count } from './format.js';
+
+const columns = ['Link', 'Direction', 'Moves', 'State', '#Backlog', '#Forwarded', '#Skipped', '#Poison', '#Last confirmed', 'Last error'];
+
+export function bridgesPage() {
+  const about = el('p', { class: 'about' });
+  const list = table('Bridge links', columns);
+  return {
+    title: 'Bridges',
+    node: el('div', { class: 'stack' }, about, list.node, el('h2', {}, 'CLI equivalent'), code(cli('bridge ls')).node),
+    async poll(signal) {
+      const { site, links } = await get('plugins/bridge/links', {}, signal);
+      setText(about, `This is the site ${site}. A link that is blocked or disconnected retries by itself, and its messages wait at their source. The counts start at zero after a restart or failover.`);
+      sync(list.body, links, (l) => [l.remote, l.name, l.direction, l.queue, l.topic, l.on_demand].join('\n'), linkRow);
+    },
+  };
+}
+
+function linkRow({ remote, name, direction, queue, topic, on_demand: onDemand }) {
+  const moves = topic ? `topic ${topic}` : el('span', {}, 'queue ', /[*>]/.test(queue) ? queue : queueLink(queue));
+  const state = el('span');
+  const error = el('span', { class: 'last-error' });
+  const r = row([`${remote}/${name}`, onDemand ? `${direction}, on demand` : direction, moves, state, '', '', '', '', '', error], columns);
+  return { node: r.node, update(l) {
+    setText(state, l.state);
+    state.classList.toggle('failing', l.state === 'blocked' || l.state === 'disconnected');
+    const counts = [l.backlog, l.forwarded, l.skipped, l.poison].map((n) => (n === undefined ? '–' : count(n)));
+    [...counts, l.last_confirmed_at ? `${age(l.last_confirmed_at)} ago` : '–'].forEach((t, i) => r.setText(i + 4, t));
+    setText(error, l.last_error ? `${age(l.last_error_at)} ago: ${l.last_error}` : '–');
+  } };
+}
