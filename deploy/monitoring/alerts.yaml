@@ -228,6 +228,16 @@ groups:
           summary: "{{ $labels.leasemq_cluster }} has discarded messages with the reason {{ $labels.reason }}."
           runbook_url: docs/runbook.md#leasemqmessagesdiscarded
 
+      # The states are combined, so that a link that alternates between them does not restart the alert.
+      - alert: LeaseMQBridgeLinkDown
+        expr: max by (leasemq_cluster, remote, link) (broker_bridge_link_state{state=~"blocked|disconnected"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The bridge link {{ $labels.remote }}/{{ $labels.link }} of {{ $labels.leasemq_cluster }} is blocked or disconnected."
+          runbook_url: docs/runbook.md#leasemqbridgelinkdown
+
   - name: leasemq-clients
     rules:
       - alert: LeaseMQClientsEvicted

@@ -397,6 +397,28 @@ tests:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQMessagesDiscarded", alertstate="firing"})
         eval_time: 30m
 
+  - name: LeaseMQBridgeLinkDown
+    interval: 1m
+    input_series:
+      # The link "audit" alternates between both states for eight minutes, and "events" has only short outages.
+      - series: 'broker_bridge_link_state{leasemq_cluster="prod", instance="a", remote="us", link="audit", state="blocked"}'
+        values: 0 0 1 1 0 0 1 1 0 0 0x9
+      - series: 'broker_bridge_link_state{leasemq_cluster="prod", instance="a", remote="us", link="audit", state="disconnected"}'
+        values: 0 0 0 0 1 1 0 0 1 1 0x9
+      - series: 'broker_bridge_link_state{leasemq_cluster="prod", instance="a", remote="us", link="events", state="disconnected"}'
+        values: 1 1 1 1 0 1 1 1 1 0 0x9
+      - series: 'broker_bridge_link_state{leasemq_cluster="prod", instance="a", remote="us", link="events", state="idle"}'
+        values: 0 0 0 0 1 0 0 0 0 1 1x9
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeLinkDown", alertstate="firing"})
+        eval_time: 6m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeLinkDown", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", remote="us", link="audit", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeLinkDown", alertstate="firing"})
+        eval_time: 16m
+
   - name: LeaseMQClientsEvicted
     interval: 1m
     input_series:

@@ -112,6 +112,28 @@ func TestPrometheusMonitorsShards(t *testing.T) {
 	})
 }
 
+func TestPrometheusMonitorsBridges(t *testing.T) {
+	requireConformance(t)
+	config := filepath.Join(t.TempDir(), "broker.yaml")
+	const unreachable = `bridge: { site: eu, remotes: [{ name: us, urls: ["amqp://127.0.0.1:1"], links: [{ name: a, direction: out, queue: a }] }] }`
+	check(t, os.WriteFile(config, []byte(unreachable), 0o600))
+	p := startPrometheus(t, map[string][]*harness.Node{"eu": {harness.StartNode(t, "--memory", "--config", config)}})
+	expand := strings.NewReplacer("$__rate_interval", "1m", "$cluster", "eu")
+	await(t, func() (err error) {
+		for _, panel := range readDashboard(t).Panels {
+			for _, target := range panel.Targets {
+				if query := expand.Replace(target.Expr); isBridgeQuery(query) && !p.hasData(query) {
+					err = errors.Join(err, fmt.Errorf("panel %q has no data for %s", panel.Title, query))
+				}
+			}
+		}
+		return errors.Join(err, wantAlerts(p, "eu:BridgeLinkDown"))
+	})
+}
+
+// isBridgeQuery reports whether a query uses metrics that only a broker with a bridge exports.
+func isBridgeQuery(query string) bool { return strings.Contains(query, "broker_bridge_") }
+
 // isShardQuery reports whether a query uses metrics that only a cluster with several shards exports.
 func isShardQuery(query string) bool { return strings.Contains(query, "broker_shard_") }
 
@@ -131,7 +153,7 @@ func wantAlerts(p prometheus, want ...string) error {
 func checkAlertMetrics(p prometheus) (err error) {
 	for _, r := range readRules(p.t) {
 		for _, s := range selectors(r.Expr) {
-			if !isShardQuery(s[1]) && !p.hasData(s[1]+`{leasemq_cluster="trio"}`) {
+			if !isShardQuery(s[1]) && !isBridgeQuery(s[1]) && !p.hasData(s[1]+`{leasemq_cluster="trio"}`) {
 				err = errors.Join(err, fmt.Errorf("%s uses the missing metric %s", r.Alert, s[1]))
 			}
 		}
@@ -165,7 +187,7 @@ func checkDashboard(p prometheus, cluster string) (err error) {
 	}
 	for _, panel := range d.Panels {
 		for _, target := range panel.Targets {
-			want := !isShardQuery(target.Expr) && (cluster != "solo" || !strings.Contains(target.Expr, "broker_cluster_"))
+			want := !isShardQuery(target.Expr) && !isBridgeQuery(target.Expr) && (cluster != "solo" || !strings.Contains(target.Expr, "broker_cluster_"))
 			if query := expand(target.Expr); p.hasData(query) != want {
 				err = errors.Join(err, fmt.Errorf("panel %q: has data = %v, want %v: %s", panel.Title, !want, want, query))
 			}
