@@ -153,7 +153,7 @@ func (c *conn) execute(cmd wire.Command) error {
 	case *wire.DestinationInfo:
 		return c.changeDestination(cmd)
 	case *wire.BrokerInfo:
-		return unsupported("networks of brokers")
+		return unsupported(networkConnectors)
 	case *wire.ControlCommand:
 		return unsupported("control commands; use the admin API")
 	}

@@ -63,7 +63,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	case c.consumers[id] != nil || c.advisories[id] != nil:
 		return nil // the failover transport can send a command twice
 	case info.NetworkSubscription:
-		return unsupported("networks of brokers")
+		return unsupported(networkConnectors)
 	case len(c.consumers) >= maxConsumers:
 		return throw(classResourceAllocation, "a connection can have at most %d consumers", maxConsumers)
 	}

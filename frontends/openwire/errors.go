@@ -38,6 +38,9 @@ func throw(class, format string, args ...any) error {
 	return &exception{Class: class, Message: fmt.Sprintf(format, args...)}
 }
 
+// networkConnectors is the feature that another ActiveMQ broker asks for when it connects.
+const networkConnectors = "network connectors; configure a bridge in LeaseMQ instead"
+
 func unsupported(feature string) error {
 	return throw(classJMS, "LeaseMQ does not support %s", feature)
 }
