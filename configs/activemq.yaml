@@ -22,6 +22,18 @@ topics:
     # The queue "VConsumers.billing.orders" receives the messages that are published to the topic "orders".
     - { match: ">", prefix: "VConsumers.*." }
 
+# In place of a networkConnector; see docs/bridges.md.
+# bridge:
+#   site: eu
+#   remotes:
+#     - name: us
+#       urls: ["amqps://us.example.org:5671"]
+#       user: eu
+#       password_file: /etc/broker/us.password
+#       links:
+#         - { name: orders, direction: in, queue: "orders.>", on_demand: true }
+#         - { name: prices, direction: out, topic: "prices/#" }
+
 # For each setting, the first matching policy that sets it wins.
 policies:
   - match: ActiveMQ.DLQ

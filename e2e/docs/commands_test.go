@@ -3,6 +3,7 @@ package docs
 import (
 	"context"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -76,6 +77,24 @@ func TestSecurityGuideRuns(t *testing.T) {
 		if !strings.Contains(out, want) {
 			t.Errorf("output does not contain %q:\n%s", want, out)
 		}
+	}
+}
+
+// TestBridgeGuideRuns runs the bridge guide's first example, in which a shop forwards a message to an office.
+func TestBridgeGuideRuns(t *testing.T) {
+	t.Parallel()
+	const page = "docs/bridges.md"
+	dir := t.TempDir()
+	_, blocks := parsePage(t, page)
+	office := harness.StartNode(t, harness.WithAllProtocols("--memory")...)
+	shop := harness.StartNode(t, "--memory", "--config", writeFile(t, dir, "shop.yaml", strings.ReplaceAll(blocks[0].code, "127.0.0.1:5672", office.AMQP)))
+	check(t, harness.Eventually(time.Minute, func() (bool, error) { // the link creates the queue at both ends
+		status, _, _ := harness.Get(t, "http://"+office.Admin+"/api/v1/queues/orders")
+		return status == http.StatusOK, nil
+	}))
+	out := runScript(t, office, dir, strings.ReplaceAll(pageScript(t, page), "127.0.0.1:9425", shop.Admin))
+	if !strings.Contains(out, "\nhello\n") || !strings.Contains(out, "office/orders") {
+		t.Errorf("output lacks the message or the link:\n%s", out)
 	}
 }
 

@@ -28,14 +28,13 @@ func TestGoExamplesCompile(t *testing.T) {
 // TestYAMLExamplesAreValid validates each YAML code block in the documentation as a broker configuration, like "broker
 // config check". The files that an example refers to do not have to exist.
 func TestYAMLExamplesAreValid(t *testing.T) {
-	secretFile := regexp.MustCompile(`secret_file: [^\s,}]+`)
+	secretFile := regexp.MustCompile(`\b(secret|password)_file: [^\s,}]+`)
 	for _, b := range findBlocks(t, "yaml") {
 		t.Run(fmt.Sprintf("%s:%d", b.page, b.line), func(t *testing.T) {
-			// The configuration loader reads secret files, so point each secret_file setting at a file that
-			// exists.
+			// The configuration loader reads secret files, so point each such setting at a file that exists.
 			dir := t.TempDir()
 			secret := writeFile(t, dir, "secret", "0123456789abcdef0123456789abcdef")
-			file := writeFile(t, dir, "broker.yaml", secretFile.ReplaceAllLiteralString(b.code, "secret_file: "+secret))
+			file := writeFile(t, dir, "broker.yaml", secretFile.ReplaceAllString(b.code, "${1}_file: "+secret))
 			plugins := broker.Standard()
 			loaded, err := configs.Load(configs.Sources{File: file}, node.Sections(plugins)...)
 			check(t, err)
