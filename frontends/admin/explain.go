@@ -92,7 +92,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
 	st := described.Stats
 	in := &explain.Queue{
-		Name: name, Config: &q.Config, Now: a.engine.Now(), DeadLetters: len(sources) > 0,
+		Name: name, Config: &q.Config, Now: a.engine.Now(), DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters,
 		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
 	}
 	for _, shard := range q.Placement.Partitions {

@@ -146,10 +146,10 @@ func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions, countAll
 	return preview, nil
 }
 
-// checkDeadLetters checks that the named queue is another queue's dead-letter queue. As in SQS, a move task may omit
-// its destination only if its source is a dead-letter queue.
+// checkDeadLetters checks that the named queue is another queue's dead-letter queue, or a fallback such as ActiveMQ.DLQ.
+// As in SQS, a move task may omit its destination only if its source is a dead-letter queue.
 func (a *backend) checkDeadLetters(r *http.Request, name string) error {
-	if _, err := a.client.Queue(r.Context(), name); err != nil {
+	if q, err := a.client.Queue(r.Context(), name); err != nil || q.Config.ForDeadLetters {
 		return err
 	}
 	sources, err := a.client.Sources(r.Context(), name, "", 1)

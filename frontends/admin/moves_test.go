@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
@@ -37,6 +38,26 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	n.want(200, "GET", moves+"?limit=1", "", &list)
 	if len(list.Moves) != 1 || list.Moves[0].ID != started.ID || list.Moves[0].State != "cancelled" && list.Moves[0].State != "cancelling" {
 		t.Errorf("move tasks = %+v, want only the canceled task", list.Moves)
+	}
+}
+
+// No queue names a fallback such as ActiveMQ.DLQ in its settings.
+func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
+	n := start(t)
+	n.create("jobs", "")
+	n.want(200, "POST", admin.QueuePath("jobs", "messages"), `{"messages":[{"body":"a"}]}`, nil)
+	client := n.engine.Client(core.Principal{Broker: true})
+	got, err := client.Receive(t.Context(), "jobs", core.ReceiveOptions{}, nil)
+	if err != nil || len(got) != 1 {
+		t.Fatalf("received %d messages, error %v; want one", len(got), err)
+	}
+	poison := []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettlePoison, Fallback: "fallback"}}
+	if _, err := client.Settle(t.Context(), "jobs", poison, nil); err != nil {
+		t.Fatal(err)
+	}
+	n.want(201, "POST", admin.QueuePath("fallback", "moves"), `{}`, nil)
+	if got, err = client.Receive(t.Context(), "jobs", core.ReceiveOptions{Wait: 20 * time.Second}, nil); err != nil || len(got) != 1 {
+		t.Errorf("received %d messages after the redrive, error %v; want one", len(got), err)
 	}
 }
 

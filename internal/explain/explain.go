@@ -28,7 +28,7 @@ type Queue struct {
 	Consumers                         int   // subscriptions and waiting long polls
 	Unreachable                       []int // shards that have a partition and have not responded
 	Shards                            []Shard
-	DeadLetters                       bool // another queue uses this one as its dead-letter queue
+	DeadLetters                       bool // the queue is a dead-letter queue
 }
 
 // Shard holds what one shard knows about a queue.
