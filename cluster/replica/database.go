@@ -61,7 +61,12 @@ func (b *databaseBackend) options() sqllog.Options {
 }
 
 func (b *databaseBackend) generations(ctx context.Context) ([]uint32, error) {
-	return sqllog.Generations(ctx, b.options())
+	o := b.options()
+	found, err := sqllog.Generations(ctx, o)
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", o.Driver.Name(), err)
+	}
+	return found, nil
 }
 
 // open opens the log in the database.

@@ -52,7 +52,7 @@ func (s *session) Create(ctx context.Context) error {
 		}
 		_, err := s.conn.ExecContext(ctx, statement)
 		if number, _ := code(err); err != nil && number != tableExists && number != procedureExists {
-			return fmt.Errorf("create %s: %w", name, err)
+			return fmt.Errorf("create %s, which needs the privileges CREATE and CREATE ROUTINE: %w", name, err)
 		}
 	}
 	return s.call(ctx, "_open", s.o.ReplaceEarlier, format).scan()
