@@ -78,9 +78,9 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group}).run(ctx) })
 		}
 	}
+	p.warnAboutLeftovers(ctx, b.Client(core.Principal{Broker: true}), all)
 	p.setLinks(all)
 	defer p.setLinks(nil)
-	p.warnAboutLeftovers(ctx, b.Client(core.Principal{Broker: true}), all)
 	running.Wait()
 	return nil
 }
