@@ -135,15 +135,16 @@ func (p *pair) reports(state, text string) {
 	if s.LastError == "" || s.LastErrorAt.IsZero() || strings.Contains(fmt.Sprint(s), string(p.settings.Password)) {
 		t.Errorf("status = %+v", s)
 	}
-	if p.local.metric("link_state", state) != 1 || p.local.metric("link_state", bridge.StateIdle) != 0 {
-		t.Errorf("the metrics do not show the state %s", state)
-	}
+	p.local.await("the state in the metrics", func() bool {
+		return p.local.metric("link_state", state) == 1 && p.local.metric("link_state", bridge.StateIdle) == 0
+	})
 	if p.topic && p.direction == "in" { // the link has no local queue
 		return
 	}
-	if findings := p.local.plugin.ExplainQueue(p.waiting()); len(findings) != 1 || findings[0].Code != "bridge_"+state || !strings.Contains(findings[0].Text, text) {
-		t.Errorf("findings = %+v", findings)
-	}
+	p.local.await("a finding", func() bool {
+		findings := p.local.plugin.ExplainQueue(p.waiting())
+		return len(findings) == 1 && findings[0].Code == "bridge_"+state && strings.Contains(findings[0].Text, text)
+	})
 	if findings := p.local.plugin.ExplainQueue("other"); findings != nil {
 		t.Errorf("findings for another queue = %+v", findings)
 	}
