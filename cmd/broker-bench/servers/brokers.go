@@ -62,7 +62,8 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 
 // Artemis creates an instance of the ActiveMQ Artemis distribution at home in dir, and starts it. The instance has the
 // default journal, which "artemis create" tunes for the disk. It serves "stomp", "openwire" and "amqp" on one port.
-func Artemis(ctx context.Context, dir, home string) (*Server, error) {
+// The flags are additional ones for that command.
+func Artemis(ctx context.Context, dir, home string, flags ...string) (*Server, error) {
 	ports, err := freePorts(1)
 	if err != nil {
 		return nil, err
@@ -70,6 +71,7 @@ func Artemis(ctx context.Context, dir, home string) (*Server, error) {
 	create := exec.CommandContext(ctx, filepath.Join(home, "bin/artemis"), "create", dir, "--silent",
 		"--host", "127.0.0.1", "--default-port", fmt.Sprint(ports[0]), "--user", "guest", "--password", "guest", "--allow-anonymous",
 		"--no-web", "--no-amqp-acceptor", "--no-hornetq-acceptor", "--no-mqtt-acceptor", "--no-stomp-acceptor")
+	create.Args = append(create.Args, flags...)
 	if output, err := create.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("create an Artemis instance: %w: %s", err, output)
 	}

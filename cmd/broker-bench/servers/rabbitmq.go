@@ -12,14 +12,14 @@ import (
 )
 
 // RabbitMQ starts a cluster of n nodes of the given rabbitmq-server program, with their data in dir. The first node serves
-// "stomp" to the user "guest", whose password is also "guest". The path of program must be absolute. If its directory
-// contains Erlang, that Erlang is used.
+// "stomp" and "amqp" to the user "guest", whose password is also "guest". The path of program must be absolute. If its
+// directory contains Erlang, that Erlang is used.
 func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...string) (_ *Server, err error) {
-	ports, err := freePorts(1 + 2*n)
+	ports, err := freePorts(1 + 3*n)
 	if err != nil {
 		return nil, err
 	}
-	mapperPort, stompPorts, nodePorts := ports[0], ports[1:1+n], ports[1+n:]
+	mapperPort, stompPorts, amqpPorts, nodePorts := ports[0], ports[1:1+n], ports[1+n:1+2*n], ports[1+2*n:]
 	bin := filepath.Dir(program)
 	env := append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"),
 		"ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapperPort), "ERL_CRASH_DUMP_SECONDS=0",
@@ -45,7 +45,7 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 	const firstNode = "node0@localhost"
 	var pids []int
 	for i := range n {
-		config := fmt.Appendf(nil, "listeners.tcp = none\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n", stompPorts[i])
+		config := fmt.Appendf(nil, "listeners.tcp.1 = 127.0.0.1:%d\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n", amqpPorts[i], stompPorts[i])
 		if i > 0 {
 			config = fmt.Appendf(config, "cluster_formation.peer_discovery_backend = classic_config\n"+
 				"cluster_formation.classic_config.nodes.1 = %s\ncluster_formation.classic_config.nodes.2 = node%d@localhost\n", firstNode, i)
@@ -72,5 +72,6 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 		}
 	}
 	last.PIDs, last.Addresses["stomp"] = pids, fmt.Sprint("127.0.0.1:", stompPorts[0])
-	return last, nil
+	last.Addresses["amqp"] = fmt.Sprint("127.0.0.1:", amqpPorts[0])
+	return last, last.AwaitListener(ctx, "amqp")
 }

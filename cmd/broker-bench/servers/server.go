@@ -134,7 +134,12 @@ func startListening(ctx context.Context, cmd *exec.Cmd, listener string, port in
 		return nil, err
 	}
 	s.Addresses[listener] = fmt.Sprint("127.0.0.1:", port)
-	return s, s.Await(ctx, func() bool {
+	return s, s.AwaitListener(ctx, listener)
+}
+
+// AwaitListener is like Await, and waits until the listener's address accepts connections.
+func (s *Server) AwaitListener(ctx context.Context, listener string) error {
+	return s.Await(ctx, func() bool {
 		conn, err := net.Dial("tcp", s.Addresses[listener])
 		return err == nil && conn.Close() == nil
 	})
