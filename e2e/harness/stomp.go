@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"os"
 	"strconv"
 	"testing"
@@ -54,7 +55,8 @@ func ConnectSTOMP(conn net.Conn, pairs ...string) (*STOMPClient, error) {
 	p := &STOMPClient{Conn: conn}
 	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 256 << 10, Headers: 1024, BodyBytes: 16 << 20})
 	p.reader.SetVersion(frame.V12)
-	if err := p.Write(EncodeSTOMP("CONNECT", "", append([]string{"accept-version", "1.2", "host", "localhost"}, pairs...)...)); err != nil {
+	defaults := []string{"accept-version", "1.2", "host", "localhost"} // last, because the first value of a header counts
+	if err := p.Write(EncodeSTOMP("CONNECT", "", slices.Concat(pairs, defaults)...)); err != nil {
 		return nil, err
 	}
 	got, err := p.Read()

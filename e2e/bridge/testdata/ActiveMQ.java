@@ -1,0 +1,42 @@
+import org.apache.activemq.broker.BrokerPlugin;
+import org.apache.activemq.broker.BrokerPluginSupport;
+import org.apache.activemq.broker.BrokerService;
+import org.apache.activemq.broker.ConnectionContext;
+import org.apache.activemq.broker.region.Destination;
+import org.apache.activemq.command.ActiveMQDestination;
+import org.apache.activemq.command.ConnectionInfo;
+
+/**
+ * Runs ActiveMQ with its default KahaDB store. The arguments are the URL of its connector and its data directory. It accepts
+ * only the password "guest", and lets nobody create the queue "missing".
+ */
+public class ActiveMQ {
+    public static void main(String[] args) throws Exception {
+        BrokerService broker = new BrokerService();
+        broker.setUseJmx(false);
+        broker.setDataDirectory(args[1]);
+        broker.addConnector(args[0]);
+        broker.setPlugins(new BrokerPlugin[] {new Security()});
+        broker.start();
+        broker.waitUntilStopped();
+    }
+
+    /** Refuses with the same exception as ActiveMQ's own security plugins, which need more libraries. */
+    static class Security extends BrokerPluginSupport {
+        @Override
+        public void addConnection(ConnectionContext context, ConnectionInfo info) throws Exception {
+            if (!"guest".equals(info.getPassword())) {
+                throw new SecurityException("wrong password");
+            }
+            super.addConnection(context, info);
+        }
+
+        @Override
+        public Destination addDestination(ConnectionContext context, ActiveMQDestination destination, boolean temporary) throws Exception {
+            if (destination.getPhysicalName().equals("missing")) {
+                throw new SecurityException("not authorized to create " + destination);
+            }
+            return super.addDestination(context, destination, temporary);
+        }
+    }
+}
