@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
@@ -76,6 +77,8 @@ func (s *sender) encode(b []byte, m *driver.Outgoing) []byte {
 	hop := convert.Hop{Topic: m.To, Properties: [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", m.Key}}}
 	if s.conn.product == "LeaseMQ" { // its standard queues refuse that property, because they would not honor it
 		hop.Key, hop.Properties[1][1] = m.Key, ""
+	} else if strings.HasSuffix(s.conn.product, "artemis") { // it would take the prefix for a part of the name
+		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://")
 	}
 	return s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
 }
