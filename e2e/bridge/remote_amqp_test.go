@@ -39,6 +39,7 @@ func TestRemoteArtemis(t *testing.T) {
 	server, err := servers.Artemis(t.Context(), t.TempDir(), installed(t, "artemis"), "--require-login", "--no-autotune",
 		"--java-options", quickJVM+" -Dbrokerconfig.addressSettings.missing.autoCreateQueues=false -Dbrokerconfig.addressSettings.missing.autoCreateAddresses=false")
 	keepServer(t, server, err)
+	sendNative(t, server.Addresses["stomp"])
 	amqpRemote{addr: server.Addresses["amqp"], subscription: "events.a"}.run(t)
 }
 
@@ -49,6 +50,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 		"+S 1 +sbwt none +sbwtdcpu none +sbwtdio none -rabbit max_message_size", strconv.Itoa(maxMessageBytes))
 	keepServer(t, server, err)
 	r := amqpRemote{addr: server.Addresses["amqp"], stomp: server.Addresses["stomp"], prefix: "/queues/"}
+	sendNative(t, r.stomp)
 	r.run(t)
 
 	t.Run("full queue", func(t *testing.T) {
@@ -71,7 +73,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 		must(t, coversNumbers(amqpBodies(r.dial(t).drain("/queues/large")), 1, 0))
 	})
 	t.Run("topics", func(t *testing.T) {
-		subscriber := r.dialSTOMP(t)
+		subscriber := dialGuest(t, r.stomp)
 		subscriber.Must(t, "SUBSCRIBE", "", "destination", "/topic/events.a", "id", "1")
 		local := bridgeTo(t, "amqp://"+r.addr, "guest", "", `{name: l, direction: out, topic: "events/#", address: "/exchanges/amq.topic/{name}"}`)
 		local.awaitLinks(bridge.StateIdle)
@@ -81,6 +83,14 @@ func TestRemoteRabbitMQ(t *testing.T) {
 			t.Errorf("got %+v, want the body 0", got)
 		}
 		awaitLinkCounts(t, local, bridge.Counts{Forwarded: 1, Skipped: 2})
+	})
+	t.Run("topics without an exchange", func(t *testing.T) {
+		local := bridgeTo(t, "amqp://"+r.addr, "guest", "", `{name: a, direction: out, topic: a}, {name: b, direction: out, topic: a, address: "/exchanges/missing/{name}"}`)
+		local.awaitLinks(bridge.StateIdle)
+		local.publish("a", numbered(0, 1))
+		awaitLinkError(t, local, bridge.StateBlocked, "the remote")
+		local.awaitMessages("bridge.far.a", 1)
+		local.awaitMessages("bridge.far.b", 1)
 	})
 	t.Run("unknown virtual host", func(t *testing.T) {
 		awaitLinkError(t, r.bridge(t, r.addr+"/elsewhere", "out", "jobs", ""), bridge.StateDisconnected, "elsewhere")
@@ -100,6 +110,13 @@ func (r amqpRemote) run(t *testing.T) {
 	t.Run("out with cuts", r.testOut)
 	t.Run("in with cuts", r.testIn)
 	t.Run("large message", r.testLargeMessage)
+	t.Run("message from another protocol", func(t *testing.T) {
+		local := r.bridge(t, r.addr, "in", "native", "")
+		local.awaitMessages("native", 1)
+		if m := local.peek("native")[0]; m.Body != "héllo" || attributeValue(m, "color") != "red" {
+			t.Errorf("got %+v, want a text with the attribute color", m)
+		}
+	})
 	t.Run("own consumer first", r.testOwnConsumerFirst)
 	t.Run("demand comes and goes", r.testChangingDemand)
 	t.Run("selector", r.testSelector)
@@ -116,7 +133,7 @@ func (r amqpRemote) run(t *testing.T) {
 }
 
 func (r amqpRemote) testOut(t *testing.T) {
-	r.declare(t, "out")
+	r.declare(t, "out", "x-queue-type", "quorum")
 	local := r.bridge(t, startCutter(t, r.addr), "out", "out", "")
 	messages := numbered(0, remoteMessages)
 	messages[0].Attributes = []admin.Attribute{{Name: "color", Type: "String", Value: "red"}}
@@ -180,8 +197,8 @@ func (r amqpRemote) testOwnConsumerFirst(t *testing.T) {
 // testChangingDemand checks that the remote counts no failed deliveries when the link detaches.
 func (r amqpRemote) testChangingDemand(t *testing.T) {
 	const n, rounds, perRound = 200, 4, 15
-	const untilDetached = 3 * time.Second // demand lasts a second, and the link stays for another
-	r.declare(t, "demand")
+	const untilDetached = 3 * time.Second            // demand lasts a second, and the link stays for another
+	r.declare(t, "demand", "x-queue-type", "quorum") // only this type counts deliveries
 	client := r.dial(t)
 	client.send(r.prefix+"demand", amqpNumbers(0, n))
 	local := r.bridge(t, r.addr, "in", "demand", "on_demand: true, window: 10")
@@ -258,14 +275,19 @@ func (r amqpRemote) bridge(t *testing.T, addr, direction, queue, settings string
 	return bridgeTo(t, "amqp://"+addr, "guest", queue+": {}", fmt.Sprintf("{name: l, direction: %s, queue: %s, %s}", direction, queue, settings))
 }
 
-func (r amqpRemote) dialSTOMP(t *testing.T) *harness.STOMPClient {
-	return harness.DialSTOMP(t, r.stomp, "host", "/", "login", "guest", "passcode", "guest")
+func dialGuest(t *testing.T, addr string) *harness.STOMPClient {
+	return harness.DialSTOMP(t, addr, "host", "/", "login", "guest", "passcode", "guest")
+}
+
+// sendNative sends over STOMP what ActiveMQ.java sends over JMS.
+func sendNative(t *testing.T, addr string) {
+	dialGuest(t, addr).Must(t, "SEND", "héllo", "destination", "/queue/native", "color", "red")
 }
 
 // declare creates a queue with the given arguments, unless the remote creates queues on first use.
 func (r amqpRemote) declare(t *testing.T, queue string, arguments ...string) {
 	if r.stomp != "" {
-		c := r.dialSTOMP(t)
+		c := dialGuest(t, r.stomp)
 		c.Must(t, "SUBSCRIBE", "", append(arguments, "destination", "/queue/"+queue, "id", "1")...)
 		c.Must(t, "UNSUBSCRIBE", "", "id", "1")
 	}

@@ -52,10 +52,14 @@ func awaitLinkError(t *testing.T, s *site, state, pattern string) {
 	t.Helper()
 	await(t, "the error "+pattern, func() error {
 		links := s.awaitLinks(state)
-		if slices.ContainsFunc(links, func(l bridge.Status) bool { return !regexp.MustCompile(pattern).MatchString(l.LastError) || l.Poison != 0 }) {
+		if slices.ContainsFunc(links, func(l bridge.Status) bool {
+			return !regexp.MustCompile(pattern).MatchString(l.LastError) || l.Poison != 0
+		}) {
 			return fmt.Errorf("links %+v", links)
 		}
-		t.Log(links[0].LastError)
+		for _, l := range links {
+			t.Log(l.LastError)
+		}
 		return nil
 	})
 }

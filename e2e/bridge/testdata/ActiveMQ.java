@@ -1,3 +1,4 @@
+import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.broker.BrokerPlugin;
 import org.apache.activemq.broker.BrokerPluginSupport;
 import org.apache.activemq.broker.BrokerService;
@@ -8,7 +9,7 @@ import org.apache.activemq.command.ConnectionInfo;
 
 /**
  * Runs ActiveMQ with its default KahaDB store. The arguments are the URL of its connector and its data directory. It accepts
- * only the password "guest", and lets nobody create the queue "missing".
+ * only the password "guest", and lets nobody create the queue "missing". It sends one JMS message to the queue "native".
  */
 public class ActiveMQ {
     public static void main(String[] args) throws Exception {
@@ -18,6 +19,12 @@ public class ActiveMQ {
         broker.addConnector(args[0]);
         broker.setPlugins(new BrokerPlugin[] {new Security()});
         broker.start();
+        try (var connection = new ActiveMQConnectionFactory(broker.getVmConnectorURI()).createConnection("guest", "guest")) {
+            var session = connection.createSession(false, jakarta.jms.Session.AUTO_ACKNOWLEDGE);
+            var message = session.createTextMessage("h\u00e9llo");
+            message.setStringProperty("color", "red");
+            session.createProducer(session.createQueue("native")).send(message);
+        }
         broker.waitUntilStopped();
     }
 
