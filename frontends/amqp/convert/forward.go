@@ -19,6 +19,8 @@ type Hop struct {
 	Key string
 	// Properties holds names and values that replace the message's application properties. An empty value removes one.
 	Properties [][2]string
+	// TextAsData puts a text that was not sent over AMQP into a data section. It stays annotated as a JMS text message.
+	TextAsData bool
 }
 
 // Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a delay or a

@@ -44,6 +44,9 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	if native = native && fields(e.properties, e.fields[:]) == nil; !native {
 		e.reset()
 		e.describeForeign(d, envelope, (envelope.Text || !enveloped) && utf8.Valid(d.Body))
+		if hop != nil && hop.TextAsData {
+			e.form = formData
+		}
 	}
 	if hop != nil {
 		e.describeHop(hop)

@@ -90,8 +90,8 @@ func (c *conn) handshake() (*wire.Open, error) {
 		open.Hostname = "vhost:" + vhost // RabbitMQ's convention
 	}
 	theirs, err := exchange[*wire.Open](c, wire.Header, open)
-	if err != nil {
-		return nil, err
+	if err != nil { // RabbitMQ gives no reason
+		return nil, fmt.Errorf("the remote accepted the login but not the connection; check the user's access to the virtual host: %w", err)
 	}
 	if failed, _ := theirs.Properties.Lookup("amqp:connection-establishment-failed").Bool(); failed {
 		_, err := exchange[*wire.Open](c, "", nil) // fails with the reason in the close frame

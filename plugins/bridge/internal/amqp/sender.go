@@ -75,9 +75,12 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 
 func (s *sender) encode(b []byte, m *driver.Outgoing) []byte {
 	hop := convert.Hop{Topic: m.To, Properties: [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", m.Key}}}
-	if s.conn.product == "LeaseMQ" { // its standard queues refuse that property, because they would not honor it
+	switch product := s.conn.product; {
+	case product == "LeaseMQ": // its standard queues refuse that property, because they would not honor it
 		hop.Key, hop.Properties[1][1] = m.Key, ""
-	} else if strings.HasSuffix(s.conn.product, "artemis") { // it would take the prefix for a part of the name
+	case product == "RabbitMQ": // its other protocols deliver any other kind of body in its AMQP encoding
+		hop.TextAsData = true
+	case strings.HasSuffix(product, "artemis"): // it would take the prefix for a part of the name
 		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://")
 	}
 	return s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
