@@ -49,13 +49,13 @@ func TestRemoteRabbitMQ(t *testing.T) {
 	server, err := servers.RabbitMQ(t.Context(), t.TempDir(), installed(t, "rabbitmq/bin/rabbitmq-server"), 1,
 		"+S 1 +sbwt none +sbwtdcpu none +sbwtdio none -rabbit max_message_size", strconv.Itoa(maxMessageBytes))
 	keepServer(t, server, err)
-	r := amqpRemote{addr: server.Addresses["amqp"], stomp: server.Addresses["stomp"], prefix: "/queues/"}
-	sendNative(t, r.stomp)
+	r := amqpRemote{addr: server.Addresses["amqp"], prefix: "/queues/", rabbitMQ: true}
+	sendNative(t, server.Addresses["stomp"])
 	r.run(t)
 
 	t.Run("full queue", func(t *testing.T) {
 		const limit, n = 5, 20
-		r.declare(t, "full", "x-max-length", strconv.Itoa(limit), "x-overflow", "reject-publish")
+		r.declare(t, "full", map[string]any{"x-max-length": limit, "x-overflow": "reject-publish"})
 		local := r.bridge(t, r.addr, "out", "full", "")
 		local.send("full", numbered(0, n))
 		awaitLinkError(t, local, bridge.StateBlocked, "rejected")
@@ -63,7 +63,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 		awaitLinkCounts(t, local, bridge.Counts{Forwarded: n})
 	})
 	t.Run("oversized message", func(t *testing.T) {
-		r.declare(t, "large")
+		r.declare(t, "large", nil)
 		local := r.bridge(t, r.addr, "out", "large", "")
 		local.send("large", []admin.NewMessage{{Body: strings.Repeat("x", maxMessageBytes+1)}})
 		local.send("large", numbered(0, 1))
@@ -73,7 +73,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 		must(t, coversNumbers(amqpBodies(r.dial(t).drain("/queues/large")), 1, 0))
 	})
 	t.Run("topics", func(t *testing.T) {
-		subscriber := dialGuest(t, r.stomp)
+		subscriber := dialGuest(t, server.Addresses["stomp"])
 		subscriber.Must(t, "SUBSCRIBE", "", "destination", "/topic/events.a", "id", "1")
 		local := bridgeTo(t, "amqp://"+r.addr, "guest", "", `{name: l, direction: out, topic: "events/#", address: "/exchanges/amq.topic/{name}"}`)
 		local.awaitLinks(bridge.StateIdle)
@@ -93,7 +93,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 		local.awaitMessages("bridge.far.b", 1)
 	})
 	t.Run("unknown virtual host", func(t *testing.T) {
-		awaitLinkError(t, r.bridge(t, r.addr+"/elsewhere", "out", "jobs", ""), bridge.StateDisconnected, "elsewhere")
+		awaitLinkError(t, r.bridge(t, r.addr+"/elsewhere", "out", "jobs", ""), bridge.StateDisconnected, "virtual host")
 	})
 }
 
@@ -101,8 +101,8 @@ func TestRemoteRabbitMQ(t *testing.T) {
 type amqpRemote struct {
 	addr         string
 	prefix       string // of a queue's address
-	subscription string // the address of the topic events/a; empty for RabbitMQ
-	stomp        string // the address through which RabbitMQ's queues are declared
+	subscription string // the address of the topic events/a, except at RabbitMQ
+	rabbitMQ     bool
 }
 
 // run runs the tests that all brokers have in common.
@@ -127,13 +127,13 @@ func (r amqpRemote) run(t *testing.T) {
 		awaitLinkError(t, local, bridge.StateDisconnected, "refused the login|unauthorized-access")
 		local.awaitMessages("jobs", 1)
 	})
-	if r.subscription != "" {
+	if !r.rabbitMQ {
 		t.Run("topics", r.testTopics)
 	}
 }
 
 func (r amqpRemote) testOut(t *testing.T) {
-	r.declare(t, "out", "x-queue-type", "quorum")
+	r.declare(t, "out", map[string]any{"x-queue-type": "quorum"})
 	local := r.bridge(t, startCutter(t, r.addr), "out", "out", "")
 	messages := numbered(0, remoteMessages)
 	messages[0].Attributes = []admin.Attribute{{Name: "color", Type: "String", Value: "red"}}
@@ -148,7 +148,7 @@ func (r amqpRemote) testOut(t *testing.T) {
 }
 
 func (r amqpRemote) testIn(t *testing.T) {
-	r.declare(t, "in")
+	r.declare(t, "in", nil)
 	client := r.dial(t)
 	client.send(r.prefix+"in", amqpNumbers(0, remoteMessages))
 	local := r.bridge(t, startCutter(t, r.addr), "in", "in", "")
@@ -165,7 +165,7 @@ func (r amqpRemote) testIn(t *testing.T) {
 
 // testLargeMessage sends a message that needs several frames to the remote and back.
 func (r amqpRemote) testLargeMessage(t *testing.T) {
-	r.declare(t, "there")
+	r.declare(t, "there", nil)
 	local := bridgeTo(t, "amqp://"+r.addr, "guest", "there: {}, back: {}", fmt.Sprintf(
 		"{name: a, direction: out, queue: there, address: %s}, {name: b, direction: in, queue: back, address: %[1]s}", r.prefix+"there"))
 	body := harness.RandomText(harness.NewRand(t), 400_000)
@@ -178,7 +178,7 @@ func (r amqpRemote) testLargeMessage(t *testing.T) {
 
 func (r amqpRemote) testOwnConsumerFirst(t *testing.T) {
 	const n = 20
-	r.declare(t, "shared")
+	r.declare(t, "shared", nil)
 	local, client := r.bridge(t, r.addr, "in", "shared", "on_demand: true"), r.dial(t)
 	consumer := amqpRemote{addr: local.addrs["amqp"]}.dial(t).receiver("shared", "queue")
 	client.send(r.prefix+"shared", amqpNumbers(n, 1))
@@ -197,8 +197,8 @@ func (r amqpRemote) testOwnConsumerFirst(t *testing.T) {
 // testChangingDemand checks that the remote counts no failed deliveries when the link detaches.
 func (r amqpRemote) testChangingDemand(t *testing.T) {
 	const n, rounds, perRound = 200, 4, 15
-	const untilDetached = 3 * time.Second            // demand lasts a second, and the link stays for another
-	r.declare(t, "demand", "x-queue-type", "quorum") // only this type counts deliveries
+	const untilDetached = 3 * time.Second                            // demand lasts a second, and the link stays for another
+	r.declare(t, "demand", map[string]any{"x-queue-type": "quorum"}) // only this type counts deliveries
 	client := r.dial(t)
 	client.send(r.prefix+"demand", amqpNumbers(0, n))
 	local := r.bridge(t, r.addr, "in", "demand", "on_demand: true, window: 10")
@@ -227,12 +227,12 @@ func (r amqpRemote) testChangingDemand(t *testing.T) {
 
 func (r amqpRemote) testSelector(t *testing.T) {
 	const n, selected = 10, 4
-	r.declare(t, "mixed")
+	r.declare(t, "mixed", nil)
 	client := r.dial(t)
 	client.send(r.prefix+"mixed", amqpNumbers(0, n))
 	local := r.bridge(t, r.addr, "in", "mixed", fmt.Sprintf(`selector: "n < %d"`, selected))
 	want := n - selected
-	if r.stomp != "" { // RabbitMQ has selectors only for streams
+	if r.rabbitMQ { // it has selectors only for streams
 		awaitLinkError(t, local, bridge.StateBlocked, "selector")
 		want = n
 	} else {
@@ -285,11 +285,29 @@ func sendNative(t *testing.T, addr string) {
 }
 
 // declare creates a queue with the given arguments, unless the remote creates queues on first use.
-func (r amqpRemote) declare(t *testing.T, queue string, arguments ...string) {
-	if r.stomp != "" {
-		c := dialGuest(t, r.stomp)
-		c.Must(t, "SUBSCRIBE", "", append(arguments, "destination", "/queue/"+queue, "id", "1")...)
-		c.Must(t, "UNSUBSCRIBE", "", "id", "1")
+func (r amqpRemote) declare(t *testing.T, queue string, arguments map[string]any) {
+	if !r.rabbitMQ {
+		return
+	}
+	const node = "/management"
+	s, paired := r.dial(t), map[string]any{"paired": true}
+	requests, err := s.NewSender(s.ctx, node, &amqp.SenderOptions{
+		Name: node, Properties: paired, SourceAddress: node, SettlementMode: amqp.SenderSettleModeSettled.Ptr(), RequestedReceiverSettleMode: amqp.ReceiverSettleModeFirst.Ptr(),
+	})
+	must(t, err)
+	responses, err := s.NewReceiver(s.ctx, node, &amqp.ReceiverOptions{
+		Name: node, Properties: paired, TargetAddress: node, RequestedSenderSettleMode: amqp.SenderSettleModeSettled.Ptr(), SettlementMode: amqp.ReceiverSettleModeFirst.Ptr(),
+	})
+	must(t, err)
+	// go-amqp grants credit in the background, and RabbitMQ refuses a request if it has none for the response.
+	s.roundTrip()
+	must(t, requests.Send(s.ctx, &amqp.Message{
+		Properties: &amqp.MessageProperties{MessageID: queue, Subject: new("PUT"), To: new(r.prefix + queue), ReplyTo: new("$me")},
+		Value:      map[string]any{"durable": true, "arguments": arguments},
+	}, nil))
+	response, err := responses.Receive(s.ctx, nil)
+	if must(t, err); *response.Properties.Subject != "201" {
+		t.Fatalf("got the status %s: %v", *response.Properties.Subject, response.Value)
 	}
 }
 
@@ -309,6 +327,13 @@ func (r amqpRemote) dial(t *testing.T) amqpSession {
 	session, err := conn.NewSession(ctx, nil)
 	must(t, err)
 	return amqpSession{session, t, ctx}
+}
+
+// roundTrip waits for a response from the remote.
+func (s amqpSession) roundTrip() {
+	sender, err := s.NewSender(s.ctx, "", nil)
+	must(s.t, err)
+	must(s.t, sender.Close(s.ctx))
 }
 
 // send sends messages to a queue, and waits until the remote has accepted them.
@@ -340,6 +365,7 @@ func (s amqpSession) receiver(address, capability string) amqpConsumer {
 	s.t.Helper()
 	link, err := s.NewReceiver(s.ctx, address, &amqp.ReceiverOptions{Credit: 500, SourceCapabilities: []string{capability}})
 	must(s.t, err)
+	s.roundTrip() // gives the credit time to arrive
 	return amqpConsumer{s, link}
 }
 
