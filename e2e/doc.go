@@ -1,5 +1,6 @@
 // Package e2e documents the end-to-end tests, which live in one subpackage per topic:
 //
+//   - bridge: bridges between broker processes and to other brokers, and their benchmarks
 //   - clients: unmodified third-party clients, and the console in a browser
 //   - cluster: two brokers and a witness under process, network and disk faults
 //   - combinations: pairs of delivery features on every protocol, compared with a reference model
