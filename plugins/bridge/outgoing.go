@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -31,6 +32,12 @@ type pending struct {
 	finished bool
 }
 
+// commit is the outcome of settling messages locally.
+type commit struct {
+	messages []*pending
+	err      error
+}
+
 // outbox holds the state of an outgoing flow while it is attached.
 type outbox struct {
 	*flow
@@ -44,6 +51,8 @@ type outbox struct {
 	groups          map[string][]*pending // if ordered: the messages behind each group's unconfirmed one
 	next            []*pending            // to be sent
 	results         chan *pending
+	commits         chan commit
+	committing      sync.WaitGroup
 	refusal         error // a temporary failure; the flow ends once the other results are known
 	stall, timeout  *time.Timer
 }
@@ -60,7 +69,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	}
 	o := &outbox{
 		flow: f, ordered: queue.Config.Kind == settings.KindFIFO, fifoTarget: strings.HasSuffix(address, ".fifo"),
-		groups: map[string][]*pending{}, results: make(chan *pending, f.window()),
+		groups: map[string][]*pending{}, results: make(chan *pending, f.window()), commits: make(chan commit, f.window()),
 	}
 	o.ordered = o.ordered || o.fifoTarget
 	if o.sender, err = f.conn.Sender(ctx, address, fail); err != nil {
@@ -82,6 +91,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	o.options.Owner.Account = f.conn.account
 	defer func() {
 		o.options.Watch.Cancel()
+		o.committing.Wait()                             // on another shard, the release could overtake a deletion
 		_ = f.client.ReleaseOwner(o.options.Owner, nil) // fails only if the engine has stopped, which ends the leases too
 		f.conn.account.Add(-o.bytes)
 	}()
@@ -112,13 +122,15 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 		}
 		select {
 		case p := <-o.results:
-			if err := o.settle(p); err != nil {
+			o.settle(p)
+		case c := <-o.commits:
+			if err := o.free(c); err != nil {
 				return err
 			}
 		case <-ready:
 		case <-ctx.Done():
 			if len(o.results) > 0 { // these need not be repeated
-				_ = o.settle(<-o.results)
+				o.settle(<-o.results)
 			}
 			return context.Cause(ctx)
 		}
@@ -214,8 +226,8 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 	return err
 }
 
-// settle applies the result of a message and all others that are known, and waits until that is durable.
-func (o *outbox) settle(first *pending) error {
+// settle applies the result of a message and all others that are known, without waiting for the commit.
+func (o *outbox) settle(first *pending) {
 	finished := []*pending{first}
 	for len(o.results) > 0 {
 		finished = append(finished, <-o.results)
@@ -242,7 +254,27 @@ func (o *outbox) settle(first *pending) error {
 		}
 		batch, p.finished = append(batch, s), true
 	}
-	for _, p := range finished {
+	for len(o.sent) > 0 && o.sent[0].finished {
+		o.sent = o.sent[1:]
+	}
+	if o.status.count(n); o.refusal == nil && n.Forwarded+n.Poison > 0 {
+		o.retry = 0
+		o.status.unblock(o.queue)
+	}
+	o.committing.Add(1)
+	done := func(errs []error, err error) {
+		o.commits <- commit{finished, destination.SettleError(errs, err)}
+		o.committing.Done()
+	}
+	if err := o.client.SettleAsync(o.queue, batch, done); err != nil {
+		done(nil, err)
+	}
+}
+
+// free takes settled messages out of the window. Doing so before their deletion is durable would let a crash repeat more
+// than one window.
+func (o *outbox) free(c commit) error {
+	for _, p := range c.messages {
 		o.messages, o.bytes = o.messages-1, o.bytes-p.SizeBytes()
 		o.conn.account.Add(-p.SizeBytes())
 		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
@@ -252,14 +284,10 @@ func (o *outbox) settle(first *pending) error {
 		}
 		p.Outgoing = driver.Outgoing{} // p may stay in o.sent for a long time
 	}
-	for len(o.sent) > 0 && o.sent[0].finished {
-		o.sent = o.sent[1:]
+	if c.err == nil && len(o.commits) > 0 {
+		return o.free(<-o.commits)
 	}
-	if o.status.count(n); o.refusal == nil && n.Forwarded+n.Poison > 0 {
-		o.retry = 0
-		o.status.unblock(o.queue)
-	}
-	return destination.SettleError(o.client.Settle(context.Background(), o.queue, batch, nil))
+	return c.err
 }
 
 // cause returns the text that a dead letter carries.
