@@ -157,7 +157,7 @@ func (f *faultFixture) load() {
 }
 
 // check waits until a route has moved its backlog, checks and purges the target, and returns the number of repeats.
-func (f *faultFixture) check(r *route, fault string) (repeats int) {
+func (f *faultFixture) check(r *route, fault string, remoteCrashed bool) (repeats int) {
 	source, target := f.ends(r)
 	if queue := r.sourceQueue(); queue != "" {
 		source.awaitMessages(queue, 0)
@@ -182,6 +182,10 @@ func (f *faultFixture) check(r *route, fault string) (repeats int) {
 	})
 	must(f.t, target.call("POST /api/v1/queues/"+r.queue()+"/purge", nil, nil))
 	repeats, limit := len(numbers)-faultMessages, faultWindow
+	if remoteCrashed && r.direction == "in" && r.protocol != "sqs" {
+		// An acknowledgement gets no response, and the remote sends the next window before it has stored the acknowledgement.
+		limit *= 2
+	}
 	if r.fifo {
 		limit = 0
 		last := map[int]int{}
@@ -226,22 +230,23 @@ func failOver(shards ...*harness.Shard) {
 	}
 }
 
-func TestFaultsLoseNothingAndRepeatAtMostAWindow(t *testing.T) {
+func TestFaultsLoseNothingAndRepeatLittle(t *testing.T) {
 	conformanceOnly(t)
 	f, repeats := newFaultFixture(t), 0
 	for _, fault := range []struct {
-		name   string
-		inject func()
+		name          string
+		inject        func()
+		remoteCrashes bool
 	}{
-		{"cut connections", f.cut},
-		{"local failover", func() { failOver(f.local) }},
-		{"remote failover", func() { failOver(f.remote) }},
-		{"failover at both ends", func() { failOver(f.local, f.remote) }},
+		{"cut connections", f.cut, false},
+		{"local failover", func() { failOver(f.local) }, false},
+		{"remote failover", func() { failOver(f.remote) }, true},
+		{"failover at both ends", func() { failOver(f.local, f.remote) }, true},
 	} {
 		f.load()
 		fault.inject()
 		for _, r := range f.routes {
-			repeats += f.check(r, fault.name)
+			repeats += f.check(r, fault.name, fault.remoteCrashes)
 		}
 	}
 	if repeats == 0 {
