@@ -62,18 +62,7 @@ bridge:
 	}
 
 	for _, shard := range c.Shards {
-		m := shard.Standby()
-		for queue, connect := range map[string]func() consumer{
-			"jms":   func() consumer { return jmsConsumer(t, m.Addr("openwire"), "jms", wire.ConsumerInfo{PrefetchSize: 5}) },
-			"long":  func() consumer { return sqsConsumer(t, m.Addr("sqs"), "long", 20) },
-			"short": func() consumer { return sqsConsumer(t, m.Addr("sqs"), "short", 0) },
-		} {
-			remote.send(queue, numbered(0, 20))
-			consumer := connect()
-			consumer.take(t, 20)
-			must(t, consumer.close())
-			remote.awaitMessages(queue, 0)
-		}
+		consumeOnDemand(t, remote, shard.Standby())
 	}
 
 	deposed := c.Shards[0].Primary()
@@ -101,5 +90,20 @@ bridge:
 		if got, err := (api{t: t, addr: m.Addr("admin"), token: token}).links(); err != nil || len(got) != links || got[1].Forwarded != n {
 			t.Errorf("%s shows the links %+v, error %v", m.Name, got, err)
 		}
+	}
+}
+
+// consumeOnDemand checks that each kind of consumer on the node m gets the remote's messages.
+func consumeOnDemand(t *testing.T, remote *site, m *harness.Member) {
+	for queue, connect := range map[string]func() consumer{
+		"jms":   func() consumer { return jmsConsumer(t, m.Addr("openwire"), "jms", wire.ConsumerInfo{PrefetchSize: 5}) },
+		"long":  func() consumer { return sqsConsumer(t, m.Addr("sqs"), "long", 20) },
+		"short": func() consumer { return sqsConsumer(t, m.Addr("sqs"), "short", 0) },
+	} {
+		remote.send(queue, numbered(0, 20))
+		consumer := connect()
+		consumer.take(t, 20)
+		must(t, consumer.close())
+		remote.awaitMessages(queue, 0)
 	}
 }
