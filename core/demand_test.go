@@ -1,10 +1,13 @@
 package core_test
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -68,5 +71,38 @@ func TestDemandListsOnlyReadableQueues(t *testing.T) {
 			n.must(n.engine.Client(core.Principal{Broker: true}).Receive(n.t.Context(), name, core.ReceiveOptions{}, nil))
 		}
 		n.expectDemand(n.engine.Client(core.Principal{Name: "ann"}), "", 0, "mine")
+	})
+}
+
+func TestNegativePriorityYieldsToLongPolls(t *testing.T) {
+	withIdleNode(t, func(n idleNode) {
+		n.declare(settings.QueueConfig{}, "q")
+		bridge := n.attach("q", core.AttachOptions{Ranked: true, Priority: -1})
+		defer bridge.Close()
+		ctx, cancel := context.WithCancel(n.t.Context())
+		var receives sync.WaitGroup
+		defer receives.Wait()
+		defer cancel()
+		var bridged, polled atomic.Int64
+		receive := func(count *atomic.Int64, o core.ReceiveOptions) {
+			got, _ := n.client.Receive(ctx, "q", o, nil)
+			count.Add(int64(len(got)))
+		}
+		receives.Go(func() {
+			for sticky := n.client.NewStickyConsumer(); ctx.Err() == nil; {
+				receive(&bridged, core.ReceiveOptions{Max: 10, Wait: time.Hour, Visibility: time.Hour, Attachment: bridge, Consumer: sticky})
+			}
+		})
+		for i, sent := range []int{1, 1, 3} { // the bridge has always waited longest
+			synctest.Wait()
+			receives.Go(func() { receive(&polled, core.ReceiveOptions{Wait: time.Hour, Visibility: time.Hour}) })
+			for range sent {
+				synctest.Wait()
+				n.send("q")
+			}
+			if synctest.Wait(); polled.Load() != int64(i+1) || bridged.Load() != int64(sent-1) {
+				n.t.Fatalf("round %d: the long polls got %d messages and the bridge %d, want %d and %d", i, polled.Load(), bridged.Load(), i+1, sent-1)
+			}
+		}
 	})
 }

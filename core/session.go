@@ -165,7 +165,8 @@ type AttachOptions struct {
 	// priority receives, or the oldest of those. It gets another consumer's group once none of its messages is in flight.
 	Exclusive bool
 	// Priority decides which subscribers are served first. A subscriber gets no message that one with a higher priority
-	// is ready to take (see [Attachment.Pause]), unless the message's group is assigned to it.
+	// is ready to take (see [Attachment.Pause]), unless the message's group is assigned to it. With a negative priority,
+	// a subscriber also lets waiting long polls go first.
 	Priority int
 	// InOrder keeps later messages from overtaking one that has been received more than three times. Exclusive implies it.
 	InOrder bool

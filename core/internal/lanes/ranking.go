@@ -35,6 +35,8 @@ type ranking struct {
 	all          list.List   // of *Subscriber, oldest first
 	Preferential int         // number of exclusive or priority subscribers
 	exclusive    *Subscriber // the oldest of the exclusive subscribers with the highest priority, or nil
+	// yielded means that a subscriber is waiting in waitQueue.Standby until a receive without a rank has had its turn.
+	yielded bool
 }
 
 // Len returns the number of ranked subscribers.
@@ -89,11 +91,22 @@ func (dp *Dispatcher) Pause(s *Subscriber) {
 
 // EndTurn is called at the end of a receive. It wakes the receives that have yielded to its subscriber, which may be nil.
 func (dp *Dispatcher) EndTurn(s *Subscriber) {
+	if s == nil || s.Priority >= 0 {
+		dp.endYield()
+	}
 	if s != nil && s.blocks {
 		s.blocks = false
 		dp.Waiters.signalAll(&dp.Waiters.Standby)
 		dp.Waiters.Wakeups.Skipped = true // in case a receive that yielded has been canceled since
 		dp.WakeSkipped()
+	}
+}
+
+// endYield wakes the subscribers that have yielded to a receive without a rank.
+func (dp *Dispatcher) endYield() {
+	if dp.Ranking.yielded {
+		dp.Ranking.yielded = false
+		dp.Waiters.signalAll(&dp.Waiters.Standby)
 	}
 }
 
@@ -105,6 +118,9 @@ func (dp *Dispatcher) Standby(w *Waiter, s *Search) {
 		if dp.wakeSubscriber(s.rival); s.cursor != nil {
 			s.cursor.Waiters.Skipped = true
 		}
+	} else if s != nil && s.poller != nil {
+		dp.Ranking.yielded = true
+		dp.Waiters.signalOne(s.poller, 1)
 	} else if w != nil && w.Woken && w.List != &dp.Waiters.Standby {
 		dp.Forward(w)
 	}
@@ -122,7 +138,8 @@ func (dp *Dispatcher) wakeSubscriber(s *Subscriber) {
 
 // rivals caches what a search has found out about the other subscribers that are ready to receive.
 type rivals struct {
-	rival *Subscriber // the subscriber that the search yields to
+	rival  *Subscriber // the subscriber that the search yields to
+	poller *Waiter     // the waiting receive that it yields to instead, such as a long poll
 
 	knowsHigher, knowsPeer bool
 	higher                 *Subscriber // the subscriber with a higher priority whose next message comes first
@@ -132,13 +149,20 @@ type rivals struct {
 
 // findRival reports whether another subscriber must get the chance to take c first. As in ActiveMQ, a message goes to the
 // ready subscriber with the highest priority that can take it. Among equals, a new group goes to the one with the fewest.
+// A subscriber with a negative priority also yields to a waiting receive that has no rank.
 func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	r := &dp.Ranking
 	if s.rival = nil; s.Subscriber != nil && r.exclusive != nil {
 		s.rival = r.exclusive // may have attached while this receive was reading from storage
 		return s.rival != s.Subscriber
-	} else if s.Subscriber == nil || r.Len() == 1 || !s.Waits {
+	} else if s.Subscriber == nil || !s.Waits {
 		return false
+	}
+	if s.poller = nil; s.Subscriber.Priority < 0 && !dp.limited() {
+		s.poller = firstActive(&dp.Waiters.Plain)
+	}
+	if s.poller != nil || r.Len() == 1 {
+		return s.poller != nil
 	}
 	if r.Preferential > 0 && !s.knowsHigher {
 		dp.findHigher(s)

@@ -261,14 +261,16 @@ func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *
 
 // Wanted reports whether a receive that is not passive is waiting for messages.
 func (dp *Dispatcher) Wanted() bool {
-	for _, w := range [...]*Waiter{dp.Waiters.Plain.First, dp.Waiters.Sticky.First} {
-		for ; w != nil; w = w.Next {
-			if !w.Demand.Passive {
-				return true
-			}
-		}
+	return firstActive(&dp.Waiters.Plain) != nil || firstActive(&dp.Waiters.Sticky) != nil
+}
+
+// firstActive returns the first waiter in a list that is not passive, or nil.
+func firstActive(list *waiterList) *Waiter {
+	w := list.First
+	for w != nil && w.Demand.Passive {
+		w = w.Next
 	}
-	return false
+	return w
 }
 
 // Parked returns the number of receives that are waiting for messages.
@@ -389,6 +391,9 @@ func (dp *Dispatcher) ForwardIfMoved(w *Waiter, list *waiterList) {
 // Forward wakes other waiters to take the messages that were reserved for w. Call it when w was woken but will not take
 // any messages.
 func (dp *Dispatcher) Forward(w *Waiter) {
+	if !w.Demand.Passive {
+		dp.endYield()
+	}
 	n := max(1, dp.consumeWakeup(w))
 	list := w.List
 	if w.Demand.Selector != nil {
