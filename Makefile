@@ -67,7 +67,7 @@ test-unit:
 
 # The race detector slows tests about tenfold. "make test" therefore uses it only on the packages that carry messages
 # concurrently, and leaves out their slowest tests. "make race" covers the rest.
-RACED     := ./core ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./cluster ./cluster/relay
+RACED     := ./core ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
 SLOW_RACE := TestScripts|Test.*ThroughAnotherShard|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 test-race:
 	$(RACE) -count=1 -short -skip '^($(UNRACED)|$(SLOW_RACE))$$' -timeout 15m $(RACED)

@@ -182,7 +182,7 @@ func (f *faultFixture) check(r *route, fault string, remoteCrashed bool) (repeat
 	})
 	must(f.t, target.call("POST /api/v1/queues/"+r.queue()+"/purge", nil, nil))
 	repeats, limit := len(numbers)-faultMessages, faultWindow
-	if remoteCrashed && r.direction == "in" && r.protocol != "sqs" {
+	if remoteCrashed && r.direction == "in" && r.protocol == "mqtt" {
 		// An acknowledgement gets no response, and the remote sends the next window before it has stored the acknowledgement.
 		limit *= 2
 	}

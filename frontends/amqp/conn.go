@@ -44,7 +44,8 @@ type conn struct {
 	// sender is the only value that the client may put in a message's user-id. It is the user name. For an anonymous
 	// client, it is the name that it gave to SASL.
 	sender       string
-	frameLimit   int // size of the largest frame that the client accepts
+	frameLimit   int  // size of the largest frame that the client accepts
+	bridge       bool // see convert.BridgeCapability
 	destinations *destination.Conn
 
 	// Used only by the reader.
@@ -66,8 +67,7 @@ type conn struct {
 	keepAlive *time.Timer
 	accepted  acceptedRange
 	written   []writtenDelivery // in the order of the output
-	// clean is true if the connection was ended on purpose, or belongs to a bridge. Its unsettled messages then do not count
-	// as failed deliveries.
+	// clean is true if the connection was ended on purpose. Its unsettled messages then do not count as failed deliveries.
 	clean bool
 }
 
@@ -173,7 +173,7 @@ func (c *conn) reasonFor(err error) error {
 func (c *conn) releaseLeases() {
 	oldest := map[*consumer]delivery{}
 	note := func(d delivery) {
-		if other, ok := oldest[d.consumer]; !c.clean && d.consumer.leased && (!ok || d.id < other.id) {
+		if other, ok := oldest[d.consumer]; !c.clean && !c.bridge && d.consumer.leased && (!ok || d.id < other.id) {
 			oldest[d.consumer] = d
 		}
 	}

@@ -48,6 +48,7 @@ type consumer struct {
 	firstDelivery int64 // the session's next delivery when the link was attached
 	prefetch      int   // the most credit that the client has granted at once, up to limit
 	unacked       int   // leased deliveries that have no outcome
+	settling      int   // deliveries whose outcome is not durable yet
 	activeAt      int64 // time of the latest outcome, or of the delivery that ended an idle period
 	drain         bool  // the client waits for the link's credit to be used up
 	// requeuing counts the requeues that the core has not applied yet. Delivery waits for them, because a later message
@@ -205,6 +206,9 @@ func (k *consumer) resumeDrainLocked() {
 // creditLocked returns how many more messages the link accepts, whatever the session's window.
 func (k *consumer) creditLocked() int {
 	credit := int(min(k.credit, math.MaxInt32))
+	if k.conn.bridge {
+		credit = min(credit, k.prefetch-k.unacked-k.settling)
+	}
 	if k.limit > 0 && !k.presettled {
 		return min(credit, k.limit-k.unacked)
 	}

@@ -158,7 +158,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	c.Account.Add(len(id) + len(c.sender))
 	c.Lock()
 	c.containerID, c.frameLimit = id, frameLimit
-	c.clean = slices.Contains(theirs.Desired, convert.BridgeCapability)
+	c.bridge = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.Unlock()
 	if err := c.BeginSession(client); err != nil {
 		return err

@@ -208,7 +208,7 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 			c.Lock()
 			left++
 			c.Unlock()
-			k.settle(batch, requeues, respondLocked == nil && !requeues, finishLocked)
+			k.settle(batch, requeues, respondLocked == nil && !requeues && !c.bridge, finishLocked)
 		}
 	}
 	c.Lock()
@@ -223,6 +223,7 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLocked func()) {
 	c := k.conn
 	c.Lock()
+	k.settling += len(batch)
 	if c.backlog.Begin(0); requeues {
 		k.requeuing++
 	}
@@ -233,6 +234,8 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 		defer c.Unlock()
 		if c.endCommitLocked(0); requeues {
 			k.requeuing--
+		}
+		if k.settling -= len(batch); requeues || c.bridge {
 			k.source.WakeLocked()
 		}
 		switch {

@@ -6,7 +6,8 @@ import (
 )
 
 // BridgeCapability is the capability that a bridge desires when it opens a connection. The loss of such a connection says
-// nothing about its messages, so the broker counts no failed deliveries.
+// nothing about its messages, so the broker counts no failed deliveries. It also lets a message use up credit until its
+// deletion is durable, so that a crash of the broker repeats at most one window.
 const BridgeCapability = "leasemq:bridge"
 
 // annotationKey is the delivery annotation that holds Hop.Key.
