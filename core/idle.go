@@ -365,7 +365,7 @@ const demandMS = 1000
 
 // Demand returns the readable queues with the given prefix that have demand, in no particular order. A queue has demand
 // while a consumer is waiting for a message, or has found none within the last second. Consumers with a selector do not
-// count, nor do those with a negative priority, which is how a bridge attaches.
+// count, nor do those with a negative priority, such as an on-demand bridge.
 //
 // The cost depends only on the number of queues that have had demand since the previous call. A shard that is
 // unreachable has no demand.

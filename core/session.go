@@ -159,7 +159,8 @@ func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 // A partitioned queue refuses exclusive and priority subscribers with ErrCrossShard, because each partition would rank
 // them separately. If a queue becomes partitioned, their next receive fails in the same way.
 type AttachOptions struct {
-	// Ranked enables the other options. A ranked subscriber competes only with the queue's other ranked subscribers.
+	// Ranked makes the other options decide between the queue's ranked subscribers. With or without it, a negative
+	// Priority keeps the subscriber from counting for [Client.Demand].
 	Ranked bool
 	// Exclusive asks for all of the queue's messages. If a queue has exclusive subscribers, only the one with the highest
 	// priority receives, or the oldest of those. It gets another consumer's group once none of its messages is in flight.

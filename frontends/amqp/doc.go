@@ -4,8 +4,9 @@
 //
 // # Connections
 //
-// One goroutine, the reader, handles the client's frames in order. It does not wait for messages, outcomes or commits to
-// be stored. It pauses while too many of them are pending, or while too many responses are unsent.
+// One goroutine, the reader, handles the client's frames in order. It waits for earlier messages and outcomes to be
+// stored only where the client relies on that: before a drain, a browse, a rollback or the end of a link. It also pauses
+// while too many of them are pending, or while too many responses are unsent.
 //
 // The broker responds on the channel and with the handle that the client chose. A link is a producer, on which the client
 // sends, or a consumer, on which it receives. A producer whose target is the coordinator carries transaction requests.

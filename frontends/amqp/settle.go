@@ -38,7 +38,7 @@ func (l deliveries) index(id int64) int {
 	return i
 }
 
-// takeRange removes and returns the deliveries from first to last. Its work does not depend on the size of the range.
+// takeRange removes and returns the deliveries from first to last. It never loops over the range itself.
 func (l *deliveries) takeRange(first, last int64) deliveries {
 	all, i, j := *l, l.index(first), l.index(last+1)
 	taken := slices.Clone(all[i:j])
@@ -131,7 +131,7 @@ func (o *outcome) settlement() core.Settlement {
 func (s *session) disposition(f *wire.Disposition) error {
 	c, state := s.conn, &f.State
 	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
-		return nil // the broker settles first what it receives, and only an outcome ends a delivery
+		return nil // it is about the client's own sends, or has a state that is not an outcome
 	}
 	span := f.Last.Or(f.First) - f.First
 	if span > math.MaxInt32 {

@@ -35,7 +35,7 @@ type ranking struct {
 	all          list.List   // of *Subscriber, oldest first
 	Preferential int         // number of exclusive or priority subscribers
 	exclusive    *Subscriber // the oldest of the exclusive subscribers with the highest priority, or nil
-	// yielded means that a subscriber is waiting in waitQueue.Standby until a receive without a rank has had its turn.
+	// yielded means that a subscriber is waiting in waitQueue.Standby until a poller has had its turn; see rivals.
 	yielded bool
 }
 
@@ -102,7 +102,7 @@ func (dp *Dispatcher) EndTurn(s *Subscriber) {
 	}
 }
 
-// endYield wakes the subscribers that have yielded to a receive without a rank.
+// endYield wakes the subscribers that have yielded to a poller.
 func (dp *Dispatcher) endYield() {
 	if dp.Ranking.yielded {
 		dp.Ranking.yielded = false
@@ -149,7 +149,7 @@ type rivals struct {
 
 // findRival reports whether another subscriber must get the chance to take c first. As in ActiveMQ, a message goes to the
 // ready subscriber with the highest priority that can take it. Among equals, a new group goes to the one with the fewest.
-// A subscriber with a negative priority also yields to a waiting receive that has no rank.
+// A subscriber with a negative priority also yields to a waiting receive that is neither sticky nor passive.
 func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	r := &dp.Ranking
 	if s.rival = nil; s.Subscriber != nil && r.exclusive != nil {
@@ -158,7 +158,8 @@ func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	} else if s.Subscriber == nil || !s.Waits {
 		return false
 	}
-	if s.poller = nil; s.Subscriber.Priority < 0 && !dp.limited() {
+	s.poller = nil
+	if s.Subscriber.Priority < 0 && !dp.limited() && dp.lanes.Leases.InFlight < MaxInFlight { // otherwise a poll could not take c
 		s.poller = firstActive(&dp.Waiters.Plain)
 	}
 	if s.poller != nil || r.Len() == 1 {
