@@ -119,6 +119,6 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
-	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 -run SilentRemote ./plugins/bridge
+	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 -run 'SilentRemote|KeepsItsQueues' ./plugins/bridge
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/bridge
 	.ci/deploy

@@ -244,7 +244,8 @@ func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
 		defer account.Close()
 		fail := func(error) { cancel() }
 		conn, err := dial(ctx, driver.Options{
-			URL: &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
+			Unmatched: func() {},
+			URL:       &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
 			Account: account, MaxBodyBytes: 1 << 10, Now: func() int64 { return time.Now().UnixMilli() }, Fail: fail,
 		})
 		if err != nil {

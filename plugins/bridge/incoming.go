@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -160,19 +161,19 @@ func (in *inbox) describe(m *driver.Incoming) {
 		return
 	}
 	m.Topic = strings.TrimPrefix(m.Topic, strings.TrimSuffix(in.Address, placeholder))
-	if in.Topic != "" && !match.Matches(in.Topic, m.Topic) { // the remote's wildcard covers more, such as PREFIX/$name
+	// The remote's wildcard can cover more than the link's, such as PREFIX/$name. Each broker has its own advisories.
+	if in.Topic != "" && (!match.Matches(in.Topic, m.Topic) || strings.HasPrefix(m.Topic, advisory.TopicPrefix)) {
 		m.Err = errSkipped
 		return
 	}
 	out, path := &m.Message, ""
 	out.StickyGroup = false // groups do not hold across sites
-	if id := cmp.Or(out.DedupID, m.ID); !in.fifo {
-		out.DedupID = ""
-	} else if out.Group = cmp.Or(out.Group, in.Name); id == "" {
-		out.DedupID = core.NewMessageID().String()
-	} else {
-		key := dedup.MakeKey(queuePrefix+in.remote.Name+"."+in.Name, id) // keeps a link from suppressing the messages of others
-		out.DedupID = dedup.ScopedPrefix + hex.EncodeToString(key[:])
+	id := cmp.Or(out.DedupID, m.ID)
+	out.DedupID = ""
+	if in.fifo {
+		// The link's name keeps it from suppressing the messages of others.
+		key := dedup.MakeKey(in.qualifiedName(), cmp.Or(id, core.NewMessageID().String()))
+		out.Group, out.DedupID = cmp.Or(out.Group, in.Name), dedup.ScopedPrefix+hex.EncodeToString(key[:])
 	}
 	isPath := func(a core.Attribute) bool { return a.Kind == core.AttributeUser && a.Name == driver.PathAttribute }
 	if i := slices.IndexFunc(out.Attributes, isPath); i >= 0 {
@@ -256,7 +257,8 @@ func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (err erro
 	return err
 }
 
-// deadLetter stores a poison message, from where an operator can redrive it to the link's queue.
+// deadLetter stores a poison message, from where an operator can redrive it to the link's queue. A topic link has none, and
+// gives its own name as the source.
 func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	if err := in.declare(ctx, deadLetterQueue); err != nil {
 		return err
@@ -269,9 +271,8 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	letter := m.Message
 	letter.Attributes = append([]core.Attribute{note}, letter.Attributes...)
 	letter.Internal, letter.DedupID, letter.TTL, letter.ExpiresAt, letter.Delay = true, "", 0, 0, core.Immediately
-	if in.queue != "" {
-		letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: in.queue, Reason: core.DeadLetterRejected, FirstAt: in.broker.Now()}}
-	}
+	source := cmp.Or(in.queue, in.qualifiedName())
+	letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected, FirstAt: in.broker.Now()}}
 	_, err := in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
 	if permanent(err) { // the properties themselves are invalid
 		letter = core.Message{Body: letter.Body, Attributes: letter.Attributes[:1], Internal: true, Imported: letter.Imported}

@@ -61,8 +61,11 @@ func (l *link) topicQueue() string {
 	if l.Topic == "" || l.incoming() {
 		return ""
 	}
-	return queuePrefix + l.remote.Name + "." + l.Name
+	return l.qualifiedName()
 }
+
+// qualifiedName returns bridge.REMOTE.LINK.
+func (l *link) qualifiedName() string { return queuePrefix + l.remote.Name + "." + l.Name }
 
 func isTopicQueue(name string) bool {
 	return strings.Count(name, ".") == 2 && !strings.HasPrefix(name, deadLetterQueue+".")
@@ -108,6 +111,10 @@ func (l *link) declare(ctx context.Context, name string, bindings ...core.Bindin
 		cfg := settings.ImplicitQueueConfig(name, bindings != nil)
 		if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
 			l.host.NewQueue(name, &cfg)
+		}
+		if bindings != nil { // whatever auto_create_queue says, an outage must not make publishes fail
+			cfg.Overflow, cfg.MaxMessageBytes = settings.OverflowDropOldest, 0
+			cfg.SaveDefaults()
 		}
 		_, _, err = l.client.DeclareBound(ctx, name, cfg, bindings...)
 	}
@@ -181,6 +188,10 @@ func (l *link) run(ctx context.Context, c *connection) {
 				running.Go(func() { f.run(ctx) })
 			}
 			f.wantedAt = now
+			if l.incoming() && l.isPattern() && !l.OnDemand {
+				// Idle expiry would end the flow unnoticed. If the queue is gone, so is the flow after the next search.
+				_, _ = l.client.Touch(ctx, name)
+			}
 		}
 		for name, f := range flows {
 			if f.unwanted.Store(f.wantedAt != now); now.Sub(f.wantedAt) >= linger {

@@ -47,7 +47,7 @@ type outbox struct {
 	ordered    bool // send one message per group at a time, so that a refused message is not overtaken
 
 	messages, bytes int
-	sent            []*pending            // in the order of sending; the first has no result
+	sent            []*pending            // in send order; sent[0] is the oldest message without a result
 	groups          map[string][]*pending // if ordered: the messages behind each group's unconfirmed one
 	next            []*pending            // to be sent
 	results         chan *pending
@@ -67,11 +67,11 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	if f.Topic == "" {
 		address = f.address(f.remote.protocol(), f.queue)
 	}
+	fifoTarget := strings.HasSuffix(address, ".fifo")
 	o := &outbox{
-		flow: f, ordered: queue.Config.Kind == settings.KindFIFO, fifoTarget: strings.HasSuffix(address, ".fifo"),
+		flow: f, fifoTarget: fifoTarget, ordered: fifoTarget || queue.Config.Kind == settings.KindFIFO,
 		groups: map[string][]*pending{}, results: make(chan *pending, f.window()), commits: make(chan commit, f.window()),
 	}
-	o.ordered = o.ordered || o.fifoTarget
 	if o.sender, err = f.conn.Sender(ctx, address, fail); err != nil {
 		return err
 	}
@@ -112,6 +112,11 @@ func signal(c chan<- struct{}) {
 }
 
 func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
+	defer func() {
+		if len(o.results) > 0 { // settle the confirmed messages, so that they are not sent again
+			o.settle(<-o.results)
+		}
+	}()
 	for o.refusal == nil || len(o.sent) > 0 {
 		more, err := o.lease(ctx)
 		if err = cmp.Or(err, o.flush()); err != nil {
@@ -129,9 +134,6 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 			}
 		case <-ready:
 		case <-ctx.Done():
-			if len(o.results) > 0 { // these need not be repeated
-				o.settle(<-o.results)
-			}
 			return context.Cause(ctx)
 		}
 	}
@@ -144,11 +146,10 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 	if o.retry != 0 { // find out whether the remote accepts messages again
 		window = 1
 	}
-	if o.options.Max, o.options.MaxBytes = window-o.messages, int64(maxWindowBytes-o.bytes); o.options.Max <= 0 || o.options.MaxBytes <= 0 || o.refusal != nil {
+	o.options.Max, o.options.MaxBytes = window-o.messages, int64(maxWindowBytes-o.bytes)
+	memoryShort := o.messages > 0 && o.conn.account.OverShare()
+	if o.options.Max <= 0 || o.options.MaxBytes <= 0 || o.refusal != nil || memoryShort {
 		o.options.Watch.Cancel() // let other consumers have the next message
-		return false, nil
-	}
-	if o.conn.account.OverShare() && o.messages > 0 { // memory is short
 		return false, nil
 	}
 	batch, err := o.client.Receive(ctx, o.queue, o.options, nil)
@@ -164,7 +165,10 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 		}
 		if behind, busy := o.groups[string(p.Group)]; busy {
 			o.groups[string(p.Group)] = append(behind, p)
-		} else if o.next = append(o.next, p); o.ordered {
+			continue
+		}
+		o.next = append(o.next, p)
+		if o.ordered {
 			o.groups[string(p.Group)] = nil
 		}
 	}
@@ -187,7 +191,8 @@ func (o *outbox) flush() error {
 			batch = append(batch, &p.Outgoing)
 		}
 	}
-	if o.next = nil; len(o.sent) == 0 {
+	o.next = nil
+	if len(o.sent) == 0 {
 		o.stall.Stop()
 		o.timeout.Stop()
 	} else {
@@ -241,7 +246,7 @@ func (o *outbox) settle(first *pending) {
 			n.Forwarded++
 		case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
 			n.Skipped++
-		// If the remote accepts a new sender but still forbids the message, the permission for the queue is not the cause.
+		// A message that is forbidden again after a new attach is itself at fault, and not the permission for the queue.
 		case errors.Is(err, driver.ErrPoison), errors.Is(err, driver.ErrForbidden) && p.Key == o.forbidden:
 			n.Poison++
 			s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
@@ -257,7 +262,8 @@ func (o *outbox) settle(first *pending) {
 	for len(o.sent) > 0 && o.sent[0].finished {
 		o.sent = o.sent[1:]
 	}
-	if o.status.count(n); o.refusal == nil && n.Forwarded+n.Poison > 0 {
+	o.status.count(n)
+	if o.refusal == nil && n.Forwarded+n.Poison > 0 {
 		o.retry = 0
 		o.status.unblock(o.queue)
 	}

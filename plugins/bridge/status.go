@@ -38,7 +38,7 @@ const (
 // Counts holds the numbers of messages that a link has handled since this node became the primary.
 type Counts struct {
 	Forwarded int64 `json:"forwarded"` // confirmed by their target
-	Skipped   int64 `json:"skipped"`   // topic messages that would have looped, or that had no subscriber at the remote
+	Skipped   int64 `json:"skipped"`   // topic messages that would have looped, or that RabbitMQ could not route
 	Poison    int64 `json:"poison"`    // refused permanently, and dead-lettered
 }
 
@@ -231,14 +231,18 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, labels, nil), kind, float64(v), append([]string{s.Remote, s.Name}, state...)...)
 		}
 		for _, state := range []string{StateIdle, StateForwarding, StateBlocked, StateDisconnected} {
-			report(prometheus.GaugeValue, "link_state", "1 for the state that a bridge link is in, and 0 for the others.", map[string]int64{s.State: 1}[state], state)
+			var current int64
+			if state == s.State {
+				current = 1
+			}
+			report(prometheus.GaugeValue, "link_state", "1 for the state that a bridge link is in, and 0 for the others.", current, state)
 		}
 		if s.Backlog != nil {
 			report(prometheus.GaugeValue, "backlog_messages", "Local messages that an outgoing bridge link has yet to move.", *s.Backlog)
 		}
 		report(prometheus.GaugeValue, "last_confirmed_timestamp_seconds", "When a message last crossed a bridge link; 0 if none has.", max(s.LastConfirmedAt.Unix(), 0))
 		report(prometheus.CounterValue, "forwarded_messages_total", "Messages that have crossed a bridge link.", s.Forwarded)
-		report(prometheus.CounterValue, "skipped_messages_total", "Topic messages that would have looped, or that had no subscriber at the remote.", s.Skipped)
+		report(prometheus.CounterValue, "skipped_messages_total", "Topic messages that would have looped, or that RabbitMQ could not route.", s.Skipped)
 		report(prometheus.CounterValue, "poison_messages_total", "Messages that a bridge link has dead-lettered.", s.Poison)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
@@ -136,10 +136,11 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 }
 
 func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_ driver.Conn, err error) {
-	r := s.remote
+	r, client := s.remote, s.links[0].client
 	o := driver.Options{
 		User: r.User, Password: string(r.Password), ClientID: s.plugin.config.Site + "." + r.Name, Window: s.links[0].window(),
-		Account: c.account, MaxBodyBytes: s.broker.Client(core.Principal{Broker: true}).MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
+		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
+		Unmatched: func() { client.CountDiscarded(discard.NoQueue, queuePrefix+r.Name, 1) },
 	}
 	for _, l := range s.links {
 		if l.incoming() && l.Topic != "" {

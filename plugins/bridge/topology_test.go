@@ -2,6 +2,8 @@ package bridge_test
 
 import (
 	"context"
+	"net"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -200,4 +202,29 @@ func TestConsumerAtTheSourceComesFirst(t *testing.T) {
 	subscriber.Close()
 	p.source.send("q", texts("m")...)
 	p.target.awaitCounts(bridge.Counts{Forwarded: 1})
+}
+
+func TestTopicLinkNeverFailsPublishes(t *testing.T) {
+	s := newSite(t, "a")
+	s.host.NewQueue = func(_ string, c *settings.QueueConfig) { c.MaxMessages, c.Overflow = 1, settings.OverflowReject }
+	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "events/#"}))
+	s.awaitBindings(1)
+	for _, m := range texts("old", "new") {
+		_, err := s.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "events/a", Messages: []core.Message{m}}, nil)
+		check(t, err)
+	}
+	s.expect("bridge.b.l0", "new")
+}
+
+func TestIncomingPatternKeepsItsQueues(t *testing.T) {
+	if os.Getenv("LEASEMQ_CONFORMANCE") == "" {
+		t.Skip("requires LEASEMQ_CONFORMANCE=1")
+	}
+	source, target := newSite(t, "source"), newSite(t, "target")
+	source.declare("orders.us")
+	target.connect(source.remote("amqp", bridge.Link{Direction: "in", Queue: "orders.>"}))
+	target.declare("orders.us", func(c *settings.QueueConfig) { c.IdleExpiry = 5 * time.Second })
+	time.Sleep(8 * time.Second)
+	source.send("orders.us", texts("late")...)
+	target.expect("orders.us", "late")
 }

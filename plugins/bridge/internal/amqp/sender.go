@@ -74,15 +74,16 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 }
 
 func (s *sender) encode(b []byte, m *driver.Outgoing) []byte {
-	hop := convert.Hop{Topic: m.To, Properties: [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", m.Key}}}
+	hop, duplicateID := convert.Hop{Topic: m.To}, m.Key
 	switch product := s.conn.product; {
-	case product == "LeaseMQ": // its standard queues refuse that property, because they would not honor it
-		hop.Key, hop.Properties[1][1] = m.Key, ""
+	case product == "LeaseMQ": // its standard queues refuse _AMQ_DUPL_ID, because they would not honor it
+		hop.Key, duplicateID = m.Key, ""
 	case product == "RabbitMQ": // its other protocols deliver any other kind of body in its AMQP encoding
 		hop.TextAsData = true
 	case strings.HasSuffix(product, "artemis"): // it would take the prefix for a part of the name
 		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://")
 	}
+	hop.Properties = [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", duplicateID}}
 	return s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
 }
 

@@ -45,6 +45,8 @@ type Options struct {
 	// Filters lists the topic filters for which the connection will have receivers, and Window is their smallest window.
 	Filters []string
 	Window  int
+	// Unmatched reports that a message matched none of the filters, and was dropped.
+	Unmatched func()
 
 	Account      *budget.Account // charged for input until it is passed to ReceiverOptions.Deliver
 	MaxBodyBytes int             // of an incoming message

@@ -59,6 +59,7 @@ func (c *conn) received(in paho.PublishReceived) (bool, error) {
 	p := in.Packet
 	i := slices.IndexFunc(c.o.Filters, func(filter string) bool { return match.Matches(filter, p.Topic) })
 	if i < 0 {
+		c.o.Unmatched()
 		return true, c.client.Ack(p)
 	}
 	c.mu.Lock()
