@@ -51,6 +51,7 @@ func TestDemandComesFromConsumersThatFindNothing(t *testing.T) {
 		n.expectDemand(n.client, "", 2*time.Second, "waiting", "watched")
 		n.expectDemand(n.client, "wai", 0, "waiting")
 		n.must(n.client.Configure(ctx, "paused", func(c *settings.QueueConfig) error { c.PausedAt = 0; return nil }))
+		synctest.Wait() // orders the receive that used the watch before this call
 		watch.Cancel()
 		n.expectDemand(n.client, "", 2*time.Second, "paused", "waiting")
 		n.expectDemand(n.client, "", time.Minute)
