@@ -27,7 +27,10 @@ const missing = "queues/none";
 const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || /ERR_INTERNET_DISCONNECTED|ERR_NETWORK_CHANGED/.test(m.text());
 // The broker that the test removes may be the primary. Requests to the cluster then fail until a standby is promoted.
 const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m.text().includes("503");
-page.on("console", (m) => m.type() === "error" && !expected(m) && !duringFailover(m) && failures.push(`${page.url()}: ${m.text()}`));
+// A queue's page refreshes itself periodically, which can happen between the queue's deletion and leaving the page.
+let deleted = false;
+const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queues/50%252F") && m.text().includes("404");
+page.on("console", (m) => m.type() === "error" && !expected(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
@@ -527,6 +530,7 @@ async function checkAllPages() {
   await metric("Ready", "0");
   await button("Delete queue").click();
   await page.getByRole("dialog").getByRole("textbox").fill(hostile);
+  deleted = true;
   await submit("Delete", "delete queue");
   await heading("Queues");
   await page.getByRole("link", { name: "dead", exact: true }).waitFor();
