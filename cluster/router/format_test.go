@@ -70,6 +70,7 @@ func operations() map[string]operation {
 		"queueReports":      queueReportsMethod,
 		"digests":           digestsMethod,
 		"confirm":           confirmMethod,
+		"demand":            demandMethod,
 		"stampEvent":        stampEvent,
 		"inventory":         inventoryMethod,
 		"copy":              copyMethod,

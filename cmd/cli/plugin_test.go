@@ -68,7 +68,7 @@ func TestHelp(t *testing.T) {
 	if n := strings.Count(root, "\n"); n > 50 {
 		t.Errorf("broker --help has %d lines, want at most 50", n)
 	}
-	wantMatches(t, root, `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  connection`, `--frontends`)
+	wantMatches(t, root, `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
 	wantMatches(t, help("serve"), `Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
 }
 

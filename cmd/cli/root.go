@@ -21,8 +21,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory                 # run a node without storing anything on disk
   broker queue create orders      # then, in another terminal
-  broker pub orders hello
-  broker sub orders --count 1`
+  broker pub orders hello && broker sub orders --count 1`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands
