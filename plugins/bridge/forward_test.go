@@ -80,6 +80,9 @@ func TestMoreMessagesThanTheWindowCrossAndFreeTheirMemory(t *testing.T) {
 			p.target.expect("q", bodies...)
 		}
 		p.drained()
+		if status := p.local.links()[0]; status.LastError != "" {
+			t.Errorf("the link had an error: %s", status.LastError)
+		}
 		p.local.await("free memory", func() bool { used := p.local.host.Memory.Stats().Used; return max(used, -used) < 3*size })
 		if p.local.stop(); p.local.host.Memory.Stats().Used != 0 {
 			t.Errorf("memory after the end = %+v", p.local.host.Memory.Stats())

@@ -2,6 +2,7 @@
 package sqs
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -68,6 +69,16 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 
 // RoundTrip implements [http.RoundTripper]. It limits the size of responses, and reserves memory for them.
 func (c *conn) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Body != nil {
+		// The SDK closes the request's body as soon as the response starts. If the transport has yet to see the body's end,
+		// it takes that for a failure, and closes the connection in the middle of the response.
+		body, err := io.ReadAll(r.Body)
+		if err = errors.Join(err, r.Body.Close()); err != nil {
+			return nil, err
+		}
+		r = r.Clone(r.Context())
+		r.Body = io.NopCloser(bytes.NewReader(body))
+	}
 	response, err := c.transport.RoundTrip(r)
 	if err == nil {
 		response.Body = &chargedBody{ReadCloser: http.MaxBytesReader(nil, response.Body, maxResponseBytes), ctx: r.Context(), account: c.account}
