@@ -22,8 +22,8 @@ const (
 const TypeBoolean = "String.Boolean"
 
 // EncodedProperty names each system attribute that holds a property, such as a null or a list, that only the sender's
-// protocol can represent. The property's own name is part of the attribute's value, so a
-// sender cannot choose the name of a system attribute.
+// protocol can represent. The property's own name is part of the attribute's value, so a sender cannot choose the name of
+// a system attribute.
 const EncodedProperty = "jms.property"
 
 // SubjectAttribute names the system attribute in which an advisory carries the message that it is about, as a result of

@@ -39,7 +39,8 @@ func keepServer(t *testing.T, s *servers.Server, err error) {
 	t.Logf("version %s", s.Version)
 }
 
-// bridgeTo starts a site whose only remote is named "far". The queues and links are the contents of YAML flow collections.
+// bridgeTo starts a broker with one remote, named "far". The arguments queues and links are inserted into its
+// configuration file as inline YAML, without the enclosing braces or brackets.
 func bridgeTo(t *testing.T, url, password, queues, links string) *site {
 	t.Helper()
 	return newSite(t).start(`{queues: {%s}, bridge: {site: eu, remotes: [{name: far, urls: [%q], user: guest, password: %s, links: [%s]}]}}`,

@@ -7,7 +7,8 @@
 // # Invariants
 //
 //   - A message is settled at its source only after its target has confirmed it.
-//   - A flow has at most a window of messages that are not settled at their source, so a failure repeats no more.
+//   - A flow has at most a window of messages that are not settled at their source, so a failure repeats no more. An
+//     incoming link can repeat more if the remote exceeds the window, or crashes before it has stored an acknowledgement.
 //   - Only an explicit, permanent refusal of one message makes it poison. Any other failure is retried forever, and does not
 //     count toward dead-lettering.
 //   - A link's state follows from its progress, not from its connection.

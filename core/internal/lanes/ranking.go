@@ -102,7 +102,7 @@ func (dp *Dispatcher) EndTurn(s *Subscriber) {
 	}
 }
 
-// endYield wakes the subscribers that have yielded to a poller.
+// endYield wakes the subscribers with a negative priority that stood by so that a waiting long poll could receive first.
 func (dp *Dispatcher) endYield() {
 	if dp.Ranking.yielded {
 		dp.Ranking.yielded = false

@@ -55,7 +55,7 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account}
 	c.transport.TLSClientConfig, c.transport.DisableCompression = o.TLS, true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
-		// The bridge retries by itself, and reports each failure.
+		// Turn off the SDK's retries. The bridge has its own, and shows each failure in the link's status.
 		s.HTTPClient, s.Retryer = &http.Client{Transport: c, Timeout: pollWait + driver.KeepAlive}, aws.NopRetryer{}
 		if endpoint := o.URL.Query().Get("endpoint"); endpoint != "" {
 			s.BaseEndpoint = &endpoint
