@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/frontends/sns"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
@@ -30,6 +31,7 @@ var ErrFile = node.ErrFile
 func Standard() []plugins.Plugin {
 	return []plugins.Plugin{
 		sqs.New(),
+		sns.New(),
 		stomp.New(),
 		mqtt.New(),
 		openwire.New(),

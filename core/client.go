@@ -59,6 +59,7 @@ type Client struct {
 	described  atomic.Pointer[inspect.Receiver] // result of receiver; nil until first needed
 
 	local       atomic.Pointer[Client] // result of Local; nil until first needed
+	caller      atomic.Pointer[Client] // the client that Call last passed to a service
 	onInterrupt func(error)
 	interrupted atomic.Bool
 	isLocal     bool // the client is a result of Local

@@ -194,7 +194,7 @@ func (c *Client) grant(rec, old *record.Queue) {
 			if g := old.GrantFor(to); g != nil {
 				rec.Grants = append(rec.Grants, g)
 			}
-		} else if u := c.user(); u != nil {
+		} else if u := c.User(); u != nil {
 			rec.Grants = append(rec.Grants, &record.Grant{To: to, By: *u})
 		}
 	}
@@ -420,9 +420,9 @@ func (c *Client) limitRate(n int) error {
 	return c.engine.quotas.Publish(c.principal.Name, n)
 }
 
-// user returns the identity under which the broker later acts for c. It returns nil if that needs no ACL checks: c is
+// User returns the identity under which the broker later acts for c. It returns nil if that needs no ACL checks: c is
 // the broker itself, or c is anonymous and there is no ACL.
-func (c *Client) user() *access.User {
+func (c *Client) User() *access.User {
 	p := &c.principal
 	if p.Broker || p.Name == "" && c.engine.acl() == nil {
 		return nil
@@ -430,7 +430,7 @@ func (c *Client) user() *access.User {
 	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
 }
 
-// actAs returns a client with the current permissions of a result of Client.user.
+// actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {
 	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
 }

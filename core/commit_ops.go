@@ -22,8 +22,9 @@ type queueOps struct {
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	forwarded bool // some pending messages arrived through a forwarding rule
-	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
+	forwarded bool   // some pending messages arrived through a forwarding rule
+	excluded  int    // copies left out because the publish would otherwise exceed maxFanoutBytes
+	waitFor   uint64 // the batch that stores the originals of the duplicates among pending
 }
 
 // commitOps validates operations on several queues and then adds them all to one Change. If the extra function is not
@@ -51,7 +52,7 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 			parts[i].q.mu.Unlock()
 		}
 	}()
-	if err := checkOps(parts); err != nil {
+	if err := checkOps(parts, l.ordered); err != nil {
 		for i := range parts {
 			parts[i].rollback()
 		}
@@ -69,8 +70,13 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 		}
 		return nil, err
 	}
+	if l.ordered {
+		e.numberTopicMessages(parts)
+	}
+	var waitFor uint64
 	for i := range parts {
 		parts[i].write(batch)
+		waitFor = max(waitFor, parts[i].waitFor)
 	}
 	for _, f := range retain {
 		f.retain(c, batch)
@@ -79,11 +85,11 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 	if extra != nil {
 		extra(batch)
 	}
-	done := batch.done
-	if batch.empty() {
-		done = nil // there is nothing to wait for, because an empty batch is never committed
+	done, empty := batch.done, batch.empty()
+	if e.seq.end(); empty {
+		// An empty batch is never committed, but a duplicate must not be acknowledged before its original is durable.
+		done = e.seq.commitOf(waitFor)
 	}
-	e.seq.end()
 	l.offerToTaps()
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
@@ -107,7 +113,7 @@ func (p *queueOps) write(batch *commitBatch) {
 	q.applyLocked(batch, p.decisions)
 }
 
-func checkOps(parts []queueOps) error {
+func checkOps(parts []queueOps, ordered bool) error {
 	for i := range parts {
 		if err := parts[i].usable(); err != nil {
 			return err
@@ -122,6 +128,9 @@ func checkOps(parts []queueOps) error {
 		// Do not forward copies of a duplicate send. This must happen before checkSkipped. The copy of the original
 		// send may have filled the forwarding rule's target queue, and that must not make the duplicate send fail.
 		skipDuplicateCopies(parts)
+	}
+	if ordered {
+		skipTopicDuplicates(parts)
 	}
 	for i := range parts {
 		if err := parts[i].checkSkipped(); err != nil {
@@ -156,6 +165,7 @@ func (p *queueOps) checkSkipped() error {
 // usable loads the queue. If the queue was deleted, the result depends on the operations:
 //   - A direct publish fails with ErrNoQueue.
 //   - A settlement from Tx.SettleHeld fails with ErrNotHeld.
+//   - A copy for a Subscription makes the publish start again, so that the copy can go to the dead-letter queue.
 //   - Other settlements, and copies from topics or forwarding rules, are silently skipped.
 //
 // If the queue's payer has no memory to load it, the queue counts as full for copies.
@@ -172,6 +182,9 @@ func (p *queueOps) usable() error {
 	}
 	if slices.ContainsFunc(p.settle, func(s Settlement) bool { return s.mustHold }) {
 		return fmt.Errorf("queue %q: %w", p.q.name, ErrNotHeld)
+	}
+	if slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.subscriber }) {
+		return errEvicted
 	}
 	p.settle = nil
 	for i := range p.pending {
@@ -216,7 +229,8 @@ func (p *queueOps) onlyCopies() bool {
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.FIFO() {
-		if _, _, _, err := q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
+		var err error
+		if _, _, p.waitFor, err = q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
 			return err
 		}
 	}
@@ -236,7 +250,7 @@ func (p *queueOps) checkSends() error {
 	}
 	for i := range p.pending {
 		d := &p.pending[i]
-		if !d.copy || d.original != nil || d.sameAs != nil {
+		if !d.copy || d.orderOnly || d.original != nil || d.sameAs != nil {
 			continue
 		}
 		switch {
@@ -351,14 +365,15 @@ type queueOpsList struct {
 
 // opsAttempt is the part of a queueOpsList that each attempt builds anew.
 type opsAttempt struct {
-	parts  []queueOps // one per queue
-	index  map[*queue]int
-	retain []*fanout     // topic publishes with Retain set
-	tapped []*fanout     // topic publishes that began while a tap was open
-	fence  *sync.RWMutex // set while a publish with Retain is in progress; see retainedStore.fence
-	bytes  int           // total size of all messages and copies in the Change
-	copies int           // copies in addition to the first for each queue; limited to bound their memory
-	rounds int           // number of times that excludeSubscriptions has run
+	parts   []queueOps // one per queue
+	index   map[*queue]int
+	retain  []*fanout     // topic publishes with Retain set
+	tapped  []*fanout     // topic publishes that began while a tap was open
+	fence   *sync.RWMutex // set while a publish with Retain is in progress; see retainedStore.fence
+	bytes   int           // total size of all messages and copies in the Change
+	copies  int           // copies in addition to the first for each queue; limited to bound their memory
+	ordered bool          // a message is published to a FIFO topic
+	rounds  int           // number of times that excludeSubscriptions has run
 
 	work    int64 // total weight (see quota.FanoutWeight) of the bindings that messages were offered to
 	ownWork int64 // the part of work that is due to the publisher's own bindings

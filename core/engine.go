@@ -107,6 +107,8 @@ type Options struct {
 	// may be published to these topics. Such messages cause no events. A filter that starts with a wildcard, such as
 	// "#", does not match them.
 	ReservedTopicPrefixes []string
+	// TopicServices holds the topic services by name.
+	TopicServices map[string]TopicService
 	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If there are no rules,
 	// match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
@@ -180,6 +182,7 @@ type Engine struct {
 	moves     moveTable
 	bodies    bodyStore
 	bindings  bindingTable
+	services  map[string]*topicService
 	retained  retainedStore
 	schedule  scheduler
 	producers producerHistory
@@ -236,6 +239,11 @@ func Open(o Options) (*Engine, error) {
 	}
 	e.reservedPrefixes, e.interceptors = append([]string{settings.ScheduledPrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
+	e.services = make(map[string]*topicService)
+	for name, s := range o.TopicServices {
+		e.services[name] = &topicService{TopicService: s, prefixes: []string{name + "/"}}
+		e.reservedPrefixes = append(e.reservedPrefixes, name+"/")
+	}
 	e.events.open(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events.Bus, first)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay

@@ -42,6 +42,7 @@ var (
 	ErrInvalidTopic    = errors.New("topic or filter is not valid")
 	ErrNoBinding       = errors.New("binding does not exist")
 	ErrTooManyBindings = errors.New("queue has too many bindings")
+	ErrNoService       = errors.New("topic service is not enabled") // see Client.Call
 	ErrForward         = settings.ErrForward
 	ErrForbidden       = access.ErrForbidden // see Options.Access
 	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No

@@ -346,7 +346,7 @@ func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveT
 // newMove describes a task that c starts now. It has no ID yet.
 func (e *Engine) newMove(c *Client, o MoveOptions) MoveTask {
 	o.SkipUnroutable = o.SkipUnroutable && o.Destination == ""
-	return MoveTask{MoveOptions: o, StartedAt: e.clock.Now(), By: c.user()}
+	return MoveTask{MoveOptions: o, StartedAt: e.clock.Now(), By: c.User()}
 }
 
 // checkMoveTarget checks that the destination exists and differs from the source.

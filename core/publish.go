@@ -38,6 +38,12 @@ type pendingMessage struct {
 	shared   bool            // rec references the shared body
 	original *record.Dedup   // set if the message duplicates an earlier publish
 	sameAs   *pendingMessage // set if the message duplicates another in the same call
+
+	subscriber bool // made for a Subscription, which must learn whether its queue still exists
+	orderOnly  bool // only the deduplication entry is stored; see Subscription.Copy
+	// sequenceFromEnd locates Copy.SequenceAt, counting back from the end of rec. It is 0 if there is none.
+	sequenceFromEnd int32
+	order           *topicOrder // set if the message was published to a FIFO topic
 }
 
 // skipReason says why a copy made by a topic or forwarding rule is not added to its queue.
@@ -352,6 +358,11 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	for i := range pending {
 		d := &pending[i]
 		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
+			continue
+		}
+		if d.orderOnly {
+			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)
+			delta.dedup = append(delta.dedup, d.dedup.current())
 			continue
 		}
 		if q.memory != nil {

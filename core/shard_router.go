@@ -85,6 +85,7 @@ type Router interface {
 	IsRetained(c *Client, topic string, id MessageID) (bool, error)
 	Record(ctx context.Context, c *Client, name string) ([]byte, error)
 	Records(ctx context.Context, c *Client, prefix, after string, visit func(string, []byte) bool) error
+	Call(ctx context.Context, c *Client, service string, request [][]byte) ([][]byte, error)
 
 	// [Claims] across shards.
 

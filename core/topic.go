@@ -50,6 +50,8 @@ type TopicResult struct {
 	// settings.OverflowReject.
 	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
+	// Ordered is set on a FIFO topic; see Subscription.Copy. A duplicate is not copied to any queue.
+	Ordered Published
 }
 
 func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) (results []TopicResult, done *commit, _ error) {
@@ -120,10 +122,10 @@ type target struct {
 }
 
 // targets returns one entry per binding that matches p, and charges the work to l. The entries are sorted in queue lock
-// order.
-func (e *Engine) targets(l *queueOpsList, p *TopicPublish) ([]target, error) {
+// order. It returns the matching subscriptions separately.
+func (e *Engine) targets(l *queueOpsList, p *TopicPublish) (_ []target, subscribers []*binding, _ error) {
 	if err := e.bindings.awaitLoaded(); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	var buf [16]*binding
 	// A filter that starts with a wildcard never matches a topic reserved by a plugin. MQTT has the same rule for topics
@@ -139,10 +141,10 @@ func (e *Engine) targets(l *queueOpsList, p *TopicPublish) ([]target, error) {
 		}
 	}
 	if err := l.spend(weight * int64(len(p.Messages))); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if l.ownWork += own * int64(len(p.Messages)); l.ownWork > ownWorkPerCopy*int64(e.maxCopies) {
-		return nil, fmt.Errorf("%w: the user's own selectors need too much work for one transaction", ErrTooLarge)
+		return nil, nil, fmt.Errorf("%w: the user's own selectors need too much work for one transaction", ErrTooLarge)
 	}
 	if weight > maxFreeWork {
 		bindings = e.limitFanout(bindings, len(p.Messages))
@@ -152,17 +154,23 @@ func (e *Engine) targets(l *queueOpsList, p *TopicPublish) ([]target, error) {
 		if !b.authorized(e, p) {
 			continue
 		}
+		if s := b.subscribed; s != nil {
+			if next := s.next.Load(); next == nil || !slices.Contains(bindings, next) {
+				subscribers = append(slices.Grow(subscribers, len(bindings)-len(subscribers)), b)
+			}
+			continue
+		}
 		q, err := e.queue(b.Queue)
 		switch {
 		case err == ErrNoQueue || err == nil && q.id != b.id:
 			continue // the bound queue is being deleted
 		case err != nil:
-			return nil, err
+			return nil, nil, err
 		}
 		targets = append(targets, target{q, b})
 	}
 	slices.SortFunc(targets, func(a, b target) int { return cmp.Compare(a.q.id, b.q.id) })
-	return dropFallbacks(targets), nil
+	return dropFallbacks(targets), subscribers, nil
 }
 
 // dropFallbacks prevents duplicates for a subscriber that reads two queues. If queue A's binding names queue B in
@@ -193,6 +201,7 @@ type fanout struct {
 	// extraSteps holds the work that each user's selectors have done for a message beyond their cost.
 	extraSteps map[userMessage]int
 	fifo       map[fifoVariant]fifoCopy // created on demand
+	offers     []Offer                  // one per message; created on demand
 }
 
 type fifoVariant struct {
@@ -215,6 +224,9 @@ func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
 	p.by = cmp.Or(p.by, c)
 	if match.CheckTopic(p.Topic) != nil {
 		return nil, ErrInvalidTopic
+	}
+	if err := e.openService(p.Topic); err != nil {
+		return nil, err
 	}
 	msgs := slices.Clone(p.Messages)
 	for i := range msgs {
@@ -267,17 +279,17 @@ func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 			l.fence = f.engine.retained.fence.Enter()
 		}
 	}
-	targets, err := f.engine.targets(l, f.publish)
+	targets, subscribers, err := f.engine.targets(l, f.publish)
 	if err != nil {
 		return nil, err
 	}
-	if len(targets) == 0 {
+	if len(targets) == 0 && !slices.ContainsFunc(subscribers, func(b *binding) bool { return !b.describesTopic() }) {
 		f.engine.events.reportUnrouted(f)
 	}
 	if f.engine.taps.Active() {
 		l.tapped = append(l.tapped, f)
 	}
-	parts := make([]queueOps, 0, len(targets))
+	parts := make([]queueOps, 0, len(targets)+len(subscribers))
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
 	for n := 0; len(targets) > 0; targets = targets[n:] {
 		q := targets[0].q
@@ -300,6 +312,11 @@ func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 			l.copies += len(pending) - from - 1
 		}
 	}
+	if len(subscribers) > 0 {
+		if parts, err = f.addSubscribers(l, parts, subscribers); err != nil {
+			return nil, err
+		}
+	}
 	return f.engine.schedule.hold(parts, f)
 }
 
@@ -316,20 +333,31 @@ func (f *fanout) selects(bindings []target, i int) bool {
 // matches reports whether the selector of b accepts message i. Most messages need no more than the selector's cost,
 // which the subscriber was charged for. The others share one allowance among all of that user's selectors.
 func (f *fanout) matches(b *binding, i int) bool {
-	env, key := f.env(i), userMessage{b.payer, i}
-	extra := env.ExtraSteps() - f.extraSteps[key]
+	env := f.env(i)
+	extra := f.extraStepsLeft(b, i, env.ExtraSteps())
 	env.Steps = b.sel.Cost() + extra
 	ok := env.Match(b.sel)
-	if used := extra - max(env.Steps, 0); used > 0 {
+	return f.chargeSteps(b, i, extra, env.Steps) && ok
+}
+
+// extraStepsLeft returns how much the payer of b has left of its allowance for message i.
+func (f *fanout) extraStepsLeft(b *binding, i, allowance int) int {
+	return allowance - f.extraSteps[userMessage{b.payer, i}]
+}
+
+// chargeSteps records that a filter of b, which was given extra steps for message i, has the given number left. If that is
+// negative, it counts the message as skipped and returns false.
+func (f *fanout) chargeSteps(b *binding, i, extra, left int) bool {
+	if used := extra - max(left, 0); used > 0 {
 		if f.extraSteps == nil {
 			f.extraSteps = make(map[userMessage]int)
 		}
-		f.extraSteps[key] += used
+		f.extraSteps[userMessage{b.payer, i}] += used
 	}
-	if env.Steps < 0 {
+	if left < 0 {
 		f.engine.skipCopies(b, 1, message.ErrSelectorWork)
 	}
-	return ok
+	return left >= 0
 }
 
 // env returns the values of message i that selectors can test, decoding them on first use.
@@ -348,16 +376,18 @@ func (f *fanout) env(i int) *message.SelectorEnv {
 
 // copyFor returns a copy of message i for a queue with configuration cfg.
 func (f *fanout) copyFor(i int, cfg *settings.QueueConfig) pendingMessage {
+	_, d := f.variantFor(i, cfg)
+	return d
+}
+
+// variantFor implements copyFor, and also returns the message that the copy holds.
+func (f *fanout) variantFor(i int, cfg *settings.QueueConfig) (*Message, pendingMessage) {
 	d, m := f.base[i], &f.msgs[i]
 	if cfg.Kind == settings.KindFIFO && (m.Group == "" || m.DedupID == "") {
 		key := fifoVariant{i, cfg.ContentDedup}
 		if f.fifo[key].msg == nil {
 			own := *m
-			if own.Group = cmp.Or(own.Group, f.group); own.DedupID == "" && cfg.ContentDedup {
-				own.DedupID = contentDedupID(m)
-			} else if own.DedupID == "" {
-				own.DedupID = NewMessageID().String()
-			}
+			f.completeForFIFO(&own, cfg)
 			if f.fifo == nil {
 				f.fifo = make(map[fifoVariant]fifoCopy)
 			}
@@ -367,7 +397,16 @@ func (f *fanout) copyFor(i int, cfg *settings.QueueConfig) pendingMessage {
 		d, m = f.fifo[key].pending, f.fifo[key].msg
 	}
 	d.assignLane(m, cfg)
-	return d
+	return m, d
+}
+
+// completeForFIFO gives m the group and the deduplication ID that a FIFO queue needs, unless it has them.
+func (f *fanout) completeForFIFO(m *Message, cfg *settings.QueueConfig) {
+	if m.Group = cmp.Or(m.Group, f.group); m.DedupID == "" && cfg.ContentDedup {
+		m.DedupID = contentDedupID(m)
+	} else if m.DedupID == "" {
+		m.DedupID = NewMessageID().String()
+	}
 }
 
 // countCopies updates each message's result with the number of queues that got a copy or were skipped.
@@ -377,6 +416,8 @@ func countCopies(parts []queueOps, results []TopicResult) {
 			d := &parts[i].pending[j]
 			switch {
 			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != settings.OverflowReject:
+			case d.orderOnly:
+				results[d.op].Ordered = d.published()
 			case d.skip == skipTooLarge && d.optional: // a reader's limit must not affect the publisher
 			case d.skip == skipFull:
 				results[d.op].Full++

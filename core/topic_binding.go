@@ -103,7 +103,9 @@ type binding struct {
 	payer    string
 	operator bool // the binding counts as the operator's, so quotas do not apply
 	access   atomic.Pointer[bindingAccess]
-	session  *Owner // owner of the bound memory queue; nil for a stored binding
+	// subscribed is set if the entry stands for a Subscription. It is then only in the tree, and has no queue ID.
+	subscribed *Subscribed
+	session    *Owner // owner of the bound memory queue; nil for a stored binding
 }
 
 // setUsers sets the users of a stored binding, or of one that is not bound yet.
@@ -115,7 +117,14 @@ func (b *binding) setUsers(users []access.User) *binding {
 }
 
 // weight returns the work that the binding adds to a publish.
-func (b *binding) weight() int64 { return quota.FanoutWeight(b.session == nil, b.sel.Cost()) }
+func (b *binding) weight() int64 {
+	if b.describesTopic() {
+		return 0
+	} else if b.subscribed != nil {
+		return quota.FanoutWeight(true, b.subscribed.Cost)
+	}
+	return quota.FanoutWeight(b.session == nil, b.sel.Cost())
+}
 
 // recordName returns the name under which b is stored.
 func (b *Binding) recordName() string { return record.BindingName(b.Queue, b.Filter) }
@@ -316,7 +325,7 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
 		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker}
-		if user := c.user(); user != nil {
+		if user := c.User(); user != nil {
 			fresh[i].setUsers([]access.User{*user})
 		}
 	}
@@ -651,7 +660,7 @@ func (b *binding) currentAccess(e *Engine) *bindingAccess {
 
 // resumeBindings implements Client.ResumeBindings on the home shard.
 func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) error {
-	self := c.user()
+	self := c.User()
 	if self == nil || !c.ReservedQueue(name) {
 		return nil
 	}
@@ -714,6 +723,9 @@ const (
 // memoryBytes estimates the memory that the binding uses. It counts the filter twice, because the frontend keeps its
 // own copy.
 func (b *binding) memoryBytes() int {
+	if b.subscribed != nil {
+		return bindingBytes + b.subscribed.MemoryBytes
+	}
 	return bindingBytes + 2*len(b.Filter) + filterLevelBytes*strings.Count(b.Filter, "/") +
 		len(b.Options.NoLocal) + len(b.Options.Data) + b.sel.MemoryBytes()
 }
@@ -755,7 +767,7 @@ func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
 
 // fanoutLimit returns the quota.Fanout limit of b's payer, or 0 if there is none.
 func (b *binding) fanoutLimit(policy *quota.Policy) int64 {
-	if b.operator {
+	if b.operator || b.describesTopic() {
 		return 0
 	}
 	return policy.Limit(b.payer, quota.Fanout)

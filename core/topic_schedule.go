@@ -76,7 +76,7 @@ func (s *scheduler) wake(name string) {
 func (s *scheduler) queue(c *Client) (*queue, error) {
 	e, name := s.client.engine, scheduleQueue
 	var cfg settings.QueueConfig
-	if u := c.user(); u != nil {
+	if u := c.User(); u != nil {
 		cfg.MaxMessages, cfg.MaxBytes = maxScheduledMessages, maxScheduledBytes
 		if name = strings.TrimSuffix(name+"/"+url.PathEscape(u.Name), "/"); !settings.ValidQueueName(name) {
 			name = fmt.Sprintf("%s/%%%x", scheduleQueue, sha256.Sum256([]byte(u.Name)))
@@ -126,7 +126,7 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 func encodeScheduled(p *TopicPublish) Attribute {
 	value := change.AppendString(change.AppendBool(change.AppendBool(nil, p.Retain), p.Unreliable), p.From)
 	if !p.by.principal.Broker && !p.forwarded {
-		value = cmp.Or(p.by.user(), new(access.User)).Append(value)
+		value = cmp.Or(p.by.User(), new(access.User)).Append(value)
 	}
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
 }

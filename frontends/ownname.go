@@ -33,7 +33,7 @@ func IsOwnName(host string, allowed []string) bool {
 	return local || last == host || net.ParseIP(host) != nil || isAmazonEndpoint(host)
 }
 
-// isAmazonEndpoint reports whether host is an endpoint of Amazon SQS. Users may redirect such a name to the broker with
+// isAmazonEndpoint reports whether host is an endpoint of Amazon SQS or SNS. Users may redirect such a name to the broker with
 // a proxy or a hosts file. Other Amazon host names do not count, because some, such as those of S3 buckets, can serve
 // an attacker's web page.
 func isAmazonEndpoint(host string) bool {
@@ -41,7 +41,7 @@ func isAmazonEndpoint(host string) bool {
 		if name, ok := strings.CutSuffix(host, domain); ok {
 			first, rest, _ := strings.Cut(name, ".")
 			isRegion := strings.IndexByte(rest, '-') == 2 && !strings.HasPrefix(rest, "s3") && !strings.Contains(rest, ".")
-			return (first == "sqs" || first == "sqs-fips") && isRegion || rest == "queue" || name == "queue"
+			return (first == "sqs" || first == "sqs-fips" || first == "sns") && isRegion || rest == "queue" || name == "queue"
 		}
 	}
 	return false

@@ -1,7 +1,7 @@
 // Package plugins defines the API for extending the broker. The built-in protocols use only this API.
 //
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
-// [core.Interceptor], [event.Observer] or [core.Tracer].
+// [core.Interceptor], [event.Observer], [core.Tracer] or [core.TopicService].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
 // [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
@@ -59,6 +59,8 @@ type Host struct {
 	// AllowedHosts is the allowed_hosts setting. An HTTP frontend without authentication passes it to
 	// frontends.IsOwnName.
 	AllowedHosts []string
+	// Addrs returns the HOST:PORT of each of the node's listeners, by name. Call it only after Init.
+	Addrs func() map[string]string
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
 	Audit *audit.Log
 	// Track registers a connection after login, so that operators can list and close it. The node also closes it when

@@ -74,6 +74,7 @@ func sentinels() []error {
 		45: match.ErrFilter,
 		46: ErrState,
 		47: message.ErrSelectorWork,
+		48: core.ErrNoService,
 	}
 }
 

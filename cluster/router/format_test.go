@@ -99,6 +99,7 @@ func operations() map[string]operation {
 		"retained":          retainedMethod,
 		"isRetained":        isRetainedMethod,
 		"record":            recordMethod,
+		"service":           serviceMethod,
 		"records":           recordsMethod,
 		"acquire":           acquireMethod,
 		"reserve":           reserveMethod,

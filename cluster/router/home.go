@@ -37,6 +37,11 @@ type isRetainedCall struct {
 	ID    core.MessageID
 }
 
+type serviceCall struct {
+	Service string
+	Request [][]byte
+}
+
 // homeRouter sends the calls about topics and records to the home shard.
 type homeRouter struct{ router *Router }
 
@@ -96,6 +101,11 @@ func (v homeRouter) Records(ctx context.Context, c *core.Client, prefix, after s
 	return v.walk(ctx, recordsMethod, c, pageCall{Key: prefix, After: after}, visit)
 }
 
+// Call implements core.Router.
+func (v homeRouter) Call(ctx context.Context, c *core.Client, service string, request [][]byte) ([][]byte, error) {
+	return serviceMethod.call(ctx, v.router, core.HomeShard, c, serviceCall{service, request})
+}
+
 // walk fetches pages until the list ends or visit returns false.
 func (v homeRouter) walk(ctx context.Context, m method[pageCall, page], c *core.Client, in pageCall, visit func(string, []byte) bool) error {
 	for {
@@ -114,6 +124,9 @@ func (v homeRouter) walk(ctx context.Context, m method[pageCall, page], c *core.
 func handleHome(h handlers) {
 	publishTopicMethod.handle(h, func(_ *inbound, c *core.Client, in core.TopicPublish, respond func([]core.TopicResult, error)) error {
 		return c.PublishTopicAsync(in, respond)
+	})
+	serviceMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in serviceCall) ([][]byte, error) {
+		return c.Call(ctx, in.Service, in.Request)
 	})
 	bindMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, b core.Binding) (none, error) {
 		return none{}, c.Bind(ctx, b)

@@ -88,6 +88,7 @@ const (
 	isRetainedMethod     method[isRetainedCall, bool]                  = 48
 	recordMethod         method[string, page]                          = 49
 	recordsMethod        method[pageCall, page]                        = 50
+	serviceMethod        method[serviceCall, [][]byte]                 = 51
 )
 
 // Methods for claims. Only the home shard serves them.

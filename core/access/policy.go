@@ -25,7 +25,8 @@ const (
 	Read Verb = 1 << iota
 	// Write allows a user to publish to a topic and to send to a queue.
 	Write
-	Manage // create, change, bind, purge and delete a queue
+	// Manage allows a user to create, change, bind, purge and delete a queue, and to create, change and delete an SNS topic.
+	Manage
 )
 
 // Limits on an ACL file.
@@ -180,9 +181,9 @@ func parseRule(kind, rest string) (rule, error) {
 	case word == "write":
 		u.verbs = Write
 	case word == "readwrite":
-	case word == "manage" && u.queue:
+	case word == "manage":
 		u.verbs = Manage
-	case word == "all" && u.queue:
+	case word == "all":
 		u.verbs = Read | Write | Manage
 	default:
 		known = false

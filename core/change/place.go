@@ -6,6 +6,15 @@ import "fmt"
 // nanoseconds, so a Seq is never reused, even if an older copy of the store is restored (ADR 22).
 type Seq uint64
 
+// AppendPadded appends s as 20 decimal digits, so that sequence numbers sort as strings.
+func (s Seq) AppendPadded(b []byte) []byte {
+	var digits [20]byte
+	for i := len(digits) - 1; i >= 0; i, s = i-1, s/10 {
+		digits[i] = '0' + byte(s%10)
+	}
+	return append(b, digits[:]...)
+}
+
 // MaxSeq is greater than the sequence number of any message.
 const MaxSeq = Seq(1<<64 - 1)
 

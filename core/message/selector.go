@@ -53,7 +53,10 @@ const attributesPerStep = 4
 
 // ExtraSteps returns the work that one user's selectors together may do for the current message, in addition to their
 // cost. It grows with the attributes, so that no message can exceed the limit of a few ordinary selectors.
-func (x *SelectorEnv) ExtraSteps() int { return 100_000 + 2*len(x.s.attributes) + 2*len(x.s.Topic) }
+func (x *SelectorEnv) ExtraSteps() int { return ExtraSteps(len(x.s.attributes) + len(x.s.Topic)) }
+
+// ExtraSteps is like [SelectorEnv.ExtraSteps] for filters that can test the given number of bytes.
+func ExtraSteps(bytes int) int { return 100_000 + 2*bytes }
 
 // Load makes rec the current message and retains it until Reset.
 func (x *SelectorEnv) Load(rec []byte) error { return Decode(rec, &x.s) }

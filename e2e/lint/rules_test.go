@@ -90,8 +90,13 @@ func importRules() []importRule {
 			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "frontends/openwire/...", "plugins/plugintest", "cluster/router/..."},
 		},
 		{
+			"frontends/sns",
+			[]string{"core/...", "plugins", "frontends/awswire", "frontends/sns/filter"},
+			[]string{"storage", "cluster/router/...", "frontends/...", "plugins/plugintest"},
+		},
+		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awsquery", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -360,8 +361,14 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ co
 
 // checkHost prevents DNS rebinding attacks. It rejects requests whose Host header is a domain name that an attacker
 // could own, such as example.com. A listener that is not on loopback needs no check if it has authentication or TLS.
+//
+// It also rejects deliveries of SNS, with which a client could make a broker call the admin API.
 func (s *Server) checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(awswire.DeliveryHeader) != "" {
+			writeError(w, http.StatusForbidden, Error{Code: "forbidden", Message: "the admin API is not an endpoint for SNS subscriptions"})
+			return
+		}
 		from := r.Context().Value(sourceKey{}).(source)
 		local, _ := from.conn.LocalAddr().(*net.TCPAddr)
 		exposed := local != nil && local.IP.IsLoopback() || !frontends.IsTLS(from.conn) && (from.metrics || !s.access.required())

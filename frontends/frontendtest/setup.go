@@ -52,6 +52,9 @@ func WithPlugins(list ...any) func(*core.Options) {
 			if observer, ok := p.(event.Observer); ok {
 				o.Observers = append(o.Observers, observer)
 			}
+			if service, ok := p.(core.TopicService); ok {
+				o.TopicServices = map[string]core.TopicService{p.(plugins.Plugin).Name(): service}
+			}
 			if r, ok := p.(plugins.TopicReserver); ok {
 				o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 			}

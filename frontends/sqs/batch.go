@@ -1,6 +1,9 @@
 package sqs
 
-import "github.com/leasemq/broker/internal/printable"
+import (
+	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/printable"
+)
 
 // checkBatch checks that a batch request has an allowed number of entries and that their IDs are valid. An error fails
 // the entire batch.
@@ -29,7 +32,7 @@ func (req *request) checkBatch(action string) error {
 // lenientName reports whether to accept a batch entry ID or a message attribute name that AWS refuses. ElasticMQ accepts
 // any text.
 func (req *request) lenientName(name text) bool {
-	return req.server.config.lenient() && len(name) > 0 && len(name) <= maxAttributeName && validText(name)
+	return req.server.config.lenient() && len(name) > 0 && len(name) <= maxAttributeName && awswire.ValidText(name)
 }
 
 func validEntryID(id text) bool {

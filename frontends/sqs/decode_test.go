@@ -14,6 +14,8 @@ import (
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 func TestJSONGrammar(t *testing.T) {
@@ -141,14 +143,14 @@ func TestQueryDecoderLimits(t *testing.T) {
 			t.Errorf("decodeQuery(%s) returned %v, want errQueryIndex", form, err)
 		}
 	}
-	for _, form := range []string{strings.Repeat("a=b&", maxQueryPairs+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
-		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryPairs) {
-			t.Errorf("decodeQuery(%.20s...) returned %v, want errQueryPairs", form, err)
+	for _, form := range []string{strings.Repeat("a=b&", awswire.MaxQueryFields+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
+		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, awswire.ErrQueryFields) {
+			t.Errorf("decodeQuery(%.20s...) returned %v, want awswire.ErrQueryFields", form, err)
 		}
 	}
 	for _, form := range []string{"a=%", "a=%1", "a=%zz", "%g1=x"} {
-		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQuerySyntax) {
-			t.Errorf("decodeQuery(%s) returned %v, want errQuerySyntax", form, err)
+		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, awswire.ErrQuerySyntax) {
+			t.Errorf("decodeQuery(%s) returned %v, want awswire.ErrQuerySyntax", form, err)
 		}
 	}
 }
@@ -162,15 +164,15 @@ func TestValidText(t *testing.T) {
 			r += 0x100 // above U+FFFF, test only a sample of the characters
 		}
 		want := r == 9 || r == 0xA || r == 0xD || 0x20 <= r && r <= 0xD7FF || 0xE000 <= r && r <= 0xFFFD || 0x10000 <= r
-		if got := validText([]byte("12345678" + string(r) + "é")); got != want {
-			t.Fatalf("validText of text containing %U = %v, want %v", r, got, want)
+		if got := awswire.ValidText([]byte("12345678" + string(r) + "é")); got != want {
+			t.Fatalf("awswire.ValidText of text containing %U = %v, want %v", r, got, want)
 		}
-		if got := validText([]byte(string(r))); got != want {
-			t.Fatalf("validText of the single character %U = %v, want %v", r, got, want)
+		if got := awswire.ValidText([]byte(string(r))); got != want {
+			t.Fatalf("awswire.ValidText of the single character %U = %v, want %v", r, got, want)
 		}
 	}
 	for _, s := range []string{"\xff", "12345678\xc0\x80", "\xed\xa0\x80", "é\xe2\x82"} {
-		if validText([]byte(s)) {
+		if awswire.ValidText([]byte(s)) {
 			t.Errorf("invalid UTF-8 %q was accepted", s)
 		}
 	}
@@ -179,13 +181,13 @@ func TestValidText(t *testing.T) {
 func TestValidNumber(t *testing.T) {
 	good := []string{"0", "-0", "1", "+1", "1.5", ".5", "5.", "-12.5e3", "1e126", "9.9e126", "1e-128", "0e999", "000000000000000000000000000000000000000000000001", strings.Repeat("9", 38), "0." + strings.Repeat("1", 38)}
 	for _, s := range good {
-		if !validNumber([]byte(s)) {
+		if !awswire.ValidNumber([]byte(s)) {
 			t.Errorf("valid number %s was rejected", s)
 		}
 	}
 	bad := []string{"", "-", ".", "e1", "1e", "1e1.5", "1x", "0x1", "1 ", " 1", "1..2", "1e127", "10e126", "1e-129", "0.1e-128", strings.Repeat("9", 39), "NaN", "Inf", "1e99999999999999999999", "--1"}
 	for _, s := range bad {
-		if validNumber([]byte(s)) {
+		if awswire.ValidNumber([]byte(s)) {
 			t.Errorf("invalid number %s was accepted", s)
 		}
 	}
@@ -271,8 +273,8 @@ func FuzzDecodeQuery(f *testing.F) {
 		var p params
 		action, err := decodeQuery(form, new(arena), &p, nil)
 		if err != nil {
-			if !errors.Is(err, errQueryPairs) && !errors.Is(err, errQueryIndex) && !errors.Is(err, errQuerySyntax) {
-				t.Fatalf("decodeQuery returned %v, want errQueryPairs, errQueryIndex or errQuerySyntax", err)
+			if !errors.Is(err, awswire.ErrQueryFields) && !errors.Is(err, errQueryIndex) && !errors.Is(err, awswire.ErrQuerySyntax) {
+				t.Fatalf("decodeQuery returned %v, want awswire.ErrQueryFields, errQueryIndex or awswire.ErrQuerySyntax", err)
 			}
 			return
 		}
@@ -289,7 +291,7 @@ func FuzzDecodeQuery(f *testing.F) {
 				t.Fatalf("body %q, want %q", p.one.body, v[len(v)-1])
 			}
 		}
-		if len(p.entries) > maxQueryPairs || len(p.names) > maxNames {
+		if len(p.entries) > awswire.MaxQueryFields || len(p.names) > maxNames {
 			t.Fatal("the decoder kept more batch entries or attribute names than its limits allow")
 		}
 		p.reset()
@@ -348,7 +350,7 @@ func FuzzResponse(f *testing.F) {
 		if err := xml.Unmarshal(x.b, &fromXML); err != nil {
 			t.Fatalf("decode XML response %s: %v", x.b, err)
 		}
-		if validText(value) && fromXML.Result.Body != string(value) {
+		if awswire.ValidText(value) && fromXML.Result.Body != string(value) {
 			t.Fatalf("XML: got %q, want %q", fromXML.Result.Body, value)
 		}
 	})

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"unsafe"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // targetPrefix precedes the action name in the X-Amz-Target header.
@@ -57,10 +59,30 @@ func (req *request) dispatch() (name string, err error) {
 	req.response.wrapped = !json && prefersJSON(req.http.Request.Header.Peek("Accept"))
 	req.response.xml = !json && !req.response.wrapped
 	req.response.localStack = req.response.wrapped && isPeekPath(req.http.Path())
+	if req.http.Request.Header.Peek(awswire.DeliveryHeader) != nil {
+		req.skipBody()
+		return "", fail(faultAccessDenied, "The broker is not an endpoint for SNS subscriptions.")
+	}
+	if !json && req.isPublicURL() {
+		req.skipBody()
+		req.identify()
+		return req.callSNS(true)
+	}
 	if name, err := req.authenticate(); err != nil {
 		return name, err
 	}
-	if json {
+	service := serviceSQS
+	if !json {
+		service = req.queryService()
+	}
+	switch err := req.checkScope(service); {
+	case err != nil:
+		return unauthenticated, err
+	case service == serviceSNS:
+		return req.callSNS(false)
+	case service == serviceSTS:
+		return req.callSTS()
+	case json:
 		return req.dispatchJSON(target)
 	}
 	return req.dispatchQuery()
@@ -161,7 +183,7 @@ func (req *request) decodeQuery() (text, error) {
 		name, err = decodeQuery(req.body, &req.arena, &req.params, name)
 	}
 	switch {
-	case errors.Is(err, errQuerySyntax):
+	case errors.Is(err, awswire.ErrQuerySyntax):
 		return nil, fail(faultMalformedQuery, "The request is malformed: %v.", err)
 	case err != nil:
 		return nil, fail(faultMalformed, "The request is malformed: %v.", err)

@@ -272,6 +272,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrRejected, fault: faultInvalidParameter},
 		// SQS has no dedicated errors for topics and bindings.
 		{err: core.ErrInvalidTopic, fault: faultInvalidParameter},
+		{err: core.ErrNoService, fault: faultUnknownAction, message: "SNS is turned off by the setting sns.enabled."},
 		{err: core.ErrNoBinding, fault: faultNotFound},
 		{err: core.ErrTooManyBindings, fault: faultOverLimit},
 		// The request was interrupted by shutdown.

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // decodeJSON decodes the parameters of an AWS JSON 1.0 request.
@@ -330,7 +332,7 @@ func (s *scanner) str() (text, error) {
 // quoted reads the JSON string that starts at the current position.
 func (s *scanner) quoted() (text, error) {
 	start := s.i + 1
-	n, ascii := plainJSON(s.b[start:])
+	n, ascii := awswire.PlainJSON(s.b[start:])
 	end := start + n
 	if end == len(s.b) {
 		s.i = end
@@ -356,7 +358,7 @@ func (s *scanner) quoted() (text, error) {
 func (s *scanner) escaped(start int) (text, error) {
 	dst := s.arena.reserve(stringEnd(s.b[start:]))
 	for i := start; ; {
-		n, _ := plainJSON(s.b[i:])
+		n, _ := awswire.PlainJSON(s.b[i:])
 		dst = append(dst, s.b[i:i+n]...)
 		i += n
 		s.i = i

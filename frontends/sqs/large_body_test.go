@@ -5,6 +5,8 @@ import (
 	"crypto/md5"
 	"fmt"
 	"testing"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // The scanners read 32, 8 or 1 bytes at a time, so every byte value is tried at every position.
@@ -19,11 +21,11 @@ func TestScannersFindEveryByteAtEveryPosition(t *testing.T) {
 				if c < 0x20 || c == '"' || c == '\\' {
 					want = at
 				}
-				if n, ascii := plainJSON(b); n != want || ascii != (c < 0x80) {
-					t.Fatalf("plainJSON(%q) = %d, %v; want a length of %d", b, n, ascii, want)
+				if n, ascii := awswire.PlainJSON(b); n != want || ascii != (c < 0x80) {
+					t.Fatalf("awswire.PlainJSON(%q) = %d, %v; want a length of %d", b, n, ascii, want)
 				}
-				if valid := 0x20 <= c && c < 0x80 || c == '\t' || c == '\n' || c == '\r'; validText(b) != valid {
-					t.Fatalf("validText(%q) = %v, want %v", b, !valid, valid)
+				if valid := 0x20 <= c && c < 0x80 || c == '\t' || c == '\n' || c == '\r'; awswire.ValidText(b) != valid {
+					t.Fatalf("awswire.ValidText(%q) = %v, want %v", b, !valid, valid)
 				}
 			}
 		}

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"encoding/base64"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // Message attribute limits.
@@ -17,10 +17,7 @@ const (
 	maxAttributeName = 256
 	maxAttributeType = 256
 	// maxTraceHeader is the size limit of a trace header in bytes. The header does not count toward the message size.
-	maxTraceHeader    = 1024
-	maxNumberDigits   = 38
-	maxNumberExponent = 126
-	minNumberExponent = -128
+	maxTraceHeader = 1024
 )
 
 // addAttributes validates the message attributes of the entry e and appends them to req.attributes. It returns their
@@ -70,7 +67,7 @@ func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
 		case len(a.str) > maxTraceHeader:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.", a.name, maxTraceHeader)
-		case !validText(a.str):
+		case !awswire.ValidText(a.str):
 			return d, fail(faultInvalidParameter, textCharacter, firstInvalidChar(a.str), "message system attribute '"+traceHeader+"'")
 		}
 		req.order = append(req.order, len(req.attributes))
@@ -81,7 +78,7 @@ func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 	if len(req.order) > 0 {
 		return req.digestAttributes(req.attributes, req.order), nil
 	}
-	if trace := req.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= maxTraceHeader && validText(trace) {
+	if trace := req.traceHeader(); trace != nil {
 		req.attributes = append(req.attributes, core.Attribute{
 			Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: trace,
 		})
@@ -132,7 +129,7 @@ func (req *request) attributeValue(a *attribute) ([]byte, error) {
 	if base != "String" && base != "Number" && base != "Binary" {
 		return nil, fail(faultInvalidParameter, "The type of message (user) attribute '%s' is invalid. You must use only the following supported type prefixes: Binary, Number, String.", a.name)
 	}
-	if len(a.dataType) > maxAttributeType || !validText(a.dataType) {
+	if len(a.dataType) > maxAttributeType || !awswire.ValidText(a.dataType) {
 		return nil, fail(faultInvalidParameter, "Message (user) attribute type must be shorter than 256 bytes.")
 	}
 	value, other, field := a.str, a.binary, "String"
@@ -146,9 +143,9 @@ func (req *request) attributeValue(a *attribute) ([]byte, error) {
 		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' must contain a non-empty value of type '%s'.", a.name, a.dataType)
 	case base == "Binary":
 		return req.decodeBinary(a)
-	case !validText(value):
+	case !awswire.ValidText(value):
 		return nil, fail(faultInvalidParameter, textCharacter, firstInvalidChar(value), "message (user) attribute '"+a.name.view()+"'")
-	case base == "Number" && !validNumber(value):
+	case base == "Number" && !awswire.ValidNumber(value):
 		return nil, fail(faultInvalidParameter, "Can't cast the value of message (user) attribute '%s' to a number.", a.name)
 	}
 	return value, nil
@@ -164,45 +161,6 @@ func (req *request) decodeBinary(a *attribute) ([]byte, error) {
 		return nil, fail(faultMalformed, "The value of message attribute '%s' is not valid base64.", a.name)
 	}
 	return req.arena.keep(value), nil
-}
-
-// validNumber reports whether b is a valid SQS number: up to 38 significant digits, with a decimal exponent
-// from -128 to 126.
-func validNumber(b []byte) bool {
-	mantissa, exponentText, hasExponent := b, []byte(nil), false
-	if i := bytes.IndexAny(b, "eE"); i >= 0 {
-		mantissa, exponentText, hasExponent = b[:i], b[i+1:], true
-	}
-	exponent := 0
-	if hasExponent {
-		var err error
-		if exponent, err = strconv.Atoi(string(exponentText)); err != nil {
-			return false
-		}
-	}
-	if len(mantissa) > 0 && (mantissa[0] == '-' || mantissa[0] == '+') {
-		mantissa = mantissa[1:]
-	}
-	whole, fraction, _ := bytes.Cut(mantissa, []byte{'.'})
-	// Count the number's leading zeros in leading, and all digits after them in significant.
-	leading, significant := 0, 0
-	for _, part := range [2][]byte{whole, fraction} {
-		for _, c := range part {
-			switch {
-			case c < '0' || c > '9':
-				return false
-			case significant > 0 || c != '0':
-				significant++
-			default:
-				leading++
-			}
-		}
-	}
-	if significant == 0 {
-		return leading > 0
-	}
-	magnitude := exponent + len(whole) - 1 - leading // the exponent that the number has in scientific notation
-	return significant <= maxNumberDigits && minNumberExponent <= magnitude && magnitude <= maxNumberExponent
 }
 
 // propertyPrefix is the name prefix of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
@@ -227,7 +185,7 @@ const (
 //   - The message came from MQTT, and its body is empty. Consumers can then tell an empty body from a missing one.
 func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
-	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
+	if awswire.ValidText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
 		return d.Body, false
 	}
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
@@ -274,7 +232,7 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	add(propertyUserList, "String", append(all, ']'))
 	parent, state := d.TraceContext()
 	for _, a := range [...]core.Attribute{{Name: message.AttributeTraceParent, Value: parent}, {Name: message.AttributeTraceState, Value: state}} {
-		if validText(a.Value) {
+		if awswire.ValidText(a.Value) {
 			add(a.Name, "String", a.Value)
 		}
 	}
@@ -289,7 +247,7 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 // canAddAttribute reports whether an MQTT user property can become a separate SQS attribute. Its name and value must be
 // valid in SQS, and its name must be neither reserved nor already in use.
 func (req *request) canAddAttribute(a *core.Attribute) bool {
-	return !strings.HasPrefix(a.Name, propertyPrefix) && checkAttributeName(bytesOf(a.Name)) == nil && validText(a.Value) &&
+	return !strings.HasPrefix(a.Name, propertyPrefix) && checkAttributeName(bytesOf(a.Name)) == nil && awswire.ValidText(a.Value) &&
 		!slices.ContainsFunc(req.attributes, func(o core.Attribute) bool { return o.Kind == core.AttributeUser && o.Name == a.Name })
 }
 
@@ -310,8 +268,8 @@ func appendUserProperty(b []byte, a *core.Attribute) []byte {
 // appendQuotedText appends b as a JSON string. It also escapes the characters that SQS forbids in a String attribute.
 func appendQuotedText(dst, b []byte) []byte {
 	start := len(dst)
-	dst = appendQuoted(dst, b)
-	if !hasNonCharacter(dst[start:]) {
+	dst = awswire.AppendQuoted(dst, b)
+	if !awswire.HasNonCharacter(dst[start:]) {
 		return dst
 	}
 	shown := bytes.ReplaceAll(dst[start:], []byte("\uFFFE"), []byte(`\ufffe`))

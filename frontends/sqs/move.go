@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // moveParams holds the parameters of the message move task actions.
@@ -146,7 +147,7 @@ func (req *request) checkMove(source, destination *core.Queue) error {
 // moveHandle returns the TaskHandle of a move task: a base64-encoded JSON object, as on AWS.
 func (s *server) moveHandle(t *core.MoveTask) string {
 	b := append([]byte(nil), `{"taskId":"`+taskID(t.ID)+`","sourceArn":`...)
-	b = appendQuoted(b, bytesOf(s.config.arn(t.Source)))
+	b = awswire.AppendQuoted(b, bytesOf(s.config.arn(t.Source)))
 	return base64.StdEncoding.EncodeToString(append(b, '}'))
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -210,13 +211,13 @@ func (req *request) statement(queue string) jsontext.Value {
 	accounts := mapUnique(req.params.accounts, func(id string) string { return "arn:aws:iam::" + id + ":root" })
 	grants := mapUnique(req.params.grants, func(action string) string { return "SQS:" + action })
 	b := append([]byte(nil), `{"Sid":`...)
-	b = appendQuoted(b, req.params.label)
+	b = awswire.AppendQuoted(b, req.params.label)
 	b = append(b, `,"Effect":"Allow","Principal":{"AWS":`...)
 	b = appendOneOrMore(b, accounts)
 	b = append(b, `},"Action":`...)
 	b = appendOneOrMore(b, grants)
 	b = append(b, `,"Resource":`...)
-	b = appendQuoted(b, bytesOf(req.server.config.arn(queue)))
+	b = awswire.AppendQuoted(b, bytesOf(req.server.config.arn(queue)))
 	return append(b, '}')
 }
 
@@ -233,11 +234,11 @@ func mapUnique(values []text, f func(string) string) (out []string) {
 // appendOneOrMore appends values as JSON. It writes a string if there is exactly one value, and an array otherwise.
 func appendOneOrMore(b []byte, values []string) []byte {
 	if len(values) == 1 {
-		return appendQuoted(b, bytesOf(values[0]))
+		return awswire.AppendQuoted(b, bytesOf(values[0]))
 	}
 	for i, v := range values {
 		b = append(b, "[,"[min(i, 1)])
-		b = appendQuoted(b, bytesOf(v))
+		b = awswire.AppendQuoted(b, bytesOf(v))
 	}
 	return append(b, ']')
 }
@@ -263,7 +264,7 @@ type policyMember struct {
 func (req *request) policyOf(cfg *settings.QueueConfig, name string) (*policy, error) {
 	document := cfg.Attributes[attrPolicy]
 	if document == "" {
-		id := appendQuoted(nil, bytesOf(req.server.config.arn(name)+"/SQSDefaultPolicy"))
+		id := awswire.AppendQuoted(nil, bytesOf(req.server.config.arn(name)+"/SQSDefaultPolicy"))
 		return &policy{head: []policyMember{{"Version", jsontext.Value(`"2008-10-17"`)}, {"Id", id}}}, nil
 	}
 	p, err := parsePolicy(document)
@@ -308,7 +309,7 @@ func parsePolicy(document string) (*policy, error) {
 func (p *policy) encode() string {
 	b := []byte{'{'}
 	for _, m := range p.head {
-		b = appendQuoted(b, bytesOf(m.name))
+		b = awswire.AppendQuoted(b, bytesOf(m.name))
 		b = append(b, ':')
 		b = append(append(b, m.value...), ',')
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
@@ -53,6 +54,8 @@ func (p *Plugin) Listeners() []plugins.Listener {
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
+	c, e := p.config.resolve(host.Dev), awswire.SharedEndpoint(host)
+	e.Region, e.Account, e.URLBase, e.Lenient = c.Region, c.Account, c.URLBase, c.lenient()
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
@@ -83,11 +86,12 @@ func (p *Plugin) Reload(config any) error {
 		secrets[k.ID] = string(k.Secret)
 	}
 	verifier, err := sigv4.New(sigv4.Options{
-		Secrets:      secrets,
-		Service:      "sqs",
-		Region:       p.config.SigningRegion,
-		Covered:      []string{"x-amz-target"},
-		RefuseTokens: p.config.SessionTokens == "refuse",
+		Secrets:       secrets,
+		Service:       serviceSQS,
+		OtherServices: []string{serviceSNS, serviceSTS},
+		Region:        p.config.SigningRegion,
+		Covered:       []string{"x-amz-target"},
+		RefuseTokens:  p.config.SessionTokens == "refuse",
 	})
 	if err != nil {
 		return fmt.Errorf("sqs.access_keys: %w", err)

@@ -3,20 +3,13 @@ package sqs
 import (
 	"bytes"
 	"cmp"
-	"encoding/hex"
 	"errors"
 	"slices"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
-// maxQueryPairs limits the number of Query parameters. The largest valid batch has fewer than 500.
-const maxQueryPairs = 4096
-
-// Query decoding errors.
-var (
-	errQuerySyntax = errors.New("a percent sign is not followed by two hexadecimal digits")
-	errQueryPairs  = errors.New("there are too many parameters")
-	errQueryIndex  = errors.New("the index in the name of a list parameter is not a number")
-)
+var errQueryIndex = errors.New("the index in the name of a list parameter is not a number")
 
 // decodeQuery adds the parameters in a query string or form body to p. It returns the value of the Action parameter, or
 // the action argument if the input has no such parameter.
@@ -24,33 +17,19 @@ var (
 // Unknown parameters are skipped. If a parameter is repeated, its last value is used. Call sortQuery after decoding all
 // input.
 func decodeQuery(form []byte, a *arena, p *params, action text) (text, error) {
-	for pairs := 0; len(form) > 0; {
-		var field []byte
-		field, form, _ = bytes.Cut(form, []byte{'&'})
-		if len(field) == 0 {
-			continue
-		}
-		if pairs++; pairs > maxQueryPairs {
-			return nil, errQueryPairs
-		}
-		rawKey, rawValue, _ := bytes.Cut(field, []byte{'='})
-		key, err := unescapeQuery(rawKey, a)
-		if err != nil {
-			return nil, err
-		}
+	err := awswire.ScanQuery(form, func(rawKey, rawValue []byte) error {
+		key, keyErr := unescapeQuery(rawKey, a)
 		value, err := unescapeQuery(rawValue, a)
-		if err != nil {
-			return nil, err
-		}
-		if key.view() == "Action" {
+		switch {
+		case keyErr != nil || err != nil:
+			return cmp.Or(keyErr, err)
+		case key.view() == "Action":
 			action = value
-			continue
+			return nil
 		}
-		if err := p.set(key, value); err != nil {
-			return nil, err
-		}
-	}
-	return action, nil
+		return p.set(key, value)
+	})
+	return action, err
 }
 
 // unescapeQuery decodes %XX and +. If there are no escapes, the result aliases b.
@@ -58,26 +37,8 @@ func unescapeQuery(b []byte, a *arena) (text, error) {
 	if bytes.IndexByte(b, '%') < 0 && bytes.IndexByte(b, '+') < 0 {
 		return text(b[:len(b):len(b)]), nil
 	}
-	dst := a.reserve(len(b))
-	for i := 0; i < len(b); i++ {
-		switch c := b[i]; c {
-		case '+':
-			dst = append(dst, ' ')
-		case '%':
-			if i+2 >= len(b) {
-				return nil, errQuerySyntax
-			}
-			var d [1]byte
-			if _, err := hex.Decode(d[:], b[i+1:i+3]); err != nil {
-				return nil, errQuerySyntax
-			}
-			dst = append(dst, d[0])
-			i += 2
-		default:
-			dst = append(dst, c)
-		}
-	}
-	return a.keep(dst), nil
+	dst, err := awswire.AppendUnescaped(a.reserve(len(b)), b)
+	return a.keep(dst), err
 }
 
 // cutName splits off the first component of a key such as "Attribute.1.Name".
@@ -247,7 +208,7 @@ func setAttribute(a *attribute, key, value text) {
 
 func addName(list *[]text, value text) error {
 	if len(*list) == maxNames {
-		return errQueryPairs
+		return awswire.ErrQueryFields
 	}
 	*list = append(*list, value)
 	return nil

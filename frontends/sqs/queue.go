@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 const textQueueName = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
@@ -628,7 +629,7 @@ func listQueueTags(req *request) error {
 func (req *request) addTags(cfg *settings.QueueConfig, name string) error {
 	tooMany := req.params.tagCount > maxTags
 	for _, t := range req.params.tags {
-		if err := checkTag(t); err != nil && (!req.server.config.lenient() || !validText(t.name) || !validText(t.value)) {
+		if err := checkTag(t); err != nil && (!req.server.config.lenient() || !awswire.ValidText(t.name) || !awswire.ValidText(t.value)) {
 			return err
 		}
 		if cfg.Tags == nil {
@@ -669,7 +670,7 @@ func checkTagKey(key text) error {
 
 // validTagText reports whether t contains only characters that AWS allows in tags.
 func validTagText(t text) bool {
-	if !validText(t) {
+	if !awswire.ValidText(t) {
 		return false
 	}
 	for _, r := range t.view() {

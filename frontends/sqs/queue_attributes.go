@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // Queue attribute names.
@@ -288,7 +289,7 @@ func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, 
 	case attrFIFOQueue, attrContentDedup, attrDedupScope, attrThroughput:
 		return setFIFOAttribute(cfg, name, value, create)
 	case attrPublishTopic:
-		if !validText(bytesOf(value)) {
+		if !awswire.ValidText(bytesOf(value)) {
 			return invalidAttribute(name)
 		}
 		cfg.Forwarding.PublishTopic = value // validated by the core
@@ -353,7 +354,7 @@ func setStoredAttribute(cfg *settings.QueueConfig, name, value string) error {
 		}
 		ok = true
 	case attrKMSKey:
-		ok = len(value) <= 2048 && validText(bytesOf(value))
+		ok = len(value) <= 2048 && awswire.ValidText(bytesOf(value))
 	case attrKMSReuse:
 		n, err := strconv.ParseInt(value, 10, 64)
 		ok = err == nil && 60 <= n && n <= 86_400

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // ReceiveMessage limits.
@@ -229,7 +230,7 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	}
 	d.Attributes(func(a core.Attribute) bool {
 		if d.Style() == message.StyleHeaders && a.Type != "" { // a typed JMS property, which SQS has not validated
-			if a.Name = sanitizeName(a.Name); !isBinary(a.Type) && !validText(a.Value) {
+			if a.Name = sanitizeName(a.Name); !isBinary(a.Type) && !awswire.ValidText(a.Value) {
 				a.Type = "Binary"
 			}
 		}
@@ -255,7 +256,7 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName) {
 	}
 	if wanted&nameSequenceNumber != 0 {
 		w.beginMember("Attribute", "SequenceNumber")
-		w.b = appendSequence(w.b, d.Seq)
+		w.b = d.Seq.AppendPadded(w.b)
 		w.endMember("Attribute")
 	}
 	if wanted&nameDedupID != 0 && len(d.DedupID) > 0 {
@@ -299,7 +300,7 @@ func (req *request) writeAttributes() {
 		if s.Kind == core.AttributeUser && req.wantsAttribute(s.Name) {
 			if s.Type == "" { // the attribute has no SQS data type, because another protocol sent it
 				s.Name, s.Type = sanitizeName(s.Name), "String"
-				if !validText(s.Value) {
+				if !awswire.ValidText(s.Value) {
 					s.Type = "Binary"
 				}
 			}
@@ -334,7 +335,7 @@ func (req *request) writeAttributes() {
 // sanitizeName replaces forbidden characters in an attribute name with U+FFFD. Call it before computing the
 // digest, because clients compute their digest from the names they receive.
 func sanitizeName(name string) string {
-	if validText(bytesOf(name)) {
+	if awswire.ValidText(bytesOf(name)) {
 		return name
 	}
 	return strings.Map(func(r rune) rune {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // redrivePolicy returns the queue's RedrivePolicy attribute. The formatting must match AWS exactly, because Terraform
@@ -21,7 +22,7 @@ func (s *server) redrivePolicy(q *core.Queue) (string, bool) {
 		return "", false
 	}
 	b := append([]byte(nil), `{"deadLetterTargetArn":`...)
-	b = appendQuoted(b, bytesOf(s.config.arn(settings.DeadLetterName(c.Redelivery.DeadLetterQueue, q.Name))))
+	b = awswire.AppendQuoted(b, bytesOf(s.config.arn(settings.DeadLetterName(c.Redelivery.DeadLetterQueue, q.Name))))
 	b = append(b, `,"maxReceiveCount":`...)
 	b = strconv.AppendInt(b, int64(c.Redelivery.MaxReceives), 10)
 	return string(append(b, '}')), true
@@ -194,14 +195,14 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 // canonical returns the policy's normalized JSON encoding.
 func (p redriveAllow) canonical() string {
 	b := append([]byte(nil), `{"redrivePermission":`...)
-	b = appendQuoted(b, bytesOf(p.Permission))
+	b = awswire.AppendQuoted(b, bytesOf(p.Permission))
 	if len(p.Sources) > 0 {
 		b = append(b, `,"sourceQueueArns":[`...)
 		for i, arn := range p.Sources {
 			if i > 0 {
 				b = append(b, ',')
 			}
-			b = appendQuoted(b, bytesOf(arn))
+			b = awswire.AppendQuoted(b, bytesOf(arn))
 		}
 		b = append(b, ']')
 	}

@@ -46,9 +46,10 @@ type request struct {
 	settlements []core.Settlement
 	errs        []error
 	results     []result
-	waited      bool  // whether ReceiveMessage had to wait for messages
-	granted     int64 // total size of the messages accepted into the response so far
-	held        int64 // bytes that this request has added to server.buffered
+	serviceCode string // the error code in a response from SNS
+	waited      bool   // whether ReceiveMessage had to wait for messages
+	granted     int64  // total size of the messages accepted into the response so far
+	held        int64  // bytes that this request has added to server.buffered
 }
 
 // result is the outcome of one batch entry.
@@ -69,7 +70,7 @@ func newRequest(s *server) *request {
 // reset clears the request for reuse, keeping buffers that are not too large.
 func (req *request) reset() {
 	req.releaseHeld()
-	req.ctx, req.http, req.client, req.waited = nil, nil, nil, false
+	req.ctx, req.http, req.client, req.waited, req.serviceCode = nil, nil, nil, false, ""
 	if req.server.keys.Load() != nil {
 		req.claim.Close()
 	}
@@ -142,7 +143,7 @@ func (req *request) serve() (name, code string) {
 	if err != nil {
 		return name, req.fail(asFailure(err))
 	}
-	return name, ""
+	return name, req.serviceCode
 }
 
 // health serves the same health check paths as ElasticMQ and LocalStack. It reports whether it handled the request.
@@ -157,7 +158,11 @@ func (req *request) health() bool {
 		req.response.b = append(req.response.b, "OK"...)
 	case "/_localstack/health":
 		h.SetContentType(contentWrapped)
-		req.response.b = append(req.response.b, `{"services": {"sqs": "running"}}`...)
+		req.response.b = append(req.response.b, `{"services": {"sqs": "running"`...)
+		if req.server.endpoint.SNS {
+			req.response.b = append(req.response.b, `, "sns": "running"`...)
+		}
+		req.response.b = append(req.response.b, "}}"...)
 	default:
 		return false
 	}

@@ -3,13 +3,12 @@ package sqs
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/binary"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 	"unsafe"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -161,12 +160,12 @@ func (w *responseWriter) collectionKey(name string) {
 func (w *responseWriter) field(name string, value []byte) {
 	if w.xml {
 		w.tag(name)
-		w.b = appendXML(w.b, value)
+		w.b = awswire.AppendXML(w.b, value)
 		w.endTag(name, "")
 		return
 	}
 	w.key(name, "")
-	w.b = appendQuoted(w.b, value)
+	w.b = awswire.AppendQuoted(w.b, value)
 }
 
 // plainField writes a string field that needs no escaping.
@@ -259,12 +258,12 @@ func (w *responseWriter) endItem(element string) {
 func (w *responseWriter) element(element string, value []byte) {
 	if w.xml {
 		w.tag(element)
-		w.b = appendXML(w.b, value)
+		w.b = awswire.AppendXML(w.b, value)
 		w.endTag(element, "")
 		return
 	}
 	w.comma()
-	w.b = appendQuoted(w.b, value)
+	w.b = awswire.AppendQuoted(w.b, value)
 }
 
 // beginMap starts a map and returns its offset in the buffer. The caller must pass that offset to endMap.
@@ -301,9 +300,9 @@ func (w *responseWriter) endMap(start int) {
 func (w *responseWriter) member(element, name string, value []byte) {
 	w.beginMember(element, name)
 	if w.xml {
-		w.b = appendXML(w.b, value)
+		w.b = awswire.AppendXML(w.b, value)
 	} else {
-		w.b = appendJSON(w.b, value)
+		w.b = awswire.AppendJSON(w.b, value)
 	}
 	w.endMember(element)
 }
@@ -358,9 +357,9 @@ func (w *responseWriter) tagMember(key, value string) {
 		return
 	}
 	w.comma()
-	w.b = appendQuoted(w.b, bytesOf(key))
+	w.b = awswire.AppendQuoted(w.b, bytesOf(key))
 	w.b = append(w.b, ':')
-	w.b = appendQuoted(w.b, bytesOf(value))
+	w.b = awswire.AppendQuoted(w.b, bytesOf(value))
 }
 
 // beginEntry starts a map entry whose value has fields of its own, such as a message attribute with its type and value.
@@ -368,7 +367,7 @@ func (w *responseWriter) beginEntry(element, name string) {
 	if w.xml {
 		w.tag(element)
 		w.tag("Name")
-		w.b = appendXML(w.b, bytesOf(name))
+		w.b = awswire.AppendXML(w.b, bytesOf(name))
 		w.b = append(w.b, "</Name><Value>"...)
 		return
 	}
@@ -376,7 +375,7 @@ func (w *responseWriter) beginEntry(element, name string) {
 		w.beginPair(name)
 	} else {
 		w.comma()
-		w.b = appendQuoted(w.b, bytesOf(name))
+		w.b = awswire.AppendQuoted(w.b, bytesOf(name))
 		w.b = append(w.b, ':')
 	}
 	w.b = append(w.b, '{')
@@ -527,126 +526,5 @@ func (req *request) releaseHeld() {
 	}
 }
 
-const hexDigits = "0123456789abcdef"
-
 // bytesOf returns the bytes of s without copying. They must not be modified.
 func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
-
-// appendQuoted appends b as a JSON string.
-func appendQuoted(dst, b []byte) []byte {
-	dst = append(dst, '"')
-	dst = appendJSON(dst, b)
-	return append(dst, '"')
-}
-
-// appendJSON appends b escaped for use inside a JSON string. Invalid UTF-8 becomes U+FFFD.
-func appendJSON(dst, b []byte) []byte {
-	for len(b) > 0 {
-		n, ascii := plainJSON(b)
-		if ascii || utf8.Valid(b[:n]) {
-			dst = append(dst, b[:n]...)
-		} else {
-			dst = appendValid(dst, b[:n])
-		}
-		if n == len(b) {
-			return dst
-		}
-		switch c := b[n]; c {
-		case '"', '\\':
-			dst = append(dst, '\\', c)
-		case '\n':
-			dst = append(dst, '\\', 'n')
-		case '\r':
-			dst = append(dst, '\\', 'r')
-		case '\t':
-			dst = append(dst, '\\', 't')
-		default:
-			dst = append(dst, '\\', 'u', '0', '0', hexDigits[c>>4], hexDigits[c&0xF])
-		}
-		b = b[n+1:]
-	}
-	return dst
-}
-
-// appendValid appends b, replacing each invalid UTF-8 byte with U+FFFD.
-func appendValid(dst, b []byte) []byte {
-	for len(b) > 0 {
-		r, n := utf8.DecodeRune(b)
-		dst = utf8.AppendRune(dst, r)
-		b = b[n:]
-	}
-	return dst
-}
-
-// appendXML appends b escaped as XML text. Characters that XML 1.0 forbids become U+FFFD. Carriage returns
-// are escaped because parsers would normalize them to newlines (XML 1.0, section 2.11).
-func appendXML(dst, b []byte) []byte {
-	for len(b) > 0 {
-		n, ascii := plainXML(b)
-		if ascii || utf8.Valid(b[:n]) && !hasNonCharacter(b[:n]) {
-			dst = append(dst, b[:n]...)
-		} else {
-			dst = appendValidXML(dst, b[:n])
-		}
-		if n == len(b) {
-			return dst
-		}
-		switch b[n] {
-		case '&':
-			dst = append(dst, "&amp;"...)
-		case '<':
-			dst = append(dst, "&lt;"...)
-		case '>':
-			dst = append(dst, "&gt;"...)
-		case '"':
-			dst = append(dst, "&quot;"...)
-		case '\r':
-			dst = append(dst, "&#xD;"...)
-		case '\n', '\t':
-			dst = append(dst, b[n])
-		default:
-			dst = utf8.AppendRune(dst, utf8.RuneError)
-		}
-		b = b[n+1:]
-	}
-	return dst
-}
-
-// plainXML returns the length of the longest prefix of b without control characters or XML metacharacters,
-// and whether that prefix is all ASCII.
-func plainXML(b []byte) (n int, ascii bool) {
-	var seen uint64
-	for len(b)-n >= 8 {
-		w := binary.LittleEndian.Uint64(b[n:])
-		stop := zeroByte(w^'&'*ones) | zeroByte(w^'<'*ones) | zeroByte(w^'>'*ones) | zeroByte(w^'"'*ones)
-		if stop|(w-0x20*ones)&^w&highs != 0 {
-			break
-		}
-		seen |= w
-		n += 8
-	}
-	ascii = seen&highs == 0
-	for ; n < len(b); n++ {
-		switch c := b[n]; {
-		case c < 0x20 || c == '&' || c == '<' || c == '>' || c == '"':
-			return n, ascii
-		case c >= utf8.RuneSelf:
-			ascii = false
-		}
-	}
-	return n, ascii
-}
-
-// appendValidXML appends b, replacing each invalid UTF-8 byte with U+FFFD. It also replaces U+FFFE and U+FFFF, which
-// XML forbids.
-func appendValidXML(dst, b []byte) []byte {
-	for len(b) > 0 {
-		r, n := utf8.DecodeRune(b)
-		if r == 0xFFFE || r == 0xFFFF {
-			r = utf8.RuneError
-		}
-		dst = utf8.AppendRune(dst, r)
-		b = b[n:]
-	}
-	return dst
-}

@@ -3,11 +3,11 @@ package sqs
 import (
 	"errors"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // maxDelay is the longest DelaySeconds.
@@ -69,19 +69,9 @@ func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
 	w.endPlain("MessageId")
 	if q.Config.Kind == settings.KindFIFO {
 		w.beginPlain("SequenceNumber")
-		w.b = appendSequence(w.b, p.Seq)
+		w.b = p.Seq.AppendPadded(w.b)
 		w.endPlain("SequenceNumber")
 	}
-}
-
-// appendSequence appends a sequence number, zero-padded to 20 digits so that the numbers sort as strings.
-func appendSequence(dst []byte, s core.Seq) []byte {
-	var digits [20]byte
-	n := len(strconv.AppendUint(digits[:0], uint64(s), 10))
-	for range len(digits) - n {
-		dst = append(dst, '0')
-	}
-	return append(dst, digits[:n]...)
 }
 
 func sendMessageBatch(req *request) error {
@@ -213,7 +203,7 @@ func base64Bytes(b text) int {
 
 // addMessage validates a request entry, converts it to a message and appends the message to req.messages.
 func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
-	if !validText(e.body) {
+	if !awswire.ValidText(e.body) {
 		return d, fail(faultInvalidMessageContents, textCharacter, firstInvalidChar(e.body), "the message body")
 	}
 	delay, err := checkDelay(q, e)

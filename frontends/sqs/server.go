@@ -19,6 +19,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/plugins"
 )
@@ -50,11 +51,12 @@ const (
 
 // server handles requests on all SQS listeners. A new server is created each time this node becomes the primary.
 type server struct {
-	config  Config
-	host    plugins.Host
-	broker  plugins.Broker
-	latency *prometheus.HistogramVec
-	actions map[string]action
+	config   Config
+	host     plugins.Host
+	broker   plugins.Broker
+	latency  *prometheus.HistogramVec
+	actions  map[string]action
+	endpoint *awswire.Endpoint
 
 	keysSet         chan struct{} // closed once access keys are configured
 	anonymous       *backend
@@ -70,7 +72,7 @@ type server struct {
 
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
-		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
+		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency, endpoint: awswire.SharedEndpoint(p.host),
 		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
 		bodyDigests: newDigestCache(), tooLarge: frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
 	}

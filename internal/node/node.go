@@ -185,7 +185,7 @@ func (n *Node) openPlugins() error {
 	}
 	return n.plugins.init(plugins.Host{
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
-		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
+		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients, Addrs: n.Addrs,
 		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))

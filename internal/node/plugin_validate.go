@@ -81,7 +81,7 @@ func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
 		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[event.Observer](),
-		reflect.TypeFor[core.Tracer](),
+		reflect.TypeFor[core.Tracer](), reflect.TypeFor[core.TopicService](),
 	}
 	extras := []reflect.Type{
 		reflect.TypeFor[plugins.QueueDefaulter](),

@@ -166,6 +166,10 @@ func (s *pluginSet) addHooks(o *core.Options) {
 	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
 		o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 	}
+	o.TopicServices = make(map[string]core.TopicService)
+	for p, service := range implementing[core.TopicService](s.enabled) {
+		o.TopicServices[p.name] = service
+	}
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
 		o.Interceptors = append(o.Interceptors, hook)
 	}

@@ -30,6 +30,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
 		NewQueue:     func(string, *settings.QueueConfig) {},
+		Addrs:        func() map[string]string { return nil },
 		Shared:       new(plugins.Shared),
 	}
 }

@@ -35,7 +35,7 @@ func (s *signer) sign(dst, text []byte) {
 	s.macs.Put(h)
 }
 
-// maxSigners limits the number of cached signing keys. There is one for each access key, day and region in use.
+// maxSigners limits the number of cached signing keys. There is one for each access key, day, region and service in use.
 const maxSigners = 1024
 
 // cache stores signers to avoid deriving a key for every request.
@@ -44,12 +44,12 @@ type cache struct {
 	m  map[cacheKey]*signer
 }
 
-type cacheKey struct{ id, date, region string }
+type cacheKey struct{ id, date, region, service string }
 
 func (k *cache) get(c *Claim) (*signer, bool) {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
-	s, ok := k.m[cacheKey{c.key.id, view(c.date), view(c.region)}]
+	s, ok := k.m[cacheKey{c.key.id, view(c.date), view(c.region), view(c.service)}]
 	return s, ok
 }
 
@@ -60,5 +60,5 @@ func (k *cache) put(c *Claim, s *signer) {
 		// If the cache is full, discard every entry. Signing keys change daily, so most entries are obsolete anyway.
 		k.m = make(map[cacheKey]*signer)
 	}
-	k.m[cacheKey{c.key.id, strings.Clone(view(c.date)), strings.Clone(view(c.region))}] = s
+	k.m[cacheKey{c.key.id, strings.Clone(view(c.date)), strings.Clone(view(c.region)), string(c.service)}] = s
 }

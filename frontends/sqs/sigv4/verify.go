@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -78,6 +79,8 @@ type Options struct {
 	Secrets map[string]string // maps access key IDs to secrets
 	Service string            // service required in the credential scope, such as "sqs"
 	Region  string            // region required in the credential scope; empty allows any
+	// OtherServices lists further services that the scope may name. The caller then checks [Claim.CheckService].
+	OtherServices []string
 	// Covered lists lowercase names of headers that must be signed if present. Host must always be signed.
 	Covered []string
 	// RefuseTokens rejects requests with a session token. By default the token is ignored.
@@ -150,9 +153,19 @@ func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 	return c.checkTime(now)
 }
 
+// CheckService returns an *Error if the request is signed for a different service.
+func (c *Claim) CheckService(service string) error {
+	if string(c.service) != service {
+		return refuse(Mismatch, "Credential should be scoped to correct service: '%s'.", service)
+	}
+	return nil
+}
+
 func (v *Verifier) checkScope(c *Claim) error {
-	if string(c.service) != v.options.Service {
-		return refuse(Mismatch, "Credential should be scoped to correct service: '%s'.", v.options.Service)
+	if !slices.Contains(v.options.OtherServices, view(c.service)) {
+		if err := c.CheckService(v.options.Service); err != nil {
+			return err
+		}
 	}
 	if v.options.Region != "" && string(c.region) != v.options.Region {
 		return refuse(Mismatch, "Credential should be scoped to a valid region, not '%s'.", c.region)

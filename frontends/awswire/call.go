@@ -1,0 +1,131 @@
+package awswire
+
+import (
+	"cmp"
+	"strconv"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	// DeliveryHeader is in every request that SNS sends to an endpoint. The broker's own HTTP listeners refuse such
+	// requests, so that a subscription cannot reach them through another node or a proxy.
+	DeliveryHeader = "X-Amz-Sns-Message-Type"
+	// CertificatePrefix starts the path of the certificate with which subscribers verify SNS messages.
+	CertificatePrefix = "/SimpleNotificationService-"
+)
+
+// Endpoint describes the AWS endpoint of a node. The plugins fill it in during Init, and only read it afterward.
+type Endpoint struct {
+	Region, Account string
+	URLBase         string // sqs.url_base without a trailing slash; may be empty
+	Lenient         bool   // ARNs of other regions and accounts are accepted
+	SNS             bool   // the SNS plugin is enabled
+}
+
+// SharedEndpoint returns the node's Endpoint.
+func SharedEndpoint(host plugins.Host) *Endpoint {
+	return plugins.Share(host, func() *Endpoint { return &Endpoint{Region: "us-east-1", Account: "000000000000"} })
+}
+
+// ARN returns the ARN of a resource of a service such as "sns".
+func (e *Endpoint) ARN(service, resource string) string {
+	return "arn:aws:" + service + ":" + e.Region + ":" + e.Account + ":" + resource
+}
+
+// UserARN returns the ARN of a user. The name of an anonymous client is empty.
+func (e *Endpoint) UserARN(name string) string {
+	return "arn:aws:iam::" + e.Account + ":user/" + cmp.Or(name, "anonymous")
+}
+
+// Request is an authenticated SNS request. It travels as the fields of core.Client.Call, possibly to another shard.
+type Request struct {
+	ID, Path, Query, Body []byte // Query and Body are still escaped
+	URLBase               []byte // the scheme and host at which the client reaches the broker
+	Trace                 []byte // the header X-Amzn-Trace-Id, if it is valid
+	Signed                bool   // the request has a signature, which has been verified if the broker has access keys
+	// Public means that the client is not authenticated, and may only fetch the certificate or follow a URL from a message.
+	Public bool
+}
+
+// Fields returns r as the request of a call. New fields may only be appended, because shards can run different versions.
+func (r *Request) Fields() [][]byte {
+	return [][]byte{r.ID, r.Path, r.Query, r.Body, r.URLBase, r.Trace, flag(r.Signed), flag(r.Public)}
+}
+
+func flag(set bool) []byte {
+	if set {
+		return []byte{1}
+	}
+	return nil
+}
+
+// ParseRequest is the inverse of [Request.Fields]. The error is core.ErrInvalidArgument.
+func ParseRequest(f [][]byte) (Request, error) {
+	if len(f) < 8 {
+		return Request{}, core.ErrInvalidArgument
+	}
+	return Request{f[0], f[1], f[2], f[3], f[4], f[5], len(f[6]) > 0, len(f[7]) > 0}, nil
+}
+
+// Response is the result of a [Request].
+type Response struct {
+	Status       int    // HTTP status
+	Action, Code string // for metrics; Action is empty if it is unknown, and Code if there was no error
+	ContentType  string
+	Body         []byte
+}
+
+// Fields returns r as the response of a call.
+func (r *Response) Fields() [][]byte {
+	return [][]byte{strconv.AppendInt(nil, int64(r.Status), 10), []byte(r.Action), []byte(r.Code), []byte(r.ContentType), r.Body}
+}
+
+// ParseResponse is the inverse of [Response.Fields].
+func ParseResponse(f [][]byte) (Response, error) {
+	if len(f) < 5 {
+		return Response{}, core.ErrInvalidArgument
+	}
+	status, err := strconv.Atoi(string(f[0]))
+	return Response{status, string(f[1]), string(f[2]), string(f[3]), f[4]}, err
+}
+
+// XML builds the body of a Query response.
+type XML []byte
+
+// Open appends a start tag.
+func (x *XML) Open(name string) { *x = append(append(append(*x, '<'), name...), '>') }
+
+// Close appends an end tag.
+func (x *XML) Close(name string) { *x = append(append(append(*x, "</"...), name...), '>') }
+
+// Text appends an element that holds text.
+func (x *XML) Text(name, value string) {
+	x.Open(name)
+	*x = AppendXML(*x, []byte(value))
+	x.Close(name)
+}
+
+// Group appends an element whose children hold text. The arguments are their alternating names and values.
+func (x *XML) Group(name string, children ...string) {
+	x.Open(name)
+	for i := 0; i+1 < len(children); i += 2 {
+		x.Text(children[i], children[i+1])
+	}
+	x.Close(name)
+}
+
+// Result returns the response of an action, given the content of its result element. If that is nil, there is no such
+// element.
+func Result(namespace, action string, content XML, requestID []byte) []byte {
+	x := append(make(XML, 0, 320+len(content)), "<"+action+`Response xmlns="`+namespace+`">`...)
+	if content != nil {
+		x.Open(action + "Result")
+		x = append(x, content...)
+		x.Close(action + "Result")
+	}
+	x.Group("ResponseMetadata", "RequestId", string(requestID))
+	x.Close(action + "Response")
+	return x
+}

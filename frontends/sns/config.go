@@ -1,0 +1,112 @@
+package sns
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"strings"
+
+	"github.com/leasemq/broker/frontends/awswire"
+)
+
+// Config is the "sns" configuration section.
+type Config struct {
+	Enabled          bool     `yaml:"enabled" doc:"Serve the SNS API on the SQS listener. If false, stored subscriptions are kept, but get no messages."`
+	AllowedEndpoints []string `yaml:"allowed_endpoints" reload:"true" doc:"Hosts that HTTP and HTTPS subscriptions may call: a name, *.DOMAIN or an IP address, each with an optional :PORT; a network such as 10.0.0.0/8; or * for any public address. Development mode also allows loopback and private addresses."`
+	CAFile           string   `yaml:"ca_file" doc:"PEM file with the CA certificates to trust for HTTPS endpoints instead of the system's."`
+	Topics           []Topic  `yaml:"topics" reload:"true" doc:"Topics to create or update at startup and on reload. A topic that is removed from this list is kept."`
+}
+
+// Topic is a declared topic.
+type Topic struct {
+	Name          string            `yaml:"name" required:"true" doc:"Name of the topic: 1-256 letters, digits, - or _. The suffix .fifo makes it a FIFO topic."`
+	Attributes    map[string]string `yaml:"attributes" doc:"Topic attributes by their SNS names, such as ContentBasedDeduplication."`
+	Tags          map[string]string `yaml:"tags" doc:"Tags of the topic."`
+	Subscriptions []Subscription    `yaml:"subscriptions" doc:"Subscriptions of the topic. A subscription that is removed from this list is deleted."`
+}
+
+// Subscription is a declared subscription.
+type Subscription struct {
+	Queue             string `yaml:"queue" doc:"Queue that gets the messages. Set either queue or url."`
+	URL               string `yaml:"url" doc:"HTTP or HTTPS endpoint that gets the messages after it has confirmed the subscription. Its host must be in sns.allowed_endpoints."`
+	Raw               bool   `yaml:"raw" doc:"Deliver the bare message instead of the JSON envelope."`
+	FilterPolicy      string `yaml:"filter_policy" doc:"Filter policy, as JSON text."`
+	FilterPolicyScope string `yaml:"filter_policy_scope" oneof:"MessageAttributes|MessageBody" doc:"What the filter policy tests. Defaults to MessageAttributes."`
+	DeadLetterQueue   string `yaml:"dead_letter_queue" doc:"Queue for the messages that cannot be delivered."`
+	DeliveryPolicy    string `yaml:"delivery_policy" doc:"Retry and throttle policy of an HTTP or HTTPS subscription, as JSON text."`
+}
+
+// Validate reports all invalid settings that the struct tags do not cover.
+func (c *Config) Validate() error {
+	var errs []error
+	report := func(err error, key string, args ...any) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), strings.TrimPrefix(err.Error(), textInvalid)))
+		}
+	}
+	_, err := parseAllowList(c.AllowedEndpoints, false)
+	report(err, "allowed_endpoints")
+	if !c.Enabled && len(c.Topics) > 0 {
+		report(errors.New("topics cannot be declared while sns.enabled is false"), "topics")
+	}
+	aws, seen := &awswire.Endpoint{Lenient: true}, make(map[string]bool)
+	for i, declared := range c.Topics {
+		record, err := declared.record(topicRecord{Name: declared.Name})
+		if err == nil && seen[declared.Name] {
+			err = fmt.Errorf("duplicate topic %q", declared.Name)
+		}
+		report(err, "topics[%d]", i)
+		seen[declared.Name] = true
+		for j, s := range declared.Subscriptions {
+			sub, err := s.record(aws, record.Name)
+			if key := declared.Name + " " + sub.Endpoint; err == nil && seen[key] {
+				err = errors.New("duplicate subscription")
+			} else {
+				seen[key] = true
+			}
+			report(err, "topics[%d].subscriptions[%d]", i, j)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// record returns a topic's stored record with the declared attributes and tags added.
+func (t *Topic) record(r topicRecord) (_ topicRecord, err error) {
+	if !validTopicName(t.Name, isFIFO(t.Name)) {
+		return r, fmt.Errorf(`invalid name %q: use 1-%d letters, digits, "-" or "_", optionally ending in .fifo`, t.Name, maxTopicName)
+	}
+	r = r.clone()
+	maps.Copy(r.Tags, t.Tags)
+	return r, cmp.Or(setEach(t.Attributes, r.set), checkTags(r.Tags))
+}
+
+// record returns the record of a declared subscription, without the fields that the broker chooses.
+func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscriptionRecord, error) {
+	r := subscriptionRecord{Topic: topic, Protocol: protocolSQS, Endpoint: aws.ARN("sqs", s.Queue), Declared: true, Attributes: map[string]string{}}
+	if (s.Queue == "") == (s.URL == "") {
+		return r, errors.New("set either queue or url")
+	}
+	if s.URL != "" {
+		u, err := url.Parse(s.URL)
+		if err != nil || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
+			return r, errors.New("invalid url: use a URL such as https://example.com/events")
+		}
+		r.Protocol, r.Endpoint = u.Scheme, s.URL
+	}
+	attributes := map[string]string{
+		attrRaw: fmt.Sprint(s.Raw), attrFilterPolicy: s.FilterPolicy, attrFilterScope: cmp.Or(s.FilterPolicyScope, scopeAttributes),
+		attrDeliveryPolicy: s.DeliveryPolicy,
+	}
+	if s.DeadLetterQueue != "" {
+		policy, _ := json.Marshal(redrivePolicy{aws.ARN("sqs", s.DeadLetterQueue)}) // cannot fail
+		attributes[attrRedrivePolicy] = string(policy)
+	}
+	if err := setEach(attributes, r.set); err != nil {
+		return r, err
+	}
+	_, err := parseSubscription(aws, r)
+	return r, err
+}

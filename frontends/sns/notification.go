@@ -1,0 +1,303 @@
+package sns
+
+import (
+	"cmp"
+	"crypto"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/pem"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	_ "crypto/sha1" // for signature version 1
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/frontends/sns/filter"
+)
+
+// The types of messages to subscribers.
+const (
+	typeNotification = "Notification"
+	typeSubscribe    = "SubscriptionConfirmation"
+	typeUnsubscribe  = "UnsubscribeConfirmation"
+)
+
+const (
+	maxRawAttributes = 10 // of a message that is published through SNS and delivered raw to a queue, as on AWS
+	// encodingAttribute marks an envelope whose Message is in base64, because another protocol published a binary body.
+	encodingAttribute = "LeaseMQ.BodyEncoding"
+	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
+	headerAttribute = "x-amz-sns-"
+)
+
+// notification holds the work that the subscriptions of a topic share for one message. It is the Shared field of a
+// core.Offer.
+type notification struct {
+	*core.Offer
+	subject    string
+	attributes []core.Attribute // the user attributes, without the subject
+	byName     filter.Document  // the same attributes, for filter policies; made on demand
+	variants   []*variant
+}
+
+// variant is the message as the subscriptions of one or more protocols see it. Its fields are made on demand.
+type variant struct {
+	protocol string // empty for the default text
+	text     []byte
+	document filter.Document
+	parsed   bool // document is valid
+	raw      *core.Message
+	// The parts of the envelope before and after the fields that depend on the subscription.
+	head, tail []byte
+	sequenceAt int
+}
+
+func newNotification(o *core.Offer) *notification {
+	n := &notification{Offer: o, variants: []*variant{{text: o.Message.Body}}}
+	for _, a := range o.Message.Attributes {
+		switch protocol, isText := strings.CutPrefix(a.Name, textAttribute); {
+		case a.Kind == core.AttributeSystem && isText:
+			n.variants = append(n.variants, &variant{protocol: protocol, text: a.Value})
+		case a.Kind != core.AttributeUser:
+		case a.Name == subjectAttribute:
+			n.subject = strings.ToValidUTF8(string(a.Value), "\uFFFD")
+		default:
+			n.attributes = append(n.attributes, a)
+		}
+	}
+	return n
+}
+
+// copyFor implements core.Subscription.Copy.
+func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
+	n, _ := o.Shared.(*notification)
+	if n == nil {
+		n = newNotification(o)
+		o.Shared = n
+	}
+	v := n.variants[max(0, slices.IndexFunc(n.variants, func(v *variant) bool { return v.protocol == sub.Protocol }))]
+	if sub.filter != nil && !sub.filter.Match(n.document(sub, v), &o.Steps) {
+		return core.Copy{}
+	}
+	var c core.Copy
+	if sub.raw || sub.Protocol == protocolSMS {
+		c.Message = n.bare(v)
+		c.Undeliverable = sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes
+	} else {
+		c.Message = n.envelope(s, sub, v)
+		c.SequenceAt = v.sequenceAt
+	}
+	if sub.isHTTP() {
+		c.Message = new(withHeaders(*c.Message, typeNotification, o.Message.ID, sub.raw))
+	}
+	return c
+}
+
+// document returns what the subscription's filter policy tests.
+func (n *notification) document(sub *subscription, v *variant) filter.Document {
+	if sub.Attributes[attrFilterScope] == scopeBody {
+		if !v.parsed {
+			v.document, v.parsed = filter.ParseBody(v.text), true
+		}
+		return v.document
+	}
+	if n.byName == nil {
+		n.byName = make(filter.Document, len(n.attributes))
+		for _, a := range n.attributes {
+			n.byName.AddAttribute(a.Name, a.Type, a.Value)
+		}
+	}
+	return n.byName
+}
+
+// bare returns the message for raw delivery.
+func (n *notification) bare(v *variant) *core.Message {
+	if v.raw == nil {
+		v.raw = new(*n.Message)
+		v.raw.Body = v.text
+		v.raw.Attributes = slices.DeleteFunc(slices.Clone(v.raw.Attributes), func(a core.Attribute) bool {
+			return a.Name == subjectAttribute || a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, textAttribute)
+		})
+	}
+	return v.raw
+}
+
+// envelope returns the message whose body is the JSON envelope for a subscription.
+func (n *notification) envelope(s *service, sub *subscription, v *variant) *core.Message {
+	key := s.signer.Load()
+	if v.head == nil {
+		n.prepare(v, sub.topic.settings.Load(), key)
+	}
+	body := append(make([]byte, 0, len(v.head)+len(v.tail)+2*len(sub.URLBase)+len(sub.arn)+160), v.head...)
+	if !isFIFO(sub.Topic) {
+		body = appendField(body, "SigningCertURL", sub.URLBase+key.path)
+	}
+	body = appendField(body, "UnsubscribeURL", sub.URLBase+"/?Action=Unsubscribe&SubscriptionArn="+sub.arn)
+	m := n.Message
+	out := &core.Message{
+		Body: append(body, v.tail...), Origin: core.OriginSQS, Topic: m.Topic, Group: m.Group, DedupID: m.DedupID,
+		Priority: m.Priority, Delay: m.Delay, TTL: m.TTL, ExpiresAt: m.ExpiresAt,
+	}
+	if i := slices.IndexFunc(m.Attributes, func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }); i >= 0 {
+		out.Attributes = m.Attributes[i : i+1 : i+1]
+	}
+	return out
+}
+
+// prepare makes the parts of the envelope that are the same for all subscriptions, including the signature.
+func (n *notification) prepare(v *variant, t *topicSettings, key *signer) {
+	text, attributes := string(v.text), n.attributes
+	if !utf8.Valid(v.text) || awswire.HasNonCharacter(v.text) {
+		text = base64.StdEncoding.EncodeToString(v.text)
+		attributes = append(slices.Clip(attributes), core.Attribute{Name: encodingAttribute, Value: []byte("base64")})
+	}
+	fields := [][2]string{{"Type", typeNotification}, {"MessageId", n.Message.ID.String()}, {"TopicArn", t.arn}}
+	if n.subject != "" {
+		fields = append(fields, [2]string{"Subject", n.subject})
+	}
+	fields = append(fields, [2]string{"Message", text}, [2]string{"Timestamp", timestamp(time.UnixMilli(n.At))})
+	if isFIFO(t.Name) {
+		v.head = appendField(appendFields(fields), "SequenceNumber", strings.Repeat("0", core.SequenceDigits))
+		v.sequenceAt = len(v.head) - len(`"`) - core.SequenceDigits
+	} else {
+		v.head = key.signed(fields, t)
+	}
+	if len(attributes) > 0 {
+		v.tail = appendAttributes([]byte(`,"MessageAttributes":{`), attributes)
+	}
+	v.tail = append(v.tail, '}')
+}
+
+// appendAttributes appends the members and the end of the envelope's MessageAttributes.
+func appendAttributes(b []byte, attributes []core.Attribute) []byte {
+	for i, a := range attributes {
+		if slices.ContainsFunc(attributes[i+1:], func(later core.Attribute) bool { return later.Name == a.Name }) {
+			continue // other protocols allow repeated names; the last one wins
+		}
+		kind, value := cmp.Or(a.Type, "String"), string(a.Value)
+		if !strings.HasPrefix(kind, "Binary") && !awswire.ValidText(a.Value) {
+			kind = "Binary"
+		}
+		if strings.HasPrefix(kind, "Binary") {
+			value = base64.StdEncoding.EncodeToString(a.Value)
+		}
+		b = append(awswire.AppendQuoted(b, []byte(a.Name)), ':')
+		b = append(append(b, appendFields([][2]string{{"Type", kind}, {"Value", value}})...), "},"...)
+	}
+	return append(b[:len(b)-1], '}')
+}
+
+// appendFields starts a JSON object with string members.
+func appendFields(fields [][2]string) (b []byte) {
+	for _, f := range fields {
+		b = appendField(b, f[0], f[1])
+	}
+	b[0] = '{'
+	return b
+}
+
+func appendField(b []byte, name, value string) []byte {
+	return awswire.AppendQuoted(append(b, `,"`+name+`":`...), []byte(value))
+}
+
+func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
+
+// withHeaders returns m with the attributes from which an outbox makes the HTTP headers.
+func withHeaders(m core.Message, kind string, id core.MessageID, raw bool) core.Message {
+	add := func(name, value string) {
+		m.Attributes = append(slices.Clip(m.Attributes), core.Attribute{Kind: core.AttributeSystem, Name: headerAttribute + name, Value: []byte(value)})
+	}
+	add("message-type", kind)
+	if add("message-id", id.String()); raw {
+		add("rawdelivery", "true")
+	}
+	return m
+}
+
+// notice returns the message that asks an endpoint to confirm its subscription, or says that the subscription has ended.
+func (s *service) notice(sub *subscription, t *topicSettings, kind string) core.Message {
+	text := "You have chosen to subscribe to the topic " + t.arn + ".\nTo confirm the subscription"
+	if kind == typeUnsubscribe {
+		text = "You have chosen to deactivate subscription " + sub.arn + ".\nTo cancel this operation and restore the subscription"
+	}
+	id, key := core.NewMessageID(), s.signer.Load()
+	body := key.signed([][2]string{
+		{"Type", kind},
+		{"MessageId", id.String()},
+		{"Token", sub.Token},
+		{"TopicArn", t.arn},
+		{"Message", text + ", visit the SubscribeURL included in this message."},
+		{"SubscribeURL", sub.URLBase + "/?Action=ConfirmSubscription&TopicArn=" + t.arn + "&Token=" + sub.Token},
+		{"Timestamp", timestamp(time.Now())},
+	}, t)
+	body = append(appendField(body, "SigningCertURL", sub.URLBase+key.path), '}')
+	return withHeaders(core.Message{Body: body, Origin: core.OriginSQS, Internal: true}, kind, id, false)
+}
+
+// keyPair is the stored form of the signing key. The broker creates it when a subscription first needs it.
+type keyPair struct {
+	Key         []byte `json:"key"`         // PKCS #1, DER
+	Certificate []byte `json:"certificate"` // self-signed, DER
+}
+
+// signer signs messages, as described in the Amazon SNS Developer Guide under "Verifying message signatures".
+type signer struct {
+	key         *rsa.PrivateKey
+	certificate []byte // PEM
+	path        string // of the certificate's URL
+}
+
+func (k *keyPair) signer() (*signer, error) {
+	key, err := x509.ParsePKCS1PrivateKey(k.Key)
+	sum := sha256.Sum256(k.Certificate)
+	return &signer{key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.Certificate}), awswire.CertificatePrefix + hex.EncodeToString(sum[:16]) + ".pem"}, err
+}
+
+// createKey creates and stores the signing key unless it exists.
+func (s *service) createKey() error {
+	if s.signer.Load() != nil {
+		return nil
+	}
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		return err
+	}
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "LeaseMQ SNS"}, KeyUsage: x509.KeyUsageDigitalSignature,
+		NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(50, 0, 0),
+	}
+	pair, tx := keyPair{Key: x509.MarshalPKCS1PrivateKey(key)}, s.broker.Begin()
+	if pair.Certificate, err = x509.CreateCertificate(rand.Reader, template, template, key.Public(), key); err != nil {
+		return err
+	}
+	created, err := pair.signer()
+	if err = cmp.Or(err, put(tx, keyRecord, pair)); err == nil {
+		err = commit(tx)
+	}
+	if err == nil {
+		s.signer.Store(created)
+	}
+	return err
+}
+
+// signed starts a JSON object with the given fields and their signature.
+func (s *signer) signed(fields [][2]string, t *topicSettings) []byte {
+	version, algorithm := "1", crypto.SHA1
+	if t.Attributes[attrSignatureVersion] == "2" {
+		version, algorithm = "2", crypto.SHA256
+	}
+	h := algorithm.New()
+	for _, f := range slices.SortedFunc(slices.Values(fields), func(a, b [2]string) int { return strings.Compare(a[0], b[0]) }) {
+		h.Write([]byte(f[0] + "\n" + f[1] + "\n"))
+	}
+	signature, _ := rsa.SignPKCS1v15(nil, s.key, algorithm, h.Sum(nil)) // cannot fail for a key that has been parsed
+	return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", base64.StdEncoding.EncodeToString(signature)}))
+}

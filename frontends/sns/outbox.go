@@ -1,0 +1,273 @@
+package sns
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	requestTimeout = 15 * time.Second // as on AWS
+	maxRequests    = 8                // in progress for one subscription
+	// inFlightBytes limits the memory of all requests in progress. Each user has a share of it.
+	inFlightBytes = 16 << 20
+	requestBytes  = 32 << 10 // memory of a request, apart from its message
+	outboxBytes   = 16 << 10 // memory of an idle outbox: its goroutine and its queue
+	// deadLetterRetry is the wait before another attempt if the dead-letter queue cannot take a message now.
+	deadLetterRetry = 10 * time.Second
+)
+
+// The outcomes of a request, as metric labels.
+const (
+	outcomeDelivered = "delivered"
+	outcomeRetried   = "retried"
+	outcomeFailed    = "failed"
+)
+
+// outbox posts the messages in the internal queue of an HTTP subscription. An attempt is a lease, and the wait for a retry
+// is a release with a delay, so both survive a restart.
+type outbox struct {
+	subscription atomic.Pointer[subscription]
+	stop         context.CancelFunc // nil until the outbox is started; guarded by service.mu
+
+	delivered, failed atomic.Int64
+	lastError         atomic.Pointer[deliveryError]
+}
+
+type deliveryError struct {
+	text string
+	at   time.Time
+}
+
+// outboxRunner owns the goroutines of all outboxes.
+type outboxRunner struct {
+	*service
+	ctx     context.Context
+	clients plugins.Broker
+	group   sync.WaitGroup
+}
+
+// declareOutbox creates the queue of an outbox. Like the queue of a durable subscription, it does not make publishers wait
+// when its user runs out of space.
+func declareOutbox(ctx context.Context, c *core.Client, name string) error {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg.Overflow, cfg.Charge = settings.OverflowDropOldest, settings.ChargeNone
+	_, _, err := c.Declare(ctx, name, cfg)
+	return err
+}
+
+// startOutboxes runs all current and future outboxes until ctx ends. The returned function waits for them.
+func (s *service) startOutboxes(ctx context.Context, b plugins.Broker) (await func()) {
+	r := &outboxRunner{service: s, ctx: ctx, clients: b}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.outboxes = r
+	for _, sub := range s.subscriptions {
+		if sub.outbox != nil {
+			r.start(sub.outbox)
+		}
+	}
+	return func() {
+		s.mu.Lock()
+		s.outboxes = nil
+		s.mu.Unlock()
+		r.group.Wait()
+	}
+}
+
+// start starts an outbox, unless it is running or r is nil.
+func (r *outboxRunner) start(o *outbox) {
+	if r != nil && o.stop == nil {
+		var ctx context.Context
+		ctx, o.stop = context.WithCancel(r.ctx)
+		r.group.Go(func() { r.run(ctx, o) })
+	}
+}
+
+func (r *outboxRunner) run(ctx context.Context, o *outbox) {
+	owner, slots := r.broker.NewOwner(), make(chan struct{}, maxRequests)
+	var requests sync.WaitGroup
+	defer func() {
+		requests.Wait()
+		_ = r.broker.ReleaseOwner(owner, nil) // after an error, the engine has stopped and the leases have ended
+	}()
+	for ctx.Err() == nil {
+		slots <- struct{}{} // a request that is in progress ends with ctx
+		payer := budget.Payer{User: o.subscription.Load().userName()}
+		got, err := r.broker.Receive(ctx, o.subscription.Load().queue, core.ReceiveOptions{
+			Owner: owner, Wait: time.Minute, Grant: func(int64) bool { return r.inFlight.Room(payer) > 0 },
+		}, nil)
+		if len(got) == 0 || err != nil {
+			<-slots
+			r.pause(ctx, o, err)
+			continue
+		}
+		sub, size := o.subscription.Load(), requestBytes+got[0].SizeBytes()
+		policy := sub.topic.settings.Load().delivery.apply(sub.delivery)
+		r.inFlight.Add(payer, size)
+		requests.Go(func() {
+			r.deliver(ctx, sub, &policy, &got[0])
+			r.inFlight.Add(payer, -size)
+			<-slots
+		})
+		if policy.Throttle != nil {
+			wait.For(ctx.Done(), time.Second/time.Duration(policy.Throttle.PerSecond))
+		}
+	}
+}
+
+// pause waits after a receive that returned no message. The error is context.Canceled if memory is short.
+func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
+	if errors.Is(err, core.ErrNoQueue) {
+		r.mu.Lock()
+		if ctx.Err() == nil { // the subscription still exists, so an operator has deleted the queue
+			_ = declareOutbox(ctx, r.broker, o.subscription.Load().queue) // the next receive finds out
+		}
+		r.mu.Unlock()
+	}
+	wait.For(ctx.Done(), 200*time.Millisecond)
+}
+
+// deliver makes one attempt, and settles the message according to its outcome.
+func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery) {
+	client := r.broker
+	if u := sub.User; u != nil {
+		client = r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
+	}
+	settlement, isNotice := core.Settlement{Receipt: d.Receipt}, len(d.Topic) == 0
+	switch {
+	case !isNotice && sub.State != stateConfirmed:
+		client.CountDiscarded(discard.SubscriptionEnded, sub.queue, 1)
+	case !client.AdmitDelivery(d):
+	case client.ConfirmPrimary() != nil:
+		settlement.Action, settlement.Delay = core.SettleUnseen, time.Second
+	default:
+		retry, err := r.post(ctx, sub, policy, d)
+		switch attempts := int(d.State.Receives); {
+		case err == nil:
+			sub.outbox.delivered.Add(1)
+			r.attempts.WithLabelValues(outcomeDelivered).Inc()
+		case ctx.Err() != nil:
+			settlement.Action = core.SettleUnseen
+		case retry && attempts <= policy.Retry.Retries:
+			r.report(sub, outcomeRetried, err)
+			settlement.Action, settlement.Delay = core.SettleRelease, policy.Retry.delay(attempts-1)
+		default:
+			r.report(sub, outcomeFailed, err)
+			if isNotice || r.giveUp(ctx, client, sub, d, retry) {
+				break
+			}
+			settlement.Action, settlement.Delay = core.SettleRelease, deadLetterRetry
+		}
+	}
+	r.settle(ctx, sub.queue, settlement)
+}
+
+// settle keeps trying while the node may still renew its primary lease. Any other error means that the message is gone or
+// that the engine has stopped.
+func (r *outboxRunner) settle(ctx context.Context, queue string, s core.Settlement) {
+	for errors.Is(r.broker.SettleAsync(queue, []core.Settlement{s}, func([]error, error) {}), core.ErrNotPrimary) && wait.For(ctx.Done(), time.Second) {
+	}
+}
+
+func (r *outboxRunner) report(sub *subscription, outcome string, err error) {
+	if r.attempts.WithLabelValues(outcome).Inc(); outcome == outcomeFailed {
+		sub.outbox.failed.Add(1)
+	}
+	sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", err), time.Now()})
+	if r.deliveryWarning.Allow() {
+		r.host.Logger.Warn("SNS delivery failed", "topic", sub.Topic, "endpoint", sub.loggedEndpoint(), "outcome", outcome, "error", err)
+	}
+}
+
+// post sends a message to the endpoint. After an error, it reports whether another attempt could succeed.
+func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery) (retry bool, _ error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, sub.Endpoint, bytes.NewReader(d.Body))
+	if err != nil {
+		return false, errors.New("invalid URL")
+	}
+	if _, _, err := r.dialer.splitHost(hostPort(req.URL)); err != nil {
+		return true, err // a connection that was opened before a reload would not be checked again
+	}
+	h := req.Header
+	for a := range d.Attributes {
+		if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
+			h.Set(a.Name, string(a.Value))
+		} else if a.Kind == core.AttributeSystem && a.Name == traceAttribute && !bytes.ContainsAny(a.Value, "\r\n") {
+			h.Set("X-Amzn-Trace-Id", string(a.Value))
+		}
+	}
+	if h.Get(awswire.DeliveryHeader) != typeSubscribe {
+		h.Set("X-Amz-Sns-Subscription-Arn", sub.arn)
+	}
+	h.Set("X-Amz-Sns-Topic-Arn", sub.topic.settings.Load().arn)
+	h.Set("User-Agent", "Amazon Simple Notification Service Agent") // some endpoints check it
+	h.Set("Accept-Encoding", "gzip,deflate")
+	h.Set("Connection", "Keep-Alive")
+	if h.Set("Content-Type", policy.Request.ContentType); len(d.Topic) == 0 {
+		h.Set("Content-Type", defaultContentType)
+	}
+	resp, err := r.client.Do(req)
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		return true, failed.Err // without the URL, which may hold a secret
+	} else if err != nil {
+		return true, err
+	}
+	defer resp.Body.Close()
+	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // so that the connection can be reused
+	if resp.StatusCode/100 == 2 {
+		return false, nil
+	}
+	return resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests, fmt.Errorf("the endpoint responded with status %d", resp.StatusCode)
+}
+
+// giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message
+// must stay, because that queue cannot take it now.
+func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, exhausted bool) bool {
+	reason := discard.Rejected
+	if exhausted {
+		reason = discard.MaxReceives
+	}
+	if sub.deadLetterQueue != "" {
+		m := core.Message{Body: d.Body, Group: string(d.Group), ContentType: string(d.ContentType), Topic: string(d.Topic), Origin: d.Origin, Internal: true}
+		for a := range d.Attributes {
+			if a.Kind != core.AttributeSystem || !strings.HasPrefix(a.Name, headerAttribute) {
+				m.Attributes = append(m.Attributes, a)
+			}
+		}
+		tx := c.Begin()
+		err := errors.Join(tx.Publish(sub.deadLetterQueue, m), tx.SettleHeld(sub.queue, core.Settlement{Receipt: d.Receipt}))
+		if err == nil {
+			_, err = tx.Commit(ctx)
+		}
+		switch {
+		case errors.Is(err, core.ErrForbidden):
+			reason = discard.Denied
+		case errors.Is(err, core.ErrNoQueue):
+			reason = discard.NoQueue
+		case err != nil:
+			sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("dead-letter queue: %.300v", err), time.Now()})
+			return false
+		default:
+			return true
+		}
+	}
+	c.CountDiscarded(reason, prefix+sub.Topic, 1)
+	return true
+}

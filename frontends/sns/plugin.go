@@ -1,0 +1,170 @@
+package sns
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/loglimit"
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	pluginName = "sns"
+	// prefix starts the names of the plugin's topics, internal queues and records.
+	prefix = pluginName + "/"
+)
+
+// Plugin is the SNS service.
+type Plugin struct {
+	config   Config
+	host     plugins.Host
+	aws      *awswire.Endpoint
+	dialer   endpointDialer
+	client   *http.Client
+	attempts *prometheus.CounterVec
+
+	declared atomic.Pointer[[]Topic]
+	reloaded chan struct{}           // signaled when declared has been replaced
+	running  atomic.Pointer[service] // nil unless this node is the primary of shard 0
+
+	denyWarning, placeholderWarning, deliveryWarning loglimit.Limiter
+}
+
+// New returns the plugin with its default configuration.
+func New() *Plugin { return &Plugin{config: Config{Enabled: true}, reloaded: make(chan struct{}, 1)} }
+
+// Name returns "sns".
+func (*Plugin) Name() string { return pluginName }
+
+// Config returns a pointer to the plugin's [Config].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler].
+func (p *Plugin) Enabled() bool { return p.config.Enabled }
+
+// Describe implements [plugins.Describer].
+func (p *Plugin) Describe() any { return map[string]bool{"enabled": p.config.Enabled} }
+
+// ReservedQueuePrefixes implements [plugins.QueueReserver].
+func (*Plugin) ReservedQueuePrefixes() []string { return []string{prefix} }
+
+// CheckFiles implements [plugins.FileChecker].
+func (p *Plugin) CheckFiles() error {
+	_, err := p.roots()
+	return err
+}
+
+// roots returns the certificates in sns.ca_file, or nil for the system's.
+func (p *Plugin) roots() (*x509.CertPool, error) {
+	if p.config.CAFile == "" {
+		return nil, nil
+	}
+	pem, err := os.ReadFile(p.config.CAFile)
+	if err != nil {
+		return nil, fmt.Errorf("sns.ca_file: %w", err)
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("sns.ca_file: %s contains no PEM certificate", p.config.CAFile)
+	}
+	return pool, nil
+}
+
+// Init implements [plugins.Plugin].
+func (p *Plugin) Init(host plugins.Host) error {
+	roots, err := p.roots()
+	if err != nil {
+		return err
+	}
+	p.host, p.aws, p.dialer.ownAddrs = host, awswire.SharedEndpoint(host), host.Addrs
+	p.aws.SNS = true
+	p.client = &http.Client{
+		// The transport uses no proxy, because the address that it dials must be the one that was checked.
+		Transport: &http.Transport{
+			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableCompression: true,
+			MaxIdleConns: 128, MaxIdleConnsPerHost: maxRequests, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Timeout:       requestTimeout,
+	}
+	p.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "http_attempts_total",
+		Help: "Requests to the endpoints of HTTP and HTTPS subscriptions, by outcome: delivered, retried or failed.",
+	}, []string{"outcome"})
+	for _, outcome := range []string{outcomeDelivered, outcomeRetried, outcomeFailed} {
+		p.attempts.WithLabelValues(outcome)
+	}
+	host.Admin("GET /topics", plugins.StatusRoute{Handler: http.HandlerFunc(p.serveTopics)})
+	if err := p.Reload(&p.config); err != nil {
+		return err
+	}
+	return host.Metrics.Register(p.attempts)
+}
+
+// Reload implements [plugins.Reloader]. The primary applies the declared topics in the background.
+func (p *Plugin) Reload(config any) error {
+	c := config.(*Config)
+	allowed, err := parseAllowList(c.AllowedEndpoints, p.host.Dev)
+	if err != nil {
+		return fmt.Errorf("sns.allowed_endpoints: %w", err)
+	}
+	p.dialer.allowed.Store(allowed)
+	p.client.CloseIdleConnections() // they were checked against the old list
+	p.declared.Store(new(c.Topics))
+	select {
+	case p.reloaded <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// OpenTopics implements [core.TopicService].
+func (p *Plugin) OpenTopics(c *core.Client) (core.CallHandler, error) {
+	s, err := openService(p, c)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Run implements [plugins.Runner]. It delivers to HTTP endpoints, applies reloaded settings and removes what has expired.
+func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
+	if p.host.Shard != core.HomeShard {
+		return nil
+	}
+	client := b.Client(core.Principal{Broker: true})
+	handler, err := client.Service(pluginName)
+	for ; err != nil; handler, err = client.Service(pluginName) {
+		if !wait.For(ctx.Done(), time.Second) {
+			return nil
+		}
+		p.host.Logger.Warn("cannot load SNS topics; retrying", "error", err)
+	}
+	s := handler.(*service)
+	p.running.Store(s)
+	defer p.running.Store(nil)
+	defer p.client.CloseIdleConnections()
+	defer s.startOutboxes(ctx, b)()
+	tick := time.NewTicker(sweepInterval)
+	defer tick.Stop()
+	for {
+		s.sweep(ctx)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-p.reloaded:
+		case <-tick.C:
+		}
+	}
+}

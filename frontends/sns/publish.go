@@ -1,0 +1,337 @@
+package sns
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends/awswire"
+)
+
+// Limits of a publish, as on AWS.
+const (
+	maxBatchEntries  = 10
+	maxEntryID       = 80
+	maxSubject       = 100 // characters
+	maxAttributeName = 256
+	maxGroupBytes    = 128
+	// maxSubjectBytes is added to the size limit that the core enforces, because AWS does not count the subject.
+	maxSubjectBytes = len(subjectAttribute+"String") + utf8.UTFMax*maxSubject
+)
+
+// Attributes that carry SNS's parameters through the core.
+const (
+	// subjectAttribute is a user attribute, so that clients of other protocols can read and set the subject.
+	subjectAttribute = "AWS.SNS.Subject"
+	// textAttribute, followed by a protocol, names the system attribute with the text for that protocol. The body of a
+	// message with MessageStructure=json is its default text.
+	textAttribute  = "AWS.SNS.Message."
+	traceAttribute = "AWSTraceHeader"
+)
+
+// entry is one message of a publish, and its outcome.
+type entry struct {
+	id       string // within a batch
+	message  core.Message
+	size     int // as AWS counts it
+	sequence core.Seq
+	failure  *failure
+}
+
+func publish(r *request) error {
+	parameter := "TopicArn"
+	if _, ok := r.params[parameter]; !ok {
+		if parameter = "TargetArn"; r.params["PhoneNumber"] != "" {
+			return invalid("PhoneNumber Reason: The broker cannot send text messages")
+		} else if target, ok := r.params[parameter]; !ok {
+			return invalid("TopicArn or TargetArn Reason: no value for required parameter")
+		} else if strings.Contains(target, ":endpoint/") {
+			return invalid("TargetArn Reason: No endpoint found for the target arn specified")
+		}
+	}
+	t, err := r.findTopic(parameter, access.Write)
+	if err != nil {
+		return err
+	}
+	s := t.settings.Load()
+	e, err := r.parseEntry(s, r.params, "")
+	if err != nil {
+		return err
+	}
+	if e.size > s.maxBytes {
+		return invalid("Message too long")
+	}
+	if err := r.send(s, []*entry{&e}); err != nil {
+		return err
+	}
+	if e.failure != nil {
+		return e.failure
+	}
+	r.writeSent(&e)
+	return nil
+}
+
+func (r *request) writeSent(e *entry) {
+	if r.result.Text("MessageId", e.message.ID.String()); e.sequence != 0 {
+		r.result.Text("SequenceNumber", string(e.sequence.AppendPadded(nil)))
+	}
+}
+
+// publishBatch refuses the whole batch if one entry is invalid, as AWS does.
+func publishBatch(r *request) error {
+	t, err := r.findTopic("TopicArn", access.Write)
+	if err != nil {
+		return err
+	}
+	s, items := t.settings.Load(), r.list("PublishBatchRequestEntries.member.")
+	if err := checkBatch(items); err != nil {
+		return err
+	}
+	var entries []*entry
+	size := 0
+	for i, item := range items {
+		e, err := r.parseEntry(s, item, fmt.Sprintf("publishBatchRequestEntries.%d.member.", i+1))
+		if err != nil {
+			return err
+		}
+		entries, size = append(entries, &e), size+e.size
+	}
+	if size > s.maxBytes {
+		return fail(http.StatusBadRequest, "BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
+	}
+	if err := r.send(s, slices.Clone(entries)); err != nil {
+		return err
+	}
+	var failed awswire.XML
+	r.result.Open("Successful")
+	for _, e := range entries {
+		if e.failure != nil {
+			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", "true")
+			continue
+		}
+		r.result.Open("member")
+		r.result.Text("Id", e.id)
+		r.writeSent(e)
+		r.result.Close("member")
+	}
+	r.result.Close("Successful")
+	r.result.Open("Failed")
+	r.result = append(r.result, failed...)
+	r.result.Close("Failed")
+	return nil
+}
+
+func checkBatch(items []params) error {
+	refuse := func(code, format string, args ...any) error {
+		return fail(http.StatusBadRequest, code, format, args...)
+	}
+	switch {
+	case len(items) == 0:
+		return refuse("EmptyBatchRequest", "The batch request doesn't contain any entries.")
+	case len(items) > maxBatchEntries:
+		return refuse("TooManyEntriesInBatchRequest", "The batch request contains more entries than permissible.")
+	}
+	for i, item := range items {
+		switch id := item["Id"]; {
+		case len(id) > maxEntryID:
+			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request is too long: %s", id)
+		case !validName(id):
+			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request contains an impermissible character: %s", id)
+		case slices.ContainsFunc(items[:i], func(other params) bool { return other["Id"] == id }):
+			return refuse("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+		}
+	}
+	return nil
+}
+
+// send publishes the entries in one commit, and records their outcomes. An entry that a plugin rejects fails alone.
+func (r *request) send(t *topicSettings, entries []*entry) error {
+	for repaired := false; len(entries) > 0; {
+		p := core.TopicPublish{Topic: prefix + t.Name, Messages: make([]core.Message, len(entries))}
+		for i, e := range entries {
+			p.Messages[i] = e.message
+		}
+		results, err := r.caller.PublishTopic(r.ctx, p, nil)
+		switch rejected, ok := errors.AsType[*core.InterceptError](err); {
+		case ok && errors.Is(err, core.ErrRejected):
+			entries[rejected.Index].failure = asFailure(err)
+			entries = slices.Delete(entries, rejected.Index, rejected.Index+1)
+			continue
+		case errors.Is(err, core.ErrNoQueue) && !repaired:
+			// The topic has just been deleted, or an operator has deleted its internal queue.
+			if repaired, err = true, r.locked(func(r *request) error { return r.repairTopic(t.Name) }); err == nil {
+				continue
+			}
+		}
+		for i, result := range results {
+			if result.Ordered.Seq != 0 {
+				entries[i].message.ID, entries[i].sequence = result.Ordered.ID, result.Ordered.Seq
+			}
+		}
+		return err
+	}
+	return nil
+}
+
+func (r *request) repairTopic(name string) error {
+	t := r.topic(name)
+	if t == nil {
+		return errNoTopic()
+	}
+	return r.declareFIFOQueue(r.ctx, &t.settings.Load().topicRecord)
+}
+
+// parseEntry validates the parameters of one message. The path starts their names in a ValidationError.
+func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, err error) {
+	text, sent := p["Message"]
+	switch {
+	case !sent:
+		return e, errNull(path + "message")
+	case text == "":
+		return e, invalid("Empty message")
+	}
+	m := &e.message
+	*m = core.Message{ID: core.NewMessageID(), Origin: core.OriginSQS}
+	for _, item := range p.list("MessageAttributes.entry.") {
+		a, err := parseAttribute(item, path)
+		if err == nil && slices.ContainsFunc(m.Attributes, func(other core.Attribute) bool { return other.Name == a.Name }) {
+			err = invalidAttribute("The message attribute name '%s' is repeated.", a.Name)
+		}
+		if err != nil {
+			return e, err
+		}
+		m.Attributes = append(m.Attributes, a)
+	}
+	e.id, e.size = p["Id"], len(text)+m.CountedBytes()
+	if subject, ok := p["Subject"]; ok {
+		if subject == "" || utf8.RuneCountInString(subject) > maxSubject || strings.ContainsFunc(subject, unicode.IsControl) {
+			return e, invalid("Subject")
+		}
+		m.Attributes = append(m.Attributes, core.Attribute{Name: subjectAttribute, Type: "String", Value: []byte(subject)})
+	}
+	if len(r.Trace) > 0 {
+		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceAttribute, Type: "String", Value: r.Trace})
+	}
+	m.Body = []byte(text)
+	if err := setGroup(m, t, p); err != nil || p["MessageStructure"] == "" {
+		return e, err
+	}
+	if p["MessageStructure"] != "json" {
+		return e, invalid("MessageStructure Reason: The only valid value is json")
+	}
+	return e, splitStructure(m)
+}
+
+// setGroup sets the group and the deduplication ID of m.
+func setGroup(m *core.Message, t *topicSettings, p params) error {
+	for _, name := range []string{"MessageGroupId", "MessageDeduplicationId"} {
+		id, ok := p[name]
+		if ok && (id == "" || len(id) > maxGroupBytes || strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r >= 0x7F })) {
+			return invalid("%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.", name, maxGroupBytes)
+		}
+	}
+	m.Group, m.DedupID = p["MessageGroupId"], p["MessageDeduplicationId"]
+	switch fifo := isFIFO(t.Name); {
+	case !fifo && m.DedupID != "":
+		return invalid("MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid for this topic type")
+	case fifo && m.Group == "":
+		return invalid("The MessageGroupId parameter is required for FIFO topics")
+	case fifo && m.DedupID == "" && t.Attributes[attrContentDedup] == "":
+		return invalid("The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly")
+	case fifo && m.DedupID == "" && p["MessageStructure"] != "":
+		sum := sha256.Sum256(m.Body) // the core would hash only the default text
+		m.DedupID = hex.EncodeToString(sum[:])
+	}
+	return nil
+}
+
+// splitStructure replaces a body that holds a text for each protocol with its default text, and adds the other texts as
+// attributes.
+func splitStructure(m *core.Message) error {
+	var texts map[string]any
+	if json.Unmarshal(m.Body, &texts) != nil {
+		return invalid("Message Structure - JSON message body failed to parse")
+	}
+	text, ok := texts["default"].(string)
+	if !ok {
+		return invalid("Message Structure - No default entry in JSON message body")
+	}
+	m.Body = []byte(text)
+	for _, protocol := range []string{protocolSQS, protocolHTTP, protocolHTTPS} {
+		if text, ok := texts[protocol].(string); ok {
+			m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: textAttribute + protocol, Value: []byte(text)})
+		}
+	}
+	return nil
+}
+
+func invalidAttribute(format string, args ...any) error {
+	return fail(http.StatusBadRequest, "ParameterValueInvalid", format, args...)
+}
+
+func parseAttribute(p params, path string) (a core.Attribute, err error) {
+	a.Name, a.Type = p["Name"], p["Value.DataType"]
+	if _, ok := p["Value.DataType"]; !ok {
+		return a, errNull(path + "messageAttributes." + a.Name + ".member.dataType")
+	}
+	if err := checkAttributeName(a.Name); err != nil {
+		return a, err
+	}
+	base, custom, extended := strings.Cut(a.Type, ".")
+	value, other, field := p["Value.StringValue"], p["Value.BinaryValue"], "String"
+	if base == "Binary" {
+		value, other, field = other, value, base
+	}
+	switch a.Value = []byte(value); {
+	case base != "String" && base != "Number" && base != "Binary", extended && custom == "", len(a.Type) > maxAttributeName:
+		err = invalidAttribute("The message attribute '%s' has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and String.", a.Name)
+	case other != "":
+		err = invalidAttribute("The message attribute '%s' with type '%s' must use field '%s'.", a.Name, a.Type, field)
+	case value == "":
+		err = invalidAttribute("The message attribute '%s' must contain non-empty message attribute value for message attribute type '%s'.", a.Name, a.Type)
+	case base == "Binary":
+		if a.Value, err = base64.StdEncoding.DecodeString(value); err != nil {
+			err = invalidAttribute("The value of the message attribute '%s' is not valid base64.", a.Name)
+		}
+	case base == "Number" && !awswire.ValidNumber(a.Value):
+		err = invalidAttribute("Could not cast message attribute '%s' value to number.", a.Name)
+	}
+	if err == nil && (!awswire.ValidText([]byte(a.Type)) || base != "Binary" && !awswire.ValidText(a.Value)) {
+		err = invalidAttribute("The message attribute '%s' contains a character that is not allowed.", a.Name)
+	}
+	return a, err
+}
+
+func checkAttributeName(name string) error {
+	switch {
+	case name == "":
+		return invalidAttribute("The request must contain non-empty message attribute names.")
+	case len(name) > maxAttributeName:
+		return invalidAttribute("Length of message attribute name must be less than 256 bytes.")
+	case name[0] == '.':
+		return invalidAttribute("Invalid message attribute name starting with character '.' was found.")
+	case name[len(name)-1] == '.':
+		return invalidAttribute("Invalid message attribute name ending with character '.' was found.")
+	case strings.Contains(name, ".."):
+		return invalidAttribute("Message attribute name can not have successive '.' character.")
+	case name == subjectAttribute:
+		return invalidAttribute("The message attribute name '%s' is reserved. Use the parameter Subject.", name)
+	}
+	for _, r := range name {
+		if !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '.' && r != '-' && r != '_' {
+			return invalidAttribute("Invalid non-alphanumeric character '#x%X' was found in the message attribute name. "+
+				"Can only include alphanumeric characters, hyphens, underscores, or dots.", r)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,476 @@
+package sns
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// The names of records. A topic's name or a subscription's ID follows the prefixes. The values are JSON.
+const (
+	keyRecord           = prefix + "key"
+	topicRecords        = prefix + "topic/"
+	subscriptionRecords = prefix + "subscription/"
+)
+
+// The names of internal queues.
+const (
+	fifoQueues   = prefix + "fifo/" // followed by the topic's name
+	outboxQueues = prefix + "http/" // followed by the subscription's ID
+	// smsQueue never exists, so the core counts the copies for SMS subscriptions as discarded.
+	smsQueue = prefix + "sms"
+)
+
+const (
+	sweepInterval = time.Minute
+	// objectBytes estimates the memory of a topic or subscription, apart from the text in its record.
+	objectBytes = 1 << 10
+)
+
+// service holds the topics and subscriptions while this node is the primary of shard 0.
+//
+// A change takes effect in memory as soon as the core has accepted its commit. The request then waits for that commit
+// without holding the lock. If the commit fails, the engine stops, and the service with it.
+type service struct {
+	*Plugin
+	broker   *core.Client
+	topics   sync.Map // name to *topic; Publish reads it without the lock
+	signer   atomic.Pointer[signer]
+	inFlight budget.Counter // memory of the HTTP requests in progress
+
+	mu            sync.Mutex
+	names         []string                 // of all topics, sorted
+	subscriptions map[string]*subscription // by ID
+	outboxes      *outboxRunner            // nil while Run is not active
+	applied       *[]Topic                 // the value of Plugin.declared that was last applied without error
+	tidy          bool                     // no internal queue has outlived its topic or subscription
+}
+
+// topic is an SNS topic. All fields but settings are guarded by service.mu.
+type topic struct {
+	settings      atomic.Pointer[topicSettings]
+	active        *core.Subscribed
+	subscriptions []*subscription // sorted by ID
+}
+
+func (s *service) topic(name string) *topic {
+	v, _ := s.topics.Load(name)
+	t, _ := v.(*topic)
+	return t
+}
+
+// search returns the position of a subscription ID in t.subscriptions, and whether it is there.
+func (t *topic) search(id string) (int, bool) {
+	return slices.BinarySearchFunc(t.subscriptions, id, func(s *subscription, id string) int { return strings.Compare(s.ID, id) })
+}
+
+// find returns the topic's subscription for an endpoint, or nil.
+func (t *topic) find(protocol, endpoint string) *subscription {
+	for _, s := range t.subscriptions {
+		if s.Protocol == protocol && s.Endpoint == endpoint {
+			return s
+		}
+	}
+	return nil
+}
+
+func openService(p *Plugin, broker *core.Client) (*service, error) {
+	s := &service{Plugin: p, broker: broker, subscriptions: make(map[string]*subscription)}
+	s.inFlight.Capacity = inFlightBytes
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	err := load(broker, keyRecord, func(r keyPair) error {
+		key, err := r.signer()
+		s.signer.Store(key)
+		return err
+	})
+	if err == nil {
+		err = load(broker, topicRecords, func(r topicRecord) error { return s.activateTopic(broker, r, nil) })
+	}
+	if err == nil {
+		err = load(broker, subscriptionRecords, func(r subscriptionRecord) error { return s.activateSubscription(broker, r, nil) })
+	}
+	if err != nil {
+		for _, name := range slices.Clone(s.names) {
+			s.forgetTopic(name)
+		}
+		return nil, err
+	}
+	s.applyDeclared(context.Background())
+	return s, nil
+}
+
+// load decodes the records whose names have a prefix, and passes each to use.
+func load[R any](c *core.Client, prefix string, use func(R) error) error {
+	var bad error
+	err := c.Records(context.Background(), prefix, "", func(name string, value []byte) bool {
+		var r R
+		if bad = json.Unmarshal(value, &r); bad == nil {
+			bad = use(r)
+		}
+		if bad != nil {
+			bad = fmt.Errorf("record %q: %w: %v", name, core.ErrCorrupt, bad)
+		}
+		return bad == nil
+	})
+	return cmp.Or(err, bad)
+}
+
+// put adds a record to a transaction.
+func put(tx *core.Tx, name string, record any) error {
+	value, err := json.Marshal(record)
+	if len(value) > core.MaxRecordValueBytes {
+		return invalid("Attributes Reason: The attributes are larger than %d bytes in total", core.MaxRecordValueBytes)
+	}
+	return cmp.Or(err, tx.PutRecord(name, value))
+}
+
+// commit hands a transaction to the core without waiting for it. A nil transaction has nothing to commit.
+func commit(tx *core.Tx) error {
+	if tx == nil {
+		return nil
+	}
+	return tx.CommitAsync(func([]core.Published, error) {})
+}
+
+// replace makes next the core's subscription in place of *active, which may be nil, and commits tx. It checks the quotas
+// unless c acts as the broker. After an error, nothing has changed.
+func (s *service) replace(c *core.Client, active **core.Subscribed, next core.Subscription, tx *core.Tx) error {
+	old := *active
+	fresh, err := c.Subscribe(next, old)
+	if err != nil {
+		return err
+	}
+	if err = commit(tx); err == nil {
+		*active = fresh
+	} else if old == nil {
+		fresh.Close()
+	} else {
+		*active, _ = s.broker.Subscribe(old.Subscription, fresh) // cannot fail: the broker has no quotas
+	}
+	return err
+}
+
+func textBytes(maps ...map[string]string) (n int) {
+	for _, m := range maps {
+		for name, value := range m {
+			n += 64 + len(name) + len(value)
+		}
+	}
+	return n
+}
+
+// saveTopic creates or changes a topic.
+func (s *service) saveTopic(ctx context.Context, c *core.Client, r topicRecord) error {
+	tx := c.Begin()
+	if err := put(tx, topicRecords+r.Name, r); err != nil {
+		return err
+	}
+	err := s.declareFIFOQueue(ctx, &r)
+	if err == nil {
+		err = s.activateTopic(c, r, tx)
+	}
+	if err != nil && s.topic(r.Name) == nil && isFIFO(r.Name) {
+		s.deleteQueue(ctx, fifoQueues+r.Name)
+	}
+	return err
+}
+
+// declareFIFOQueue creates or updates the queue that deduplicates the messages of a FIFO topic.
+func (s *service) declareFIFOQueue(ctx context.Context, r *topicRecord) error {
+	if !isFIFO(r.Name) {
+		return nil
+	}
+	want := settings.DefaultQueueConfig(settings.KindFIFO)
+	want.ContentDedup, want.Charge = r.Attributes[attrContentDedup] == "true", settings.ChargeNone
+	if r.Attributes[attrThroughputScope] == "MessageGroup" {
+		want.DedupScope = settings.DedupGroup
+	}
+	q, _, err := s.broker.Declare(ctx, fifoQueues+r.Name, want)
+	if err == nil && (q.Config.ContentDedup != want.ContentDedup || q.Config.DedupScope != want.DedupScope) {
+		_, err = s.broker.Configure(ctx, q.Name, func(c *settings.QueueConfig) error {
+			c.ContentDedup, c.DedupScope = want.ContentDedup, want.DedupScope
+			return nil
+		})
+	}
+	return err
+}
+
+// activateTopic puts a topic's record into effect, and commits tx.
+func (s *service) activateTopic(c *core.Client, r topicRecord, tx *core.Tx) error {
+	parsed, err := parseTopic(s.aws, r)
+	if err != nil {
+		return err
+	}
+	next := core.Subscription{
+		Topic: prefix + r.Name, User: r.User, MaxMessageBytes: parsed.maxBytes + maxSubjectBytes,
+		MemoryBytes: objectBytes + 4*len(r.Name) + textBytes(r.Attributes, r.Tags) + len(r.DataProtectionPolicy),
+	}
+	if isFIFO(r.Name) {
+		next.Queue, next.MemoryBytes = fifoQueues+r.Name, next.MemoryBytes+4*objectBytes
+	}
+	t := cmp.Or(s.topic(r.Name), new(topic))
+	if err := s.replace(c, &t.active, next, tx); err != nil {
+		return err
+	}
+	if t.settings.Swap(parsed) == nil {
+		i, _ := slices.BinarySearch(s.names, r.Name)
+		s.names = slices.Insert(s.names, i, r.Name)
+		s.topics.Store(r.Name, t)
+	}
+	return nil
+}
+
+// deleteTopic deletes a topic and its subscriptions.
+func (s *service) deleteTopic(ctx context.Context, c *core.Client, name string) error {
+	tx, subscriptions := c.Begin(), slices.Clone(s.topic(name).subscriptions)
+	err := tx.DropRecord(topicRecords + name)
+	for _, sub := range subscriptions {
+		err = cmp.Or(err, tx.DropRecord(subscriptionRecords+sub.ID))
+	}
+	if err != nil {
+		return err
+	}
+	if err := commit(tx); err != nil {
+		return err
+	}
+	s.forgetTopic(name)
+	if isFIFO(name) {
+		s.deleteQueue(ctx, fifoQueues+name)
+	}
+	// Deleting many queues would keep the lock for long, so leave those of the subscriptions to the next sweep.
+	s.tidy = s.tidy && !slices.ContainsFunc(subscriptions, (*subscription).isHTTP)
+	return nil
+}
+
+func (s *service) forgetTopic(name string) {
+	t := s.topic(name)
+	for len(t.subscriptions) > 0 {
+		s.forgetSubscription(t.subscriptions[len(t.subscriptions)-1])
+	}
+	t.active.Close()
+	s.topics.Delete(name)
+	i, _ := slices.BinarySearch(s.names, name)
+	s.names = slices.Delete(s.names, i, i+1)
+}
+
+// deleteQueue deletes an internal queue. If that fails, a later sweep tries again.
+func (s *service) deleteQueue(ctx context.Context, name string) {
+	if err := s.broker.Delete(ctx, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		s.tidy = false
+	}
+}
+
+// saveSubscription creates or changes a subscription. If notice is not empty, it is the type of a message that is sent to
+// the endpoint.
+func (s *service) saveSubscription(ctx context.Context, c *core.Client, r subscriptionRecord, notice string) error {
+	sub, err := parseSubscription(s.aws, r)
+	if err == nil && (sub.isHTTP() || !sub.raw && !isFIFO(r.Topic)) {
+		err = s.createKey()
+	}
+	tx := c.Begin()
+	if err = cmp.Or(err, put(tx, subscriptionRecords+r.ID, r)); err != nil {
+		return err
+	}
+	if sub.isHTTP() && s.subscriptions[r.ID] == nil {
+		err = declareOutbox(ctx, c, sub.queue)
+	}
+	if err == nil && notice != "" {
+		err = tx.Publish(sub.queue, s.notice(sub, s.topic(r.Topic).settings.Load(), notice))
+	}
+	if err == nil {
+		err = s.activateSubscription(c, r, tx)
+	}
+	if err != nil && sub.isHTTP() && s.subscriptions[r.ID] == nil {
+		s.deleteQueue(ctx, sub.queue)
+	}
+	return err
+}
+
+// activateSubscription puts a subscription's record into effect, and commits tx.
+func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx *core.Tx) error {
+	lenient := *s.aws
+	lenient.Lenient = true // the region or the account may have changed since the record was written
+	sub, err := parseSubscription(&lenient, r)
+	if err != nil {
+		return err
+	}
+	if sub.topic = s.topic(r.Topic); sub.topic == nil {
+		return errNoTopic()
+	}
+	next := core.Subscription{
+		Topic: prefix + r.Topic, DeadLetterQueue: sub.deadLetterQueue, User: r.User, Cost: sub.filter.Cost(),
+		Copy:        func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },
+		MemoryBytes: objectBytes + 4*len(r.Topic) + 2*len(r.Endpoint) + len(r.URLBase) + textBytes(r.Attributes) + sub.filterBytes(),
+	}
+	if r.State == stateConfirmed {
+		next.Queue = sub.queue
+	}
+	if sub.isHTTP() {
+		next.MemoryBytes += outboxBytes
+	}
+	old := s.subscriptions[r.ID]
+	active := &sub.active
+	if old != nil {
+		active, sub.outbox = &old.active, old.outbox
+	}
+	if err := s.replace(c, active, next, tx); err != nil {
+		return err
+	}
+	sub.active, s.subscriptions[r.ID] = *active, sub
+	if i, found := sub.topic.search(r.ID); found {
+		sub.topic.subscriptions[i] = sub
+	} else {
+		sub.topic.subscriptions = slices.Insert(sub.topic.subscriptions, i, sub)
+	}
+	if sub.isHTTP() {
+		sub.outbox = cmp.Or(sub.outbox, new(outbox))
+		sub.outbox.subscription.Store(sub)
+		s.outboxes.start(sub.outbox)
+	}
+	return nil
+}
+
+func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *subscription) error {
+	tx := c.Begin()
+	_ = tx.DropRecord(subscriptionRecords + sub.ID) // cannot fail: the name is valid
+	if err := commit(tx); err != nil {
+		return err
+	}
+	if s.forgetSubscription(sub); sub.isHTTP() {
+		s.deleteQueue(ctx, sub.queue)
+	}
+	return nil
+}
+
+func (s *service) forgetSubscription(sub *subscription) {
+	if sub.active.Close(); sub.outbox != nil && sub.outbox.stop != nil {
+		sub.outbox.stop()
+	}
+	delete(s.subscriptions, sub.ID)
+	i, _ := sub.topic.search(sub.ID)
+	sub.topic.subscriptions = slices.Delete(sub.topic.subscriptions, i, i+1)
+}
+
+// sweep applies the declared topics, and deletes expired subscriptions and leftover queues. What fails is tried again by
+// the next sweep.
+func (s *service) sweep(ctx context.Context) {
+	s.mu.Lock()
+	s.applyDeclared(ctx)
+	now := time.Now().UnixMilli()
+	for _, sub := range s.subscriptions {
+		if sub.State != stateConfirmed && !sub.Declared && now >= sub.TokenExpires {
+			_ = s.deleteSubscription(ctx, s.broker, sub)
+		}
+	}
+	tidy := s.tidy
+	s.tidy = true
+	s.mu.Unlock()
+	for after := ""; !tidy; {
+		names, err := s.broker.Queues(ctx, prefix, after, 1000)
+		for _, after = range names {
+			s.mu.Lock()
+			if s.topic(strings.TrimPrefix(after, fifoQueues)) == nil && s.subscriptions[strings.TrimPrefix(after, outboxQueues)] == nil {
+				s.deleteQueue(ctx, after)
+			}
+			s.mu.Unlock()
+		}
+		if tidy = len(names) == 0; err != nil {
+			s.mu.Lock()
+			s.tidy = false
+			s.mu.Unlock()
+		}
+	}
+}
+
+// applyDeclared makes the topics and subscriptions agree with the configuration, unless that is unchanged.
+func (s *service) applyDeclared(ctx context.Context) {
+	declared := s.declared.Load()
+	if declared == s.applied {
+		return
+	}
+	var errs error
+	keep := make(map[string]bool)
+	for _, t := range *declared {
+		if err := s.applyTopic(ctx, &t, keep); err != nil {
+			errs = errors.Join(errs, fmt.Errorf("topic %s: %w", t.Name, err))
+		}
+	}
+	for id, sub := range s.subscriptions {
+		if sub.Declared && !keep[id] && errs == nil {
+			errs = s.deleteSubscription(ctx, s.broker, sub)
+		}
+	}
+	if errs == nil {
+		s.applied = declared
+	} else if ctx.Err() == nil {
+		s.host.Logger.Error("cannot apply the declared SNS topics; retrying", "error", errs)
+	}
+}
+
+// applyTopic applies one declared topic, and adds the IDs of its declared subscriptions to keep.
+func (s *service) applyTopic(ctx context.Context, declared *Topic, keep map[string]bool) error {
+	old, t := topicRecord{Name: declared.Name}, s.topic(declared.Name)
+	if t != nil {
+		old = t.settings.Load().topicRecord
+	}
+	r, err := declared.record(old)
+	if err == nil && (t == nil || !maps.Equal(r.Attributes, old.Attributes) || !maps.Equal(r.Tags, old.Tags)) {
+		err = s.saveTopic(ctx, s.broker, r)
+	}
+	if err != nil {
+		return err
+	}
+	for _, sub := range declared.Subscriptions {
+		id, failed := s.applySubscription(ctx, declared.Name, &sub)
+		keep[id], err = true, errors.Join(err, failed)
+	}
+	return err
+}
+
+func (s *service) applySubscription(ctx context.Context, topic string, declared *Subscription) (id string, _ error) {
+	want, err := declared.record(s.aws, topic)
+	if err == nil {
+		err = s.authorize(s.broker, &want)
+	}
+	if err != nil {
+		return "", err
+	}
+	old := s.topic(topic).find(want.Protocol, want.Endpoint)
+	if old != nil && old.State == stateConfirmed {
+		r := old.subscriptionRecord
+		r.Attributes, r.User, r.Declared = want.Attributes, nil, true
+		if r.URLBase = cmp.Or(s.aws.URLBase, r.URLBase); reflect.DeepEqual(r, old.subscriptionRecord) {
+			return r.ID, nil
+		}
+		return r.ID, s.saveSubscription(ctx, s.broker, r, "")
+	}
+	if want.URLBase = s.ownURL(); old != nil {
+		want.ID = old.ID
+	}
+	err = s.subscribe(ctx, s.broker, &want)
+	return want.ID, err
+}
+
+// ownURL returns the start of the URLs in the messages of a declared subscription.
+func (s *service) ownURL() string {
+	addrs := s.host.Addrs()
+	scheme, addr := "http://", addrs["sqs"]
+	if addr == "" {
+		scheme, addr = "https://", addrs["sqs_tls"]
+	}
+	return cmp.Or(s.aws.URLBase, scheme+strings.NewReplacer("[::]", "localhost", "0.0.0.0", "localhost").Replace(cmp.Or(addr, "localhost")))
+}

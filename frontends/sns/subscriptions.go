@@ -1,0 +1,512 @@
+package sns
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/frontends/sns/filter"
+)
+
+// Limits of subscriptions.
+const (
+	maxSubscriptions  = 10_000 // per topic, so that one commit can delete them all
+	maxFilterPolicies = 200    // per topic and user
+	maxEndpointBytes  = 2 << 10
+	tokenLifetime     = 48 * time.Hour
+	idBytes           = 36 // of a subscription's ID, which is a UUID
+)
+
+// Protocols. Email and SMS subscriptions get no messages.
+const (
+	protocolSQS   = "sqs"
+	protocolHTTP  = "http"
+	protocolHTTPS = "https"
+	protocolSMS   = "sms"
+)
+
+// Names of subscription attributes, and the values of FilterPolicyScope.
+const (
+	attrRaw           = "RawMessageDelivery"
+	attrFilterPolicy  = "FilterPolicy"
+	attrFilterScope   = "FilterPolicyScope"
+	attrRedrivePolicy = "RedrivePolicy"
+	scopeAttributes   = "MessageAttributes"
+	scopeBody         = "MessageBody"
+)
+
+// The states of a subscription. The values are persisted.
+const (
+	statePending   = "pending"
+	stateConfirmed = "confirmed"
+	stateDeleted   = "deleted" // ended through its UnsubscribeURL; the endpoint can restore it until the token expires
+)
+
+// subscriptionRecord is the stored form of a subscription.
+type subscriptionRecord struct {
+	ID         string            `json:"id"`
+	Topic      string            `json:"topic"`
+	Protocol   string            `json:"protocol"`
+	Endpoint   string            `json:"endpoint"`
+	Attributes map[string]string `json:"attributes,omitempty"` // only those that differ from their defaults
+	User       *access.User      `json:"user,omitzero"`        // see core.Subscription
+	URLBase    string            `json:"url_base"`             // starts the URLs in the subscription's messages
+	Declared   bool              `json:"declared,omitzero"`    // it comes from the configuration
+	State      string            `json:"state"`
+	// Authenticated means that Unsubscribe needs a signature.
+	Authenticated bool   `json:"authenticated,omitzero"`
+	Token         string `json:"token,omitzero"`
+	TokenExpires  int64  `json:"token_expires,omitzero"` // Unix milliseconds
+}
+
+// subscription is a parsed subscriptionRecord. A change replaces it; only the field active is ever modified.
+type subscription struct {
+	subscriptionRecord
+	arn             string
+	queue           string // gets the copies
+	deadLetterQueue string
+	raw             bool
+	filter          *filter.Policy // nil accepts every message
+	delivery        deliveryPolicy
+
+	topic  *topic
+	active *core.Subscribed // guarded by service.mu
+	outbox *outbox          // nil unless the protocol is HTTP or HTTPS
+}
+
+func (r *subscriptionRecord) isHTTP() bool {
+	return r.Protocol == protocolHTTP || r.Protocol == protocolHTTPS
+}
+
+func (r *subscriptionRecord) userName() string { return cmp.Or(r.User, new(access.User)).Name }
+
+// filterBytes estimates the memory of the parsed filter policy. A list of numbers takes the most for its length.
+func (s *subscription) filterBytes() int {
+	return 16*len(s.Attributes[attrFilterPolicy]) + 64*min(s.filter.Cost(), 1000)
+}
+
+// shownEndpoint returns the endpoint without the password that a URL may have.
+func (r *subscriptionRecord) shownEndpoint() string {
+	if u, err := url.Parse(r.Endpoint); err == nil && r.isHTTP() && u.User != nil {
+		return strings.Replace(u.Redacted(), ":xxxxx@", ":****@", 1)
+	}
+	return r.Endpoint
+}
+
+// set stores an attribute. An empty value removes a policy. Call parseSubscription after the last change.
+func (r *subscriptionRecord) set(name, value string) (err error) {
+	switch name {
+	case attrRaw:
+		if !strings.EqualFold(value, "true") && !strings.EqualFold(value, "false") {
+			return invalid("%s: Invalid value [%s]. Must be true or false.", name, value)
+		}
+		value = strings.TrimPrefix(strings.ToLower(value), "false")
+	case attrFilterScope:
+		if value != scopeAttributes && value != scopeBody {
+			return invalid("%s: Invalid value [%s]. Please use either MessageBody or MessageAttributes", name, value)
+		}
+		value = strings.TrimPrefix(value, scopeAttributes)
+	case attrFilterPolicy, attrRedrivePolicy:
+		if strings.Join(strings.Fields(value), "") == "{}" {
+			value = ""
+		}
+	case attrDeliveryPolicy:
+		if value, err = normalizeDelivery(value); err == nil && value != "" && !r.isHTTP() {
+			err = invalid("%s: The attribute applies only to HTTP and HTTPS subscriptions.", name)
+		}
+	case "SubscriptionRoleArn", "ReplayPolicy":
+		if strings.Trim(value, "{} \n") != "" {
+			return invalid("%s: Firehose, archiving and replay are not supported.", name)
+		}
+		value = ""
+	default:
+		return invalid("AttributeName")
+	}
+	if r.Attributes[name] = value; value == "" {
+		delete(r.Attributes, name)
+	}
+	return err
+}
+
+type redrivePolicy struct {
+	Target string `json:"deadLetterTargetArn"`
+}
+
+// queueName returns the name in the ARN of one of this broker's queues, or "".
+func queueName(aws *awswire.Endpoint, arn string) string {
+	p := strings.SplitN(arn, ":", 6)
+	if len(p) < 6 || p[0] != "arn" || p[2] != "sqs" || !settings.ValidQueueName(p[5]) || !aws.Lenient && (p[3] != aws.Region || p[4] != aws.Account) {
+		return ""
+	}
+	return p[5]
+}
+
+// checkProtocol validates the protocol and the endpoint, and returns the queue that gets the subscription's copies.
+func (r *subscriptionRecord) checkProtocol(aws *awswire.Endpoint) (queue string, err error) {
+	switch r.Protocol {
+	case protocolSQS:
+		if queue = queueName(aws, r.Endpoint); queue == "" {
+			return "", invalid("SQS endpoint ARN")
+		} else if isFIFO(queue) && !isFIFO(r.Topic) {
+			return "", invalid("Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics")
+		}
+		return queue, nil
+	case protocolHTTP, protocolHTTPS:
+		if u, bad := url.Parse(r.Endpoint); bad != nil || u.Scheme != r.Protocol || u.Hostname() == "" {
+			err = invalid("Endpoint must match the specified protocol")
+		}
+		queue = outboxQueues + r.ID
+	case "email", "email-json":
+		if !strings.Contains(r.Endpoint, "@") {
+			err = invalid("Email address")
+		}
+	case protocolSMS:
+		if ok, _ := regexp.MatchString(`^\+?[0-9]+([-./]?[0-9]+)*$`, r.Endpoint[:min(len(r.Endpoint), maxEndpointBytes)]); !ok {
+			err = fail(http.StatusBadRequest, "InvalidParameter", "Invalid SMS endpoint: %s", r.Endpoint)
+		}
+		queue = smsQueue
+	case "lambda", "firehose", "application":
+		err = invalid("Protocol Reason: %s is not supported, because the broker has no such service. Use sqs, http or https.", r.Protocol)
+	default:
+		err = invalid("Amazon SNS does not support this protocol string: %s", r.Protocol)
+	}
+	switch {
+	case err != nil:
+	case isFIFO(r.Topic):
+		err = invalid("Invalid protocol type: %s Reason: Only queues can subscribe to a FIFO topic", r.Protocol)
+	case len(r.Endpoint) > maxEndpointBytes:
+		err = invalid("Endpoint Reason: The endpoint is longer than %d bytes", maxEndpointBytes)
+	}
+	return queue, err
+}
+
+func parseSubscription(aws *awswire.Endpoint, r subscriptionRecord) (s *subscription, err error) {
+	s = &subscription{subscriptionRecord: r, arn: aws.ARN(pluginName, r.Topic+":"+r.ID), raw: r.Attributes[attrRaw] != ""}
+	if s.queue, err = r.checkProtocol(aws); err != nil {
+		return nil, err
+	}
+	s.filter, err = filter.Parse(r.Attributes[attrFilterPolicy], r.Attributes[attrFilterScope] == scopeBody)
+	if errors.Is(err, filter.ErrNested) {
+		return nil, invalid("Filter policy scope MessageAttributes does not support nested filter policy")
+	} else if err != nil {
+		return nil, invalid("%s: %v", attrFilterPolicy, err)
+	}
+	if text := r.Attributes[attrRedrivePolicy]; text != "" {
+		var policy redrivePolicy
+		if err := json.Unmarshal([]byte(text), &policy); err != nil {
+			return nil, invalid("%s: failed to parse JSON. %v", attrRedrivePolicy, err)
+		}
+		switch s.deadLetterQueue = queueName(aws, policy.Target); {
+		case s.deadLetterQueue == "":
+			return nil, invalid("%s: deadLetterTargetArn is an invalid arn", attrRedrivePolicy)
+		case isFIFO(s.queue) && !isFIFO(s.deadLetterQueue):
+			return nil, invalid("%s: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.", attrRedrivePolicy)
+		case isFIFO(s.deadLetterQueue) && !isFIFO(r.Topic):
+			return nil, invalid("%s: must use a standard queue as DLQ for a subscription to a standard topic.", attrRedrivePolicy)
+		}
+	}
+	s.delivery, err = parseDelivery(r.Attributes[attrDeliveryPolicy])
+	return s, err
+}
+
+// authorize checks that c may create a subscription, and makes c its user.
+func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
+	sub, err := parseSubscription(s.aws, *r)
+	if err != nil {
+		return err
+	}
+	wanted := core.Subscription{Topic: prefix + r.Topic, DeadLetterQueue: sub.deadLetterQueue}
+	if r.Protocol == protocolSQS {
+		wanted.Queue = sub.queue
+	}
+	if c.ReservedQueue(wanted.Queue) || c.ReservedQueue(wanted.DeadLetterQueue) {
+		return invalid("Endpoint Reason: The name of the queue is reserved for internal queues")
+	}
+	if err := c.AuthorizeSubscription(wanted); err != nil {
+		return err
+	}
+	r.User = c.User()
+	policies := 0
+	for _, other := range s.topic(r.Topic).subscriptions {
+		if other.filter != nil && other.ID != r.ID && other.userName() == r.userName() {
+			policies++
+		}
+	}
+	if sub.filter != nil && policies >= maxFilterPolicies {
+		return fail(http.StatusForbidden, "FilterPolicyLimitExceeded", "A user can have at most %d filter policies on a topic", maxFilterPolicies)
+	}
+	return nil
+}
+
+// subscribe stores a subscription that is new or unconfirmed, and asks an HTTP endpoint to confirm it.
+func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscriptionRecord) error {
+	if r.ID == "" {
+		if len(s.topic(r.Topic).subscriptions) >= maxSubscriptions {
+			return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions", maxSubscriptions)
+		}
+		r.ID = core.NewMessageID().String()
+	}
+	if r.Protocol == protocolSQS || r.Protocol == protocolSMS {
+		r.State, r.Authenticated = stateConfirmed, true
+		return s.saveSubscription(ctx, c, *r, "")
+	}
+	if old := s.subscriptions[r.ID]; old != nil && old.State == statePending {
+		r.Token = old.Token // the endpoint may not have used the earlier message yet
+	}
+	if r.awaitConfirmation(statePending); r.isHTTP() {
+		return s.saveSubscription(ctx, c, *r, typeSubscribe)
+	}
+	return s.saveSubscription(ctx, c, *r, "")
+}
+
+// awaitConfirmation puts r into a state that a token ends. The token starts with the ID, so that it can be looked up.
+func (r *subscriptionRecord) awaitConfirmation(state string) {
+	r.State, r.TokenExpires = state, time.Now().Add(tokenLifetime).UnixMilli()
+	r.Token = cmp.Or(r.Token, hex.EncodeToString([]byte(r.ID+rand.Text())))
+}
+
+// newRecord returns the record for the parameters of Subscribe.
+func (r *request) newRecord() (subscriptionRecord, error) {
+	record := subscriptionRecord{Protocol: r.params["Protocol"], Endpoint: r.params["Endpoint"], URLBase: string(r.URLBase), Attributes: map[string]string{}}
+	t, err := r.findTopic("TopicArn", access.Read)
+	if err != nil {
+		return record, err
+	}
+	record.Topic = t.settings.Load().Name
+	_, err = record.checkProtocol(r.aws)
+	return record, err
+}
+
+// checkEndpoint refuses a subscription whose messages could not be sent.
+func checkEndpoint(r *request) error {
+	switch record, err := r.newRecord(); {
+	case err != nil:
+		return err
+	case record.Protocol == protocolSMS && !r.host.Dev:
+		return invalid("Protocol Reason: sms is accepted only in development mode, because the broker cannot send text messages")
+	case record.isHTTP():
+		if err := r.dialer.check(r.ctx, record.Endpoint); err != nil {
+			r.caller.Audit(audit.Denied, "subscription.endpoint", prefix+record.Topic)
+			return invalid("Endpoint Reason: %v", err)
+		}
+	}
+	return nil
+}
+
+func subscribe(r *request) error {
+	record, err := r.newRecord()
+	if err != nil {
+		return err
+	}
+	given, old := r.attributes(), r.topic(record.Topic).find(record.Protocol, record.Endpoint)
+	if old != nil {
+		record.ID = old.ID
+	}
+	if err = setEach(given, record.set); err == nil {
+		err = r.authorize(r.caller, &record)
+	}
+	switch {
+	case err != nil:
+		return inAttributes(err)
+	case old != nil && old.State != stateDeleted && !includes(old.Attributes, record.Attributes, given):
+		return invalid("Attributes Reason: Subscription already exists with different attributes")
+	case old != nil && old.State == statePending:
+		record = old.subscriptionRecord
+		fallthrough
+	case old == nil || old.State == stateDeleted:
+		if err := r.service.subscribe(r.ctx, r.caller, &record); err != nil {
+			return overLimit("SubscriptionLimitExceeded", err)
+		}
+		r.caller.Audit(audit.Changed, "subscription.create", prefix+record.Topic)
+		if record.Protocol != protocolSQS && !record.isHTTP() && r.placeholderWarning.Allow() {
+			r.host.Logger.Warn("subscription will get no messages: the broker sends no email or SMS", "topic", record.Topic, "protocol", record.Protocol)
+		}
+	}
+	sub := r.subscriptions[record.ID]
+	if sub.State == stateConfirmed || strings.EqualFold(r.params["ReturnSubscriptionArn"], "true") {
+		r.result.Text("SubscriptionArn", sub.arn)
+	} else {
+		r.result.Text("SubscriptionArn", "pending confirmation")
+	}
+	return nil
+}
+
+// confirmSubscription needs no permission, because only the endpoint knows the token. As on AWS, the token alone
+// identifies the subscription.
+func confirmSubscription(r *request) error {
+	if _, _, err := r.resource("TopicArn"); err != nil {
+		return invalid("Topic")
+	}
+	token, err := hex.DecodeString(r.params["Token"])
+	if err != nil {
+		return fail(http.StatusBadRequest, "InvalidParameter", "Invalid token")
+	}
+	sub := r.subscriptions[string(token[:min(len(token), idBytes)])]
+	if sub == nil || subtle.ConstantTimeCompare([]byte(sub.Token), []byte(r.params["Token"])) != 1 || time.Now().UnixMilli() >= sub.TokenExpires {
+		return invalid("Token")
+	}
+	authenticate := strings.EqualFold(r.params["AuthenticateOnUnsubscribe"], "true")
+	if authenticate && (r.Public || !r.Signed) {
+		return errUnsigned()
+	}
+	r.result.Text("SubscriptionArn", sub.arn)
+	if sub.State == stateConfirmed && (sub.Authenticated || !authenticate) {
+		return nil
+	}
+	record := sub.subscriptionRecord
+	record.State, record.Authenticated = stateConfirmed, authenticate
+	return overLimit("SubscriptionLimitExceeded", r.saveSubscription(r.ctx, r.caller, record, ""))
+}
+
+// owns reports whether the caller may see and change a subscription. Its ID is a secret, because the ID is all that an
+// UnsubscribeURL needs.
+func (r *request) owns(sub *subscription) bool {
+	return !r.Public && (sub.User != nil && sub.User.Name == r.caller.Principal().Name || r.mayManage(sub.Topic))
+}
+
+// findSubscription returns the subscription in the parameter SubscriptionArn, or nil if there is none.
+func (r *request) findSubscription() (*subscription, error) {
+	resource, own, err := r.resource("SubscriptionArn")
+	topic, id, found := strings.Cut(resource, ":")
+	if err == nil && (!found || len(id) != idBytes) {
+		err = invalid("SubscriptionId")
+	}
+	if sub := r.subscriptions[id]; err == nil && own && sub != nil && sub.Topic == topic && sub.State != stateDeleted {
+		return sub, nil
+	}
+	return nil, err
+}
+
+// ownSubscription is like findSubscription, but fails unless the subscription exists and the caller owns it.
+func (r *request) ownSubscription() (*subscription, error) {
+	sub, err := r.findSubscription()
+	switch {
+	case err != nil:
+		return nil, err
+	case sub == nil:
+		return nil, fail(http.StatusNotFound, "NotFound", "Subscription does not exist")
+	case !r.owns(sub):
+		return sub, r.caller.AuthorizeTopic(access.Manage, prefix+sub.Topic)
+	}
+	return sub, nil
+}
+
+func unsubscribe(r *request) error {
+	sub, err := r.findSubscription()
+	switch {
+	case sub == nil:
+		return err
+	case sub.isHTTP() && sub.State == stateConfirmed && !sub.Authenticated && (!r.Signed || !r.owns(sub)):
+		// Anyone who has seen a message can do this, so the endpoint is told how to undo it.
+		record := sub.subscriptionRecord
+		record.Token = ""
+		record.awaitConfirmation(stateDeleted)
+		err = r.saveSubscription(r.ctx, r.caller, record, typeUnsubscribe)
+	case r.Public || !r.Signed && sub.isHTTP() && sub.Authenticated:
+		return errUnsigned()
+	case !r.owns(sub):
+		return r.caller.AuthorizeTopic(access.Manage, prefix+sub.Topic)
+	default:
+		err = r.deleteSubscription(r.ctx, r.caller, sub)
+	}
+	if err == nil {
+		r.caller.Audit(audit.Changed, "subscription.delete", prefix+sub.Topic)
+	}
+	return err
+}
+
+func getSubscriptionAttributes(r *request) error {
+	sub, err := r.ownSubscription()
+	if err != nil {
+		return err
+	}
+	t := sub.topic.settings.Load()
+	all := map[string]string{
+		"SubscriptionArn": sub.arn, "TopicArn": t.arn, "Owner": r.aws.Account, "Protocol": sub.Protocol, "Endpoint": sub.shownEndpoint(),
+		"SubscriptionPrincipal": r.aws.UserARN(sub.userName()), "PendingConfirmation": strconv.FormatBool(sub.State == statePending),
+		"ConfirmationWasAuthenticated": strconv.FormatBool(sub.Authenticated), attrRaw: "false", attrFilterScope: scopeAttributes,
+	}
+	if maps.Copy(all, sub.Attributes); sub.filter == nil {
+		delete(all, attrFilterScope)
+	}
+	if sub.isHTTP() {
+		all["EffectiveDeliveryPolicy"] = toJSON(t.delivery.apply(sub.delivery))
+	}
+	r.writeAttributes(all)
+	return nil
+}
+
+// setSubscriptionAttributes makes the caller the subscription's user. Otherwise the caller could redirect messages that
+// only the previous user may read.
+func setSubscriptionAttributes(r *request) error {
+	sub, err := r.ownSubscription()
+	if err != nil {
+		return err
+	}
+	record := sub.subscriptionRecord
+	record.Attributes = maps.Collect(maps.All(record.Attributes))
+	if err := record.set(r.params["AttributeName"], r.params["AttributeValue"]); err != nil {
+		return err
+	}
+	if err := r.authorize(r.caller, &record); err != nil {
+		return err
+	}
+	if err = r.saveSubscription(r.ctx, r.caller, record, ""); err == nil {
+		r.caller.Audit(audit.Changed, "subscription.configure", prefix+sub.Topic)
+	}
+	return overLimit("SubscriptionLimitExceeded", err)
+}
+
+func listSubscriptions(r *request) error { return r.writeSubscriptions(r.names) }
+
+func listSubscriptionsByTopic(r *request) error {
+	t, err := r.findTopic("TopicArn", 0)
+	if err != nil {
+		return err
+	}
+	return r.writeSubscriptions([]string{t.settings.Load().Name})
+}
+
+// writeSubscriptions writes one page of the caller's subscriptions to the given topics, which are sorted.
+func (r *request) writeSubscriptions(topics []string) error {
+	after, err := r.after()
+	afterTopic, afterID, _ := strings.Cut(after, ":")
+	start, _ := slices.BinarySearch(topics, afterTopic)
+	n, last := 0, ""
+	r.result.Open("Subscriptions")
+	for _, name := range topics[start:] {
+		t := r.topic(name)
+		for _, sub := range t.subscriptions {
+			if name == afterTopic && sub.ID <= afterID || !r.owns(sub) {
+				continue
+			}
+			if n++; n > pageSize {
+				r.endList("Subscriptions", last)
+				return err
+			}
+			arn := map[string]string{stateConfirmed: sub.arn, statePending: "PendingConfirmation", stateDeleted: "Deleted"}[sub.State]
+			r.result.Group("member", "SubscriptionArn", arn, "Owner", r.aws.Account, "Protocol", sub.Protocol,
+				"Endpoint", sub.shownEndpoint(), "TopicArn", t.settings.Load().arn)
+			last = name + ":" + sub.ID
+		}
+	}
+	r.endList("Subscriptions", "")
+	return err
+}
