@@ -76,9 +76,7 @@ func explainAccess(rights *access.Rights, permission, kind, name string) (d acce
 		return rights.ExplainQueue(verb, name), nil
 	case kind != "topic":
 		return d, fmt.Errorf("invalid resource type %q: use topic or queue", kind)
-	case verb == access.Manage:
-		return d, fmt.Errorf("invalid permission %q for a topic: use read or write", permission)
-	case match.CheckFilter(name) != nil, verb == access.Write && match.CheckTopic(name) != nil:
+	case match.CheckFilter(name) != nil, verb != access.Read && match.CheckTopic(name) != nil:
 		return d, fmt.Errorf("invalid topic %q: wildcards must be whole levels, and are allowed only with read", name)
 	}
 	if verb == access.Read {

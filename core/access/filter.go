@@ -58,7 +58,7 @@ type Decision struct {
 	Lines    []int // line numbers of the deciding rules, in order; empty if no rule applies
 }
 
-// ExplainTopic explains whether the client may subscribe to a filter (Read) or publish to a topic (Write).
+// ExplainTopic explains whether the client may subscribe to a filter (Read), publish to a topic (Write) or manage a topic.
 func (r *Rights) ExplainTopic(v Verb, filter string) Decision {
 	allow, deny := r.topicRules(v, filter)
 	all := r.Topic(v, filter)

@@ -180,7 +180,6 @@ func TestMalformedPoliciesAreRejected(t *testing.T) {
 		"queue all":                  "line 1: queue rule is missing a name",
 		"topic read a/#/b":           `"a/#/b" is not a valid topic filter`,
 		"topic denny a":              `line 1: "denny" is not a valid permission for a topic`,
-		"topic manage a":             "line 1: \"manage\" is not a valid permission",
 		"queue none a":               "line 1: \"none\" is not a valid permission",
 		"topic " + strings.Repeat("a", maxLineBytes): "line 1: longer than",
 	} {
@@ -201,6 +200,21 @@ func BenchmarkRights(b *testing.B) {
 	for b.Loop() {
 		if !r.Topic(Write, "answers/1") || !r.Queue(Read, "orders-1") {
 			b.Fatal("unexpectedly denied")
+		}
+	}
+}
+
+func TestOnlyManageAndAllAllowManagingATopic(t *testing.T) {
+	p, err := Parse(strings.NewReader("topic a\ntopic manage m/#\ntopic all x/#\ntopic deny x/secret\nqueue all a\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := p.Of("", "")
+	for topic, granted := range map[string]Verb{"a": Read | Write, "m/1": Manage, "x/1": Read | Write | Manage, "x/secret": 0} {
+		for _, v := range []Verb{Read, Write, Manage} {
+			if got, d, want := r.Topic(v, topic), r.ExplainTopic(v, topic), granted&v != 0; got != want || d.Allowed != want {
+				t.Errorf("verb %d on %s: Topic = %v and ExplainTopic = %+v, want %v", v, topic, got, d, want)
+			}
 		}
 	}
 }
