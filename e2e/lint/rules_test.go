@@ -96,7 +96,7 @@ func importRules() []importRule {
 		},
 		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awsquery", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awswire", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},

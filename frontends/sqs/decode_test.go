@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-	"unicode/utf8"
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -151,44 +150,6 @@ func TestQueryDecoderLimits(t *testing.T) {
 	for _, form := range []string{"a=%", "a=%1", "a=%zz", "%g1=x"} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, awswire.ErrQuerySyntax) {
 			t.Errorf("decodeQuery(%s) returned %v, want awswire.ErrQuerySyntax", form, err)
-		}
-	}
-}
-
-func TestValidText(t *testing.T) {
-	for r := rune(0); r <= utf8.MaxRune; r++ {
-		if 0xD800 <= r && r <= 0xDFFF {
-			continue
-		}
-		if 0x10000 < r && r < utf8.MaxRune {
-			r += 0x100 // above U+FFFF, test only a sample of the characters
-		}
-		want := r == 9 || r == 0xA || r == 0xD || 0x20 <= r && r <= 0xD7FF || 0xE000 <= r && r <= 0xFFFD || 0x10000 <= r
-		if got := awswire.ValidText([]byte("12345678" + string(r) + "é")); got != want {
-			t.Fatalf("awswire.ValidText of text containing %U = %v, want %v", r, got, want)
-		}
-		if got := awswire.ValidText([]byte(string(r))); got != want {
-			t.Fatalf("awswire.ValidText of the single character %U = %v, want %v", r, got, want)
-		}
-	}
-	for _, s := range []string{"\xff", "12345678\xc0\x80", "\xed\xa0\x80", "é\xe2\x82"} {
-		if awswire.ValidText([]byte(s)) {
-			t.Errorf("invalid UTF-8 %q was accepted", s)
-		}
-	}
-}
-
-func TestValidNumber(t *testing.T) {
-	good := []string{"0", "-0", "1", "+1", "1.5", ".5", "5.", "-12.5e3", "1e126", "9.9e126", "1e-128", "0e999", "000000000000000000000000000000000000000000000001", strings.Repeat("9", 38), "0." + strings.Repeat("1", 38)}
-	for _, s := range good {
-		if !awswire.ValidNumber([]byte(s)) {
-			t.Errorf("valid number %s was rejected", s)
-		}
-	}
-	bad := []string{"", "-", ".", "e1", "1e", "1e1.5", "1x", "0x1", "1 ", " 1", "1..2", "1e127", "10e126", "1e-129", "0.1e-128", strings.Repeat("9", 39), "NaN", "Inf", "1e99999999999999999999", "--1"}
-	for _, s := range bad {
-		if awswire.ValidNumber([]byte(s)) {
-			t.Errorf("invalid number %s was accepted", s)
 		}
 	}
 }
