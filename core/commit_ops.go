@@ -59,6 +59,7 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 		return nil, err
 	}
 	shareBodies(parts)
+	retain = slices.DeleteFunc(retain, func(f *fanout) bool { return f.isDuplicate(len(f.msgs) - 1) })
 	batch, err := e.seq.beginAs(c.principal.Name)
 	if err != nil {
 		return nil, err
@@ -90,7 +91,7 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 		// An empty batch is never committed, but a duplicate must not be acknowledged before its original is durable.
 		done = e.seq.commitOf(waitFor)
 	}
-	l.offerToTaps()
+	l.accepted()
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
 			p.q.ArmLocked()
@@ -119,6 +120,11 @@ func checkOps(parts []queueOps, ordered bool) error {
 			return err
 		}
 	}
+	if ordered {
+		if err := skipTopicDuplicates(parts); err != nil {
+			return err
+		}
+	}
 	for i := range parts {
 		if err := parts[i].check(); err != nil {
 			return fmt.Errorf("queue %q: %w", parts[i].q.name, err)
@@ -128,9 +134,6 @@ func checkOps(parts []queueOps, ordered bool) error {
 		// Do not forward copies of a duplicate send. This must happen before checkSkipped. The copy of the original
 		// send may have filled the forwarding rule's target queue, and that must not make the duplicate send fail.
 		skipDuplicateCopies(parts)
-	}
-	if ordered {
-		skipTopicDuplicates(parts)
 	}
 	for i := range parts {
 		if err := parts[i].checkSkipped(); err != nil {
@@ -195,7 +198,7 @@ func (p *queueOps) usable() error {
 
 // check validates the publishes and settlements.
 func (p *queueOps) check() error {
-	if !p.q.loaded {
+	if !p.q.loaded || p.ordersTopic() {
 		return nil
 	}
 	if err := p.checkSends(); err != nil {
@@ -250,7 +253,7 @@ func (p *queueOps) checkSends() error {
 	}
 	for i := range p.pending {
 		d := &p.pending[i]
-		if !d.copy || d.orderOnly || d.original != nil || d.sameAs != nil {
+		if !d.copy || d.skip == skipDuplicate || d.original != nil || d.sameAs != nil {
 			continue
 		}
 		switch {
@@ -367,13 +370,14 @@ type queueOpsList struct {
 type opsAttempt struct {
 	parts   []queueOps // one per queue
 	index   map[*queue]int
-	retain  []*fanout     // topic publishes with Retain set
-	tapped  []*fanout     // topic publishes that began while a tap was open
-	fence   *sync.RWMutex // set while a publish with Retain is in progress; see retainedStore.fence
-	bytes   int           // total size of all messages and copies in the Change
-	copies  int           // copies in addition to the first for each queue; limited to bound their memory
-	ordered bool          // a message is published to a FIFO topic
-	rounds  int           // number of times that excludeSubscriptions has run
+	retain  []*fanout            // topic publishes with Retain set
+	tapped  []*fanout            // topic publishes that began while a tap was open
+	fence   *sync.RWMutex        // set while a publish with Retain is in progress; see retainedStore.fence
+	bytes   int                  // total size of all messages and copies in the Change
+	copies  int                  // copies in addition to the first for each queue; limited to bound their memory
+	missed  map[missedCopy]int64 // see miss
+	ordered bool                 // a message is published to a FIFO topic
+	rounds  int                  // number of times that excludeSubscriptions has run
 
 	work    int64 // total weight (see quota.FanoutWeight) of the bindings that messages were offered to
 	ownWork int64 // the part of work that is due to the publisher's own bindings

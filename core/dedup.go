@@ -77,7 +77,9 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]
-		d.original, d.sameAs = nil, nil
+		if d.original, d.sameAs = nil, nil; d.skip == skipDuplicate {
+			continue
+		}
 		original, n, err := o.findOriginal(x, qid, d, max(d.at, now))
 		if err != nil {
 			return 0, 0, 0, err

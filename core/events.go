@@ -121,7 +121,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	var n, size int64
 	var last []byte
 	for i := range pending {
-		if d := &pending[i]; d.original == nil && d.sameAs == nil && !d.orderOnly && !q.engine.reservedTopic(recordTopic(d.rec)) {
+		if d := &pending[i]; d.original == nil && d.sameAs == nil && d.skip != skipDuplicate && !q.engine.reservedTopic(recordTopic(d.rec)) {
 			n, size, last = n+1, size+d.counted, d.rec
 		}
 	}

@@ -50,7 +50,7 @@ type TopicResult struct {
 	// settings.OverflowReject.
 	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
-	// Ordered is set on a FIFO topic; see Subscription.Copy. A duplicate is not copied to any queue.
+	// Ordered is set on a FIFO topic; see Subscription. A duplicate is not copied to any queue.
 	Ordered Published
 }
 
@@ -72,7 +72,7 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 		return nil, nil, err
 	}
 	for err = errEvicted; l.retry(&err); {
-		if l.parts, err = f.parts(&l); err == nil && len(l.parts) > 1 {
+		if l.parts, err = f.parts(&l); err == nil && (len(l.parts) > 1 || f.offers != nil) {
 			err = l.count(storedBytes(l.parts))
 		}
 		if err != nil {
@@ -80,7 +80,7 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 		}
 		counts := make([]TopicResult, len(f.msgs))
 		if results = counts; len(l.parts) == 0 && async == nil && !p.Retain {
-			l.offerToTaps()
+			l.accepted()
 			break
 		}
 		done, err = e.commitOps(&l, func(batch *commitBatch) {
@@ -102,13 +102,16 @@ func (e *Engine) Tap(filter string, account *budget.Account) (*tap.Tap, error) {
 	return e.taps.Open(filter, account), nil
 }
 
-// offerToTaps shows the taps the topic messages of an operation that has been accepted. A delayed message is shown when
-// it is published again at the end of its delay.
-func (l *queueOpsList) offerToTaps() {
+// accepted counts the copies that an accepted operation has discarded, and shows its topic messages to the taps. A delayed
+// message is shown when it is published again at the end of its delay.
+func (l *queueOpsList) accepted() {
+	for missed, n := range l.missed {
+		l.publisher.engine.discards.Add(missed.reason, missed.queue, n)
+	}
 	for _, f := range l.tapped {
 		m := tap.Message{Topic: f.publish.Topic, Reserved: f.engine.reservedTopic(f.publish.Topic)}
 		for i := range f.base {
-			if m.Record = f.base[i].rec; f.msgs[i].Delay <= 0 {
+			if m.Record = f.base[i].rec; f.msgs[i].Delay <= 0 && !f.isDuplicate(i) {
 				f.engine.taps.Offer(m)
 			}
 		}
@@ -201,6 +204,7 @@ type fanout struct {
 	// extraSteps holds the work that each user's selectors have done for a message beyond their cost.
 	extraSteps map[userMessage]int
 	fifo       map[fifoVariant]fifoCopy // created on demand
+	orders     []topicOrder             // one per message on a FIFO topic, and otherwise nil
 	offers     []Offer                  // one per message; created on demand
 }
 
@@ -274,7 +278,7 @@ func (f *fanout) prepareSharing() {
 // parts finds the queues that are bound to the topic, and returns the message copies to add to each. The caller must
 // add them to l.
 func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
-	if f.extraSteps = nil; f.retainsNow() {
+	if f.extraSteps, f.orders = nil, nil; f.retainsNow() {
 		if l.retain = append(l.retain, f); l.fence == nil {
 			l.fence = f.engine.retained.fence.Enter()
 		}

@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -101,8 +102,8 @@ type Subscription struct {
 	Topic string
 	// Queue need not exist. If it is empty, the subscription gets no messages and only reserves MemoryBytes.
 	Queue string
-	// DeadLetterQueue gets a copy if Queue does not exist, or cannot take a message of that size or kind. If it cannot take
-	// the copy either, the copy is counted as discarded.
+	// DeadLetterQueue gets a copy if Queue does not exist, cannot take a message of that size, or is on another shard. If it
+	// cannot take the copy either, the copy is counted as discarded; in the last case, the publish fails instead.
 	DeadLetterQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
@@ -141,6 +142,9 @@ type Copy struct {
 	// SequenceAt, if positive, is the offset of SequenceDigits bytes in a body that is not the Offer's. On a FIFO topic, the
 	// engine replaces them with the message's sequence number.
 	SequenceAt int
+	// Work is the unusual work that the copy took, such as signing. One unit stands for an ordinary copy. A publish with
+	// much work waits for its user's turn.
+	Work int
 }
 
 // SequenceDigits is the number of decimal digits that any [Seq] fits in.
@@ -154,10 +158,13 @@ type Subscribed struct {
 	next    atomic.Pointer[binding] // the binding that replaces this one, if any
 }
 
-// AuthorizeSubscription checks that c may create s. That takes the same permissions as a binding,
+// AuthorizeSubscription checks that c may create s, or that s.User may if it is set. That takes the same permissions as a binding,
 // and the Write permission on the dead-letter queue. The error is ErrCrossShard if the home shard cannot store the
 // messages of one of the queues.
 func (c *Client) AuthorizeSubscription(s Subscription) error {
+	if s.User != nil {
+		c = c.engine.actAs(*s.User)
+	}
 	err := c.checkSubscribe(s.Topic)
 	if s.Queue != "" {
 		err = c.authorizeBind(s.Topic, s.Queue)
@@ -259,13 +266,29 @@ type topicOrder struct {
 	seq       Seq
 }
 
+// isDuplicate reports whether a FIFO topic has seen message i before. It is valid after checkOps.
+func (f *fanout) isDuplicate(i int) bool { return f.orders != nil && f.orders[i].duplicate }
+
+// missedCopy says why a subscription's queue does not get a copy.
+type missedCopy struct {
+	reason discard.Reason
+	queue  string
+}
+
+// miss records a discarded copy. It is counted only if the operation succeeds, and only once if that takes several attempts.
+func (l *queueOpsList) miss(reason discard.Reason, queue string) {
+	if l.missed == nil {
+		l.missed = make(map[missedCopy]int64)
+	}
+	l.missed[missedCopy{reason, queue}]++
+}
+
 // subscriberCopies makes the copies of one fanout for its subscriptions.
 type subscriberCopies struct {
 	*fanout
-	list   *queueOpsList
-	parts  []queueOps
-	large  map[largeCopy]pendingMessage // encoded copies that are too large to encode for each queue
-	orders []topicOrder                 // one per message on a FIFO topic, and otherwise nil
+	list  *queueOpsList
+	parts []queueOps
+	large map[largeCopy]pendingMessage // encoded copies that are too large to encode for each queue
 
 	// The sizes of the encoded copies that the publish must store, and of those that it may omit.
 	required, optional int
@@ -364,21 +387,24 @@ func (c *subscriberCopies) add(b *binding) error {
 		}
 		extra := c.extraStepsLeft(b, i, message.ExtraSteps(int(c.base[i].counted)))
 		o.Steps = s.Cost + extra
-		own := s.Copy(o)
-		if !c.chargeSteps(b, i, extra, o.Steps) || own.Message == nil {
+		made := s.Copy(o)
+		if !c.chargeSteps(b, i, extra, o.Steps) || made.Message == nil {
 			continue
 		}
-		q, err := c.destination(b, &own)
+		if err := c.list.spend(int64(made.Work)); err != nil {
+			return err
+		}
+		q, err := c.destination(b, &made)
 		switch {
 		case err != nil && !optional:
 			return err
 		case err != nil:
-			e.discards.Add(discard.NoQueue, s.Queue, 1)
+			c.list.miss(discard.NoQueue, s.Queue)
 		case q == nil:
-		case optional && c.optionalByPayer[b.payer]+c.optional > e.commitBytes: // half of what the other payers leave
-			e.discards.Add(discard.TooCostly, s.Queue, 1)
+		case optional && c.optionalByPayer[b.payer]+c.optional > e.commitBytes/2: // each payer gets half of what is left
+			c.list.miss(discard.TooCostly, s.Queue)
 		default:
-			if err := c.put(q, b, i, &own, optional); err != nil {
+			if err := c.put(q, b, i, &made, optional); err != nil {
 				return err
 			}
 		}
@@ -387,26 +413,28 @@ func (c *subscriberCopies) add(b *binding) error {
 }
 
 // destination returns the queue that gets a copy. If there is none, it counts the copy as discarded.
-func (c *subscriberCopies) destination(b *binding, own *Copy) (*queue, error) {
+func (c *subscriberCopies) destination(b *binding, made *Copy) (*queue, error) {
 	s, e := b.subscribed, c.engine
-	fits := func(q *queue) bool { return q != nil && checkMessage(own.Message, sizeLimit(q)) == nil }
-	q, err := e.subscriberQueue(s.Queue)
-	if err != nil || fits(q) && !own.Undeliverable {
-		return q, err
+	fits := func(q *queue) bool { return q != nil && checkMessage(made.Message, sizeLimit(q)) == nil }
+	q, misplaced := e.subscriberQueue(s.Queue)
+	if misplaced != nil && !errors.Is(misplaced, ErrCrossShard) || misplaced == nil && fits(q) && !made.Undeliverable {
+		return q, misplaced
 	}
 	reason := discard.TooLarge
 	if q == nil {
 		reason = discard.NoQueue
 	}
-	if q, err = e.subscriberQueue(s.DeadLetterQueue); err != nil {
+	if q, err := e.subscriberQueue(s.DeadLetterQueue); err != nil {
 		return nil, err
 	} else if q != nil && s.User != nil && e.actAs(*s.User).CheckQueue(access.Write, q.name) != nil {
 		reason = discard.Denied
 	} else if fits(q) {
 		return q, nil
 	}
-	e.discards.Add(reason, s.Queue, 1)
-	return nil, nil
+	if misplaced == nil {
+		c.list.miss(reason, s.Queue)
+	}
+	return nil, misplaced
 }
 
 // sizeLimit returns a configuration with which checkMessage tests only a message's size for q.
@@ -415,33 +443,37 @@ func sizeLimit(q *queue) *settings.QueueConfig {
 }
 
 // put encodes a copy of message i for q.
-func (c *subscriberCopies) put(q *queue, b *binding, i int, own *Copy, optional bool) error {
-	cfg, m := q.config(), *own.Message
+func (c *subscriberCopies) put(q *queue, b *binding, i int, made *Copy, optional bool) error {
+	cfg, m := q.config(), *made.Message
 	if cfg.Kind == settings.KindFIFO {
 		c.completeForFIFO(&m, cfg)
 	} else if c.orders != nil {
 		m.Group, m.DedupID = "", "" // they order and deduplicate, which only a FIFO queue does
 	}
-	key := largeCopy{own.Message, m.Group, m.DedupID}
+	key := largeCopy{made.Message, m.Group, m.DedupID}
 	d, encoded := c.large[key]
 	if !encoded {
 		counted := m.CountedBytes()
 		d = pendingMessage{id: NewMessageID(), at: c.base[i].at, counted: int64(counted), copy: true, subscriber: true, op: int32(i)}
 		if body := c.msgs[i].Body; c.base[i].share != nil && len(body) == len(m.Body) && &body[0] == &m.Body[0] {
 			d.share = c.base[i].share
-		} else if own.SequenceAt > 0 {
-			d.sequenceFromEnd = int32(len(m.Body) - own.SequenceAt)
+		} else if made.SequenceAt > 0 {
+			d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
 		}
 		d.encode(&m, make([]byte, 0, m.MaxRecordBytes(counted)))
-		if err := c.count(b, len(d.rec), optional); err != nil {
-			return err
-		}
 		if len(m.Body) >= largeBodyBytes {
 			if c.large == nil {
 				c.large = make(map[largeCopy]pendingMessage)
 			}
 			c.large[key] = d
 		}
+	}
+	size, _ := d.storedBytes()
+	if !encoded {
+		size = max(size, len(d.rec))
+	}
+	if err := c.count(b, size, optional); err != nil {
+		return err
 	}
 	d.assignLane(&m, cfg)
 	d.optional = optional
@@ -460,8 +492,9 @@ func (c *subscriberCopies) count(b *binding, n int, optional bool) error {
 		if c.optionalByPayer == nil {
 			c.optionalByPayer = make(map[string]int)
 		}
-		c.optionalByPayer[b.payer] += n
-		c.optional += n
+		share := max(n, c.engine.commitBytes/c.engine.maxCopies) // the number of copies is limited too
+		c.optionalByPayer[b.payer] += share
+		c.optional += share
 	} else if c.required += n; c.required > c.engine.commitBytes+c.list.largest {
 		return fmt.Errorf("%w: the publish has too many copies for subscriptions", ErrTooLarge)
 	}
@@ -479,18 +512,28 @@ func eachOrdered(parts []queueOps, visit func(d *pendingMessage)) {
 	}
 }
 
-// skipTopicDuplicates discards all copies of the messages that a FIFO topic has seen before.
-func skipTopicDuplicates(parts []queueOps) {
-	eachOrdered(parts, func(d *pendingMessage) {
-		if d.orderOnly {
-			d.order.duplicate = d.original != nil || d.sameAs != nil
+// ordersTopic reports whether p is for the queue of a FIFO topic.
+func (p *queueOps) ordersTopic() bool { return len(p.pending) > 0 && p.pending[0].orderOnly }
+
+// skipTopicDuplicates discards all copies of the messages that a FIFO topic has seen before. It must precede the checks of
+// the other queues, in which those copies would take the place of new messages.
+func skipTopicDuplicates(parts []queueOps) (err error) {
+	for i := range parts {
+		if p := &parts[i]; p.ordersTopic() && p.q.loaded {
+			if _, _, p.waitFor, err = p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
+				return err
+			}
+			for _, d := range p.pending {
+				d.order.duplicate = d.original != nil || d.sameAs != nil
+			}
 		}
-	})
+	}
 	eachOrdered(parts, func(d *pendingMessage) {
 		if d.order.duplicate && !d.orderOnly {
 			d.skip = skipDuplicate
 		}
 	})
+	return nil
 }
 
 // numberTopicMessages gives the messages of FIFO topics their sequence numbers. The caller has begun a batch, so the

@@ -131,8 +131,8 @@ func notListed(host string) error {
 	return fmt.Errorf("%w: %s is not in the setting sns.allowed_endpoints", errNotAllowed, host)
 }
 
-// splitHost returns the host name and port of an address. It fails if no address of the host can be allowed, so that a
-// client cannot make the broker look up arbitrary names.
+// splitHost returns the host name and port of an address. It fails without a DNS lookup if no address of the host can be
+// allowed.
 func (d *endpointDialer) splitHost(addr string) (host string, port uint16, err error) {
 	host, digits, _ := net.SplitHostPort(addr)
 	host = strings.TrimSuffix(strings.ToLower(host), ".")

@@ -31,7 +31,8 @@ const (
 )
 
 const (
-	maxRawAttributes = 10 // of a message that is published through SNS and delivered raw to a queue, as on AWS
+	signatureWork    = 200 // see core.Copy.Work
+	maxRawAttributes = 10  // of a message that is published through SNS and delivered raw to a queue, as on AWS
 	// encodingAttribute marks an envelope whose Message is in base64, because another protocol published a binary body.
 	encodingAttribute = "LeaseMQ.BodyEncoding"
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
@@ -92,6 +93,9 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 		c.Message = n.bare(v)
 		c.Undeliverable = sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes
 	} else {
+		if v.head == nil && !isFIFO(sub.Topic) {
+			c.Work = signatureWork
+		}
 		c.Message = n.envelope(s, sub, v)
 		c.SequenceAt = v.sequenceAt
 	}

@@ -41,7 +41,7 @@ const (
 )
 
 // outbox posts the messages in the internal queue of an HTTP subscription. An attempt is a lease, and the wait for a retry
-// is a release with a delay, so both survive a restart.
+// is a rejection with a delay, so both survive a restart.
 type outbox struct {
 	subscription atomic.Pointer[subscription]
 	stop         context.CancelFunc // nil until the outbox is started; guarded by service.mu
@@ -158,25 +158,34 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 	case client.ConfirmPrimary() != nil:
 		settlement.Action, settlement.Delay = core.SettleUnseen, time.Second
 	default:
-		retry, err := r.post(ctx, sub, policy, d)
-		switch attempts := int(d.State.Receives); {
+		settlement = r.attempt(ctx, client, sub, policy, d)
+	}
+	r.settle(ctx, sub.queue, settlement)
+}
+
+// attempt posts a message unless its attempts are used up, and returns its settlement. Only an attempt that has failed
+// counts, not one that a shutdown or crash has interrupted.
+func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery) core.Settlement {
+	retry, failures := true, int(d.State.Failures)
+	if failures <= policy.Retry.Retries {
+		var err error
+		switch retry, err = r.post(ctx, sub, policy, d); {
 		case err == nil:
 			sub.outbox.delivered.Add(1)
 			r.attempts.WithLabelValues(outcomeDelivered).Inc()
+			return core.Settlement{Receipt: d.Receipt}
 		case ctx.Err() != nil:
-			settlement.Action = core.SettleUnseen
-		case retry && attempts <= policy.Retry.Retries:
+			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen}
+		case retry && failures < policy.Retry.Retries:
 			r.report(sub, outcomeRetried, err)
-			settlement.Action, settlement.Delay = core.SettleRelease, policy.Retry.delay(attempts-1)
-		default:
-			r.report(sub, outcomeFailed, err)
-			if isNotice || r.giveUp(ctx, client, sub, d, retry) {
-				break
-			}
-			settlement.Action, settlement.Delay = core.SettleRelease, deadLetterRetry
+			return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: policy.Retry.delay(failures)}
 		}
+		r.report(sub, outcomeFailed, err)
 	}
-	r.settle(ctx, sub.queue, settlement)
+	if len(d.Topic) == 0 || r.giveUp(ctx, c, sub, d, retry) {
+		return core.Settlement{Receipt: d.Receipt}
+	}
+	return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: deadLetterRetry}
 }
 
 // settle keeps trying while the node may still renew its primary lease. Any other error means that the message is gone or
@@ -202,9 +211,6 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 	if err != nil {
 		return false, errors.New("invalid URL")
 	}
-	if _, _, err := r.dialer.splitHost(hostPort(req.URL)); err != nil {
-		return true, err // a connection that was opened before a reload would not be checked again
-	}
 	h := req.Header
 	for a := range d.Attributes {
 		if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
@@ -223,7 +229,7 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 	if h.Set("Content-Type", policy.Request.ContentType); len(d.Topic) == 0 {
 		h.Set("Content-Type", defaultContentType)
 	}
-	resp, err := r.client.Do(req)
+	resp, err := r.client.Load().Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		return true, failed.Err // without the URL, which may hold a secret
 	} else if err != nil {

@@ -31,18 +31,19 @@ type Plugin struct {
 	host     plugins.Host
 	aws      *awswire.Endpoint
 	dialer   endpointDialer
-	client   *http.Client
+	roots    *x509.CertPool
+	client   atomic.Pointer[http.Client]
 	attempts *prometheus.CounterVec
 
 	declared atomic.Pointer[[]Topic]
-	reloaded chan struct{}           // signaled when declared has been replaced
+	sweepNow chan struct{}           // see requestSweep
 	running  atomic.Pointer[service] // nil unless this node is the primary of shard 0
 
 	denyWarning, placeholderWarning, deliveryWarning loglimit.Limiter
 }
 
 // New returns the plugin with its default configuration.
-func New() *Plugin { return &Plugin{config: Config{Enabled: true}, reloaded: make(chan struct{}, 1)} }
+func New() *Plugin { return &Plugin{config: Config{Enabled: true}, sweepNow: make(chan struct{}, 1)} }
 
 // Name returns "sns".
 func (*Plugin) Name() string { return pluginName }
@@ -61,12 +62,12 @@ func (*Plugin) ReservedQueuePrefixes() []string { return []string{prefix} }
 
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() error {
-	_, err := p.roots()
+	_, err := p.loadRoots()
 	return err
 }
 
-// roots returns the certificates in sns.ca_file, or nil for the system's.
-func (p *Plugin) roots() (*x509.CertPool, error) {
+// loadRoots returns the certificates in sns.ca_file, or nil for the system's.
+func (p *Plugin) loadRoots() (*x509.CertPool, error) {
 	if p.config.CAFile == "" {
 		return nil, nil
 	}
@@ -83,21 +84,12 @@ func (p *Plugin) roots() (*x509.CertPool, error) {
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
-	roots, err := p.roots()
+	roots, err := p.loadRoots()
 	if err != nil {
 		return err
 	}
 	p.host, p.aws, p.dialer.ownAddrs = host, awswire.SharedEndpoint(host), host.Addrs
-	p.aws.SNS = true
-	p.client = &http.Client{
-		// The transport uses no proxy, because the address that it dials must be the one that was checked.
-		Transport: &http.Transport{
-			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableCompression: true,
-			MaxIdleConns: 128, MaxIdleConnsPerHost: maxRequests, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
-		},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Timeout:       requestTimeout,
-	}
+	p.aws.SNS, p.roots = true, roots
 	p.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "http_attempts_total",
 		Help: "Requests to the endpoints of HTTP and HTTPS subscriptions, by outcome: delivered, retried or failed.",
@@ -120,13 +112,33 @@ func (p *Plugin) Reload(config any) error {
 		return fmt.Errorf("sns.allowed_endpoints: %w", err)
 	}
 	p.dialer.allowed.Store(allowed)
-	p.client.CloseIdleConnections() // they were checked against the old list
+	// The open connections were checked against the old list, so they must not be used again.
+	if old := p.client.Swap(p.newClient()); old != nil {
+		old.CloseIdleConnections()
+	}
 	p.declared.Store(new(c.Topics))
+	p.requestSweep()
+	return nil
+}
+
+func (p *Plugin) newClient() *http.Client {
+	return &http.Client{
+		// The transport uses no proxy, because the address that it dials must be the one that was checked.
+		Transport: &http.Transport{
+			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: p.roots}, DisableCompression: true,
+			MaxIdleConns: 128, MaxIdleConnsPerHost: maxRequests, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Timeout:       requestTimeout,
+	}
+}
+
+// requestSweep makes Run call service.sweep soon.
+func (p *Plugin) requestSweep() {
 	select {
-	case p.reloaded <- struct{}{}:
+	case p.sweepNow <- struct{}{}:
 	default:
 	}
-	return nil
 }
 
 // OpenTopics implements [core.TopicService].
@@ -154,7 +166,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	s := handler.(*service)
 	p.running.Store(s)
 	defer p.running.Store(nil)
-	defer p.client.CloseIdleConnections()
+	defer func() { p.client.Load().CloseIdleConnections() }()
 	defer s.startOutboxes(ctx, b)()
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -163,7 +175,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-p.reloaded:
+		case <-p.sweepNow:
 		case <-tick.C:
 		}
 	}

@@ -1,6 +1,7 @@
 package sns
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -25,6 +26,8 @@ const (
 	maxSubject       = 100 // characters
 	maxAttributeName = 256
 	maxGroupBytes    = 128
+	// maxAttributes leaves room for the attributes that the broker adds. AWS has no such limit.
+	maxAttributes = core.MaxAttributes - 16
 	// maxSubjectBytes is added to the size limit that the core enforces, because AWS does not count the subject.
 	maxSubjectBytes = len(subjectAttribute+"String") + utf8.UTFMax*maxSubject
 )
@@ -169,7 +172,7 @@ func (r *request) send(t *topicSettings, entries []*entry) error {
 			continue
 		case errors.Is(err, core.ErrNoQueue) && !repaired:
 			// The topic has just been deleted, or an operator has deleted its internal queue.
-			if repaired, err = true, r.locked(func(r *request) error { return r.repairTopic(t.Name) }); err == nil {
+			if repaired, err = true, r.locked(func(r *request) error { return r.repairTopic(r.ctx, t.Name) }); err == nil {
 				continue
 			}
 		}
@@ -183,14 +186,6 @@ func (r *request) send(t *topicSettings, entries []*entry) error {
 	return nil
 }
 
-func (r *request) repairTopic(name string) error {
-	t := r.topic(name)
-	if t == nil {
-		return errNoTopic()
-	}
-	return r.declareFIFOQueue(r.ctx, &t.settings.Load().topicRecord)
-}
-
 // parseEntry validates the parameters of one message. The path starts their names in a ValidationError.
 func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, err error) {
 	text, sent := p["Message"]
@@ -202,7 +197,11 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	}
 	m := &e.message
 	*m = core.Message{ID: core.NewMessageID(), Origin: core.OriginSQS}
-	for _, item := range p.list("MessageAttributes.entry.") {
+	items := p.list("MessageAttributes.entry.")
+	if len(items) > maxAttributes {
+		return e, invalidAttribute("Number of message attributes [%d] exceeds the allowed maximum [%d].", len(items), maxAttributes)
+	}
+	for _, item := range items {
 		a, err := parseAttribute(item, path)
 		if err == nil && slices.ContainsFunc(m.Attributes, func(other core.Attribute) bool { return other.Name == a.Name }) {
 			err = invalidAttribute("The message attribute name '%s' is repeated.", a.Name)
@@ -223,13 +222,14 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceAttribute, Type: "String", Value: r.Trace})
 	}
 	m.Body = []byte(text)
-	if err := setGroup(m, t, p); err != nil || p["MessageStructure"] == "" {
-		return e, err
+	switch p["MessageStructure"] {
+	case "":
+	case "json":
+		err = splitStructure(m)
+	default:
+		err = invalid("MessageStructure Reason: The only valid value is json")
 	}
-	if p["MessageStructure"] != "json" {
-		return e, invalid("MessageStructure Reason: The only valid value is json")
-	}
-	return e, splitStructure(m)
+	return e, cmp.Or(err, setGroup(m, t, p))
 }
 
 // setGroup sets the group and the deduplication ID of m.
@@ -249,7 +249,7 @@ func setGroup(m *core.Message, t *topicSettings, p params) error {
 	case fifo && m.DedupID == "" && t.Attributes[attrContentDedup] == "":
 		return invalid("The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly")
 	case fifo && m.DedupID == "" && p["MessageStructure"] != "":
-		sum := sha256.Sum256(m.Body) // the core would hash only the default text
+		sum := sha256.Sum256([]byte(p["Message"])) // the core would hash only the default text
 		m.DedupID = hex.EncodeToString(sum[:])
 	}
 	return nil

@@ -121,8 +121,8 @@ func (r *request) serve() (name string, err error) {
 	}
 	err = r.locked(a.run)
 	// The action may have made or seen a change that is not durable yet. Reading a record waits for all earlier commits.
-	_, lost := r.caller.Record(r.ctx, prefix)
-	return name, cmp.Or(lost, err)
+	_, barrierErr := r.caller.Record(r.ctx, prefix)
+	return name, cmp.Or(barrierErr, err)
 }
 
 func (r *request) locked(run func(*request) error) error {

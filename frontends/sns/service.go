@@ -3,10 +3,12 @@ package sns
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // The names of records. A topic's name or a subscription's ID follows the prefixes. The values are JSON.
@@ -56,7 +59,8 @@ type service struct {
 	subscriptions map[string]*subscription // by ID
 	outboxes      *outboxRunner            // nil while Run is not active
 	applied       *[]Topic                 // the value of Plugin.declared that was last applied without error
-	tidy          bool                     // no internal queue has outlived its topic or subscription
+	tried         *[]Topic                 // the value that was last applied, with or without error
+	lastID        int64                    // the time in the newest subscription ID
 }
 
 // topic is an SNS topic. All fields but settings are guarded by service.mu.
@@ -77,14 +81,26 @@ func (t *topic) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(t.subscriptions, id, func(s *subscription, id string) int { return strings.Compare(s.ID, id) })
 }
 
-// find returns the topic's subscription for an endpoint, or nil.
-func (t *topic) find(protocol, endpoint string) *subscription {
+// find returns the topic's subscription for the same queue as r, or nil. Any other endpoint can have one subscription for
+// each user. Otherwise one user could take another's subscription, or choose its filter policy in advance.
+func (t *topic) find(r *subscriptionRecord) *subscription {
+	queue := queueName(&awswire.Endpoint{Lenient: true}, r.Endpoint)
 	for _, s := range t.subscriptions {
-		if s.Protocol == protocol && s.Endpoint == endpoint {
+		if s.Protocol == r.Protocol && (s.Protocol == protocolSQS && s.queue == queue || s.Endpoint == r.Endpoint && s.userName() == r.userName()) {
 			return s
 		}
 	}
 	return nil
+}
+
+// newID returns the ID for a new subscription. It is a UUID that starts with a time, so that IDs sort by age. The
+// remaining 74 bits are random.
+func (s *service) newID() string {
+	id := core.NewMessageID()
+	s.lastID = max(s.lastID+1, time.Now().UnixMilli())
+	copy(id[:], binary.BigEndian.AppendUint64(nil, uint64(s.lastID))[2:])
+	id[6] = id[6]&0x0f | 0x70 // version 7 of RFC 9562
+	return id.String()
 }
 
 func openService(p *Plugin, broker *core.Client) (*service, error) {
@@ -251,8 +267,8 @@ func (s *service) deleteTopic(ctx context.Context, c *core.Client, name string) 
 	if isFIFO(name) {
 		s.deleteQueue(ctx, fifoQueues+name)
 	}
-	// Deleting many queues would keep the lock for long, so leave those of the subscriptions to the next sweep.
-	s.tidy = s.tidy && !slices.ContainsFunc(subscriptions, (*subscription).isHTTP)
+	// Deleting many queues would keep the lock for long, so leave those of the subscriptions to the sweep.
+	s.requestSweep()
 	return nil
 }
 
@@ -269,9 +285,7 @@ func (s *service) forgetTopic(name string) {
 
 // deleteQueue deletes an internal queue. If that fails, a later sweep tries again.
 func (s *service) deleteQueue(ctx context.Context, name string) {
-	if err := s.broker.Delete(ctx, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
-		s.tidy = false
-	}
+	_ = s.broker.Delete(ctx, name)
 }
 
 // saveSubscription creates or changes a subscription. If notice is not empty, it is the type of a message that is sent to
@@ -327,7 +341,14 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 	if old != nil {
 		active, sub.outbox = &old.active, old.outbox
 	}
+	if sub.isHTTP() {
+		sub.outbox = cmp.Or(sub.outbox, new(outbox))
+		sub.outbox.subscription.Store(sub) // before the first copy arrives
+	}
 	if err := s.replace(c, active, next, tx); err != nil {
+		if sub.isHTTP() {
+			sub.outbox.subscription.Store(old)
+		}
 		return err
 	}
 	sub.active, s.subscriptions[r.ID] = *active, sub
@@ -337,8 +358,6 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		sub.topic.subscriptions = slices.Insert(sub.topic.subscriptions, i, sub)
 	}
 	if sub.isHTTP() {
-		sub.outbox = cmp.Or(sub.outbox, new(outbox))
-		sub.outbox.subscription.Store(sub)
 		s.outboxes.start(sub.outbox)
 	}
 	return nil
@@ -365,35 +384,52 @@ func (s *service) forgetSubscription(sub *subscription) {
 	sub.topic.subscriptions = slices.Delete(sub.topic.subscriptions, i, i+1)
 }
 
-// sweep applies the declared topics, and deletes expired subscriptions and leftover queues. What fails is tried again by
-// the next sweep.
+// sweep applies the declared topics, deletes expired subscriptions and leftover queues, and replaces the queues of FIFO
+// topics that an operator has deleted. What fails is tried again by the next sweep.
 func (s *service) sweep(ctx context.Context) {
+	queues, err := s.broker.Queues(ctx, prefix, "", math.MaxInt32)
+	if err != nil {
+		return
+	}
+	var chores []func()
 	s.mu.Lock()
 	s.applyDeclared(ctx)
-	now := time.Now().UnixMilli()
-	for _, sub := range s.subscriptions {
-		if sub.State != stateConfirmed && !sub.Declared && now >= sub.TokenExpires {
-			_ = s.deleteSubscription(ctx, s.broker, sub)
+	for id, sub := range s.subscriptions {
+		if sub.State != stateConfirmed && !sub.Declared && time.Now().UnixMilli() >= sub.TokenExpires {
+			chores = append(chores, func() {
+				if s.subscriptions[id] == sub {
+					_ = s.deleteSubscription(ctx, s.broker, sub)
+				}
+			})
 		}
 	}
-	tidy := s.tidy
-	s.tidy = true
+	for _, name := range s.names {
+		if _, found := slices.BinarySearch(queues, fifoQueues+name); isFIFO(name) && !found {
+			chores = append(chores, func() { _ = s.repairTopic(ctx, name) })
+		}
+	}
 	s.mu.Unlock()
-	for after := ""; !tidy; {
-		names, err := s.broker.Queues(ctx, prefix, after, 1000)
-		for _, after = range names {
-			s.mu.Lock()
-			if s.topic(strings.TrimPrefix(after, fifoQueues)) == nil && s.subscriptions[strings.TrimPrefix(after, outboxQueues)] == nil {
-				s.deleteQueue(ctx, after)
+	for _, name := range queues {
+		chores = append(chores, func() {
+			if s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && s.subscriptions[strings.TrimPrefix(name, outboxQueues)] == nil {
+				s.deleteQueue(ctx, name)
 			}
-			s.mu.Unlock()
-		}
-		if tidy = len(names) == 0; err != nil {
-			s.mu.Lock()
-			s.tidy = false
-			s.mu.Unlock()
-		}
+		})
 	}
+	for _, chore := range chores { // each may wait for a commit, so let requests run between them
+		s.mu.Lock()
+		chore()
+		s.mu.Unlock()
+	}
+}
+
+// repairTopic creates the queue of a FIFO topic again.
+func (s *service) repairTopic(ctx context.Context, name string) error {
+	t := s.topic(name)
+	if t == nil {
+		return errNoTopic()
+	}
+	return s.declareFIFOQueue(ctx, &t.settings.Load().topicRecord)
 }
 
 // applyDeclared makes the topics and subscriptions agree with the configuration, unless that is unchanged.
@@ -407,14 +443,15 @@ func (s *service) applyDeclared(ctx context.Context) {
 	for _, t := range *declared {
 		if err := s.applyTopic(ctx, &t, keep); err != nil {
 			errs = errors.Join(errs, fmt.Errorf("topic %s: %w", t.Name, err))
+			keep[t.Name] = true // the IDs of its subscriptions may be unknown
 		}
 	}
 	for id, sub := range s.subscriptions {
-		if sub.Declared && !keep[id] && errs == nil {
-			errs = s.deleteSubscription(ctx, s.broker, sub)
+		if sub.Declared && !keep[id] && !keep[sub.Topic] {
+			errs = errors.Join(errs, s.deleteSubscription(ctx, s.broker, sub))
 		}
 	}
-	if errs == nil {
+	if s.tried = declared; errs == nil {
 		s.applied = declared
 	} else if ctx.Err() == nil {
 		s.host.Logger.Error("cannot apply the declared SNS topics; retrying", "error", errs)
@@ -449,8 +486,9 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 	if err != nil {
 		return "", err
 	}
-	old := s.topic(topic).find(want.Protocol, want.Endpoint)
-	if old != nil && old.State == stateConfirmed {
+	old := s.topic(topic).find(&want)
+	// An endpoint that has not confirmed is asked again at each start and reload, but not at each retry after an error.
+	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
 		r := old.subscriptionRecord
 		r.Attributes, r.User, r.Declared = want.Attributes, nil, true
 		if r.URLBase = cmp.Or(s.aws.URLBase, r.URLBase); reflect.DeepEqual(r, old.subscriptionRecord) {

@@ -158,8 +158,8 @@ func queueName(aws *awswire.Endpoint, arn string) string {
 	return p[5]
 }
 
-// checkProtocol validates the protocol and the endpoint, and returns the queue that gets the subscription's copies.
-func (r *subscriptionRecord) checkProtocol(aws *awswire.Endpoint) (queue string, err error) {
+// resolveQueue validates the protocol and the endpoint, and returns the queue that gets the subscription's copies.
+func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, err error) {
 	switch r.Protocol {
 	case protocolSQS:
 		if queue = queueName(aws, r.Endpoint); queue == "" {
@@ -199,7 +199,7 @@ func (r *subscriptionRecord) checkProtocol(aws *awswire.Endpoint) (queue string,
 
 func parseSubscription(aws *awswire.Endpoint, r subscriptionRecord) (s *subscription, err error) {
 	s = &subscription{subscriptionRecord: r, arn: aws.ARN(pluginName, r.Topic+":"+r.ID), raw: r.Attributes[attrRaw] != ""}
-	if s.queue, err = r.checkProtocol(aws); err != nil {
+	if s.queue, err = r.resolveQueue(aws); err != nil {
 		return nil, err
 	}
 	s.filter, err = filter.Parse(r.Attributes[attrFilterPolicy], r.Attributes[attrFilterScope] == scopeBody)
@@ -261,7 +261,7 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 		if len(s.topic(r.Topic).subscriptions) >= maxSubscriptions {
 			return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions", maxSubscriptions)
 		}
-		r.ID = core.NewMessageID().String()
+		r.ID = s.newID()
 	}
 	if r.Protocol == protocolSQS || r.Protocol == protocolSMS {
 		r.State, r.Authenticated = stateConfirmed, true
@@ -289,8 +289,8 @@ func (r *request) newRecord() (subscriptionRecord, error) {
 	if err != nil {
 		return record, err
 	}
-	record.Topic = t.settings.Load().Name
-	_, err = record.checkProtocol(r.aws)
+	record.Topic, record.User = t.settings.Load().Name, r.caller.User()
+	_, err = record.resolveQueue(r.aws)
 	return record, err
 }
 
@@ -315,7 +315,7 @@ func subscribe(r *request) error {
 	if err != nil {
 		return err
 	}
-	given, old := r.attributes(), r.topic(record.Topic).find(record.Protocol, record.Endpoint)
+	given, old := r.attributes(), r.topic(record.Topic).find(&record)
 	if old != nil {
 		record.ID = old.ID
 	}
@@ -327,8 +327,13 @@ func subscribe(r *request) error {
 		return inAttributes(err)
 	case old != nil && old.State != stateDeleted && !includes(old.Attributes, record.Attributes, given):
 		return invalid("Attributes Reason: Subscription already exists with different attributes")
-	case old != nil && old.State == statePending:
+	case old != nil && (old.State == statePending || old.Protocol == protocolSQS && old.User != nil && r.lapsed(old)):
+		user := record.User
 		record = old.subscriptionRecord
+		record.User = user
+		if err := r.authorize(r.caller, &record); err != nil {
+			return err
+		}
 		fallthrough
 	case old == nil || old.State == stateDeleted:
 		if err := r.service.subscribe(r.ctx, r.caller, &record); err != nil {
@@ -346,6 +351,12 @@ func subscribe(r *request) error {
 		r.result.Text("SubscriptionArn", "pending confirmation")
 	}
 	return nil
+}
+
+// lapsed reports whether the user of a queue's subscription has lost the permissions for it. Whoever subscribes the queue
+// again then takes that user's place.
+func (s *service) lapsed(sub *subscription) bool {
+	return errors.Is(s.broker.AuthorizeSubscription(core.Subscription{Topic: prefix + sub.Topic, Queue: sub.queue, User: sub.User}), core.ErrForbidden)
 }
 
 // confirmSubscription needs no permission, because only the endpoint knows the token. As on AWS, the token alone
@@ -376,9 +387,10 @@ func confirmSubscription(r *request) error {
 }
 
 // owns reports whether the caller may see and change a subscription. Its ID is a secret, because the ID is all that an
-// UnsubscribeURL needs.
+// UnsubscribeURL needs. A queue's subscription also belongs to the users who could have created it.
 func (r *request) owns(sub *subscription) bool {
-	return !r.Public && (sub.User != nil && sub.User.Name == r.caller.Principal().Name || r.mayManage(sub.Topic))
+	return !r.Public && (sub.User != nil && sub.User.Name == r.caller.Principal().Name || r.mayManage(sub.Topic) ||
+		sub.Protocol == protocolSQS && r.caller.CheckQueue(access.Manage|access.Write, sub.queue) == nil && r.caller.CheckTopic(access.Read, prefix+sub.Topic) == nil)
 }
 
 // findSubscription returns the subscription in the parameter SubscriptionArn, or nil if there is none.
@@ -501,7 +513,12 @@ func (r *request) writeSubscriptions(topics []string) error {
 				r.endList("Subscriptions", last)
 				return err
 			}
-			arn := map[string]string{stateConfirmed: sub.arn, statePending: "PendingConfirmation", stateDeleted: "Deleted"}[sub.State]
+			arn := sub.arn // unlike AWS, also for an HTTP endpoint that has not confirmed, so that its owner can remove it
+			if sub.State == stateDeleted {
+				arn = "Deleted"
+			} else if sub.State == statePending && !sub.isHTTP() {
+				arn = "PendingConfirmation"
+			}
 			r.result.Group("member", "SubscriptionArn", arn, "Owner", r.aws.Account, "Protocol", sub.Protocol,
 				"Endpoint", sub.shownEndpoint(), "TopicArn", t.settings.Load().arn)
 			last = name + ":" + sub.ID

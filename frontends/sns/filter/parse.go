@@ -64,6 +64,7 @@ type condition struct {
 }
 
 type parser struct {
+	text string
 	body bool
 	keys map[string]bool // paths of the lists of conditions
 	cost int
@@ -82,7 +83,7 @@ func Parse(text string, body bool) (*Policy, error) {
 	if len(root) == 0 {
 		return nil, nil
 	}
-	p := parser{body: body, keys: make(map[string]bool)}
+	p := parser{text: text, body: body, keys: make(map[string]bool)}
 	o, combinations, err := p.object(root, "", 1, 1)
 	switch {
 	case err != nil:
@@ -101,7 +102,7 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 	if len(m) == 0 {
 		return nil, 0, invalid("Empty objects are not allowed")
 	}
-	if depth > maxDepth {
+	if depth > maxDepth || len(m) > maxCombinations {
 		return nil, 0, invalid("Filter policy is too complex")
 	}
 	o, combinations := new(object), 1
@@ -120,7 +121,7 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 			p.keys[path+name], n = true, len(v)*level
 			err = p.list(&f, v)
 		default:
-			err = invalid("%q must be an object or an array", name)
+			err = invalid("%q must be an object or an array", p.firstScalar(m))
 		}
 		if err != nil {
 			return nil, 0, err
@@ -130,6 +131,19 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 		}
 	}
 	return o, combinations, nil
+}
+
+// firstScalar returns the key of m that comes first in the policy's text, among those whose values are neither objects nor
+// arrays.
+func (p *parser) firstScalar(m map[string]any) string {
+	maps.DeleteFunc(m, func(_ string, v any) bool {
+		_, isObject := v.(map[string]any)
+		_, isArray := v.([]any)
+		return isObject || isArray
+	})
+	return slices.MinFunc(slices.Sorted(maps.Keys(m)), func(a, b string) int {
+		return strings.Index(p.text, `"`+a+`"`) - strings.Index(p.text, `"`+b+`"`)
+	})
 }
 
 // isAlternatives reports whether the value of "$or" is a list of policies. Otherwise "$or" is an ordinary key.
