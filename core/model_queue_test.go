@@ -64,6 +64,9 @@ type mMessage struct {
 	owner    *mOwner
 	leasedAt int64
 	received bool // the engine has a lease or delivery record for the message
+	// viewed is set once a receive had a visibility timeout of 0. Whether an older receipt then deletes the message depends on
+	// state that is not stored.
+	viewed bool
 	// picked is set if the message was received with a selector. Such a receive may skip earlier messages.
 	picked      bool
 	state       core.MessageState

@@ -77,6 +77,7 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 		}
 		want.VisibleAt = now + visibility.Milliseconds()
 		want.Failures++
+		m.viewed = m.viewed || visibility == 0
 		if visibility > 0 && m.q.cfg().Redelivery.AfterTimeout {
 			want.VisibleAt += backoff(&m.q.cfg().Redelivery, want.Failures)
 		}

@@ -16,7 +16,9 @@ func (r *modelRun) receipt(t *rapid.T) (mReceipt, bool) {
 	for _, q := range r.queues {
 		for _, m := range q.msgs {
 			for _, receipt := range m.receipts[max(0, len(m.receipts)-3):] {
-				all = append(all, mReceipt{r: receipt, q: q, m: m})
+				if !m.viewed || q.fifo() || m.newest(receipt) {
+					all = append(all, mReceipt{r: receipt, q: q, m: m})
+				}
 			}
 		}
 	}

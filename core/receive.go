@@ -629,6 +629,8 @@ func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pi
 	le.Receives++
 	le.ReceivedAt, le.Receiver = now, o.client.receiver()
 	le.Nonce = rand.Uint32()
+	zeroTimeouts := le.ZeroTimeouts
+	le.ZeroTimeouts = 0
 	q.leases.Hold(le, lanes.LeaseInFlight)
 	p := pick{ref: le.Ref(q.journal.qid), rec: rec, index: i, requeued: c.Index >= 0}
 	// A delivery record with a receive count of 0, as SettleUnseen writes, does not rule out an earlier delivery. A
@@ -648,7 +650,7 @@ func (q *queue) leaseLocked(c *lanes.Candidate, o *ReceiveOptions, now int64) pi
 	if visibility == 0 {
 		// With a visibility timeout of 0, the message is ready again at once. Leave the requeuing to writePicksLocked,
 		// so that the current receive cannot take the message twice.
-		p.zeroVisibility = true
+		p.zeroVisibility, le.ZeroTimeouts = true, max(zeroTimeouts, zeroTimeouts+1) // does not wrap around
 		return p
 	}
 	q.leases.Schedule(i, until)

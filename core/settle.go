@@ -248,7 +248,9 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	if q.lanes.FIFO() && (!newest || !le.Held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
-	if !newest {
+	// A receive with a visibility timeout of 0 does not take the message, so an earlier receiver can still delete it.
+	onlyViewed := r.Receives > 0 && r.Receives < le.Receives && le.Receives-r.Receives <= uint32(le.ZeroTimeouts) && le.Status != lanes.LeaseInFlight
+	if !newest && !(onlyViewed && s.Action == SettleDelete) {
 		if s.Action == SettleDelete {
 			return none, nil // deleting with an outdated receipt reports success but keeps the message
 		}

@@ -383,3 +383,40 @@ func TestAtMostOnceReceiveNeedsNoSettlement(t *testing.T) {
 		}
 	})
 }
+
+func TestOlderReceiptDeletesAMessageThatWasOnlyViewedSince(t *testing.T) {
+	for name, c := range map[string]struct {
+		later []time.Duration // visibility timeouts of the later receives
+		left  int64
+	}{
+		"viewed twice":       {[]time.Duration{core.Immediately, core.Immediately}, 0},
+		"held by another":    {[]time.Duration{core.Immediately, time.Hour}, 1},
+		"taken, then viewed": {[]time.Duration{time.Second, core.Immediately}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onNode(t, &node{}, func(t *testing.T, n *node) {
+				client := n.client
+				_, _, err := client.Declare(t.Context(), "q", settings.QueueConfig{})
+				if err == nil {
+					_, err = client.Publish(t.Context(), "q", []core.Message{{Body: []byte("x")}}, nil)
+				}
+				var got []core.Delivery
+				for _, timeout := range append([]time.Duration{time.Second}, c.later...) {
+					if err == nil {
+						got, err = client.Receive(t.Context(), "q", core.ReceiveOptions{Visibility: timeout}, got)
+					}
+					time.Sleep(2 * time.Second)
+				}
+				if err != nil || len(got) != 3 {
+					t.Fatalf("received %d messages, %v; want 3", len(got), err)
+				}
+				if errs, err := client.Settle(t.Context(), "q", []core.Settlement{{Receipt: got[0].Receipt}}, nil); err != nil || errs[0] != nil {
+					t.Fatalf("delete: %v, %v", errs, err)
+				}
+				if stats, err := client.Stats(t.Context(), "q"); err != nil || stats.Messages != c.left {
+					t.Errorf("%d messages left, %v; want %d", stats.Messages, err, c.left)
+				}
+			})
+		})
+	}
+}

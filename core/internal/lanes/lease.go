@@ -52,8 +52,10 @@ type Lease struct {
 	Status leaseStatus
 	// Sets counts how often the delivery record has been written. It is SetsMany if the record was written more than
 	// once, or if the count is unknown.
-	Sets     uint8
-	Recorded bool // a delivery record is stored or being committed
+	Sets uint8
+	// ZeroTimeouts counts the latest receives in a row that had a visibility timeout of 0. It is not stored.
+	ZeroTimeouts uint8
+	Recorded     bool // a delivery record is stored or being committed
 	// Decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
 	// lets Settle detect that one call settles the same message twice.
 	Decided bool
