@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // TopicList is the response of GET /api/v1/plugins/sns/topics. The parameter "name" selects one topic, and "after" the
@@ -61,11 +62,19 @@ func (s *subscription) loggedEndpoint() string {
 	return s.Endpoint
 }
 
-// maxListedSubscriptions ends a page of topics early.
-const maxListedSubscriptions = 1000
+const (
+	maxListedSubscriptions = 1000 // ends a page of topics early
+	loadWait               = 10 * time.Second
+)
 
 func (p *Plugin) serveTopics(w http.ResponseWriter, r *http.Request) {
+	// The node is ready before Run has loaded the topics, which can include creating the signing key.
+	ctx, cancel := context.WithTimeout(r.Context(), loadWait)
+	defer cancel()
 	s := p.running.Load()
+	for s == nil && wait.For(ctx.Done(), 10*time.Millisecond) {
+		s = p.running.Load()
+	}
 	if s == nil {
 		http.Error(w, "the SNS topics are not loaded yet", http.StatusServiceUnavailable)
 		return
