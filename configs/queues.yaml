@@ -24,6 +24,12 @@ topics:
     - { filter: devices/+/up, queue: orders }
     - { filter: "sensors/#", queue: thumbnails }
     - { filter: "alarms/#", queue: orders, selector: "severity > 3" }
+# SNS topics, which other protocols see as sns/NAME. A subscription does not create its queue.
+sns:
+  topics:
+    - name: shop-events
+      subscriptions:
+        - { queue: orders, raw: true, filter_policy: '{"kind": ["order"]}' }
 # Settings for queues that are created on first use.
 auto_create_queue:
   visibility_timeout: 5m

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
 )
 
@@ -30,10 +31,10 @@ type Topic struct {
 
 // Subscription is a declared subscription.
 type Subscription struct {
-	Queue             string `yaml:"queue" doc:"Queue that gets the messages. Set either queue or url."`
+	Queue             string `yaml:"queue" doc:"Name of the queue that gets the messages. The queue is not created. Set either queue or url."`
 	URL               string `yaml:"url" doc:"HTTP or HTTPS endpoint that gets the messages after it has confirmed the subscription. Its host must be in sns.allowed_endpoints."`
 	Raw               bool   `yaml:"raw" doc:"Deliver the bare message instead of the JSON envelope."`
-	FilterPolicy      string `yaml:"filter_policy" doc:"Filter policy, as JSON text."`
+	FilterPolicy      string `yaml:"filter_policy" doc:"Filter policy, as JSON text in quotes."`
 	FilterPolicyScope string `yaml:"filter_policy_scope" oneof:"MessageAttributes|MessageBody" doc:"What the filter policy tests. Defaults to MessageAttributes."`
 	DeadLetterQueue   string `yaml:"dead_letter_queue" doc:"Queue for the messages that cannot be delivered."`
 	DeliveryPolicy    string `yaml:"delivery_policy" doc:"Retry and throttle policy of an HTTP or HTTPS subscription, as JSON text."`
@@ -42,9 +43,12 @@ type Subscription struct {
 // Validate reports all invalid settings that the struct tags do not cover.
 func (c *Config) Validate() error {
 	var errs []error
+	// The errors are those of the API, which uses AWS's names and words.
+	plain := strings.NewReplacer(textInvalid, "", "Endpoint Reason: ", "", attrFilterPolicy+":", "filter_policy:", attrRedrivePolicy+":", "dead_letter_queue:",
+		"Filter policy scope MessageAttributes does not support nested filter policy", "a nested filter_policy needs filter_policy_scope: MessageBody")
 	report := func(err error, key string, args ...any) {
 		if err != nil {
-			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), strings.TrimPrefix(err.Error(), textInvalid)))
+			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), plain.Replace(err.Error())))
 		}
 	}
 	_, err := parseAllowList(c.AllowedEndpoints, false)
@@ -80,7 +84,16 @@ func (t *Topic) record(r topicRecord) (_ topicRecord, err error) {
 	}
 	r = r.clone()
 	maps.Copy(r.Tags, t.Tags)
-	return r, cmp.Or(setEach(t.Attributes, r.set), checkTags(r.Tags))
+	err = setEach(t.Attributes, func(name, value string) error {
+		err := r.set(name, value)
+		if err != nil && name == attrFIFO {
+			return fmt.Errorf("attribute %s contradicts the name: a topic is a FIFO topic if its name ends in .fifo", name)
+		} else if err != nil && err.Error() == textInvalid+"AttributeName" {
+			return fmt.Errorf("unknown attribute %q: use a name from the SNS API, such as %s", name, attrSignatureVersion)
+		}
+		return err
+	})
+	return r, cmp.Or(err, checkTags(r.Tags))
 }
 
 // record returns the record of a declared subscription, without the fields that the broker chooses.
@@ -89,9 +102,14 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 	if (s.Queue == "") == (s.URL == "") {
 		return r, errors.New("set either queue or url")
 	}
+	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
+		if name != "" && (!settings.ValidQueueName(name) || strings.HasPrefix(name, "arn:aws:") || strings.Contains(name, "://")) {
+			return r, fmt.Errorf("invalid queue %q: use the queue's name, not its ARN or URL", name)
+		}
+	}
 	if s.URL != "" {
 		u, err := url.Parse(s.URL)
-		if err != nil || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
+		if err != nil || u.Hostname() == "" || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
 			return r, errors.New("invalid url: use a URL such as https://example.com/events")
 		}
 		r.Protocol, r.Endpoint = u.Scheme, s.URL

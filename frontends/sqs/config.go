@@ -14,9 +14,9 @@ import (
 type Config struct {
 	Listen     string `yaml:"listen" address:"plain" doc:"Address of the SQS listener: HOST:PORT, or :PORT to use the host from the top-level listen setting. Port 0 selects a free port."`
 	TLSListen  string `yaml:"tls_listen" address:"tls" doc:"Address of the SQS HTTPS listener. Requires tls.cert_file. Disabled if empty."`
-	Region     string `yaml:"region" doc:"Region used in queue ARNs."`
+	Region     string `yaml:"region" doc:"Region used in the ARNs of queues and SNS topics."`
 	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
-	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs, such as http://broker:9324. If empty, the scheme and host of each request are used."`
+	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs and of the URLs in SNS messages, such as http://broker:9324. If empty, the scheme and host of each request are used."`
 	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With 'strict', clients must wait 60 seconds before they purge a queue again or recreate a deleted queue, as on AWS. With 'relaxed', there is no wait. Defaults to 'strict', or to 'relaxed' in development mode."`
 	Validation string `yaml:"validation" oneof:"aws|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'elasticmq', the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Importing an ElasticMQ file selects 'elasticmq'."`
 	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With 'messages', a send or a receive creates the queue. With 'always', a request for its URL, attributes or tags also creates it. Defaults to 'never', or to 'messages' in development mode."`
