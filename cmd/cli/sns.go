@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/sns"
+)
+
+func newTopicSNSCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "sns [NAME]", Short: "List the SNS topics, or the subscriptions of one", Args: cobra.MaximumNArgs(1),
+		Long: "The other commands know the SNS topic NAME as sns/NAME. Only HTTP and HTTPS subscriptions have a backlog\n" +
+			"and counts, which start at zero after a restart or failover. A URL is shown without its path and query.",
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		query := url.Values{}
+		if len(args) == 1 {
+			query.Set("name", strings.TrimPrefix(args[0], "sns/"))
+		}
+		topics, err := fetchSNSTopics(cmd.Context(), c, query)
+		switch {
+		case err != nil:
+			return err
+		case query.Get("name") == "":
+			return showSNSTopics(out, topics)
+		case len(topics) == 0:
+			return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker topic sns'", args[0])
+		}
+		return showSNSSubscriptions(out, topics[0])
+	})
+	return cmd
+}
+
+func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.TopicStatus, error) {
+	all := []sns.TopicStatus{}
+	for {
+		var page sns.TopicList
+		err := c.do(ctx, http.MethodGet, "/api/v1/plugins/sns/topics?"+query.Encode(), nil, &page)
+		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
+			return nil, failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
+		}
+		if all = append(all, page.Topics...); err != nil || page.Next == "" {
+			return all, err
+		}
+		query.Set("after", page.Next)
+	}
+}
+
+func showSNSTopics(out *output, topics []sns.TopicStatus) error {
+	t := table{header: []string{"NAME", "SUBSCRIPTIONS", "ARN"}}
+	var names []string
+	for _, topic := range topics {
+		names = append(names, topic.Name)
+		t.add(topic.Name, strconv.Itoa(len(topic.Subscriptions)), topic.ARN)
+	}
+	return out.show(topics, t, names...)
+}
+
+func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
+	t := table{header: []string{"PROTOCOL", "ENDPOINT", "STATE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG", "DELIVERED", "FAILED", "FILTER", "LAST-ERROR"}}
+	var endpoints []string
+	for _, s := range topic.Subscriptions {
+		format, backlog, delivered, failed, lastError := "envelope", "-", "-", "-", "-"
+		filter := strings.Join(strings.Fields(s.FilterPolicy), " ")
+		if s.QueueMissing {
+			s.State = "queue missing"
+		}
+		if s.Raw {
+			format = "raw"
+		}
+		if strings.HasPrefix(s.Protocol, "http") {
+			backlog, delivered, failed = count(s.Backlog), count(s.Delivered), count(s.Failed)
+		}
+		if filter != "" && s.FilterPolicyScope != "" {
+			filter = "body: " + filter
+		}
+		if s.LastError != "" {
+			lastError = age(s.LastErrorAt) + " ago: " + s.LastError
+		}
+		endpoints = append(endpoints, s.Endpoint)
+		t.add(s.Protocol, s.Endpoint, s.State, format, dash(s.DeadLetterQueue), backlog, delivered, failed, dash(filter), lastError)
+	}
+	return out.show(topic, t, endpoints...)
+}
