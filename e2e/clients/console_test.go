@@ -24,10 +24,13 @@ bridge: # nothing listens on the remote's port
     - name: us
       urls: ["amqp://127.0.0.1:1"]
       links: [{ name: audit, direction: out, queue: audit }, { name: work, direction: in, queue: "jobs.>", on_demand: true }]
+sns:
+  topics: [{ name: events, subscriptions: [{ queue: nowhere, filter_policy: '{"kind": ["<b>new</b>"]}' }, { url: "http://127.0.0.1:1/hook" }] }]
 `
 	const policies = `policies:
   - { match: dead, retention: 14d, tags: { team: billing } }
   - { match: "orders.>", apply_to: [queues], dead_letter: { queue: "DLQ.{queue}", max_receives: 7 } }
+sns: { enabled: false }
 `
 	// The script needs the cluster last, so the cluster starts in the background.
 	clusterPorts := filepath.Join(t.TempDir(), "ports.json")

@@ -467,6 +467,7 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
   await accessible("the policies");
   assert.equal(await page.getByRole("link", { name: "Bridges", exact: true }).count(), 0, "a broker without bridges offers their page");
+  assert.equal(await page.getByRole("link", { name: "SNS", exact: true }).count(), 0, "a broker without SNS offers its page");
   await create("orders.eu");
   await page.getByRole("link", { name: "DLQ.orders.eu", exact: true }).waitFor();
 
@@ -565,6 +566,13 @@ async function checkAllPages() {
   await page.getByRole("link", { name: "Bridges", exact: true }).click();
   await page.getByRole("row", { name: "us/audit out queue audit disconnected 0" }).getByText("ago: amqp://127.0.0.1:1").waitFor();
   await accessible("the bridges");
+  await page.getByRole("link", { name: "SNS", exact: true }).click();
+  await page.getByRole("row", { name: "events 2 sns/events" }).waitFor();
+  await accessible("the SNS topics");
+  await page.getByRole("link", { name: "events", exact: true }).click();
+  await page.getByRole("row", { name: "sqs nowhere queue missing envelope" }).getByText('["<b>new</b>"]').waitFor();
+  await page.getByRole("row", { name: "http http://127.0.0.1:1 pending" }).getByText("sns.allowed_endpoints").waitFor();
+  await accessible("the subscriptions of an SNS topic");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await page.getByText("Resident").waitFor();
   assert.ok(await chart("Disk").isHidden(), "a broker without a data directory shows the disk panel");

@@ -19,6 +19,7 @@ import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
 import { shardsPage } from './shardspage.js';
+import { snsPage } from './snspage.js';
 import { topicsPage } from './topicspage.js';
 
 const pollInterval = 2000; // milliseconds
@@ -33,6 +34,7 @@ const pages = [
   { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
   { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
   { at: 'topics', name: 'Topics', open: topicsPage },
+  { at: 'sns', name: 'SNS', open: snsPage, needs: (n) => n.sns?.enabled },
   { at: 'policies', name: 'Policies', open: policiesPage },
   { at: 'connections', name: 'Connections', open: connectionsPage },
   { at: 'sessions', name: 'Sessions', open: sessionsPage },

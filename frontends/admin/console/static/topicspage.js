@@ -34,7 +34,7 @@ const bindingList = (options) => pagedList({
 });
 
 // bindingsTab lists the bindings of the named queue. Without a name, it lists those of all ordinary queues.
-export function bindingsTab(queue, query, { refresh }) {
+export function bindingsTab(queue, query, { node, refresh }) {
   const columns = ['Filter', 'Queue', 'Selector', 'Origin', ''];
   const list = bindingList({
     title: 'Bindings', base: queue ? queueHash(queue, 'bindings') : '#/topics', query, refresh, columns,
@@ -43,7 +43,11 @@ export function bindingsTab(queue, query, { refresh }) {
     makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator')], columns),
   });
   const tools = el('div', { class: 'tools' }, list.search('Search filters and queues'), button('Add binding', () => bind(queue, refresh), 'needs-operator'));
-  return { node: el('div', { class: 'stack' }, tools, list.nodes), poll: list.poll };
+  const sns = el('p', { class: 'about' }, 'Subscriptions to ', link('#/sns', 'SNS topics'), ' also copy messages to queues, but are not listed here.');
+  return { node: el('div', { class: 'stack' }, tools, list.nodes, sns), poll(signal) {
+    sns.hidden = !node.sns?.enabled; // node is empty until the first poll
+    return list.poll(signal);
+  } };
 }
 
 function subscriptionsTab(query, { refresh }) {

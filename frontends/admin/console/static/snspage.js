@@ -1,0 +1,60 @@
+// The SNS page lists the SNS topics, or the subscriptions of one.
+
+import { get } from './api.js';
+import { el, setText, sync } from './dom.js';
+import { code, empty, link, queueLink, row, table } from './components.js';
+import { pagedList } from './list.js';
+import { age, cli, count } from './format.js';
+
+const endpoint = 'plugins/sns/topics';
+const equivalent = (...names) => [el('h2', {}, 'CLI equivalent'), code(cli('topic sns', names)).node];
+
+export const snsPage = ([name], query, app) => (name ? topicPage(name) : listPage(query, app));
+
+function listPage(query, { refresh }) {
+  const columns = ['Name', '#Subscriptions', 'Name in other protocols', 'ARN'];
+  const list = pagedList({
+    title: 'SNS topics', base: '#/sns', query, refresh, columns, endpoint, field: 'topics', key: (t) => t.name,
+    nothing: 'No SNS topics. Create one with CreateTopic, or declare it under sns.topics in the configuration file.',
+    makeRow({ name, topic, arn }) {
+      const r = row([link(`#/sns/${name}`, name), '', el('code', {}, topic), arn], columns);
+      return { node: r.node, update: (t) => r.setText(1, count(t.subscriptions.length)) };
+    },
+  });
+  return { title: 'SNS topics', node: el('div', { class: 'stack' }, list.nodes, equivalent()), poll: list.poll };
+}
+
+const columns = ['Protocol', 'Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', 'Last error'];
+
+function topicPage(name) {
+  const about = el('p', { class: 'about' }, 'Only HTTP and HTTPS subscriptions have a backlog and counts, which start at zero after a restart or failover.');
+  const list = table('Subscriptions', columns);
+  const none = empty();
+  return {
+    title: `SNS topic ${name}`,
+    node: el('div', { class: 'stack' }, about, list.node, none, equivalent(name)),
+    async poll(signal) {
+      const [topic] = (await get(endpoint, { name }, signal)).topics;
+      // Several subscriptions can show the same endpoint, because its path is hidden.
+      const subscriptions = (topic?.subscriptions ?? []).map((s, position) => ({ ...s, position }));
+      sync(list.body, subscriptions, (s) => JSON.stringify([s.position, s.protocol, s.endpoint, s.dead_letter_queue]), subscriptionRow);
+      about.hidden = list.node.hidden = !subscriptions.length;
+      none.hidden = !list.node.hidden;
+      setText(none, topic ? 'No subscriptions.' : 'This topic does not exist.');
+    },
+  };
+}
+
+function subscriptionRow({ protocol, endpoint: target, dead_letter_queue: deadLetters }) {
+  const state = el('span');
+  const [filter, error] = [el('code', { class: 'filter-policy' }), el('span', { class: 'last-error' })];
+  const r = row([protocol, protocol === 'sqs' ? queueLink(target) : target, state, '', filter, deadLetters ? queueLink(deadLetters) : '–', '', '', '', error], columns);
+  return { node: r.node, update(s) {
+    setText(state, s.queue_missing ? 'queue missing' : s.state);
+    state.classList.toggle('failing', !!s.queue_missing);
+    r.setText(3, s.raw ? 'raw' : 'envelope');
+    setText(filter, s.filter_policy ? `${s.filter_policy_scope ? 'body: ' : ''}${s.filter_policy}` : '–');
+    [s.backlog, s.delivered, s.failed].forEach((n, i) => r.setText(i + 6, protocol.startsWith('http') ? count(n ?? 0) : '–'));
+    setText(error, s.last_error ? `${age(s.last_error_at)} ago: ${s.last_error}` : '–');
+  } };
+}
