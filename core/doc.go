@@ -21,7 +21,8 @@
 //   - settle.go deletes, requeues or dead-letters it.
 //
 // A topic publish (topic.go) copies the message to every bound queue in one Change. Memory queues follow the
-// same path but produce no edits.
+// same path but produce no edits. The same Change holds the copies for each [Subscription] (topic_service.go), which a
+// [TopicService] such as SNS selects and forms before any queue is locked.
 //
 // # Shards
 //

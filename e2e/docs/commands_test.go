@@ -34,6 +34,7 @@ func TestCommandsRun(t *testing.T) {
 		"README.md":                       {"\nhello\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
 		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n"},
 		"docs/sqs.md":                     {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
+		"docs/sns.md":                     {"\norder-42\norder-42\n", " raw ", "\norder-43\n"},
 		"docs/stomp.md":                   {"\nhello\n"},
 		"docs/mqtt.md":                    {"\non\n", "mqtt/lamp"},
 		"docs/migrating-from-rabbitmq.md": {"\nhello\n"},

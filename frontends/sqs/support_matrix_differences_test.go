@@ -88,7 +88,7 @@ const docTail = `
 ## Not supported
 
 - IAM, and enforcement of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
-- Integrations with SNS, EventBridge, S3 notifications and Lambda.
+- Integrations with EventBridge, S3 notifications and Lambda. [SNS](sns.md) is supported.
 - Multiple accounts or regions in one broker.
 - Preserving deduplication IDs across a purge.
 
