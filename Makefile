@@ -103,15 +103,17 @@ soak: deps ## run the long crash, fault and fuzz tests (over two hours; select w
 
 .PHONY: conformance
 conformance: deps build ## test with third-party clients and suites, and compare with other brokers
+	.ci/jars spring-aws
 	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|(AWS|Signed)CommandLine|STOMPClient|MQTTClient'
 	for shard in 0 1; do \
 		LEASEMQ_ENTRY_SHARD=$$shard .ci/with-clients $(GO) test -count=1 -parallel 1 -timeout 30m ./e2e/clients \
 			-run 'Boto3|Celery|SDK|SQSConsumer|(AWS|Signed)CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
 	done
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -p 1 -timeout 30m -run '^($(CONFORMANCE_ONLY))$$' \
-		-skip 'Celery|AWSCommandLine' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/crossprotocol ./e2e/durability
+		-skip 'Celery|AWSCommandLine|SNSBoto3|SNSJavaScriptSDK' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/crossprotocol ./e2e/durability
 	LEASEMQ_BROKER=$(CURDIR)/bin/broker LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -timeout 30m \
 		-run '^(TestCLIRedrivesOneOfManyDeadLetters|TestConsoleInABrowser)$$' ./e2e/clients
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/opentofu
 	.ci/mysql
 	.ci/stompjs
 	.ci/mqtt

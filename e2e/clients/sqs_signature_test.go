@@ -10,13 +10,13 @@ import (
 )
 
 // startWithAccessKey starts a node that accepts only the test clients' access key.
-func startWithAccessKey(t *testing.T) *harness.Node {
+func startWithAccessKey(t *testing.T, args ...string) *harness.Node {
 	t.Helper()
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("test\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return startBroker(t, "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")
+	return startBroker(t, append(args, "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")...)
 }
 
 // TestSignedOldBoto3 tests signature verification for requests in the SQS Query protocol.

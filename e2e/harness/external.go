@@ -65,7 +65,7 @@ func ClientEnv(n *Node) []string {
 	env := []string{
 		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",
 		"AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_PAGER=",
-		"SQS_ENDPOINT=" + n.URL(), "PYTHONDONTWRITEBYTECODE=1",
+		"AWS_ENDPOINT_URL=" + n.URL(), "SQS_ENDPOINT=" + n.URL(), "PYTHONDONTWRITEBYTECODE=1",
 	}
 	for _, e := range os.Environ() {
 		if !strings.HasPrefix(e, "AWS_") {
