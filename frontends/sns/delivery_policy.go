@@ -137,13 +137,27 @@ func parseDelivery(text string) (p deliveryPolicy, err error) {
 	return p, p.check()
 }
 
-// normalizeDelivery validates a subscription's policy, and returns it with all members, as AWS does.
+// normalizeDelivery validates a subscription's policy, and returns it with null for each missing member, as AWS does.
+// Terraform would report a default value as a change.
 func normalizeDelivery(text string) (string, error) {
 	p, err := parseDelivery(text)
 	if err != nil || p == (deliveryPolicy{}) {
 		return "", err
 	}
-	return toJSON(p), nil
+	var given struct {
+		Retry *struct { // hides deliveryPolicy.Retry
+			MinDelay        *int    `json:"minDelayTarget"`
+			MaxDelay        *int    `json:"maxDelayTarget"`
+			Retries         *int    `json:"numRetries"`
+			MaxDelayRetries *int    `json:"numMaxDelayRetries"`
+			NoDelayRetries  *int    `json:"numNoDelayRetries"`
+			MinDelayRetries *int    `json:"numMinDelayRetries"`
+			Backoff         *string `json:"backoffFunction"`
+		} `json:"healthyRetryPolicy"`
+		deliveryPolicy
+	}
+	err = decodePolicy(text, &given)
+	return toJSON(given), err
 }
 
 func parseTopicDelivery(text string) (topicDeliveryPolicy, error) {
