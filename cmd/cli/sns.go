@@ -16,8 +16,9 @@ import (
 func newTopicSNSCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sns [NAME]", Short: "List the SNS topics, or the subscriptions of one", Args: cobra.MaximumNArgs(1),
-		Long: "The other commands know the SNS topic NAME as sns/NAME. Only HTTP and HTTPS subscriptions have a backlog\n" +
-			"and counts, which start at zero after a restart or failover. A URL is shown without its path and query.",
+		Long: "The other commands know the SNS topic NAME as sns/NAME. Only HTTP and HTTPS subscriptions have a backlog.\n" +
+			"Their counts include confirmation requests, and start at zero after a restart or failover.\n" +
+			"A URL is shown without its path and query.",
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {

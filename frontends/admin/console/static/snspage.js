@@ -24,10 +24,10 @@ function listPage(query, { refresh }) {
   return { title: 'SNS topics', node: el('div', { class: 'stack' }, list.nodes, equivalent()), poll: list.poll };
 }
 
-const columns = ['Protocol', 'Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', 'Last error'];
+const columns = ['Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', 'Last error'];
 
 function topicPage(name) {
-  const about = el('p', { class: 'about' }, 'Only HTTP and HTTPS subscriptions have a backlog and counts, which start at zero after a restart or failover.');
+  const about = el('p', { class: 'about' }, 'Only HTTP and HTTPS subscriptions have a backlog. Their counts include confirmation requests, and start at zero after a restart or failover.');
   const list = table('Subscriptions', columns);
   const none = empty();
   return {
@@ -48,13 +48,15 @@ function topicPage(name) {
 function subscriptionRow({ protocol, endpoint: target, dead_letter_queue: deadLetters }) {
   const state = el('span');
   const [filter, error] = [el('code', { class: 'filter-policy' }), el('span', { class: 'last-error' })];
-  const r = row([protocol, protocol === 'sqs' ? queueLink(target) : target, state, '', filter, deadLetters ? queueLink(deadLetters) : '–', '', '', '', error], columns);
+  const http = protocol.startsWith('http');
+  const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(target) : target);
+  const r = row([name, state, '', filter, deadLetters ? queueLink(deadLetters) : '–', '', '', '', error], columns);
   return { node: r.node, update(s) {
     setText(state, s.queue_missing ? 'queue missing' : s.state);
     state.classList.toggle('failing', !!s.queue_missing);
-    r.setText(3, s.raw ? 'raw' : 'envelope');
+    r.setText(2, s.raw ? 'raw' : 'envelope');
     setText(filter, s.filter_policy ? `${s.filter_policy_scope ? 'body: ' : ''}${s.filter_policy}` : '–');
-    [s.backlog, s.delivered, s.failed].forEach((n, i) => r.setText(i + 6, protocol.startsWith('http') ? count(n ?? 0) : '–'));
+    [s.backlog, s.delivered, s.failed].forEach((n, i) => r.setText(i + 5, http ? count(n ?? 0) : '–'));
     setText(error, s.last_error ? `${age(s.last_error_at)} ago: ${s.last_error}` : '–');
   } };
 }
