@@ -310,6 +310,7 @@ func errorTable() []errorMapping {
 		{core.ErrForward, http.StatusBadRequest, "no_route"},
 		{core.ErrForbidden, http.StatusForbidden, "forbidden"},
 		{core.ErrNoBinding, http.StatusNotFound, "no_binding"},
+		{core.ErrNoService, http.StatusNotFound, "no_route"},
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},
 		{core.ErrInvalidConfig, http.StatusBadRequest, "invalid_settings"},
 		{core.ErrInvalidArgument, http.StatusBadRequest, "invalid_argument"},
