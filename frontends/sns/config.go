@@ -45,6 +45,7 @@ func (c *Config) Validate() error {
 	var errs []error
 	// The errors are those of the API, which uses AWS's names and words.
 	plain := strings.NewReplacer(textInvalid, "", "Endpoint Reason: ", "", attrFilterPolicy+":", "filter_policy:", attrRedrivePolicy+":", "dead_letter_queue:",
+		attrDeliveryPolicy+":", "delivery_policy:",
 		"Filter policy scope MessageAttributes does not support nested filter policy", "a nested filter_policy needs filter_policy_scope: MessageBody")
 	report := func(err error, key string, args ...any) {
 		if err != nil {

@@ -1,0 +1,172 @@
+package sns
+
+import (
+	"context"
+	"crypto"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
+)
+
+func TestEnvelope(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	subs := map[string]string{"a": b.subscribe(topic, "a"), "b": b.subscribe(topic, "b")}
+	const text = "\"é\"\n<\\>\x01"
+	id := b.call("Publish", slices.Concat([]string{topic, "Message=" + text, "Subject=s"},
+		attribute(1, "n", "Number", "1"), attribute(2, "bin", "Binary", "AP8="))...).get("MessageId")
+	for queue, sub := range subs {
+		e := b.envelope(queue)
+		b.equal("fields", []string{e.Type, e.MessageID, e.TopicArn, e.Subject, e.Message}, []string{"Notification", id, topicARN + "t", "s", text})
+		b.equal("attributes", e.MessageAttributes, "map[bin:{Binary AP8=} n:{Number 1}]")
+		b.equal("UnsubscribeURL", e.UnsubscribeURL, b.url+"/?Action=Unsubscribe&"+sub)
+		must(time.Parse("2006-01-02T15:04:05.000Z", e.Timestamp))
+	}
+}
+
+// verify checks a signature as a subscriber does.
+func (b *broker) verify(e envelope) error {
+	b.t.Helper()
+	block, _ := pem.Decode([]byte(b.expect(b.visit(e.SigningCertURL), "200").body))
+	algorithm := map[string]crypto.Hash{"1": crypto.SHA1, "2": crypto.SHA256}[e.SignatureVersion]
+	h := algorithm.New()
+	for _, f := range [][2]string{
+		{"Message", e.Message},
+		{"MessageId", e.MessageID},
+		{"Subject", e.Subject},
+		{"SubscribeURL", e.SubscribeURL},
+		{"Timestamp", e.Timestamp},
+		{"Token", e.Token},
+		{"TopicArn", e.TopicArn},
+		{"Type", e.Type},
+	} {
+		if f[1] != "" {
+			fmt.Fprintf(h, "%s\n%s\n", f[0], f[1])
+		}
+	}
+	key := must(x509.ParseCertificate(block.Bytes)).PublicKey.(*rsa.PublicKey)
+	return rsa.VerifyPKCS1v15(key, algorithm, h.Sum(nil), must(base64.StdEncoding.DecodeString(e.Signature)))
+}
+
+func TestOtherProtocolsShareTheTopic(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "envelopes")
+	b.subscribe(topic, "raw", raw)
+	m := core.Message{Body: []byte{0xff}, Attributes: []core.Attribute{{Name: subjectAttribute, Value: []byte("s")}}}
+	must(b.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "sns/t", Messages: []core.Message{m}}, nil))
+	e := b.envelope("envelopes")
+	b.equal("envelope", []any{e.Message, e.Subject, e.MessageAttributes}, "[/w== s map[LeaseMQ.BodyEncoding:{String base64}]]")
+	b.holds("raw", "\xff")
+
+	b.queues("bound")
+	b.ok(b.client.Bind(t.Context(), core.Binding{Filter: "sns/#", Queue: "bound"}))
+	b.call("Publish", topic, "MessageStructure=json", `Message={"default":"for all","sqs":"for queues","http":"for endpoints"}`)
+	b.holds("bound", "for all")
+	b.holds("raw", "for queues")
+	b.equal("message", b.envelope("envelopes").Message, "for queues")
+}
+
+func TestFilterPoliciesSelectMessages(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	const policy = `@FilterPolicy={"n":[{"numeric":[">",1]}]}`
+	sub := b.subscribe(topic, "attributes", raw, policy)
+	b.subscribe(topic, "body", raw, policy, "@FilterPolicyScope=MessageBody")
+	b.start(t)
+	b.call("Publish", append(attribute(1, "n", "Number", "2"), topic, "Message=text")...)
+	b.call("Publish", append(attribute(1, "n", "Number", "1"), topic, `Message={"n":2}`)...)
+	b.call("SetSubscriptionAttributes", sub, "AttributeName=FilterPolicy", "AttributeValue=")
+	b.call("Publish", topic, "Message=unfiltered")
+	b.holds("attributes", "text", "unfiltered")
+	b.holds("body", `{"n":2}`)
+}
+
+func TestUndeliverableCopiesAreDeadLettered(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	b.queues("dead")
+	b.subscribe(topic, "q", raw, redrive("dead"))
+	parameters := []string{topic}
+	for i := range maxRawAttributes + 1 {
+		if parameters = append(parameters, attribute(i+1, fmt.Sprint("a", i), "String", "v")...); i >= maxRawAttributes-1 {
+			b.call("Publish", append(parameters, fmt.Sprint("Message=", i+1))...)
+		}
+	}
+	b.holds("q", "10")
+	b.ok(b.client.Delete(t.Context(), "q"))
+	b.call("Publish", topic, "Message=no queue")
+	b.holds("dead", "11", "no queue")
+}
+
+func TestFullQueueFailsTheWholePublish(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "small", raw)
+	b.subscribe(topic, "other", raw)
+	must(b.client.Configure(t.Context(), "small", func(c *settings.QueueConfig) error { c.MaxMessages = 1; return nil }))
+	b.call("Publish", topic, "Message=a")
+	b.equal("status", b.try("PublishBatch", batch(topic, "b", "c")...).status, 503)
+	b.holds("other", "a")
+}
+
+type rejectBad struct{}
+
+func (rejectBad) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
+	if strings.HasPrefix(string(m.Body), "bad") {
+		return errors.Join(core.ErrRejected, errors.New("bad message"))
+	}
+	return nil
+}
+
+func TestRejectedBatchEntryFailsAlone(t *testing.T) {
+	b := (&broker{hooks: []core.Interceptor{rejectBad{}}}).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "q", raw)
+	r := b.expect(b.try("PublishBatch", batch(topic, "bad1", "a", "bad2", "b")...), "200 InvalidParameter InvalidParameter")
+	b.equal("successful and then failed entries", r.get("Id"), "a b bad1 bad2")
+	b.expect(b.try("Publish", topic, "Message=bad"), badRequest)
+	b.holds("q", "a", "b")
+}
+
+func TestFIFOTopic(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t.fifo", "@ContentBasedDeduplication=true")
+	b.subscribe(topic, "envelopes.fifo")
+	b.subscribe(topic, "standard", raw)
+	send := func(text, group string) []string {
+		r := b.call("Publish", topic, "Message="+text, "MessageGroupId="+group)
+		return []string{r.get("MessageId"), r.get("SequenceNumber")}
+	}
+	first := send("a", "g")
+	b.start(t)
+	b.equal("result of a duplicate", send("a", "other"), first)
+	e := b.envelope("envelopes.fifo")
+	b.equal("envelope", []string{e.MessageID, e.SequenceNumber, e.Signature}, append(first, ""))
+	if second := send("b", "g"); second[1] <= first[1] {
+		t.Errorf("sequence number %s follows %s", second[1], first[1])
+	}
+	b.call("SetTopicAttributes", topic, "AttributeName=FifoThroughputScope", "AttributeValue=MessageGroup")
+	for _, group := range []string{"g", "h", "g"} {
+		send("c", group)
+	}
+	b.ok(b.client.Delete(t.Context(), fifoQueues+"t.fifo"))
+	send("d", "g")
+	b.holds("standard", "a", "b", "c", "c", "d")
+
+	b.call("DeleteTopic", topic)
+	b.equal("internal queues", must(b.client.Queues(t.Context(), prefix, "", 10)), "[]")
+	b.subscribe(b.topic("t.fifo", "@ContentBasedDeduplication=true"), "standard", raw)
+	send("d", "g")
+	b.holds("standard", "d")
+}
