@@ -59,7 +59,8 @@ type Host struct {
 	// AllowedHosts is the allowed_hosts setting. An HTTP frontend without authentication passes it to
 	// frontends.IsOwnName.
 	AllowedHosts []string
-	// Addrs returns the HOST:PORT of each of the node's listeners, by name. Call it only after Init.
+	// Addrs returns the HOST:PORT of each of the node's listeners, by name, including those for the cluster. Call it only
+	// after Init.
 	Addrs func() map[string]string
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
 	Audit *audit.Log

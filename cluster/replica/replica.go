@@ -120,6 +120,15 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	return r, nil
 }
 
+// Addrs returns the HOST:PORT of each of the node's cluster listeners, by name.
+func (r *Replica) Addrs() map[string]string {
+	addrs := map[string]string{"gossip": r.opts.GossipAddr.String(), "cluster": r.opts.LogAddr.String(), "cluster_relay": r.relay.addr.String()}
+	if server := r.log.server.Load(); server != nil {
+		addrs["cluster_log"] = server.ClientAddr()
+	}
+	return addrs
+}
+
 // Run operates this node until ctx is canceled or the node fails. It leaves the cluster before returning.
 func (r *Replica) Run(ctx context.Context) error {
 	r.relay.start()

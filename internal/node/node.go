@@ -120,6 +120,15 @@ func (n *Node) Addr(listener string) string { return n.addrs[listener] }
 // Addrs returns the addresses of all listeners by name.
 func (n *Node) Addrs() map[string]string { return maps.Clone(n.addrs) }
 
+// allAddrs is like Addrs, but includes the listeners for other nodes.
+func (n *Node) allAddrs() map[string]string {
+	addrs := n.Addrs()
+	if n.replica != nil {
+		maps.Copy(addrs, n.replica.Addrs())
+	}
+	return addrs
+}
+
 // Client returns an in-process client that bypasses the ACL. It returns nil if the engine is not running, for example
 // on a standby.
 func (n *Node) Client() *core.Client {
@@ -185,7 +194,7 @@ func (n *Node) openPlugins() error {
 	}
 	return n.plugins.init(plugins.Host{
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
-		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients, Addrs: n.Addrs,
+		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients, Addrs: n.allAddrs,
 		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))

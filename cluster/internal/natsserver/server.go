@@ -153,6 +153,9 @@ func (s *Server) Problem() string { return s.problem.Load().(string) }
 
 func (s *Server) nats() *server.Server { return s.server.Load() }
 
+// ClientAddr returns the HOST:PORT of the loopback listener for clients, which NATS opens although no client uses it.
+func (s *Server) ClientAddr() string { return strings.TrimPrefix(s.nats().ClientURL(), "nats://") }
+
 // InProcessConn implements nats.InProcessConnProvider. It always connects to the current NATS server, so clients can
 // reconnect after the supervisor has restarted that server.
 func (s *Server) InProcessConn() (net.Conn, error) { return s.nats().InProcessConn() }
