@@ -130,6 +130,16 @@ type Offer struct {
 	Steps int
 	// Shared is nil at first. The subscriptions may keep results in it that they all need, such as a parsed body.
 	Shared any
+
+	list *queueOpsList
+	err  error // from Reserve
+}
+
+// Reserve must be called before Copy allocates n bytes for Shared. If it returns false, Copy must return at once, and will
+// be called again when it is the publisher's turn to use that much memory.
+func (o *Offer) Reserve(n int) bool {
+	o.err = o.list.spend(int64(n / encodedBytesPerWork))
+	return o.err == nil
 }
 
 // Copy is one subscriber's copy of a message. The zero value means that the subscriber does not want the message.
@@ -385,9 +395,16 @@ func (c *subscriberCopies) add(b *binding) error {
 		if o.Message.Delay > 0 {
 			continue
 		}
+		if optional && c.optionalByPayer[b.payer]+c.optional > e.commitBytes/2 { // each payer gets half of what is left
+			c.list.miss(discard.TooCostly, s.Queue)
+			continue
+		}
 		extra := c.extraStepsLeft(b, i, message.ExtraSteps(int(c.base[i].counted)))
-		o.Steps = s.Cost + extra
+		o.Steps, o.list, o.err = s.Cost+extra, c.list, nil
 		made := s.Copy(o)
+		if o.err != nil {
+			return o.err
+		}
 		if !c.chargeSteps(b, i, extra, o.Steps) || made.Message == nil {
 			continue
 		}
@@ -397,16 +414,16 @@ func (c *subscriberCopies) add(b *binding) error {
 		q, err := c.destination(b, &made)
 		switch {
 		case err != nil && !optional:
-			return err
 		case err != nil:
 			c.list.miss(discard.NoQueue, s.Queue)
+			fallthrough
 		case q == nil:
-		case optional && c.optionalByPayer[b.payer]+c.optional > e.commitBytes/2: // each payer gets half of what is left
-			c.list.miss(discard.TooCostly, s.Queue)
+			err = c.countDiscarded(b, i, made.Message.Body, optional)
 		default:
-			if err := c.put(q, b, i, &made, optional); err != nil {
-				return err
-			}
+			err = c.put(q, b, i, &made, optional)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -499,6 +516,17 @@ func (c *subscriberCopies) count(b *binding, n int, optional bool) error {
 		return fmt.Errorf("%w: the publish has too many copies for subscriptions", ErrTooLarge)
 	}
 	return c.list.spend(int64(n / encodedBytesPerWork))
+}
+
+// countDiscarded accounts for the work of forming a body for a copy of message i that no queue takes.
+func (c *subscriberCopies) countDiscarded(b *binding, i int, body []byte, optional bool) error {
+	switch original := c.msgs[i].Body; {
+	case len(body) == 0, len(original) > 0 && &body[0] == &original[0]:
+		return nil
+	case optional:
+		return c.count(b, len(body), true)
+	}
+	return c.list.spend(int64(len(body) / encodedBytesPerWork))
 }
 
 // eachOrdered calls visit for every pending message of a FIFO topic.

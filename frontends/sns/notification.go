@@ -37,6 +37,8 @@ const (
 	encodingAttribute = "LeaseMQ.BodyEncoding"
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
 	headerAttribute = "x-amz-sns-"
+	// maxParsedBytes limits the memory of the JSON that filter policies test in one message; see filter.ParsedBytes.
+	maxParsedBytes = 16 << 20
 )
 
 // notification holds the work that the subscriptions of a topic share for one message. It is the Shared field of a
@@ -47,6 +49,9 @@ type notification struct {
 	attributes []core.Attribute // the user attributes, without the subject
 	byName     filter.Document  // the same attributes, for filter policies; made on demand
 	variants   []*variant
+
+	parsedBytes        int  // estimated memory of all documents
+	attributesTooLarge bool // byName would exceed maxParsedBytes
 }
 
 // variant is the message as the subscriptions of one or more protocols see it. Its fields are made on demand.
@@ -55,6 +60,7 @@ type variant struct {
 	text     []byte
 	document filter.Document
 	parsed   bool // document is valid
+	tooLarge bool // document would exceed maxParsedBytes
 	raw      *core.Message
 	// The parts of the envelope before and after the fields that depend on the subscription.
 	head, tail []byte
@@ -79,6 +85,10 @@ func newNotification(o *core.Offer) *notification {
 
 // copyFor implements core.Subscription.Copy.
 func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
+	if o.Message.SizeBytes() > maxMaxBytes+maxSubjectBytes { // a delayed message may be older than its topic
+		o.Steps = -1
+		return core.Copy{}
+	}
 	n, _ := o.Shared.(*notification)
 	if n == nil {
 		n = newNotification(o)
@@ -108,18 +118,44 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 // document returns what the subscription's filter policy tests.
 func (n *notification) document(sub *subscription, v *variant) filter.Document {
 	if sub.Attributes[attrFilterScope] == scopeBody {
-		if !v.parsed {
+		if !v.parsed && n.mayParse(&v.tooLarge, v.text) {
 			v.document, v.parsed = filter.ParseBody(v.text), true
 		}
 		return v.document
 	}
 	if n.byName == nil {
+		var arrays [][]byte
+		for _, a := range n.attributes {
+			if a.Type == "String.Array" {
+				arrays = append(arrays, a.Value)
+			}
+		}
+		if !n.mayParse(&n.attributesTooLarge, arrays...) {
+			return nil
+		}
 		n.byName = make(filter.Document, len(n.attributes))
 		for _, a := range n.attributes {
 			n.byName.AddAttribute(a.Name, a.Type, a.Value)
 		}
 	}
 	return n.byName
+}
+
+// mayParse reserves the memory for parsing JSON texts. If they need too much, it sets *tooLarge, and the subscription misses
+// the message as if its policy had needed too many steps.
+func (n *notification) mayParse(tooLarge *bool, texts ...[]byte) bool {
+	size := 0
+	for i := 0; i < len(texts) && !*tooLarge; i++ {
+		size += filter.ParsedBytes(texts[i])
+		*tooLarge = n.parsedBytes+size > maxParsedBytes
+	}
+	if *tooLarge {
+		n.Steps = -1
+	} else if n.Reserve(size) {
+		n.parsedBytes += size
+		return true
+	}
+	return false
 }
 
 // bare returns the message for raw delivery.

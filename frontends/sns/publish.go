@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -13,6 +12,9 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -258,18 +260,24 @@ func setGroup(m *core.Message, t *topicSettings, p params) error {
 // splitStructure replaces a body that holds a text for each protocol with its default text, and adds the other texts as
 // attributes.
 func splitStructure(m *core.Message) error {
-	var texts map[string]any
-	if json.Unmarshal(m.Body, &texts) != nil {
+	// Other members stay unparsed, because JSON values can take far more memory than their text.
+	var members struct {
+		Default jsontext.Value `json:"default"`
+		SQS     jsontext.Value `json:"sqs"`
+		HTTP    jsontext.Value `json:"http"`
+		HTTPS   jsontext.Value `json:"https"`
+	}
+	if json.Unmarshal(m.Body, &members, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)) != nil {
 		return invalid("Message Structure - JSON message body failed to parse")
 	}
-	text, ok := texts["default"].(string)
-	if !ok {
+	if members.Default.Kind() != '"' {
 		return invalid("Message Structure - No default entry in JSON message body")
 	}
-	m.Body = []byte(text)
-	for _, protocol := range []string{protocolSQS, protocolHTTP, protocolHTTPS} {
-		if text, ok := texts[protocol].(string); ok {
-			m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: textAttribute + protocol, Value: []byte(text)})
+	m.Body, _ = jsontext.AppendUnquote([]byte(nil), members.Default) // replaces unpaired surrogates
+	for i, member := range []jsontext.Value{members.SQS, members.HTTP, members.HTTPS} {
+		if protocol := []string{protocolSQS, protocolHTTP, protocolHTTPS}[i]; member.Kind() == '"' {
+			text, _ := jsontext.AppendUnquote([]byte(nil), member)
+			m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: textAttribute + protocol, Value: text})
 		}
 	}
 	return nil

@@ -126,6 +126,7 @@ func (r *request) serve() (name string, err error) {
 }
 
 func (r *request) locked(run func(*request) error) error {
+	defer r.turns.Take(r.caller.Principal().Name, nil)()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return run(r)

@@ -53,6 +53,7 @@ type service struct {
 	topics   sync.Map // name to *topic; Publish reads it without the lock
 	signer   atomic.Pointer[signer]
 	inFlight budget.Counter // memory of the HTTP requests in progress
+	turns    budget.Turns   // lets one request of each user wait for mu, so that a user cannot queue up ahead of the others
 
 	mu            sync.Mutex
 	names         []string                 // of all topics, sorted

@@ -29,6 +29,38 @@ func (d Document) AddAttribute(name, dataType string, value []byte) {
 	}
 }
 
+// ParsedBytes estimates the memory that ParseBody or AddAttribute needs for a JSON text, which can be over 100 times the
+// length of the text.
+func ParsedBytes(text []byte) int {
+	const valueBytes, objectBytes, stackBytesPerLevel = 48, 384, 1 << 10
+	n, depth, deepest, dots := len(text), 0, 0, 0
+	for i := 0; i < len(text); i++ {
+		switch text[i] {
+		case '"':
+			for dots, i = 0, i+1; i < len(text) && text[i] != '"'; i++ {
+				if text[i] == '\\' {
+					i++
+				}
+				if i < len(text) && (text[i] == '.' || text[i] == 'u' && text[i-1] == '\\') { // \u002e is a dot too
+					dots++
+				}
+			}
+		case ':':
+			n += valueBytes + min(dots, maxDepth)*objectBytes
+		case '{':
+			n += objectBytes - valueBytes
+			fallthrough
+		case '[':
+			n, depth, deepest = n+valueBytes, depth+1, max(deepest, depth+1)
+		case '}', ']':
+			depth--
+		case ',':
+			n += valueBytes
+		}
+	}
+	return n + deepest*stackBytesPerLevel
+}
+
 // ParseBody returns the document for a message body, or nil if the body is not a JSON object.
 func ParseBody(body []byte) Document {
 	var d map[string]any

@@ -88,8 +88,6 @@ func Parse(text string, body bool) (*Policy, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case len(p.keys) > maxKeys:
-		return nil, invalid("Filter policy can not have more than %d keys", maxKeys)
 	case combinations > maxCombinations:
 		return nil, invalid("Filter policy is too complex")
 	}
@@ -119,7 +117,9 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 				break
 			}
 			p.keys[path+name], n = true, len(v)*level
-			err = p.list(&f, v)
+			if err = p.list(&f, v); err == nil && len(p.keys) > maxKeys { // checked at once, because each path can be long
+				err = invalid("Filter policy can not have more than %d keys", maxKeys)
+			}
 		default:
 			err = invalid("%q must be an object or an array", p.firstScalar(m))
 		}
@@ -167,7 +167,9 @@ func (p *parser) alternatives(o *object, list []any, path string, level, depth i
 		if err != nil {
 			return 0, err
 		}
-		o.alternatives, combinations = append(o.alternatives, alternative), combinations+n
+		if o.alternatives, combinations = append(o.alternatives, alternative), combinations+n; combinations > maxCombinations {
+			break // Parse refuses the policy
+		}
 	}
 	return combinations, nil
 }
