@@ -22,9 +22,8 @@ type queueOps struct {
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	forwarded bool   // some pending messages arrived through a forwarding rule
-	excluded  int    // copies left out because the publish would otherwise exceed maxFanoutBytes
-	waitFor   uint64 // the batch that stores the originals of the duplicates among pending
+	forwarded bool // some pending messages arrived through a forwarding rule
+	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
 // commitOps validates operations on several queues and then adds them all to one Change. If the extra function is not
@@ -74,10 +73,8 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 	if l.ordered {
 		e.numberTopicMessages(parts)
 	}
-	var waitFor uint64
 	for i := range parts {
 		parts[i].write(batch)
-		waitFor = max(waitFor, parts[i].waitFor)
 	}
 	for _, f := range retain {
 		f.retain(c, batch)
@@ -86,11 +83,11 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 	if extra != nil {
 		extra(batch)
 	}
-	done, empty := batch.done, batch.empty()
-	if e.seq.end(); empty {
-		// An empty batch is never committed, but a duplicate must not be acknowledged before its original is durable.
-		done = e.seq.commitOf(waitFor)
+	done := batch.done
+	if batch.empty() {
+		done = nil // there is nothing to wait for, because an empty batch is never committed
 	}
+	e.seq.end()
 	l.accepted()
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
@@ -106,6 +103,7 @@ func (e *Engine) commitOps(l *queueOpsList, extra func(batch *commitBatch)) (*co
 // write appends the edits of the validated operations.
 func (p *queueOps) write(batch *commitBatch) {
 	q := p.q
+	// A duplicate adds its queue to the batch too, so that it is not acknowledged before its original is durable.
 	publishes := slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.skip == skipNone })
 	if !publishes && len(p.decisions) == 0 && len(p.settle) == 0 {
 		return
@@ -232,8 +230,7 @@ func (p *queueOps) onlyCopies() bool {
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.FIFO() {
-		var err error
-		if _, _, p.waitFor, err = q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
+		if _, _, _, err := q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
 			return err
 		}
 	}

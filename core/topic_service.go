@@ -545,10 +545,10 @@ func (p *queueOps) ordersTopic() bool { return len(p.pending) > 0 && p.pending[0
 
 // skipTopicDuplicates discards all copies of the messages that a FIFO topic has seen before. It must precede the checks of
 // the other queues, in which those copies would take the place of new messages.
-func skipTopicDuplicates(parts []queueOps) (err error) {
+func skipTopicDuplicates(parts []queueOps) error {
 	for i := range parts {
 		if p := &parts[i]; p.ordersTopic() && p.q.loaded {
-			if _, _, p.waitFor, err = p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
+			if _, _, _, err := p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
 				return err
 			}
 			for _, d := range p.pending {
