@@ -134,6 +134,18 @@ func TestSNSPublicURLsDoOnlyWhatTheyName(t *testing.T) {
 	e.Next(t, "UnsubscribeConfirmation")
 }
 
+func TestSNSReaderCannotPileUpConfirmations(t *testing.T) {
+	f := snsFixture(t, "127.0.0.1")
+	f.start()
+	bob := f.sns("bob")
+	for range 20 {
+		must(t, errorOf(bob.Subscribe("news", "http://127.0.0.1:1/")))
+	}
+	if status := f.snsStatus(); !strings.Contains(status, `"backlog":8`) {
+		t.Errorf("got the status %s, want a backlog of 8", status)
+	}
+}
+
 func TestSNSKeepsEndpointSecrets(t *testing.T) {
 	f := snsFixture(t, "127.0.0.1")
 	f.start()

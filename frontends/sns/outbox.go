@@ -2,6 +2,7 @@ package sns
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,18 +110,27 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 	}()
 	for ctx.Err() == nil {
 		slots <- struct{}{} // a request that is in progress ends with ctx
-		payer := budget.Payer{User: o.subscription.Load().userName()}
-		got, err := r.broker.Receive(ctx, o.subscription.Load().queue, core.ReceiveOptions{
-			Owner: owner, Wait: time.Minute, Grant: func(int64) bool { return r.inFlight.Room(payer) > 0 },
-		}, nil)
+		payer, granted := budget.Payer{User: o.subscription.Load().userName()}, 0
+		// Charge the message before it is read, because many outboxes can be reading at the same time.
+		grant := func(size int64) bool {
+			if r.inFlight.Room(payer) <= 0 {
+				return false
+			}
+			n := requestBytes + cmp.Or(int(size), defaultMaxBytes)
+			r.inFlight.Add(payer, n-granted)
+			granted = n
+			return true
+		}
+		got, err := r.broker.Receive(ctx, o.subscription.Load().queue, core.ReceiveOptions{Owner: owner, Wait: time.Minute, Grant: grant}, nil)
 		if len(got) == 0 || err != nil {
+			r.inFlight.Add(payer, -granted)
 			<-slots
 			r.pause(ctx, o, err)
 			continue
 		}
 		sub, size := o.subscription.Load(), requestBytes+got[0].SizeBytes()
 		policy := sub.topic.settings.Load().delivery.apply(sub.delivery)
-		r.inFlight.Add(payer, size)
+		r.inFlight.Add(payer, size-granted)
 		requests.Go(func() {
 			r.deliver(ctx, sub, &policy, &got[0])
 			r.inFlight.Add(payer, -size)

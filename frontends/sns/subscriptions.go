@@ -271,7 +271,10 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 		r.Token = old.Token // the endpoint may not have used the earlier message yet
 	}
 	if r.awaitConfirmation(statePending); r.isHTTP() {
-		return s.saveSubscription(ctx, c, *r, typeSubscribe)
+		// Repeated requests must not fill the disk with messages for an endpoint that does not take them.
+		if waiting, _ := s.broker.Stats(ctx, outboxQueues+r.ID); waiting.Messages < maxRequests {
+			return s.saveSubscription(ctx, c, *r, typeSubscribe)
+		}
 	}
 	return s.saveSubscription(ctx, c, *r, "")
 }
