@@ -38,12 +38,15 @@ const (
 user reader
 queue read shared-a-*
 topic read news/#
+topic read sns/news
 topic read ActiveMQ/Advisory/#
 
 user writer
 queue all a-*
 queue read shared-a-*
 topic readwrite a/#
+topic readwrite sns/a-own
+topic read sns/news
 topic read news/#
 topic read ActiveMQ/Advisory/#
 
@@ -52,6 +55,7 @@ queue all *
 queue deny dsub/*
 queue deny b-*
 topic readwrite #
+topic manage sns/#
 topic deny b/#
 
 user bob
@@ -59,6 +63,7 @@ queue all b-*
 queue all shared-*
 topic readwrite b/#
 topic readwrite news/#
+topic all sns/#
 topic read ActiveMQ/Advisory/#
 `
 	// busyTopic is the topic under news/ that the victim publishes to all the time.
@@ -168,7 +173,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	for _, d := range drivers() {
 		queues["b-"+d.name] = object{}
 	}
-	config["queues"] = queues
+	config["queues"], config["sns"] = queues, snsConfig()
 	switch o.setup {
 	case withPlugins:
 		config["advisory"] = object{"enabled": true}

@@ -467,6 +467,9 @@ func (v *bystander) produce(l listener) (err error) {
 	for _, m := range victimMessages(l.driver, 30_000) {
 		c.send(m)
 	}
+	if l.driver.name == "sqs" {
+		onSNS(useSNS)(c, turn{})
+	}
 	return c.sync()
 }
 
