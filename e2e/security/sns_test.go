@@ -176,6 +176,22 @@ func TestSNSSubscriptionsStopWithTheirPermission(t *testing.T) {
 	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 2`)
 }
 
+func TestSNSEndpointPausesWhenItsKeyIsRemoved(t *testing.T) {
+	f := snsFixture(t, "127.0.0.1")
+	f.start()
+	e := harness.StartSNSEndpoint(t, nil)
+	arn := e.Subscribe(t, f.sns("bob"), "news")
+	delete(f.passwords, "bob")
+	f.reload()
+	f.publishNews()
+	f.await("the subscription to pause", func() bool { return strings.Contains(f.snsStatus(), "access key has been removed") })
+	if len(e.Received) > 0 {
+		t.Errorf("the endpoint of a removed user received %+v", <-e.Received)
+	}
+	must(t, errorOf(f.sns("alice").Call("SetSubscriptionAttributes", "SubscriptionArn", arn, "AttributeName", "RawMessageDelivery", "AttributeValue", "false")))
+	e.Next(t, "Notification")
+}
+
 func TestSNSCallsOnlyAllowedEndpoints(t *testing.T) {
 	f := snsFixture(t, `"*", "*.localhost"`)
 	f.start("--metrics-listen", "127.0.0.1:0")

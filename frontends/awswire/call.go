@@ -22,6 +22,8 @@ type Endpoint struct {
 	URLBase         string // sqs.url_base without a trailing slash; may be empty
 	Lenient         bool   // ARNs of other regions and accounts are accepted
 	SNS             bool   // the SNS plugin is enabled
+	// HasKey reports whether an access key with the given ID exists now. It is nil if the SQS frontend is disabled.
+	HasKey func(id string) bool
 }
 
 // SharedEndpoint returns the node's Endpoint.

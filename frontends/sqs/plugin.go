@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -56,6 +57,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
 	c, e := p.config.resolve(host.Dev), awswire.SharedEndpoint(host)
 	e.Region, e.Account, e.URLBase, e.Lenient = c.Region, c.Account, c.URLBase, c.lenient()
+	e.HasKey = p.hasKey
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
@@ -150,6 +152,12 @@ func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.config.AccessKeys) > 0 || len(p.keys) > 0
+}
+
+func (p *Plugin) hasKey(id string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.keys, func(k AccessKey) bool { return k.ID == id })
 }
 
 // AccessSettings implements [plugins.AccessSource].
