@@ -71,7 +71,7 @@ var (
 // queue. It wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
-// ErrFIFODelay is returned when a message with its own delay is sent to a FIFO queue. The delay is refused because
+// ErrFIFODelay is returned when a message with its own delay is sent to a FIFO queue or topic. The delay is refused because
 // later messages would overtake the delayed one.
 var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)
 

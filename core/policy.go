@@ -1,6 +1,7 @@
 package core
 
 import (
+	"strings"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/internal/record"
@@ -26,9 +27,16 @@ func (r *resolver) target(rec *record.Queue) settings.PolicyTarget {
 	return settings.PolicyTarget{Name: rec.Name, Internal: rec.Config.Kind == settings.KindMemory || r.engine.reservedQueue(rec.Name)}
 }
 
+// exempt reports whether policies ignore a queue, because the scheduler or a topic service decides what happens to its
+// messages.
+func (r *resolver) exempt(queue string) bool {
+	service, _, internal := strings.Cut(queue, "/")
+	return isScheduleQueue(queue) || internal && r.engine.services[service] != nil
+}
+
 // chooseKind lets the policies choose the kind of a new queue.
 func (r *resolver) chooseKind(rec *record.Queue, bound []*binding) {
-	if p := r.current(); p != nil && !isScheduleQueue(rec.Name) {
+	if p := r.current(); p != nil && !r.exempt(rec.Name) {
 		target := r.target(rec)
 		target.Filters = policyFilters(bound)
 		p.ChooseKind(target, rec.Config)
@@ -46,7 +54,7 @@ func (r *resolver) resolve(rec *record.Queue) *record.Queue {
 		rec.Config = &q.Config
 	}
 	p := r.current()
-	if p == nil || isScheduleQueue(rec.Name) {
+	if p == nil || r.exempt(rec.Name) {
 		return rec
 	}
 	if table := &r.engine.bindings; target.Internal && table.awaitLoaded() == nil {

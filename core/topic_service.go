@@ -375,12 +375,13 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 	c.orders, c.list.ordered = make([]topicOrder, len(c.msgs)), true
 	p := queueOps{q: q}
 	for i := range c.msgs {
-		if c.msgs[i].Delay <= 0 {
-			var d pendingMessage
-			c.offers[i].Message, d = c.variantFor(i, q.config())
-			d.rec, d.share, d.subscriber, d.orderOnly = nil, nil, true, true
-			p.pending = append(p.pending, d)
+		if c.msgs[i].Delay > 0 {
+			return ErrFIFODelay
 		}
+		var d pendingMessage
+		c.offers[i].Message, d = c.variantFor(i, q.config())
+		d.rec, d.share, d.subscriber, d.orderOnly = nil, nil, true, true
+		p.pending = append(p.pending, d)
 	}
 	c.parts = append(c.parts, p)
 	return nil

@@ -465,6 +465,37 @@ func fifoMessage(id string) core.Message {
 	return core.Message{Body: []byte(id), Group: "g", DedupID: id}
 }
 
+func TestFIFOTopicRefusesDelays(t *testing.T) {
+	withService(t, func(n *serviceNode) {
+		n.makeFIFO()
+		m := fifoMessage("a")
+		m.Delay = time.Second
+		_, err := n.try(m)
+		n.fails(err, core.ErrFIFODelay)
+	})
+}
+
+// delayAll is a policy that delays every queue's messages.
+type delayAll struct{}
+
+func (delayAll) ChooseKind(settings.PolicyTarget, *settings.QueueConfig) {}
+func (delayAll) DeadLetterQueues() []string                              { return nil }
+func (delayAll) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
+	cfg.Delay, cfg.Inherited = time.Hour, []settings.InheritedSetting{{Key: "delay", Policy: ">"}}
+}
+
+func TestPoliciesIgnoreTheQueuesOfAService(t *testing.T) {
+	withService(t, func(n *serviceNode) {
+		n.stored = []core.Subscription{tagged("q", "", ""), tagged("svc/out", "", "")}
+		n.declare(settings.QueueConfig{}, "q", "svc/out")
+		n.engine.SetPolicies(delayAll{})
+		n.send("a")
+		n.holds("q")
+		n.client = n.as("")
+		n.holds("svc/out", "a")
+	})
+}
+
 func TestFIFOTopicDeduplicatesAndNumbersForAllQueues(t *testing.T) {
 	withService(t, func(n *serviceNode) {
 		n.stored = []core.Subscription{tagged("standard", "", "")}

@@ -79,7 +79,7 @@ quotas:
 const initACL = `# Anything that this file does not allow is denied. The broker applies changes when you save it.
 user app
 queue all *
-topic readwrite #
+topic all #
 topic readwrite $exchange/#
 topic write $temp/#
 `

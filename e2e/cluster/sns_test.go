@@ -264,7 +264,9 @@ func listeningPorts(pid int) (ports []uint64) {
 	}
 	process, _ := fs.Proc(pid)
 	files, _ := process.FileDescriptorTargets()
+	//lint:ignore SA1019 reading /proc is fast enough for a test
 	v4, _ := fs.NetTCP()
+	//lint:ignore SA1019 reading /proc is fast enough for a test
 	v6, _ := fs.NetTCP6()
 	for _, s := range append(v4, v6...) {
 		if s.RemPort == 0 && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.Inode)) {

@@ -190,7 +190,9 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 		var err error
 		switch retry, err = r.post(ctx, sub, policy, d); {
 		case err == nil:
-			sub.outbox.delivered.Add(1)
+			if len(d.Topic) > 0 { // not a confirmation
+				sub.outbox.delivered.Add(1)
+			}
 			r.attempts.WithLabelValues(outcomeDelivered).Inc()
 			return core.Settlement{Receipt: d.Receipt}
 		case ctx.Err() != nil:
