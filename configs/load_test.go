@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/frontends/sns"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/plugins/advisory"
@@ -400,7 +401,7 @@ func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 }
 
 func sections() []configs.Section {
-	return []configs.Section{sqs.New(), stomp.New(), mqtt.New(), openwire.New(), amqp.New()}
+	return []configs.Section{sqs.New(), sns.New(), stomp.New(), mqtt.New(), openwire.New(), amqp.New()}
 }
 
 func tryLoad(s configs.Sources) (*configs.Loaded, error) { return configs.Load(s, sections()...) }

@@ -40,9 +40,9 @@ func withService(t *testing.T, test func(n *serviceNode)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &serviceNode{scheduleNode: scheduleNode{node{t: t, fs: vfs.NewCrashableMem()}, t}}
 		n.tune = func(o *core.Options) {
+			n.opens = 0
 			o.TopicServices, o.Access, o.Quotas = map[string]core.TopicService{"svc": n}, n.acl.Load, n.quotas.Load
 		}
-		n.opened = func(*core.Engine) { n.opens = 0 }
 		n.open()
 		defer n.close()
 		test(n)
