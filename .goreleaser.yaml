@@ -66,5 +66,13 @@ nfpms:
       deb: { dependencies: [passwd] }
       rpm: { dependencies: [/usr/sbin/useradd, /usr/sbin/groupadd] }
 
+# One SPDX document for each archive. The packages contain the same binaries.
+sboms:
+  - artifacts: archive
+
 checksum:
   name_template: checksums.txt
+
+# GoReleaser only builds. The workflow in .github/workflows publishes the files.
+release:
+  disable: true

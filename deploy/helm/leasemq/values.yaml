@@ -4,7 +4,7 @@
 fullnameOverride: ""
 
 image:
-  # Required. No image is published: build one from deploy/Dockerfile and push it to your registry.
+  # Required. If the repository is empty, build an image from deploy/Dockerfile and push it to your registry.
   repository: ""
   tag: ""
   digest: "" # such as sha256:...; it replaces the tag
