@@ -2,78 +2,197 @@ package lint
 
 import (
 	"flag"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
+	"io/fs"
 	"os"
-	"path/filepath"
+	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
-var update = flag.Bool("update", false, "rewrite the lists of exported names in testdata")
+var update = flag.Bool("update", false, "add new entries to the lists in testdata")
 
-// TestExportedNames compares the exported names of the packages that plugins use most with checked-in lists, so that a
-// reviewer sees every change to the API.
-func TestExportedNames(t *testing.T) {
-	for _, folder := range []string{"core", "plugins"} {
-		names, list := exportedNames(t, "../../"+folder), "testdata/"+folder+".txt"
-		if *update {
-			if err := os.WriteFile(list, []byte(strings.Join(names, "\n")+"\n"), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(list)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if diff := cmp.Diff(strings.Fields(string(want)), names); diff != "" {
-			t.Errorf("the exported names of %s have changed; if that is intended, run go test ./e2e/lint -update (-listed +found):\n%s", folder, diff)
-		}
+// stablePackages returns the packages that docs/compatibility.md declares stable.
+func stablePackages() []string {
+	return []string{
+		".", "cmd/cli", "configs", "core", "core/access", "core/event", "core/message", "core/settings",
+		"frontends", "frontends/frontendtest", "frontends/push", "plugins", "plugins/plugintest",
 	}
 }
 
-// exportedNames returns the sorted exported constants, variables, functions, types and methods of a package. It leaves out
-// struct fields.
-func exportedNames(t *testing.T, dir string) (names []string) {
-	files, _ := filepath.Glob(dir + "/*.go") // the pattern is valid
-	for _, file := range files {
-		if strings.HasSuffix(file, "_test.go") {
-			continue
-		}
-		f, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
-		if err != nil {
+// checkList compares lines with a list in testdata. With -update, it rewrites the list, unless that would remove a line
+// from a stable list.
+func checkList(t *testing.T, name string, stable bool, lines []string) {
+	t.Helper()
+	name, lines = "testdata/"+name, slices.Compact(slices.Sorted(slices.Values(lines)))
+	listed := strings.FieldsFunc(readText(t, name), func(r rune) bool { return r == '\n' })
+	slices.Sort(listed)
+	missing := func(these, from []string) string {
+		return strings.Join(slices.DeleteFunc(slices.Clone(these), func(line string) bool {
+			_, found := slices.BinarySearch(from, line)
+			return found
+		}), "\n")
+	}
+	removed, added := missing(listed, lines), missing(lines, listed)
+	switch {
+	case stable && removed != "":
+		t.Errorf("these entries of %s are stable, but were removed or changed; see docs/compatibility.md:\n%s", name, removed)
+	case *update:
+		if err := os.WriteFile(name, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		ast.FileExports(f)
-		ast.Inspect(f, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.FuncDecl:
-				if receiver := receiverType(n.Recv); receiver == "" || ast.IsExported(receiver) {
-					names = append(names, strings.TrimPrefix(receiver+"."+n.Name.Name, "."))
+	case removed+added != "":
+		t.Errorf("%s is out of date; run go test ./e2e/lint -update\nremoved:\n%s\nadded:\n%s", name, removed, added)
+	}
+}
+
+func readText(t *testing.T, name string) string {
+	t.Helper()
+	b, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+// eachSource parses the product's Go files, without tests and benchmark programs.
+func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
+	skipped := regexp.MustCompile(`^(e2e|cmd/broker-bench|\..+)$|/testdata$`)
+	err := fs.WalkDir(os.DirFS("../.."), ".", func(p string, d fs.DirEntry, err error) error {
+		switch top, _, _ := strings.Cut(p, "/"); {
+		case err != nil:
+			return err
+		case d.IsDir() && p != "." && (skipped.MatchString(p) || !slices.Contains(topLevelFolders(), top)):
+			return fs.SkipDir
+		case !strings.HasSuffix(p, ".go") || strings.HasSuffix(p, "_test.go"):
+			return nil
+		}
+		f, err := parser.ParseFile(token.NewFileSet(), "../../"+p, nil, parser.SkipObjectResolution)
+		if err == nil {
+			visit(path.Dir(p), f)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestExportedNames(t *testing.T) {
+	var stable, other []string
+	eachSource(t, func(folder string, f *ast.File) {
+		if f.Name.Name == "main" || strings.Contains("/"+folder+"/", "/internal/") {
+			return
+		}
+		list := &other
+		if slices.Contains(stablePackages(), folder) {
+			list = &stable
+		}
+		for _, name := range exportedNames(f) {
+			*list = append(*list, path.Join("broker", folder)+" "+name)
+		}
+	})
+	checkList(t, "go-stable.txt", true, stable)
+	checkList(t, "go-other.txt", false, other)
+}
+
+// exportedNames returns a file's exported constants, variables, functions, types, methods and fields, with their declared
+// types.
+func exportedNames(f *ast.File) (names []string) {
+	add := func(name string, typ ast.Expr) {
+		if typ != nil {
+			name += " " + typeText(typ)
+		}
+		names = append(names, name)
+	}
+	members := func(owner, kind string, list *ast.FieldList) {
+		add(owner+" "+kind, nil)
+		for _, field := range list.List {
+			if len(field.Names) == 0 {
+				add(owner+" embeds", field.Type)
+			}
+			for _, name := range field.Names {
+				add(owner+"."+name.Name, field.Type)
+			}
+		}
+	}
+	ast.FileExports(f)
+	ast.Inspect(f, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.FuncDecl:
+			if receiver := receiverType(n.Recv); receiver == "" || ast.IsExported(receiver) {
+				add(strings.TrimPrefix(receiver+"."+n.Name.Name, "."), n.Type)
+			}
+		case *ast.ValueSpec:
+			for _, name := range n.Names {
+				if name.IsExported() {
+					add(name.Name, n.Type)
 				}
-			case *ast.ValueSpec:
-				for _, name := range n.Names {
-					names = append(names, name.Name)
+			}
+		case *ast.TypeSpec:
+			switch typ := n.Type.(type) {
+			case *ast.StructType:
+				members(n.Name.Name, "struct", typ.Fields)
+			case *ast.InterfaceType:
+				members(n.Name.Name, "interface", typ.Methods)
+			default:
+				add(n.Name.Name+" type", typ)
+			}
+		default:
+			return true
+		}
+		return false
+	})
+	return names
+}
+
+// typeText formats a type. It first removes the names of parameters and results, which callers do not depend on.
+func typeText(typ ast.Expr) string {
+	for n := range ast.Preorder(typ) {
+		if fn, ok := n.(*ast.FuncType); ok {
+			for _, list := range []*ast.FieldList{fn.Params, fn.Results} {
+				if list == nil {
+					continue
 				}
-			case *ast.TypeSpec:
-				names = append(names, n.Name.Name)
-				if declared, ok := n.Type.(*ast.InterfaceType); ok {
-					for _, m := range declared.Methods.List {
-						for _, name := range m.Names {
-							names = append(names, n.Name.Name+"."+name.Name)
-						}
+				var unnamed []*ast.Field
+				for _, field := range list.List {
+					unnamed = append(unnamed, slices.Repeat([]*ast.Field{{Type: field.Type}}, max(1, len(field.Names)))...)
+				}
+				list.List = unnamed
+			}
+		}
+	}
+	return types.ExprString(typ)
+}
+
+// Nodes exchange these JSON fields, or store them in their data directories. A decoder skips a field that it does not
+// know, so a rename would lose a value without any error.
+func TestClusterJSONFields(t *testing.T) {
+	var lines []string
+	tag := regexp.MustCompile(`json:"([^",-][^",]*)`)
+	eachSource(t, func(folder string, f *ast.File) {
+		if !regexp.MustCompile(`^cluster/(replica|router|internal/(gossip|peers|natsserver))$`).MatchString(folder) {
+			return
+		}
+		for n := range ast.Preorder(f) {
+			spec, ok := n.(*ast.TypeSpec)
+			if !ok {
+				continue
+			}
+			for n := range ast.Preorder(spec) {
+				if field, ok := n.(*ast.Field); ok && field.Tag != nil {
+					if m := tag.FindStringSubmatch(field.Tag.Value); m != nil {
+						lines = append(lines, fmt.Sprintf("%s %s.%s %s", folder, spec.Name, m[1], typeText(field.Type)))
 					}
 				}
-			default:
-				return true
 			}
-			return false
-		})
-	}
-	slices.Sort(names)
-	return slices.DeleteFunc(names, func(name string) bool { return name == "_" })
+		}
+	})
+	checkList(t, "cluster-json.txt", true, lines)
 }

@@ -1,0 +1,131 @@
+package lint
+
+import (
+	"go/ast"
+	"go/token"
+	"go/types"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+)
+
+// A test of cmd/cli checks that the reference page matches the code.
+func TestConfigurationKeys(t *testing.T) {
+	_, page, _ := strings.Cut(readText(t, "../../docs/configuration.md"), "<!-- The rest of this page is generated")
+	node, queue, _ := strings.Cut(page, "## Keys of a queue")
+	row := regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (?:`(--[^`]+)`)?")
+	var lines []string
+	for prefix, table := range map[string]string{"": node, "queues.NAME.": queue} {
+		for _, m := range row.FindAllStringSubmatch(table, -1) {
+			if lines = append(lines, prefix+m[1]); m[2] != "" {
+				lines = append(lines, m[1]+" "+m[2])
+			}
+		}
+	}
+	checkList(t, "configuration.txt", true, lines)
+}
+
+// Tests of frontends/admin check that the OpenAPI document matches the route table and the Go types.
+func TestRESTRoutes(t *testing.T) {
+	var document struct {
+		Paths      map[string]map[string]any
+		Components struct {
+			Schemas map[string]struct{ Properties map[string]any }
+		}
+	}
+	if err := yaml.Unmarshal([]byte(readText(t, "../../frontends/admin/openapi.yaml")), &document); err != nil {
+		t.Fatal(err)
+	}
+	var lines []string
+	for route, item := range document.Paths {
+		for _, method := range []string{"get", "head", "put", "post", "patch", "delete"} {
+			if item[method] != nil {
+				lines = append(lines, "route "+route+" "+strings.ToUpper(method))
+			}
+		}
+	}
+	for name, schema := range document.Components.Schemas {
+		for field := range schema.Properties {
+			lines = append(lines, "field "+name+"."+field)
+		}
+	}
+	eachSource(t, func(folder string, f *ast.File) {
+		for n := range ast.Preorder(f) {
+			if call, ok := n.(*ast.CallExpr); ok && len(call.Args) == 2 && strings.HasSuffix(types.ExprString(call.Fun), "ost.Admin") {
+				lines = append(lines, "plugin "+folder+" "+types.ExprString(call.Args[0]))
+			}
+		}
+	})
+	checkList(t, "rest.txt", true, lines)
+}
+
+// Many metrics appear only in a certain role or after a failure, so this test reads their declarations. A plugin's names
+// are listed without their prefix. Package e2e/compat checks full names, types and labels on a running broker.
+func TestMetricNames(t *testing.T) {
+	word := regexp.MustCompile(`^[a-z][a-z0-9_]*[a-z0-9]$`)
+	var lines []string
+	eachSource(t, func(folder string, f *ast.File) {
+		if !slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool { return strings.HasSuffix(i.Path.Value, `/prometheus"`) }) {
+			return
+		}
+		ast.Inspect(f, func(n ast.Node) bool {
+			words, declared := metricWords(n, word)
+			switch {
+			case declared:
+				lines = append(lines, folder+" "+words[0]+"{"+strings.Join(words[1:], ",")+"}")
+			case len(words) > 0: // passed to a helper function, or shared by several metrics
+				lines = append(lines, folder+" labels {"+strings.Join(words, ",")+"}")
+			}
+			return len(words) == 0
+		})
+	})
+	checkList(t, "metrics.txt", true, lines)
+}
+
+// metricWords returns the name and labels of a metric if n declares one, that is, if it is a call or a literal with a
+// name and one help sentence. If n is only a list of labels, metricWords returns them and false.
+func metricWords(n ast.Node, word *regexp.Regexp) (words []string, declared bool) {
+	const maxLabels = 3 // longer lists of words have other purposes
+	var parts []ast.Expr
+	labels := false
+	switch n := n.(type) {
+	case *ast.CallExpr:
+		parts = slices.Clone(n.Args)
+	case *ast.CompositeLit:
+		parts = slices.Clone(n.Elts)
+		labels = n.Type != nil && slices.Contains([]string{"[]string", "prometheus.Labels"}, types.ExprString(n.Type))
+	}
+	sentences := 0
+	for len(parts) > 0 {
+		part := parts[0]
+		parts = parts[1:]
+		switch part := part.(type) {
+		case *ast.CompositeLit:
+			parts = slices.Concat(part.Elts, parts)
+		case *ast.KeyValueExpr:
+			if _, field := part.Key.(*ast.Ident); field {
+				parts = slices.Insert(parts, 0, part.Value)
+			} else {
+				parts = slices.Insert(parts, 0, part.Key)
+			}
+		case *ast.BinaryExpr:
+			if part.Op == token.ADD {
+				parts = slices.Insert(parts, 0, part.X, part.Y)
+			}
+		case *ast.BasicLit:
+			text := strings.Trim(part.Value, `"`)
+			if part.Kind == token.STRING && word.MatchString(text) {
+				words = append(words, text)
+			} else if strings.HasSuffix(text, ".") {
+				sentences++
+			}
+		}
+	}
+	if declared = sentences == 1 && len(words) > 0; declared || labels && len(words) <= maxLabels {
+		return words, declared
+	}
+	return nil, false
+}
