@@ -10,6 +10,7 @@ import (
 	"hash/fnv"
 	"maps"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -18,11 +19,14 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-var update = flag.Bool("update", false, "rewrite testdata/link.txt and testdata/link.gob")
+var (
+	update = flag.Bool("update", false, "add new lines to "+formatFile)
+	freeze = flag.String("freeze", "", "create the samples of this `version` in testdata")
+)
 
 const (
-	formatFile  = "testdata/link.txt" // every number and field that crosses a link
-	samplesFile = "testdata/link.gob" // one gob stream: a list of names, and then a value for each name
+	formatFile   = "testdata/link.txt"   // every number and field that crosses a link
+	samplesFiles = "testdata/link-*.gob" // by version; each is one gob stream: a list of names, and then a value for each name
 )
 
 // operation is a method or an event.
@@ -154,10 +158,19 @@ func TestLinkFormatIsStable(t *testing.T) {
 	lines = append(lines, settingsJSON(t)...)
 	slices.Sort(lines)
 	lines = slices.Compact(lines)
-	golden := goldenFile(t, formatFile, []byte(strings.Join(lines, "\n")+"\n"))
-	if d := difference(strings.Split(strings.TrimSpace(string(golden)), "\n"), lines); d != "" {
-		t.Errorf("the link's format differs from %s:\n%s\nRemoving or changing a line (-) breaks rolling upgrades, and needs a "+
-			"new version in package link. To accept the change, run 'go test -run TestLink ./cluster/router -update'.", formatFile, d)
+	golden, err := os.ReadFile(formatFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	switch d := difference(strings.Split(strings.TrimSpace(string(golden)), "\n"), lines); {
+	case strings.Contains("\n"+d, "\n-"):
+		t.Errorf("removing or changing a line (-) of %s breaks rolling upgrades; see docs/compatibility.md:\n%s", formatFile, d)
+	case *update:
+		if err := os.WriteFile(formatFile, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	case d != "":
+		t.Errorf("%s lacks these lines; run 'go test -run TestLink ./cluster/router -update':\n%s", formatFile, d)
 	}
 }
 
@@ -168,8 +181,48 @@ func TestLinkSamplesStillDecode(t *testing.T) {
 			samples[name+" "+role] = sample(typ)
 		}
 	}
-	var current bytes.Buffer
-	names, encoder := slices.Sorted(maps.Keys(samples)), gob.NewEncoder(&current)
+	if *freeze != "" {
+		freezeSamples(t, strings.Replace(samplesFiles, "*", *freeze, 1), samples)
+	}
+	files, _ := filepath.Glob(samplesFiles) // the pattern is valid
+	if len(files) == 0 {
+		t.Fatal("no file matches", samplesFiles)
+	}
+	for _, file := range files {
+		b, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var stored []string
+		decoder := gob.NewDecoder(bytes.NewReader(b))
+		if err := decoder.Decode(&stored); err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range stored {
+			want, ok := samples[name]
+			if !ok {
+				t.Fatalf("%s contains %s, which no longer exists", file, name)
+			}
+			got := reflect.New(want.Type()).Elem()
+			if err := decoder.DecodeValue(got.Addr()); err != nil {
+				t.Fatalf("%s: decode %s: %v", file, name, err)
+			}
+			// A field that was added later stays zero. TestLinkFormatIsStable detects fields that were renamed.
+			if d := difference(valuesOf(want), valuesOf(got)); strings.Contains("\n"+d, "\n+") {
+				t.Errorf("%s: %s decodes differently (-want +got):\n%s", file, name, d)
+			}
+		}
+	}
+}
+
+// freezeSamples writes samples to a file that must not exist yet.
+func freezeSamples(t *testing.T, path string, samples map[string]reflect.Value) {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	names, encoder := slices.Sorted(maps.Keys(samples)), gob.NewEncoder(f)
 	if err := encoder.Encode(names); err != nil {
 		t.Fatal(err)
 	}
@@ -178,38 +231,6 @@ func TestLinkSamplesStillDecode(t *testing.T) {
 			t.Fatalf("encode %s: %v", name, err)
 		}
 	}
-
-	var stored []string
-	decoder := gob.NewDecoder(bytes.NewReader(goldenFile(t, samplesFile, current.Bytes())))
-	if err := decoder.Decode(&stored); err != nil {
-		t.Fatal(err)
-	}
-	if d := difference(stored, names); d != "" {
-		t.Fatalf("the operations differ from those in %s:\n%s", samplesFile, d)
-	}
-	for _, name := range stored {
-		got := reflect.New(samples[name].Type()).Elem()
-		if err := decoder.DecodeValue(got.Addr()); err != nil {
-			t.Fatalf("decode %s: %v", name, err)
-		}
-		if d := difference(valuesOf(samples[name]), valuesOf(got)); d != "" {
-			t.Errorf("the stored %s decodes differently (-want +got):\n%s", name, d)
-		}
-	}
-}
-
-// goldenFile returns the contents of a file. With -update, it first replaces them.
-func goldenFile(t *testing.T, path string, current []byte) []byte {
-	if *update {
-		if err := os.WriteFile(path, current, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return b
 }
 
 // settingsJSON describes the JSON form of a queue's settings, which settingsMethod and configureMethod carry as bytes.
@@ -324,13 +345,15 @@ func sample(typ reflect.Type) reflect.Value {
 	return v
 }
 
-// valuesOf lists the booleans, numbers and strings inside v with their paths.
+// valuesOf lists the nonzero booleans, numbers and strings inside v with their paths.
 func valuesOf(v reflect.Value) (lines []string) {
 	walk(v, "", func(path string, v reflect.Value) {
 		switch v = reflect.Indirect(v); v.Kind() {
 		case reflect.Invalid, reflect.Struct, reflect.Slice, reflect.Array, reflect.Map:
 		default:
-			lines = append(lines, fmt.Sprintf("%s = %#v", path, v))
+			if !v.IsZero() {
+				lines = append(lines, fmt.Sprintf("%s = %#v", path, v))
+			}
 		}
 	})
 	return lines
