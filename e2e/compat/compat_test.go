@@ -1,0 +1,225 @@
+// Package compat tests that this build reads the data directories and backups of every release. Never change the files in
+// testdata; see docs/compatibility.md.
+package compat
+
+import (
+	"archive/zip"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+
+// facts holds the values that the broker chose when a version's files were created.
+type facts struct {
+	ReceiptHandle   string // of the message in flight
+	DeadLetterID    string
+	PacketID        uint16 // of the unacknowledged MQTT delivery
+	SubscriptionARN string
+	Certificate     string   // file name of the SNS signing certificate, which is derived from its contents
+	Metrics         []string // see scrape
+}
+
+func TestReleasedDataIsReadable(t *testing.T) {
+	versions, err := os.ReadDir("testdata")
+	check(t, err)
+	if len(versions) == 0 {
+		t.Fatal("testdata is empty")
+	}
+	for _, version := range versions {
+		folder := filepath.Join("testdata", version.Name())
+		b, err := os.ReadFile(filepath.Join(folder, "facts.json"))
+		check(t, err)
+		var f facts
+		check(t, json.Unmarshal(b, &f))
+		t.Run(version.Name()+"/data directory", func(t *testing.T) {
+			t.Parallel()
+			verify(t, unpack(t, filepath.Join(folder, "data.zip")), &f)
+		})
+		t.Run(version.Name()+"/backup", func(t *testing.T) {
+			t.Parallel()
+			data := filepath.Join(t.TempDir(), "data")
+			runOffline(t, "restore", filepath.Join(unpack(t, filepath.Join(folder, "backup.zip")), "backup.tar"), "--data", data)
+			verify(t, data, &f)
+		})
+	}
+}
+
+func verify(t *testing.T, data string, f *facts) {
+	runOffline(t, "store", "verify", data)
+	n := start(t, data)
+	verifyQueues(t, n, f)
+	verifyTopics(t, n, f)
+	metrics := scrape(t, n)
+	for _, metric := range f.Metrics {
+		if !slices.Contains(metrics, metric) {
+			t.Errorf("the metric %s is missing, or has another type or other labels", metric)
+		}
+	}
+}
+
+func verifyQueues(t *testing.T, n *harness.Node, f *facts) {
+	sqs := harness.DialSQS(t, n)
+	attribute := func(queue, name string) string { return sqs.Attributes(t, queueURL(queue))[name] }
+	contains(t, harness.CLI(t, n, "queue", "show", "orders"), "billing")
+	contains(t, attribute("failing", "RedrivePolicy"), harness.QueueARN+"dead")
+	equal(t, attribute("orders", "VisibilityTimeout"), "43200")
+
+	equal(t, attribute("orders", "ApproximateNumberOfMessagesNotVisible"), "1")
+	equal(t, receive(t, sqs, "orders", 10, "ready")[0].MessageAttributes["color"].StringValue, "red")
+	check(t, sqs.SetVisibility(queueURL("orders"), f.ReceiptHandle, 0))
+	equal(t, receive(t, sqs, "orders", 10, "in-flight")[0].Attributes["ApproximateReceiveCount"], "2")
+
+	dead := receive(t, sqs, "dead", 10, "poison")[0]
+	equal(t, dead.MessageId, f.DeadLetterID)
+	equal(t, dead.Attributes["DeadLetterQueueSourceArn"], harness.QueueARN+"failing")
+	receive(t, sqs, "failing", 10)
+
+	harness.CLI(t, n, "pub", "jobs.fifo", "duplicate", "--group", "g", "--dedup-id", "1")
+	equal(t, receive(t, sqs, "jobs.fifo", 10, "first", "second")[1].Attributes["MessageGroupId"], "g")
+	receive(t, sqs, "urgent", 10, "high", "low")
+
+	receive(t, sqs, "later", 10)
+	equal(t, attribute("later", "ApproximateNumberOfMessagesDelayed"), "1")
+	contains(t, harness.CLI(t, n, "queue", "peek", "later", "-o", "json"), `"body":"delayed"`)
+}
+
+func verifyTopics(t *testing.T, n *harness.Node, f *facts) {
+	sqs := harness.DialSQS(t, n)
+	harness.CLI(t, n, "topic", "pub", "fan/out", "filtered", "--attribute", "color=blue")
+	harness.CLI(t, n, "topic", "pub", "fan/out", "new", "--attribute", "color=red")
+	for _, queue := range fanOutQueues() {
+		receive(t, sqs, queue, 10, sharedBody(), "new")
+	}
+
+	harness.CLI(t, n, "topic", "pub", "news", "update")
+	stomp := subscribeDurably(t, n)
+	equal(t, stomp.Next(t).Body, "headline")
+	equal(t, stomp.Next(t).Body, "update")
+
+	mqtt := dialSession(t, n)
+	equal(t, mqtt.SessionPresent, true)
+	resent := mqtt.Next(t)
+	equal(t, resent.Topic+" "+string(resent.Payload), "sensors/1 21.5")
+	equal(t, resent.PacketID, f.PacketID)
+	harness.CLI(t, n, "topic", "pub", "sensors/2", "19")
+	equal(t, string(mqtt.Next(t).Payload), "19")
+	mqtt.Subscribe(t, "state/#", 1)
+	retained := mqtt.Next(t)
+	equal(t, retained.Topic+" "+string(retained.Payload), "state/door open")
+
+	topic, err := sqs.SNS().Call("GetTopicAttributes", "TopicArn", harness.TopicARN+"events")
+	check(t, err)
+	contains(t, string(topic), "<value>Events</value>")
+	equal(t, notify(t, sqs, f), f.Certificate)
+}
+
+// notify publishes two SNS messages, of which the subscription's filter accepts one. It deletes that notification and
+// returns the file name of the certificate that signed it.
+func notify(t *testing.T, sqs *harness.SQSClient, f *facts) string {
+	for _, body := range []string{`{"kind":"other"}`, `{"kind":"wanted"}`} {
+		_, err := sqs.SNS().Publish("events", body)
+		check(t, err)
+	}
+	got, err := sqs.Receive(queueURL("notified"), 10, 0)
+	if err != nil || len(got) != 1 {
+		t.Fatalf("got the notifications %v, %v; want one", got, err)
+	}
+	var envelope struct{ Message, SigningCertURL string }
+	check(t, json.Unmarshal([]byte(got[0].Body), &envelope))
+	equal(t, envelope.Message, `{"kind":"wanted"}`)
+	check(t, sqs.Delete(queueURL("notified"), got[0].ReceiptHandle))
+	list, err := sqs.SNS().Call("ListSubscriptionsByTopic", "TopicArn", harness.TopicARN+"events")
+	check(t, err)
+	equal(t, list.Text("SubscriptionArn"), f.SubscriptionARN)
+	return path.Base(envelope.SigningCertURL)
+}
+
+// scrape returns the broker's metrics in the form "TYPE NAME{LABEL,...}". It leaves out those that depend on the platform.
+func scrape(t *testing.T, n *harness.Node) (metrics []string) {
+	_, page, err := harness.Get(t, "http://"+n.Admin+"/metrics")
+	check(t, err)
+	values := regexp.MustCompile(`="[^"]*"`)
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (broker_\w+) (\w+)\n\w+(\{.*\})?`).FindAllStringSubmatch(string(page), -1) {
+		if !strings.HasPrefix(m[1], "broker_disk_") {
+			metrics = append(metrics, m[2]+" "+m[1]+values.ReplaceAllString(m[3], ""))
+		}
+	}
+	return metrics
+}
+
+// A body of this size is stored once for this many queues.
+func sharedBody() string     { return strings.Repeat("shared body ", 400) }
+func fanOutQueues() []string { return []string{"fan1", "fan2", "fan3", "fan4"} }
+
+func queueURL(name string) string { return "http://localhost/000000000000/" + name }
+
+func start(t *testing.T, data string) *harness.Node {
+	return harness.StartNode(t, harness.WithAllProtocols("--data", data)...)
+}
+
+func subscribeDurably(t *testing.T, n *harness.Node) *harness.STOMPClient {
+	c := harness.DialSTOMP(t, n.STOMP, "client-id", "reader")
+	c.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/news", "ack", "client", "activemq.subscriptionName", "all")
+	return c
+}
+
+func dialSession(t *testing.T, n *harness.Node) *harness.MQTTClient {
+	return harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "device", Expiry: 86400})
+}
+
+// receive receives up to limit messages, which must have the given bodies.
+func receive(t *testing.T, sqs *harness.SQSClient, queue string, limit int, want ...string) []harness.SQSMessage {
+	t.Helper()
+	got, err := sqs.Receive(queueURL(queue), limit, 0)
+	if err != nil || !slices.EqualFunc(got, want, func(m harness.SQSMessage, body string) bool { return m.Body == body }) {
+		t.Fatalf("queue %s: got %.80v, %v; want the bodies %.80q", queue, got, err, want)
+	}
+	return got
+}
+
+func runOffline(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), args...).CombinedOutput(); err != nil {
+		t.Fatalf("broker %q: %v\n%s", args, err, out)
+	}
+}
+
+func unpack(t *testing.T, name string) string {
+	r, err := zip.OpenReader(name)
+	check(t, err)
+	defer r.Close()
+	dir := t.TempDir()
+	check(t, os.CopyFS(dir, r))
+	return dir
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func equal[T comparable](t *testing.T, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func contains(t *testing.T, text, want string) {
+	t.Helper()
+	if !strings.Contains(text, want) {
+		t.Errorf("%q is missing from:\n%s", want, text)
+	}
+}
