@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -19,6 +22,44 @@ const (
 	nextVersion = "next"
 	nextFeature = "upgrade-test"
 )
+
+// upgradeBase returns the revision that an upgrade starts from: the latest release before HEAD. Until there is one,
+// it returns the commit that froze the formats by adding docs/compatibility.md, or HEAD if that file is not committed.
+func upgradeBase(t *testing.T) string {
+	t.Helper()
+	if runAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
+		t.Fatal(`cannot find the revision to upgrade from in a shallow clone: run "git fetch --unshallow --tags"`)
+	}
+	tags := runAtRoot(t, "git", "-c", "versionsort.suffix=-", "tag", "--list", "--no-column", "--sort=-version:refname",
+		"--merged", "HEAD", "--no-contains", "HEAD", "v[0-9]*")
+	freeze := runAtRoot(t, "git", "log", "--no-show-signature", "--reverse", "--diff-filter=A", "--format=%H", "--", "docs/compatibility.md")
+	base, _, _ := strings.Cut(cmp.Or(tags, freeze, "HEAD"), "\n")
+	return base
+}
+
+// runAtRoot runs a command in the root of the repository, with cgo disabled, and returns its standard output.
+func runAtRoot(t *testing.T, name string, args ...string) string {
+	t.Helper()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(t.Context(), name, args...)
+	cmd.Dir, cmd.Env, cmd.Stderr = "../..", append(os.Environ(), "CGO_ENABLED=0"), &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%s %q: %v\n%s", name, args, err, &stderr)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// buildRevision builds a Git revision of the broker, and returns the path of the binary.
+func buildRevision(t *testing.T, revision string) string {
+	t.Helper()
+	dir := t.TempDir()
+	archive, binary := filepath.Join(dir, "source.tar"), filepath.Join(dir, "broker")
+	runAtRoot(t, "git", "archive", "--output", archive, revision)
+	runAtRoot(t, "tar", "-xf", archive, "-C", dir)
+	runAtRoot(t, "go", "build", "-C", dir, "-trimpath", "-buildvcs=false", "-o", binary, "./cmd/broker")
+	return binary
+}
 
 // buildNextVersion builds the current source with one more feature in its list, and returns the path of the binary.
 func buildNextVersion(t *testing.T) string {
@@ -33,12 +74,8 @@ func buildNextVersion(t *testing.T) string {
 	replacement, overlay, binary := filepath.Join(dir, "feature.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "broker")
 	must(t, os.WriteFile(replacement, []byte(edited), 0o600))
 	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, path, replacement), 0o600))
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-o", binary,
-		"-ldflags", "-X github.com/leasemq/broker/cmd/cli.version="+nextVersion, "github.com/leasemq/broker/cmd/broker")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build the next version: %v\n%s", err, out)
-	}
+	runAtRoot(t, "go", "build", "-overlay", overlay, "-o", binary,
+		"-ldflags", "-X github.com/leasemq/broker/cmd/cli.version="+nextVersion, "./cmd/broker")
 	return binary
 }
 
@@ -63,15 +100,105 @@ func (tc *testCluster) checkVersions() error {
 	return nil
 }
 
-// TestRollingUpgrade upgrades a cluster node by node under load, to a build that announces an additional feature.
-// While the brokers run different versions, each one serves as the primary, sends snapshots to the other, and is killed.
-// The feature must count as supported only once every node has it.
+// TestRollingUpgrade upgrades a cluster node by node under load, from the revision that upgradeBase returns to the
+// current source with an additional feature. While the brokers run different versions, each one serves as the primary,
+// sends snapshots to the other, and is killed. The feature must count as supported only once every node has it.
 func TestRollingUpgrade(t *testing.T) {
 	requireSoak(t)
-	t.Parallel()
+	base := upgradeBase(t)
+	t.Logf("upgrading from revision %s", base)
+	t.Setenv(harness.BrokerVariable, buildRevision(t, base))
 	next := buildNextVersion(t)
+	t.Run("shards", func(t *testing.T) { testShardedUpgrade(t, next) })
 	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, next, true) })
 	t.Run("witness-last", func(t *testing.T) { testRollingUpgrade(t, next, false) })
+}
+
+// adoptShard returns a testCluster that manages the running nodes of s. The caller must not use s afterward.
+func adoptShard(t *testing.T, s *harness.Shard) *testCluster {
+	t.Helper()
+	tc := &testCluster{t: t, recorder: history.NewRecorder()}
+	for i, adopted := range []**member{&tc.a, &tc.b, &tc.w} {
+		m := s.Members[i]
+		*adopted = &member{
+			t: t, name: m.Name, args: m.Args, dir: filepath.Dir(m.Dir), ports: m.Args[slices.Index(m.Args, "--ports-file")+1],
+			sqs: m.Addr("sqs"), admin: m.Addr("admin"), process: m.Node,
+		}
+		m.Node = nil // keeps the harness from overwriting the logs that tc saves
+	}
+	t.Cleanup(tc.saveLogs)
+	tc.watch(tc.a, tc.b)
+	return tc
+}
+
+// testShardedUpgrade upgrades two shards. The clients of each shard use only queues on the other one, so that all their
+// requests cross the shard link. The two primaries run every combination of the two versions.
+func testShardedUpgrade(t *testing.T, next string) {
+	policies := fmt.Sprintf("{match: %s, shards: [1]}", ledgerQueue)
+	for i := range 2 {
+		for _, queue := range []string{loadStandard, loadFIFO} {
+			policies += fmt.Sprintf(", {match: on%d-%s, shards: [%[1]d]}", i, queue)
+		}
+	}
+	c := harness.StartShards(t, 2, "--set", "policies=["+policies+"]")
+	home, other := adoptShard(t, c.Shards[0]), adoptShard(t, c.Shards[1])
+	shards := []*testCluster{home, other}
+	backlog := newLedger(t, harness.NewRand(t), home.a.sqs, home.b.sqs)
+	var loads []*clusterLoad
+	for i, tc := range shards {
+		entry := shards[1-i]
+		l := &clusterLoad{t: t, recorder: tc.recorder, addrs: []string{entry.a.sqs, entry.b.sqs}, queuePrefix: fmt.Sprintf("on%d-", i)}
+		loads = append(loads, l.run())
+		defer l.stop() // see testRollingUpgrade
+		for queue := range l.urls {
+			q := admin.Queue{Placement: &admin.Placement{Partitions: []int{0}}} // the response omits this default
+			must(t, entry.a.adminRequest(http.MethodGet, "/api/v1/queues/"+l.queuePrefix+queue, statusTimeout, &q))
+			if !slices.Equal(q.Placement.Partitions, []int{i}) {
+				t.Fatalf("queue %s%s is on the shards %v, want only %d", l.queuePrefix, queue, q.Placement.Partitions, i)
+			}
+		}
+	}
+	check := func(event string) {
+		t.Helper()
+		home.logEvent(event)
+		for i, tc := range shards {
+			retry(t, "wait for a healthy shard", tc.health)
+			retry(t, "wait for the expected versions and features", tc.checkVersions)
+			loads[i].awaitProgress(loadStep)
+		}
+		backlog.write(50)
+	}
+	upgrade := func(members ...*member) {
+		t.Helper()
+		for _, m := range members {
+			m.stop()
+			m.binary = next
+			m.start()
+			check("upgraded node " + m.name)
+		}
+	}
+
+	check("started the old version")
+	upgrade(other.b, home.b)
+	for _, primaries := range [][2]*member{{home.a, other.a}, {home.a, other.b}, {home.b, other.b}, {home.b, other.a}} {
+		home.makePrimary(primaries[0])
+		other.makePrimary(primaries[1])
+		check("the primaries are " + primaries[0].name + " and " + primaries[1].name)
+	}
+	for _, primary := range []*member{other.a, home.b} {
+		primary.kill()
+		for _, l := range loads {
+			l.awaitProgress(loadStep)
+		}
+		primary.start()
+		check("killed and restarted node " + primary.name)
+	}
+	upgrade(other.w, other.a, home.a, home.w)
+	for i, tc := range shards {
+		loads[i].finish()
+		tc.verifyReplicas(tc.a)
+	}
+	backlog.requireNoLoss()
 }
 
 func testRollingUpgrade(t *testing.T, next string, witnessFirst bool) {
@@ -111,7 +238,7 @@ func testRollingUpgrade(t *testing.T, next string, witnessFirst bool) {
 		tc.makePrimary(primary)
 	}
 
-	check("started the current version")
+	check("started the old version")
 	if witnessFirst {
 		upgrade(tc.w)
 	}
