@@ -1,5 +1,5 @@
 // Package awswire holds what the SQS and SNS plugins share: the AWS Query protocol, XML and JSON escaping, the rules for
-// text and numbers, and the calls with which the SQS listener passes requests to SNS.
+// text, numbers and names, and the calls with which the SQS listener passes requests to SNS.
 package awswire
 
 import (

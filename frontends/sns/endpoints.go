@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // errNotAllowed is wrapped by the errors for an endpoint that the broker must not call.
@@ -45,7 +47,7 @@ func parseAllowList(entries []string, dev bool) (*allowList, error) {
 		} else if r.network, err = netip.ParsePrefix(r.name); err == nil {
 			r.name = ""
 		} else if r.name != "*" {
-			valid = valid && validName(strings.ReplaceAll(strings.TrimPrefix(r.name, "*."), ".", ""))
+			valid = valid && awswire.ValidName(strings.ReplaceAll(strings.TrimPrefix(r.name, "*."), ".", ""))
 		}
 		if !valid {
 			return nil, fmt.Errorf("invalid entry %q: use HOST[:PORT], *.DOMAIN[:PORT], a network such as 10.0.0.0/8, or *", entry)

@@ -27,7 +27,6 @@ const (
 	maxEntryID       = 80
 	maxSubject       = 100 // characters
 	maxAttributeName = 256
-	maxGroupBytes    = 128
 	// maxAttributes leaves room for the attributes that the broker adds. AWS has no such limit.
 	maxAttributes = core.MaxAttributes - 16
 	// maxSubjectBytes is added to the size limit that the core enforces, because AWS does not count the subject.
@@ -150,7 +149,7 @@ func checkBatch(items []params) error {
 		switch id := item["Id"]; {
 		case len(id) > maxEntryID:
 			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request is too long: %s", id)
-		case !validName(id):
+		case !awswire.ValidName(id):
 			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request contains an impermissible character: %s", id)
 		case slices.ContainsFunc(items[:i], func(other params) bool { return other["Id"] == id }):
 			return refuse("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
@@ -238,8 +237,8 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 func setGroup(m *core.Message, t *topicSettings, p params) error {
 	for _, name := range []string{"MessageGroupId", "MessageDeduplicationId"} {
 		id, ok := p[name]
-		if ok && (id == "" || len(id) > maxGroupBytes || strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r >= 0x7F })) {
-			return invalid("%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.", name, maxGroupBytes)
+		if ok && !awswire.ValidGroup(id) {
+			return invalid("%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.", name, awswire.MaxGroupBytes)
 		}
 	}
 	m.Group, m.DedupID = p["MessageGroupId"], p["MessageDeduplicationId"]

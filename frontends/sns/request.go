@@ -290,7 +290,7 @@ func (r *request) writeAttributes(attributes map[string]string) {
 // resource returns the last part of the SNS ARN in a parameter. It reports whether the ARN is of this broker's account.
 func (r *request) resource(parameter string) (resource string, own bool, err error) {
 	arn, ok := r.params[parameter]
-	parts := strings.SplitN(arn, ":", 6)
+	parts := awswire.SplitARN(arn)
 	switch {
 	case !ok:
 		return "", false, invalid("%s Reason: no value for required parameter", parameter)

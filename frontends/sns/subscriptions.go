@@ -152,7 +152,7 @@ type redrivePolicy struct {
 
 // queueName returns the name in the ARN of one of this broker's queues, or "".
 func queueName(aws *awswire.Endpoint, arn string) string {
-	p := strings.SplitN(arn, ":", 6)
+	p := awswire.SplitARN(arn)
 	if len(p) < 6 || p[0] != "arn" || p[2] != "sqs" || !settings.ValidQueueName(p[5]) || !aws.Lenient && (p[3] != aws.Region || p[4] != aws.Account) {
 		return ""
 	}

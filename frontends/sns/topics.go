@@ -66,15 +66,8 @@ func parseTopic(aws *awswire.Endpoint, r topicRecord) (t *topicSettings, err err
 
 func isFIFO(name string) bool { return strings.HasSuffix(name, ".fifo") }
 
-// validName reports whether s consists of letters, digits, hyphens and underscores.
-func validName(s string) bool {
-	return s != "" && !strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
-	})
-}
-
 func validTopicName(name string, fifo bool) bool {
-	return len(name) <= maxTopicName && isFIFO(name) == fifo && validName(strings.TrimSuffix(name, ".fifo"))
+	return len(name) <= maxTopicName && isFIFO(name) == fifo && awswire.ValidName(strings.TrimSuffix(name, ".fifo"))
 }
 
 // clone returns a copy of r with maps of its own.

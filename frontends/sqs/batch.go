@@ -35,17 +35,7 @@ func (req *request) lenientName(name text) bool {
 	return req.server.config.lenient() && len(name) > 0 && len(name) <= maxAttributeName && awswire.ValidText(name)
 }
 
-func validEntryID(id text) bool {
-	if len(id) == 0 || len(id) > 80 {
-		return false
-	}
-	for _, b := range id {
-		if !isNameByte(b) {
-			return false
-		}
-	}
-	return true
-}
+func validEntryID(id text) bool { return len(id) <= 80 && awswire.ValidName(id.view()) }
 
 // writeBatch writes a batch response from req.results. The success callback adds the fields of a successful entry.
 func (req *request) writeBatch(action string, success func(r *result)) {

@@ -163,7 +163,7 @@ func (req *request) checkPermission() error {
 	switch {
 	case len(p.label) == 0:
 		return missing("Label")
-	case len(p.label) > maxLabel || slices.ContainsFunc(p.label, func(b byte) bool { return !isNameByte(b) }):
+	case len(p.label) > maxLabel || !awswire.ValidName(p.label.view()):
 		return invalid(p.label, "Label", textQueueName+".")
 	case len(p.grants) == 0:
 		return missing("Actions")

@@ -113,7 +113,7 @@ func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 		o.Visibility = core.Exactly(time.Duration(v.n) * time.Second)
 	}
 	if p.attemptID != nil {
-		if !validGroup(p.attemptID) {
+		if !awswire.ValidGroup(p.attemptID.view()) {
 			return o, invalidGroup(p.attemptID, "ReceiveRequestAttemptId")
 		}
 		o.AttemptID = string(p.attemptID) // copied because the core retains it for five minutes

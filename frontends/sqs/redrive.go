@@ -211,9 +211,9 @@ func (p redriveAllow) canonical() string {
 
 // isQueueARN reports whether arn is a well-formed queue ARN in any account.
 func isQueueARN(arn string) bool {
-	parts := splitARN(arn)
+	parts := awswire.SplitARN(arn)
 	return len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs" && isAccount(parts[4]) && settings.ValidQueueName(parts[5])
 }
 
 // regionOf returns the region of a well-formed queue ARN.
-func regionOf(arn string) string { return splitARN(arn)[3] }
+func regionOf(arn string) string { return awswire.SplitARN(arn)[3] }

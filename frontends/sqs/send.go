@@ -13,9 +13,6 @@ import (
 // maxDelay is the longest DelaySeconds.
 const maxDelay = 900
 
-// maxGroupBytes is the maximum length of a MessageGroupId, MessageDeduplicationId or ReceiveRequestAttemptId.
-const maxGroupBytes = 128
-
 // traceHeader is the name of the only system attribute that clients can set. They send it either in
 // MessageSystemAttributes or as the HTTP header X-Amzn-Trace-Id.
 const traceHeader = "AWSTraceHeader"
@@ -259,7 +256,7 @@ func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
 }
 
 func checkGroup(q *core.Queue, e *entry) error {
-	if e.group != nil && !validGroup(e.group) {
+	if e.group != nil && !awswire.ValidGroup(e.group.view()) {
 		return invalidGroup(e.group, "MessageGroupId")
 	}
 	if e.dedupID == nil {
@@ -271,23 +268,10 @@ func checkGroup(q *core.Queue, e *entry) error {
 	if q.Config.Kind != settings.KindFIFO {
 		return invalid(e.dedupID, "MessageDeduplicationId", textQueueType)
 	}
-	if !validGroup(e.dedupID) {
+	if !awswire.ValidGroup(e.dedupID.view()) {
 		return invalidGroup(e.dedupID, "MessageDeduplicationId")
 	}
 	return nil
-}
-
-// validGroup reports whether id consists of 1 to 128 ASCII letters, digits and punctuation characters.
-func validGroup(id text) bool {
-	if len(id) == 0 || len(id) > maxGroupBytes {
-		return false
-	}
-	for _, b := range id {
-		if b <= ' ' || b >= 0x7F {
-			return false
-		}
-	}
-	return true
 }
 
 func invalidGroup(id text, parameter string) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/awswire"
 )
 
 // fifoSuffix is required in FIFO queue names and forbidden in others.
@@ -19,27 +20,13 @@ const maxQueueName = 80
 
 // validQueueName reports whether AWS allows the name. Only such a queue can be created through SQS.
 func validQueueName(name string) bool {
-	base := strings.TrimSuffix(name, fifoSuffix)
-	if base == "" || len(name) > maxQueueName {
-		return false
-	}
-	for i := range len(base) {
-		if !isNameByte(base[i]) {
-			return false
-		}
-	}
-	return true
+	return len(name) <= maxQueueName && awswire.ValidName(strings.TrimSuffix(name, fifoSuffix))
 }
 
 // usable reports whether name can be the name of an ordinary queue. SQS clients can use all of those, whichever protocol
 // created them.
 func (req *request) usable(name string) bool {
 	return validQueueName(name) || settings.ValidQueueName(name) && !req.client.ReservedQueue(name)
-}
-
-// isNameByte reports whether c is allowed in queue names and batch entry IDs.
-func isNameByte(c byte) bool {
-	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_'
 }
 
 // isAccount reports whether s is a 12-digit account ID.
@@ -133,13 +120,10 @@ func (c *Config) arn(name string) string {
 	return "arn:aws:sqs:" + c.Region + ":" + c.Account + ":" + name
 }
 
-// splitARN splits an ARN into its six fields. The last one is the queue's name, which may contain colons.
-func splitARN(arn string) []string { return strings.SplitN(arn, ":", 6) }
-
 // parseARN returns the queue name in arn and whether the ARN is valid for the configured region and account. ElasticMQ
 // reads only the name, and does not require the other fields.
 func (c *Config) parseARN(arn string) (name string, ok bool) {
-	parts := splitARN(arn)
+	parts := awswire.SplitARN(arn)
 	if name = parts[len(parts)-1]; c.lenient() {
 		return name, true
 	}
