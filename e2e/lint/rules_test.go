@@ -143,6 +143,7 @@ func exceptions() map[string]string {
 		"frontends/admin/console/console.go: package-level var":       "go:embed needs a variable",
 		"cluster/internal/postgres/conn.go: package-level var schema": "go:embed needs a variable",
 		"cluster/internal/mysql/conn.go: package-level var schema":    "go:embed needs a variable",
+		"cluster/internal/natstest/main.go: package-level var":        "go:linkname needs a variable",
 		"frontends/admin/openapi.go: package-level var":               "go:embed needs a variable",
 		"internal/queuesettings/settings.go: package-level var":       "read-only tables that are built once, by reflection",
 		"cmd/cli/serve.go: package-level var spareThreads":            "GOMAXPROCS must be raised only once per process",

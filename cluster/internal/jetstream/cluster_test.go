@@ -12,40 +12,18 @@ import (
 	"sync"
 	"testing"
 	"time"
-	_ "unsafe" // for go:linkname
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
-	"go.uber.org/goleak"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
+	"github.com/leasemq/broker/cluster/internal/natstest"
 )
 
-// NATS elections take 4 to 9 s and are not configurable, so the tests shorten them through these variables.
-//
-//go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
-var minElectionTimeout time.Duration
-
-//go:linkname maxElectionTimeout github.com/nats-io/nats-server/v2/server.maxElectionTimeout
-var maxElectionTimeout time.Duration
-
-//go:linkname hbInterval github.com/nats-io/nats-server/v2/server.hbInterval
-var hbInterval time.Duration
-
-func TestMain(m *testing.M) {
-	minElectionTimeout, maxElectionTimeout, hbInterval = 500*time.Millisecond, 1000*time.Millisecond, 100*time.Millisecond
-	code := m.Run()
-	if code == 0 {
-		if err := goleak.Find(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			code = 1
-		}
-	}
-	os.Exit(code)
-}
+func TestMain(m *testing.M) { natstest.Main(m) }
 
 func skipIfShort(t *testing.T) {
 	t.Helper()

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natstest"
 )
 
 const (
@@ -293,7 +294,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			// admitVotes). Give server 1 such subscriptions. They must not let server 2 take part in an election.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
-			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), 4*natstest.MaxElectionTimeout)
 			defer cancel()
 			if _, err := jetstream.Generations(ctx, nc, "test"); err == nil {
 				t.Error("the servers elected a JetStream metadata leader, which could create a new log")

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/leasemq/broker/cluster/internal/natstest"
 )
 
 func TestNATSVersionIsTheTestedOne(t *testing.T) {
@@ -41,8 +43,9 @@ func withAndWithoutLinknames(b *testing.B, run func(b *testing.B, tune func(int,
 
 // BenchmarkElection measures how long the log has no leader after its leader crashes. Run it with -benchtime 10x.
 func BenchmarkElection(b *testing.B) {
-	defer func(a, b, c time.Duration) { minElectionTimeout, maxElectionTimeout, hbInterval = a, b, c }(minElectionTimeout, maxElectionTimeout, hbInterval)
-	minElectionTimeout, maxElectionTimeout, hbInterval = 4*time.Second, 9*time.Second, time.Second // the defaults of NATS
+	low, high, heartbeat := &natstest.MinElectionTimeout, &natstest.MaxElectionTimeout, &natstest.HeartbeatInterval
+	defer func(a, b, c time.Duration) { *low, *high, *heartbeat = a, b, c }(*low, *high, *heartbeat)
+	*low, *high, *heartbeat = 4*time.Second, 9*time.Second, time.Second // the defaults of NATS
 	withAndWithoutLinknames(b, func(b *testing.B, tune func(int, *Options)) {
 		var gaps []time.Duration
 		for b.Loop() {
