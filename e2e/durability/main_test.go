@@ -1,4 +1,4 @@
-// Package durability tests a standalone broker through crashes, shutdowns and full disks.
+// Package durability tests a standalone broker through crashes, power cuts, shutdowns and full disks.
 package durability
 
 import (

@@ -24,7 +24,7 @@ const (
 type mqttCrash struct {
 	t           *testing.T
 	r           *rand.Rand
-	args        []string
+	host        host
 	publisher   *mqttPublisher
 	subscriber  *mqttSubscriber
 	hasSessions bool // whether the publisher's and the subscriber's persistent sessions have been created
@@ -36,7 +36,7 @@ type mqttCrash struct {
 // acknowledged that many publishes. If acks == 0, the broker runs until it has delivered all messages numbered up to
 // and including last.
 func (c *mqttCrash) runBroker(last, acks int) {
-	n := harness.StartNode(c.t, c.args...)
+	n := c.host.start()
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
 	subscriber, err2 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "subscriber", Expiry: 3600, ReceiveMax: uint16(c.subscriber.window)})
 	if err1 != nil || err2 != nil {
@@ -78,7 +78,7 @@ func (c *mqttCrash) runBroker(last, acks int) {
 		c.t.Errorf("publisher: %v\n%s", err, n.Log)
 	}
 	if acks > 0 {
-		n.Kill()
+		c.host.crash(n)
 		receiving.Wait()
 		return
 	}
@@ -87,12 +87,12 @@ func (c *mqttCrash) runBroker(last, acks int) {
 	n.Kill()
 }
 
-// killMQTT repeatedly kills the broker under MQTT load and returns the violations.
-func killMQTT(t *testing.T, kills int, args ...string) []string {
+// crashMQTT repeatedly crashes the broker under MQTT load and returns the violations.
+func crashMQTT(t *testing.T, kills int, h host) []string {
 	t.Helper()
 	r := harness.NewRand(t)
 	c := &mqttCrash{
-		t: t, r: r, args: append(args, "--data", t.TempDir()), subscriber: newMQTTSubscriber(r, 20),
+		t: t, r: r, host: h, subscriber: newMQTTSubscriber(r, 20),
 		publisher: &mqttPublisher{window: 30, next: 1, acked: map[int]bool{}},
 	}
 	c.subscriber.allowDuplicates = true
@@ -114,32 +114,19 @@ func killMQTT(t *testing.T, kills int, args ...string) []string {
 	if n := c.publisher.next - 1; len(c.publisher.acked) != n {
 		violations = append(violations, strconv.Itoa(n-len(c.publisher.acked))+" messages were never acknowledged")
 	}
-	t.Logf("%d kills, %d messages", kills, c.publisher.next-1)
+	t.Logf("%d crashes, %d messages", kills, c.publisher.next-1)
 	return violations
 }
 
 // TestMQTTKillRightAfterAcks kills the broker right after a PUBACK or PUBREC. No acknowledged message may be
 // lost, and no QoS 2 message duplicated.
 func TestMQTTKillRightAfterAcks(t *testing.T) {
-	kills := defaultMQTTKills
-	if os.Getenv("LEASEMQ_SOAK") != "" {
-		kills = mqttKillsSoak
-	}
-	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
-		var err error
-		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
-		}
-	}
-	violations := killMQTT(t, kills)
-	for _, v := range violations[:min(len(violations), harness.MaxViolations)] {
-		t.Error(v)
-	}
+	reportViolations(t, crashMQTT(t, crashCount(t, harness.SoakOr(defaultMQTTKills, mqttKillsSoak)), killingHost(t)))
 }
 
 // TestMQTTKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestMQTTKillFindsLossWithoutSync(t *testing.T) {
-	violations := strings.Join(killMQTT(t, harness.UnsyncedKills, "--sync", "never"), "\n")
+	violations := strings.Join(crashMQTT(t, harness.UnsyncedKills, killingHost(t, "--sync", "never")), "\n")
 	if !strings.Contains(violations, "lost") && !strings.Contains(violations, "gone") {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checks found no data loss; violations: %q", harness.UnsyncedKills, violations)
 	}

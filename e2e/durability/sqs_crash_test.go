@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -239,8 +238,8 @@ func (c *crashLoad) deleteHeld(client *harness.SQSClient) {
 	}
 }
 
-// run starts the workload and kills the broker after a random delay.
-func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
+// run starts the workload and crashes the broker after a random delay.
+func (c *crashLoad) run(h host, n *harness.Node, r *rand.Rand) {
 	var stop atomic.Bool
 	var wg sync.WaitGroup
 	for _, queue := range []string{standardQueue, fifoQueue} {
@@ -259,7 +258,7 @@ func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 	case <-n.Exited:
 		c.t.Errorf("the broker exited unexpectedly: %v\n%s", n.Err, n.Log)
 	}
-	n.Kill()
+	h.crash(n)
 	stop.Store(true)
 	wg.Wait()
 }
@@ -296,26 +295,12 @@ func (c *crashLoad) drain(client *harness.SQSClient) {
 // TestKillLosesAndRepeatsNothing repeatedly kills the broker under SQS load and checks that every
 // acknowledged operation survives.
 func TestKillLosesAndRepeatsNothing(t *testing.T) {
-	kills := harness.DefaultKills
-	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
-		var err error
-		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
-		}
-	}
-	violations := killSQS(t, kills)
-	for i, v := range violations {
-		if i == harness.MaxViolations {
-			t.Errorf("%d more violations are not shown", len(violations)-i)
-			break
-		}
-		t.Error(v)
-	}
+	reportViolations(t, crashSQS(t, crashCount(t, harness.DefaultKills), killingHost(t)))
 }
 
 // TestKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestKillFindsLossWithoutSync(t *testing.T) {
-	violations := killSQS(t, harness.UnsyncedKills, "--sync", "never")
+	violations := crashSQS(t, harness.UnsyncedKills, killingHost(t, "--sync", "never"))
 	if len(violations) == 0 {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message",
 			harness.UnsyncedKills)
@@ -324,23 +309,22 @@ func TestKillFindsLossWithoutSync(t *testing.T) {
 	}
 }
 
-// killSQS repeatedly kills and restarts a broker while SQS clients use it. It then drains the queues and returns the
-// violations. The args are extra command-line flags for the broker.
-func killSQS(t *testing.T, kills int, args ...string) []string {
+// crashSQS repeatedly crashes and restarts a broker while SQS clients use it. It then drains the queues and returns the
+// violations.
+func crashSQS(t *testing.T, kills int, h host) []string {
 	t.Helper()
 	r := harness.NewRand(t)
-	args = append(args, "--data", t.TempDir())
 	c := &crashLoad{
 		t: t, checker: newSQSChecker(crashVisibility, fifoQueue),
 		urls: make(map[string]string), next: make(map[groupKey]int), retry: make(map[groupKey]bool),
 	}
 	for range kills {
-		n := harness.StartNode(t, args...)
+		n := h.start()
 		c.connect(n)
-		c.run(n, r)
+		c.run(h, n, r)
 		c.checker.restarted()
 	}
-	n := harness.StartNode(t, args...)
+	n := h.start()
 	client := c.connect(n)
 	c.drain(client)
 	c.checkEmpty(n, client)
@@ -348,10 +332,10 @@ func killSQS(t *testing.T, kills int, args ...string) []string {
 		t.Errorf("exit code %d after SIGTERM\n%s", code, n.Log)
 	}
 	c.checker.restarted()
-	n = harness.StartNode(t, args...)
+	n = h.start()
 	c.checkEmpty(n, c.connect(n))
 	violations := c.checker.finish()
-	t.Logf("%d kills: %s", kills, c.checker.totals())
+	t.Logf("%d crashes: %s", kills, c.checker.totals())
 	return violations
 }
 

@@ -168,8 +168,8 @@ func (c *stompLoad) checkExit(role string, err error) {
 	}
 }
 
-// run starts the workload and kills the broker after a random delay.
-func (c *stompLoad) run(r *rand.Rand) {
+// run starts the workload and crashes the broker after a random delay.
+func (c *stompLoad) run(h host, r *rand.Rand) {
 	var parts sync.WaitGroup
 	for _, queue := range []string{stompPlain, stompPlain, stompFrom} {
 		parts.Go(func() { c.runClient("producer", func(p *harness.STOMPClient) error { return c.produce(p, queue) }) })
@@ -186,7 +186,7 @@ func (c *stompLoad) run(r *rand.Rand) {
 	case <-c.n.Exited:
 		c.t.Errorf("the broker exited unexpectedly: %v\n%s", c.n.Err, c.n.Log)
 	}
-	c.n.Kill()
+	h.crash(c.n)
 	parts.Wait()
 	c.checker.killed()
 }
@@ -335,25 +335,30 @@ func drainSTOMP(t *testing.T, n *harness.Node) map[string]map[string]int {
 			if err != nil {
 				t.Fatalf("drain %s: %v", queue, err)
 			}
-			for _, m := range got {
+			if len(got) == 0 {
+				continue
+			}
+			var entries []map[string]string // one batch, so that the messages share an fsync
+			for i, m := range got {
 				left[queue][m.Body]++
-				if err := sqs.Delete(url, m.ReceiptHandle); err != nil {
-					t.Fatalf("drain %s: %v", queue, err)
-				}
+				entries = append(entries, map[string]string{"Id": strconv.Itoa(i), "ReceiptHandle": m.ReceiptHandle})
+			}
+			var out struct{ Failed []any }
+			if err := sqs.Call("DeleteMessageBatch", map[string]any{"QueueUrl": url, "Entries": entries}, &out); err != nil || len(out.Failed) > 0 {
+				t.Fatalf("drain %s: error %v, failed entries %v", queue, err, out.Failed)
 			}
 		}
 	}
 	return left
 }
 
-// killSTOMP repeatedly kills the broker under STOMP load and returns the violations.
-func killSTOMP(t *testing.T, kills int, args ...string) []string {
+// crashSTOMP repeatedly crashes the broker under STOMP load and returns the violations.
+func crashSTOMP(t *testing.T, kills int, h host) []string {
 	t.Helper()
 	r := harness.NewRand(t)
-	args = append(args, "--data", t.TempDir())
 	l := &stompChecker{entries: make(map[string]*stompEntry)}
 	for kill := range kills {
-		load := &stompLoad{t: t, checker: l, n: harness.StartNode(t, args...)}
+		load := &stompLoad{t: t, checker: l, n: h.start()}
 		for _, queue := range stompFanoutQueues() {
 			if kill == 0 {
 				p := harness.DialSTOMP(t, load.n.STOMP)
@@ -361,9 +366,9 @@ func killSTOMP(t *testing.T, kills int, args ...string) []string {
 				p.Must(t, "DISCONNECT", "")
 			}
 		}
-		load.run(r)
+		load.run(h, r)
 	}
-	n := harness.StartNode(t, args...)
+	n := h.start()
 	left := drainSTOMP(t, n)
 	n.RequireAlive()
 	violations := l.finish(left)
@@ -379,31 +384,18 @@ func killSTOMP(t *testing.T, kills int, args ...string) []string {
 	for _, bodies := range left {
 		open += len(bodies)
 	}
-	t.Logf("%d kills: %d messages sent, %d confirmed, %d confirmed ACKs, %d remaining", kills, l.next, stored, gone, open)
+	t.Logf("%d crashes: %d messages sent, %d confirmed, %d confirmed ACKs, %d remaining", kills, l.next, stored, gone, open)
 	return violations
 }
 
 // TestSTOMPKillLosesAndRepeatsNothing repeatedly kills the broker during STOMP sends, ACKs and transactions.
 func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
-	kills := defaultSTOMPKills
-	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
-		var err error
-		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
-		}
-	}
-	violations := killSTOMP(t, kills)
-	for _, v := range violations[:min(len(violations), harness.MaxViolations)] {
-		t.Error(v)
-	}
-	if more := len(violations) - harness.MaxViolations; more > 0 {
-		t.Errorf("%d more violations are not shown", more)
-	}
+	reportViolations(t, crashSTOMP(t, crashCount(t, defaultSTOMPKills), killingHost(t)))
 }
 
 // TestSTOMPKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestSTOMPKillFindsLossWithoutSync(t *testing.T) {
-	violations := killSTOMP(t, harness.UnsyncedKills, "--sync", "never")
+	violations := crashSTOMP(t, harness.UnsyncedKills, killingHost(t, "--sync", "never"))
 	if !slices.ContainsFunc(violations, func(v string) bool { return strings.Contains(v, "is not in") }) {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message; violations: %q", harness.UnsyncedKills, violations)
 	}
