@@ -76,21 +76,22 @@ func TestPagesMentionedInSourcesExist(t *testing.T) {
 	}
 }
 
-func TestListedShardingTestsExist(t *testing.T) {
-	const page = "cluster/router/TESTS.md"
+func TestListedTestsExist(t *testing.T) {
 	var sources strings.Builder
 	for _, file := range findFiles(t, ".go") {
 		if strings.HasSuffix(file, "_test.go") {
 			sources.WriteString(readFile(t, file))
 		}
 	}
-	names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, page), -1)
-	for _, name := range names {
-		if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
-			t.Errorf("%s names the missing test %s", page, name)
+	for _, page := range []string{"cluster/router/TESTS.md", "docs/testing.md"} {
+		names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, page), -1)
+		for _, name := range names {
+			if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
+				t.Errorf("%s names the missing test %s", page, name)
+			}
 		}
-	}
-	if len(names) == 0 {
-		t.Error("found no names of tests")
+		if len(names) == 0 {
+			t.Errorf("%s names no tests", page)
+		}
 	}
 }
