@@ -31,8 +31,8 @@ echo
 // TestCommandsRun runs the shell and Python blocks of each page, in order, against a new broker.
 func TestCommandsRun(t *testing.T) {
 	for page, wants := range map[string][]string{
-		"README.md":                       {"\nhello\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
-		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n"},
+		"README.md":                       {"\nhello\n"},
+		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
 		"docs/sqs.md":                     {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
 		"docs/sns.md":                     {"\norder-42\norder-42\n", " raw ", "\norder-43\n"},
 		"docs/stomp.md":                   {"\nhello\n"},
