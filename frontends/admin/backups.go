@@ -15,7 +15,7 @@ var (
 	ErrNoBackup     = errors.New("backup does not exist")
 )
 
-var errNoStore = errors.New("this node stores no messages on disk")
+var errNoStore = errors.New("this node stores no messages on disk: it is a witness, or runs with --memory")
 
 // backupTimeout is the time limit for creating a backup. It must be long enough to flush the store, hard-link its table
 // files and copy its write-ahead log.

@@ -114,7 +114,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 			ln, err = listen(ctx, "tcp", addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			err = fmt.Errorf("%w: choose another port, or move all listeners to another address with --listen", err)
+			err = fmt.Errorf("%w: choose another port, or move all listeners whose setting has no host to another address with --listen", err)
 		}
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
