@@ -366,6 +366,12 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c.start(0)
 	c.awaitCurrent()
 	l := c.open(0)
+	s, first := c.running[0], c.running[0].nats()
+	defer func() {
+		if t.Failed() {
+			t.Logf("restarted: %t, problem: %q, Raft groups: %+v", s.nats() != first, s.Problem(), s.groups())
+		}
+	}()
 	// Stop applying Raft entries. NATS does the same while a replica copies the records that it is missing.
 	noError(t, c.running[0].raftNode(c.group(0)).PauseApply())
 	c.await("the replica to report that it is incomplete", func() bool { return strings.Contains(c.running[0].Problem(), "copying") })
