@@ -102,8 +102,9 @@ type Subscription struct {
 	Topic string
 	// Queue need not exist. If it is empty, the subscription gets no messages and only reserves MemoryBytes.
 	Queue string
-	// DeadLetterQueue gets a copy if Queue does not exist, cannot take a message of that size, or is on another shard. If it
-	// cannot take the copy either, the copy is counted as discarded; in the last case, the publish fails instead.
+	// DeadLetterQueue gets the copy if Queue does not exist, cannot take a message of that size, or is on another shard.
+	// A copy that neither queue takes is counted as discarded. The exception is a queue on another shard, which fails the
+	// publish whenever a full queue would.
 	DeadLetterQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
@@ -144,13 +145,13 @@ func (o *Offer) Reserve(n int) bool {
 
 // Copy is one subscriber's copy of a message. The zero value means that the subscriber does not want the message.
 type Copy struct {
-	// Message is stored with a new ID. Subscriptions should return the same pointer for equal copies. Its body is stored only
-	// once if it is the body of the Offer.
+	// Message is stored under an ID that differs from the published message's. Return the same pointer for equal copies, so
+	// that a large message is encoded only once. A body that is the Offer's own is stored once for all queues.
 	Message *Message
 	// Undeliverable sends the copy to the dead-letter queue, because it exceeds a limit of the subscriber.
 	Undeliverable bool
-	// SequenceAt, if positive, is the offset of SequenceDigits bytes in a body that is not the Offer's. On a FIFO topic, the
-	// engine replaces them with the message's sequence number.
+	// SequenceAt, if positive, is the offset of a placeholder of SequenceDigits bytes in Message.Body. On a FIFO topic, the
+	// engine overwrites the placeholder with the message's sequence number. The body must not be the Offer's own.
 	SequenceAt int
 	// Work is the unusual work that the copy took, such as signing. One unit stands for an ordinary copy. A publish with
 	// much work waits for its user's turn.
@@ -413,14 +414,14 @@ func (c *subscriberCopies) add(b *binding) error {
 			return err
 		}
 		q, err := c.destination(b, &made)
-		switch {
-		case err != nil && !optional:
-		case err != nil:
+		if err != nil && !optional {
+			return err
+		} else if err != nil {
 			c.list.miss(discard.NoQueue, s.Queue)
-			fallthrough
-		case q == nil:
+		}
+		if q == nil {
 			err = c.countDiscarded(b, i, made.Message.Body, optional)
-		default:
+		} else {
 			err = c.put(q, b, i, &made, optional)
 		}
 		if err != nil {
@@ -430,13 +431,17 @@ func (c *subscriberCopies) add(b *binding) error {
 	return nil
 }
 
-// destination returns the queue that gets a copy. If there is none, it counts the copy as discarded.
+// destination returns the queue that gets a copy. If there is none, it counts the copy as discarded, unless it
+// returns an error. The queue is nil after an error.
 func (c *subscriberCopies) destination(b *binding, made *Copy) (*queue, error) {
 	s, e := b.subscribed, c.engine
 	fits := func(q *queue) bool { return q != nil && checkMessage(made.Message, sizeLimit(q)) == nil }
 	q, misplaced := e.subscriberQueue(s.Queue)
-	if misplaced != nil && !errors.Is(misplaced, ErrCrossShard) || misplaced == nil && fits(q) && !made.Undeliverable {
-		return q, misplaced
+	switch {
+	case misplaced != nil && !errors.Is(misplaced, ErrCrossShard):
+		return nil, misplaced
+	case misplaced == nil && fits(q) && !made.Undeliverable:
+		return q, nil
 	}
 	reason := discard.TooLarge
 	if q == nil {
@@ -466,7 +471,7 @@ func (c *subscriberCopies) put(q *queue, b *binding, i int, made *Copy, optional
 	if cfg.Kind == settings.KindFIFO {
 		c.completeForFIFO(&m, cfg)
 	} else if c.orders != nil {
-		m.Group, m.DedupID = "", "" // they order and deduplicate, which only a FIFO queue does
+		m.Group, m.DedupID = "", "" // as on AWS, only FIFO queues get the IDs of a FIFO topic
 	}
 	key := largeCopy{made.Message, m.Group, m.DedupID}
 	d, encoded := c.large[key]

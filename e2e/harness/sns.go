@@ -87,7 +87,7 @@ func (c SNSClient) Subscribe(topic, endpoint string, attributes ...string) (stri
 	return out.Text("SubscriptionArn"), err
 }
 
-// Publish publishes a message to the named topic.
+// Publish calls the SNS action Publish. The params are further Query parameters, as alternating names and values.
 func (c SNSClient) Publish(topic, message string, params ...string) (XML, error) {
 	return c.Call("Publish", append([]string{"TopicArn", TopicARN + topic, "Message", message}, params...)...)
 }

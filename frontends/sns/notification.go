@@ -83,7 +83,8 @@ func newNotification(o *core.Offer) *notification {
 	return n
 }
 
-// copyFor implements core.Subscription.Copy.
+// copyFor applies a subscription's filter policy to a published message, and returns the raw message or its envelope. The
+// core calls it as the subscription's Copy function.
 func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	if o.Message.SizeBytes() > maxMaxBytes+maxSubjectBytes { // a delayed message may be older than its topic
 		o.Steps = -1
@@ -262,7 +263,8 @@ func withHeaders(m core.Message, kind string, id core.MessageID, raw bool) core.
 	return m
 }
 
-// notice returns the message that asks an endpoint to confirm its subscription, or says that the subscription has ended.
+// notice returns a signed SubscriptionConfirmation or UnsubscribeConfirmation for an HTTP endpoint. The kind is typeSubscribe
+// or typeUnsubscribe.
 func (s *service) notice(sub *subscription, t *topicSettings, kind string) core.Message {
 	text := "You have chosen to subscribe to the topic " + t.arn + ".\nTo confirm the subscription"
 	if kind == typeUnsubscribe {

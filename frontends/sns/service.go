@@ -22,7 +22,7 @@ import (
 	"github.com/leasemq/broker/frontends/awswire"
 )
 
-// The names of records. A topic's name or a subscription's ID follows the prefixes. The values are JSON.
+// The service stores JSON in the records "sns/key", "sns/topic/NAME" and "sns/subscription/ID".
 const (
 	keyRecord           = prefix + "key"
 	topicRecords        = prefix + "topic/"
@@ -46,7 +46,8 @@ const (
 // service holds the topics and subscriptions while this node is the primary of shard 0.
 //
 // A change takes effect in memory as soon as the core has accepted its commit. The request then waits for that commit
-// without holding the lock. If the commit fails, the engine stops, and the service with it.
+// without holding the lock. If the commit fails, the engine stops, and the service with it. Creating or deleting an
+// internal queue, and generating the signing key, do hold the lock until they finish.
 type service struct {
 	*Plugin
 	broker   *core.Client

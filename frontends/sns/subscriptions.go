@@ -281,7 +281,8 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 	return s.saveSubscription(ctx, c, *r, "")
 }
 
-// awaitConfirmation puts r into a state that a token ends. The token starts with the ID, so that it can be looked up.
+// awaitConfirmation sets the state to statePending or stateDeleted, and gives r a token for ConfirmSubscription unless it has
+// one. The token is valid for tokenLifetime from now. It starts with the subscription's ID, by which the request finds r.
 func (r *subscriptionRecord) awaitConfirmation(state string) {
 	r.State, r.TokenExpires = state, time.Now().Add(tokenLifetime).UnixMilli()
 	r.Token = cmp.Or(r.Token, hex.EncodeToString([]byte(r.ID+rand.Text())))
