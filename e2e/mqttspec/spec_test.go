@@ -300,6 +300,13 @@ func (c *specClient) message() mqMessage {
 func (c *specClient) receive() mqMessage {
 	c.s.Helper()
 	m := c.message()
+	c.acknowledge(m)
+	return m
+}
+
+// acknowledge completes the delivery of a message, as its QoS requires.
+func (c *specClient) acknowledge(m mqMessage) {
+	c.s.Helper()
 	switch m.qos {
 	case 1:
 		c.send(mqAck(mqPUBACK, m.pid))
@@ -308,7 +315,6 @@ func (c *specClient) receive() mqMessage {
 		c.expectAck(mqPUBREL, m.pid)
 		c.send(mqAck(mqPUBCOMP, m.pid))
 	}
-	return m
 }
 
 // expect receives messages and checks that they have the given payloads, in order.

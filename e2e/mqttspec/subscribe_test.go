@@ -296,11 +296,12 @@ func (s *spec) first(members []*specClient) (int, mqMessage) {
 func (s *spec) sharedQoS() {
 	for qos := range byte(3) {
 		all := s.members(2, specConnect{}, qos)
-		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
+		s.put(mqMessage{topic: s.topic("x"), payload: fmt.Sprint(qos), qos: 2})
 		i, m := s.first(all)
-		if m.qos != qos || m.retain {
-			s.Errorf("got message %+v, want the granted QoS %d without RETAIN", m, qos)
+		if m.qos != qos || m.retain || m.payload != fmt.Sprint(qos) {
+			s.Errorf("got message %+v, want this round's message at the granted QoS %d without RETAIN", m, qos)
 		}
+		all[i].acknowledge(m) // otherwise the broker redelivers a QoS 1 message to the members of the next round
 		all[1-i].expectSilence()
 		for _, c := range all {
 			c.unsubscribe("$share/g/" + s.topic("x"))
