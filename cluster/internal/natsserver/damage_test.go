@@ -364,14 +364,10 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c.stop(0)
 	c.options[0].stuckWait = 3 * time.Second
 	c.start(0)
-	c.awaitCurrent()
+	// The last step of a Raft node's startup is ResumeApply, which would undo the pause below. A replica that has
+	// applied a new record is past that step.
+	c.append(1)
 	l := c.open(0)
-	s, first := c.running[0], c.running[0].nats()
-	defer func() {
-		if t.Failed() {
-			t.Logf("restarted: %t, problem: %q, Raft groups: %+v", s.nats() != first, s.Problem(), s.groups())
-		}
-	}()
 	// Stop applying Raft entries. NATS does the same while a replica copies the records that it is missing.
 	noError(t, c.running[0].raftNode(c.group(0)).PauseApply())
 	c.await("the replica to report that it is incomplete", func() bool { return strings.Contains(c.running[0].Problem(), "copying") })
