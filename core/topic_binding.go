@@ -773,8 +773,14 @@ func (b *binding) fanoutLimit(policy *quota.Policy) int64 {
 	return policy.Limit(b.payer, quota.Fanout)
 }
 
+// sameRoute reports whether b and o are both bindings or both subscriptions, with the same filter and queue.
+func (b *binding) sameRoute(o *binding) bool {
+	return b.Queue == o.Queue && b.Filter == o.Filter && (b.subscribed == nil) == (o.subscribed == nil)
+}
+
 // admitFanout returns ErrQuota if a new binding and its payer's other bindings would add too much work to a publish.
-// It counts the bindings whose filters cover the new one. Filters that merely overlap are left to limitFanout.
+// It counts the bindings whose filters cover the new one, except the one that it replaces. Filters that merely overlap
+// are left to limitFanout.
 func (e *Engine) admitFanout(bindings ...*binding) error {
 	for _, b := range bindings {
 		limit := b.fanoutLimit(e.quotas.Policy())
@@ -785,7 +791,7 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 		for _, p := range []*TopicPublish{{}, {Unreliable: true}} {
 			total := b.weight()
 			for _, o := range others {
-				if o.payer == b.payer && o.Options.accepts(p) && (o.Queue != b.Queue || o.Filter != b.Filter) {
+				if o.payer == b.payer && o.Options.accepts(p) && !b.sameRoute(o) {
 					total += o.weight()
 				}
 			}

@@ -372,6 +372,22 @@ func TestSubscriptionsCountTowardQuotas(t *testing.T) {
 	}
 }
 
+// A binding and a subscription for the same topic and queue make two copies, so neither replaces the other.
+func TestBindingAndSubscriptionOfOneQueueBothCountTowardFanout(t *testing.T) {
+	withService(t, func(n *serviceNode) {
+		n.quotas.Store(&quota.Policy{Default: quota.Limits{quota.Fanout: quota.FanoutWeight(true, 0)}})
+		n.declare(settings.QueueConfig{}, "q")
+		ann, s, b := n.as("ann"), tagged("q", "", ""), core.Binding{Filter: serviceTopic, Queue: "q"}
+		active := n.add("ann", s)
+		n.fails(ann.Bind(n.t.Context(), b), core.ErrQuota)
+		active.Close()
+		n.ok(ann.Bind(n.t.Context(), b))
+		s.User = ann.User()
+		_, err := ann.Subscribe(s, nil)
+		n.fails(err, core.ErrQuota)
+	})
+}
+
 func TestCostlySubscriptionUsesUpOnlyItsUsersSteps(t *testing.T) {
 	withService(t, func(n *serviceNode) {
 		n.declare(settings.QueueConfig{}, "ann", "bob")
