@@ -49,7 +49,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 		}
 		printEscaped(std.err, "restored the backup to %s\n", r.Dir)
 		if r.Node != "" {
-			printEscaped(std.err, "start node %s on it, and the other nodes of shard %d with empty data directories\n", r.Node, r.Shard)
+			printEscaped(std.err, "start node %s on it, and the other nodes with empty data directories (in a sharded cluster, only those of shard %d)\n", r.Node, r.Shard)
 		}
 		return nil
 	})
