@@ -55,7 +55,7 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. They import nothing from this module.
 func sharedLeaves() []string {
-	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/printable", "internal/wait"}
+	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
 }
 
 // importRules returns the rules from most to least specific. The first match applies.
@@ -121,6 +121,7 @@ func importRules() []importRule {
 		{"internal/fsync", nil, nil},
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
 		{"internal/loglimit", nil, nil},
+		{"internal/metric", nil, nil},
 		{"internal/printable", nil, nil},
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/metric"
 )
 
 // counters holds the event counts since this node became the primary.
@@ -56,28 +57,22 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 			g.add(c.Handler.(*conn))
 		}
 	}
-	gauge := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(v))
-	}
-	counter := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(v))
-	}
-	gauge("connections", s.Connections, "Open AMQP connections.")
-	gauge("sessions", g.sessions, "AMQP connections that have logged in.")
-	gauge("subscriptions", g.consumers, "Links on which AMQP clients receive or browse.")
-	gauge("unacknowledged_messages", g.unacked, "Messages delivered to AMQP clients and not yet settled.")
-	gauge("subscriptions_at_prefetch_limit", g.outOfCredit, "AMQP receivers that have no credit or have reached the queue's prefetch limit.")
-	counter("connections_refused_total", s.Refused, "AMQP connections refused because of the connection limit.")
-	counter("received_messages_total", n.received.Load(), "Messages accepted from AMQP clients, including sends in open transactions.")
-	counter("refused_messages_total", n.refused.Load(), "Messages from AMQP clients that the broker rejected.")
-	counter("delivered_messages_total", n.delivered.Load(), "Messages delivered to AMQP clients.")
-	counter("acked_messages_total", n.acked.Load(), "Messages accepted by AMQP clients, or delivered to them settled.")
-	counter("poisoned_messages_total", n.poisoned.Load(), "Messages that AMQP clients rejected or found undeliverable.")
-	counter("expired_messages_total", n.expired.Load(), "Messages that expired in AMQP clients.")
-	counter("commits_total", n.commits.Load(), "AMQP transactions committed.")
-	counter("rollbacks_total", n.rollbacks.Load(), "AMQP transactions rolled back.")
-	counter("errors_total", n.errors.Load(), "Errors sent to AMQP clients, for a message, a link or a connection.")
-	counter("stalled_total", s.Stalled, "AMQP connections closed because the client stopped reading.")
-	counter("slow_subscribers_total", n.slow.Load(), "AMQP connections closed because a topic subscription overflowed.")
-	counter("ack_timeouts_total", n.ackTimeouts.Load(), "AMQP connections closed by the acknowledgement timeout.")
+	metric.Gauge(ch, "connections", "Open AMQP connections.", s.Connections)
+	metric.Gauge(ch, "sessions", "AMQP connections that have logged in.", g.sessions)
+	metric.Gauge(ch, "subscriptions", "Links on which AMQP clients receive or browse.", g.consumers)
+	metric.Gauge(ch, "unacknowledged_messages", "Messages delivered to AMQP clients and not yet settled.", g.unacked)
+	metric.Gauge(ch, "subscriptions_at_prefetch_limit", "AMQP receivers that have no credit or have reached the queue's prefetch limit.", g.outOfCredit)
+	metric.Counter(ch, "connections_refused_total", "AMQP connections refused because of the connection limit.", s.Refused)
+	metric.Counter(ch, "received_messages_total", "Messages accepted from AMQP clients, including sends in open transactions.", n.received.Load())
+	metric.Counter(ch, "refused_messages_total", "Messages from AMQP clients that the broker rejected.", n.refused.Load())
+	metric.Counter(ch, "delivered_messages_total", "Messages delivered to AMQP clients.", n.delivered.Load())
+	metric.Counter(ch, "acked_messages_total", "Messages accepted by AMQP clients, or delivered to them settled.", n.acked.Load())
+	metric.Counter(ch, "poisoned_messages_total", "Messages that AMQP clients rejected or found undeliverable.", n.poisoned.Load())
+	metric.Counter(ch, "expired_messages_total", "Messages that expired in AMQP clients.", n.expired.Load())
+	metric.Counter(ch, "commits_total", "AMQP transactions committed.", n.commits.Load())
+	metric.Counter(ch, "rollbacks_total", "AMQP transactions rolled back.", n.rollbacks.Load())
+	metric.Counter(ch, "errors_total", "Errors sent to AMQP clients, for a message, a link or a connection.", n.errors.Load())
+	metric.Counter(ch, "stalled_total", "AMQP connections closed because the client stopped reading.", s.Stalled)
+	metric.Counter(ch, "slow_subscribers_total", "AMQP connections closed because a topic subscription overflowed.", n.slow.Load())
+	metric.Counter(ch, "ack_timeouts_total", "AMQP connections closed by the acknowledgement timeout.", n.ackTimeouts.Load())
 }

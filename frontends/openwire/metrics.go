@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/metric"
 )
 
 // counters holds the event counts since this node became the primary.
@@ -58,28 +59,22 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 			g.add(c.Handler.(*conn))
 		}
 	}
-	gauge := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(v))
-	}
-	counter := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(v))
-	}
-	gauge("connections", s.Connections, "Open OpenWire connections.")
-	gauge("sessions", g.sessions, "OpenWire connections that have logged in.")
-	gauge("subscriptions", g.consumers, "Active OpenWire consumers and browsers.")
-	gauge("unacknowledged_messages", g.unacked, "Messages delivered to OpenWire clients and not yet acknowledged.")
-	gauge("subscriptions_at_prefetch_limit", g.outOfCredit, "OpenWire consumers that have reached their prefetch limit.")
-	counter("connections_refused_total", s.Refused, "OpenWire connections refused because of the connection limit.")
-	counter("received_messages_total", n.received.Load(), "Messages accepted from OpenWire clients, including replays and sends in open transactions.")
-	counter("duplicate_messages_total", n.duplicates.Load(), "Replayed OpenWire sends that were not stored again.")
-	counter("delivered_messages_total", n.delivered.Load(), "Messages delivered to OpenWire clients.")
-	counter("acked_messages_total", n.acked.Load(), "Messages of queues and durable subscriptions acknowledged by OpenWire clients.")
-	counter("poisoned_messages_total", n.poisoned.Load(), "Messages of queues and durable subscriptions that OpenWire clients gave up on.")
-	counter("expired_messages_total", n.expired.Load(), "Messages of queues and durable subscriptions that expired in OpenWire clients.")
-	counter("commits_total", n.commits.Load(), "OpenWire transactions committed.")
-	counter("rollbacks_total", n.rollbacks.Load(), "OpenWire transactions rolled back.")
-	counter("exceptions_total", n.exceptions.Load(), "Exceptions sent to OpenWire clients.")
-	counter("stalled_total", s.Stalled, "OpenWire connections closed because the client stopped reading.")
-	counter("slow_subscribers_total", n.slow.Load(), "OpenWire connections closed because a topic subscription overflowed.")
-	counter("ack_timeouts_total", n.ackTimeouts.Load(), "OpenWire connections closed by the acknowledgement timeout.")
+	metric.Gauge(ch, "connections", "Open OpenWire connections.", s.Connections)
+	metric.Gauge(ch, "sessions", "OpenWire connections that have logged in.", g.sessions)
+	metric.Gauge(ch, "subscriptions", "Active OpenWire consumers and browsers.", g.consumers)
+	metric.Gauge(ch, "unacknowledged_messages", "Messages delivered to OpenWire clients and not yet acknowledged.", g.unacked)
+	metric.Gauge(ch, "subscriptions_at_prefetch_limit", "OpenWire consumers that have reached their prefetch limit.", g.outOfCredit)
+	metric.Counter(ch, "connections_refused_total", "OpenWire connections refused because of the connection limit.", s.Refused)
+	metric.Counter(ch, "received_messages_total", "Messages accepted from OpenWire clients, including replays and sends in open transactions.", n.received.Load())
+	metric.Counter(ch, "duplicate_messages_total", "Replayed OpenWire sends that were not stored again.", n.duplicates.Load())
+	metric.Counter(ch, "delivered_messages_total", "Messages delivered to OpenWire clients.", n.delivered.Load())
+	metric.Counter(ch, "acked_messages_total", "Messages of queues and durable subscriptions acknowledged by OpenWire clients.", n.acked.Load())
+	metric.Counter(ch, "poisoned_messages_total", "Messages of queues and durable subscriptions that OpenWire clients gave up on.", n.poisoned.Load())
+	metric.Counter(ch, "expired_messages_total", "Messages of queues and durable subscriptions that expired in OpenWire clients.", n.expired.Load())
+	metric.Counter(ch, "commits_total", "OpenWire transactions committed.", n.commits.Load())
+	metric.Counter(ch, "rollbacks_total", "OpenWire transactions rolled back.", n.rollbacks.Load())
+	metric.Counter(ch, "exceptions_total", "Exceptions sent to OpenWire clients.", n.exceptions.Load())
+	metric.Counter(ch, "stalled_total", "OpenWire connections closed because the client stopped reading.", s.Stalled)
+	metric.Counter(ch, "slow_subscribers_total", "OpenWire connections closed because a topic subscription overflowed.", n.slow.Load())
+	metric.Counter(ch, "ack_timeouts_total", "OpenWire connections closed by the acknowledgement timeout.", n.ackTimeouts.Load())
 }

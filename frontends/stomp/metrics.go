@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/metric"
 )
 
 // commands lists the possible values of the "command" label in the metric that counts received frames.
@@ -103,26 +104,20 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 			g.add(c.Handler.(*conn))
 		}
 	}
-	gauge := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(v))
-	}
-	counter := func(name string, v int64, help string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(v))
-	}
-	gauge("connections", s.Connections, "Open STOMP connections.")
-	gauge("sessions", g.sessions, "STOMP connections that have logged in.")
-	gauge("subscriptions", g.subscriptions, "Active STOMP subscriptions.")
-	gauge("unacknowledged_messages", g.unacked, "Messages delivered to STOMP clients and not yet acknowledged.")
-	gauge("subscriptions_at_prefetch_limit", g.outOfCredit, "STOMP subscriptions that have reached their prefetch limit.")
-	gauge("connections_write_buffer_full", g.bufferFull, "STOMP connections whose write buffer is full.")
-	counter("connections_refused_total", s.Refused, "STOMP connections refused because of the connection limit.")
-	counter("delivered_messages_total", n.messages.Load(), "Messages delivered to STOMP clients.")
-	counter("acked_messages_total", n.acked.Load(), "Messages acknowledged by STOMP clients, including in auto mode.")
-	counter("nacked_messages_total", n.nacked.Load(), "Messages rejected by STOMP clients.")
-	counter("stalled_total", s.Stalled, "STOMP connections closed because the client stopped reading.")
-	counter("slow_subscribers_total", n.slow.Load(), "STOMP connections closed because a topic subscription overflowed.")
-	counter("ack_timeouts_total", n.ackTimeouts.Load(), "STOMP connections closed by the acknowledgement timeout.")
-	counter("topic_copies_refused_total", n.topicFull.Load(), "Copies of STOMP topic messages refused by a full queue.")
+	metric.Gauge(ch, "connections", "Open STOMP connections.", s.Connections)
+	metric.Gauge(ch, "sessions", "STOMP connections that have logged in.", g.sessions)
+	metric.Gauge(ch, "subscriptions", "Active STOMP subscriptions.", g.subscriptions)
+	metric.Gauge(ch, "unacknowledged_messages", "Messages delivered to STOMP clients and not yet acknowledged.", g.unacked)
+	metric.Gauge(ch, "subscriptions_at_prefetch_limit", "STOMP subscriptions that have reached their prefetch limit.", g.outOfCredit)
+	metric.Gauge(ch, "connections_write_buffer_full", "STOMP connections whose write buffer is full.", g.bufferFull)
+	metric.Counter(ch, "connections_refused_total", "STOMP connections refused because of the connection limit.", s.Refused)
+	metric.Counter(ch, "delivered_messages_total", "Messages delivered to STOMP clients.", n.messages.Load())
+	metric.Counter(ch, "acked_messages_total", "Messages acknowledged by STOMP clients, including in auto mode.", n.acked.Load())
+	metric.Counter(ch, "nacked_messages_total", "Messages rejected by STOMP clients.", n.nacked.Load())
+	metric.Counter(ch, "stalled_total", "STOMP connections closed because the client stopped reading.", s.Stalled)
+	metric.Counter(ch, "slow_subscribers_total", "STOMP connections closed because a topic subscription overflowed.", n.slow.Load())
+	metric.Counter(ch, "ack_timeouts_total", "STOMP connections closed by the acknowledgement timeout.", n.ackTimeouts.Load())
+	metric.Counter(ch, "topic_copies_refused_total", "Copies of STOMP topic messages refused by a full queue.", n.topicFull.Load())
 	frames := prometheus.NewDesc("frames_total", "STOMP frames received and sent.", []string{"direction", "command"}, nil)
 	count := func(direction, command string, v *atomic.Int64) {
 		ch <- prometheus.MustNewConstMetric(frames, prometheus.CounterValue, float64(v.Load()), direction, command)

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/internal/metric"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -142,10 +143,10 @@ func (m *memory) collect(ch chan<- prometheus.Metric) {
 	if m.alarm.Load() {
 		alarm = 1
 	}
-	gauge(ch, "broker_memory_limit_bytes", "The node's memory limit.", m.limit)
-	gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Capacity)
-	gauge(ch, "broker_memory_client_bytes", "Estimated memory that connections hold.", s.Used)
-	gauge(ch, "broker_memory_full", "1 while producers are refused because memory is low.", alarm)
-	counter(ch, "broker_memory_refusals_total", "Requests refused and buffered messages dropped for lack of memory.", s.Refused)
-	counter(ch, "broker_memory_evictions_total", "Connections closed for holding too much memory.", s.Evicted)
+	metric.Gauge(ch, "broker_memory_limit_bytes", "The node's memory limit.", m.limit)
+	metric.Gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Capacity)
+	metric.Gauge(ch, "broker_memory_client_bytes", "Estimated memory that connections hold.", s.Used)
+	metric.Gauge(ch, "broker_memory_full", "1 while producers are refused because memory is low.", alarm)
+	metric.Counter(ch, "broker_memory_refusals_total", "Requests refused and buffered messages dropped for lack of memory.", s.Refused)
+	metric.Counter(ch, "broker_memory_evictions_total", "Connections closed for holding too much memory.", s.Evicted)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/internal/metric"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -48,14 +49,14 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		collectDiscards(ch, t.engine)
 		collectShards(ch, t.router, t.engine.Shard())
 		s := t.engine.HookStats()
-		counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
-		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
-		counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
+		metric.Counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
+		metric.Counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
+		metric.Counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
 	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
 	c.node.dropped.Collect(ch)
 	if certs := c.node.files.certs; certs != nil {
-		gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())
+		metric.Gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())
 	}
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
@@ -70,39 +71,31 @@ func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
 	if m.DiskFull {
 		full = 1
 	}
-	gauge(ch, "broker_store_disk_bytes", "Disk space used by the store, including recycled log files.", m.DiskBytes)
-	gauge(ch, "broker_store_wal_bytes", "Bytes of write-ahead log that a restart would replay.", m.LiveLogBytes)
-	gauge(ch, "broker_store_memtable_bytes", "Size of the memtables.", m.MemTableBytes)
-	gauge(ch, "broker_store_cache_bytes", "Size of the block cache.", m.CacheBytes)
-	gauge(ch, "broker_store_tombstones", "Estimated number of tombstones awaiting compaction.", m.TombstoneCount)
-	gauge(ch, "broker_store_compaction_debt_bytes", "Estimated bytes awaiting compaction.", m.CompactionDebtBytes)
-	gauge(ch, "broker_store_read_amplification", "Number of tables that a read may have to search.", m.ReadAmplification)
-	counter(ch, "broker_store_commits_total", "Committed changes.", m.Commits)
-	counter(ch, "broker_store_committed_bytes_total", "Bytes of committed changes.", m.CommittedBytes)
-	counter(ch, "broker_store_wal_written_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
-	counter(ch, "broker_store_wal_discarded_bytes_total", "Bytes of incomplete write-ahead log tail discarded when the store was opened.", m.DiscardedLogBytes)
-	counter(ch, "broker_store_flushed_bytes_total", "Bytes written by flushes.", m.FlushBytesWritten)
-	counter(ch, "broker_store_compacted_bytes_total", "Bytes written by compactions.", m.CompactionBytesWritten)
-	counter(ch, "broker_store_flushes_total", "Memtable flushes.", m.Flushes)
-	counter(ch, "broker_store_compactions_total", "Compactions.", m.Compactions)
-	counter(ch, "broker_store_cache_hits_total", "Block cache hits.", m.CacheHits)
-	counter(ch, "broker_store_cache_misses_total", "Block cache misses.", m.CacheMisses)
-	counter(ch, "broker_store_write_stalls_total", "Write stalls caused by pending flushes or compactions.", m.WriteStalls)
-	counter(ch, "broker_store_space_waits_total", "Writes that had to wait for disk space.", m.SpaceWaits)
-	counter(ch, "broker_store_background_errors_total", "Flushes and compactions that failed and were retried.", m.BackgroundErrors)
-	counter(ch, "broker_store_corruptions_total", "Corrupt blocks or records detected.", m.Corruptions)
-	gauge(ch, "broker_store_damaged", "1 once damage has been found in the open store.", damaged)
-	counter(ch, "broker_store_scrub_bytes_total", "Bytes verified by the background scrub.", m.ScrubbedBytes)
-	counter(ch, "broker_store_scrub_passes_total", "Completed scrub passes that found no damage.", m.ScrubPasses)
-	gauge(ch, "broker_disk_free_bytes", "Free space on the store's disk.", m.DiskFreeBytes)
-	gauge(ch, "broker_disk_total_bytes", "Capacity of the store's disk.", m.DiskTotalBytes)
-	gauge(ch, "broker_disk_full", "1 while producers are refused because disk space is low.", full)
-}
-
-func gauge[T int | int64 | uint64](ch chan<- prometheus.Metric, name, help string, value T) {
-	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(value))
-}
-
-func counter[T int64 | uint64](ch chan<- prometheus.Metric, name, help string, value T) {
-	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(value))
+	metric.Gauge(ch, "broker_store_disk_bytes", "Disk space used by the store, including recycled log files.", m.DiskBytes)
+	metric.Gauge(ch, "broker_store_wal_bytes", "Bytes of write-ahead log that a restart would replay.", m.LiveLogBytes)
+	metric.Gauge(ch, "broker_store_memtable_bytes", "Size of the memtables.", m.MemTableBytes)
+	metric.Gauge(ch, "broker_store_cache_bytes", "Size of the block cache.", m.CacheBytes)
+	metric.Gauge(ch, "broker_store_tombstones", "Estimated number of tombstones awaiting compaction.", m.TombstoneCount)
+	metric.Gauge(ch, "broker_store_compaction_debt_bytes", "Estimated bytes awaiting compaction.", m.CompactionDebtBytes)
+	metric.Gauge(ch, "broker_store_read_amplification", "Number of tables that a read may have to search.", m.ReadAmplification)
+	metric.Counter(ch, "broker_store_commits_total", "Committed changes.", m.Commits)
+	metric.Counter(ch, "broker_store_committed_bytes_total", "Bytes of committed changes.", m.CommittedBytes)
+	metric.Counter(ch, "broker_store_wal_written_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
+	metric.Counter(ch, "broker_store_wal_discarded_bytes_total", "Bytes of incomplete write-ahead log tail discarded when the store was opened.", m.DiscardedLogBytes)
+	metric.Counter(ch, "broker_store_flushed_bytes_total", "Bytes written by flushes.", m.FlushBytesWritten)
+	metric.Counter(ch, "broker_store_compacted_bytes_total", "Bytes written by compactions.", m.CompactionBytesWritten)
+	metric.Counter(ch, "broker_store_flushes_total", "Memtable flushes.", m.Flushes)
+	metric.Counter(ch, "broker_store_compactions_total", "Compactions.", m.Compactions)
+	metric.Counter(ch, "broker_store_cache_hits_total", "Block cache hits.", m.CacheHits)
+	metric.Counter(ch, "broker_store_cache_misses_total", "Block cache misses.", m.CacheMisses)
+	metric.Counter(ch, "broker_store_write_stalls_total", "Write stalls caused by pending flushes or compactions.", m.WriteStalls)
+	metric.Counter(ch, "broker_store_space_waits_total", "Writes that had to wait for disk space.", m.SpaceWaits)
+	metric.Counter(ch, "broker_store_background_errors_total", "Flushes and compactions that failed and were retried.", m.BackgroundErrors)
+	metric.Counter(ch, "broker_store_corruptions_total", "Corrupt blocks or records detected.", m.Corruptions)
+	metric.Gauge(ch, "broker_store_damaged", "1 once damage has been found in the open store.", damaged)
+	metric.Counter(ch, "broker_store_scrub_bytes_total", "Bytes verified by the background scrub.", m.ScrubbedBytes)
+	metric.Counter(ch, "broker_store_scrub_passes_total", "Completed scrub passes that found no damage.", m.ScrubPasses)
+	metric.Gauge(ch, "broker_disk_free_bytes", "Free space on the store's disk.", m.DiskFreeBytes)
+	metric.Gauge(ch, "broker_disk_total_bytes", "Capacity of the store's disk.", m.DiskTotalBytes)
+	metric.Gauge(ch, "broker_disk_full", "1 while producers are refused because disk space is low.", full)
 }

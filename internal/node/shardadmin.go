@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/metric"
 )
 
 // shardAdmin implements admin.Shards for a cluster node.
@@ -183,7 +184,7 @@ func collectShards(ch chan<- prometheus.Metric, r *router.Router, shard int) {
 	if r.Suspended() != nil {
 		suspended = 1
 	}
-	gauge(ch, "broker_shard_suspended", "1 while this shard has returned empty or older and waits for an operator.", suspended)
+	metric.Gauge(ch, "broker_shard_suspended", "1 while this shard has returned empty or older and waits for an operator.", suspended)
 	for _, l := range r.Links() {
 		peer, up := strconv.Itoa(l.Shard), 0.0
 		if l.Reachable {
