@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/leasemq/broker/core"
@@ -324,7 +325,7 @@ func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterRea
 	m.prior += m.state.Receives
 	m.expires = 0
 	if to.fifo() {
-		m.dedupID = m.id.String()
+		m.group, m.dedupID = cmp.Or(m.group, to.name), m.id.String()
 	}
 	m.seq, m.due, m.status, m.until, m.owner, m.received = 0, 0, mReady, 0, nil, false
 	m.state, m.storedState = core.MessageState{}, core.MessageState{}
