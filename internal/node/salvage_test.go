@@ -75,6 +75,11 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 		}
 		noError(t, n.Close())
 	}
+	// If Close interrupts the cleanup after a purge, the next start finishes it with a range deletion. The store flushes
+	// ten seconds after that, so on a very slow machine it can have an extra table and an obsolete write-ahead log.
+	if tables, _ := filepath.Glob(filepath.Join(dir, "*.sst")); len(tables) > 2 {
+		return buildMixedStore(t)
+	}
 	return dir, messages
 }
 
