@@ -398,6 +398,13 @@ func (r *modelRun) reopened() {
 			m.owner, m.status, m.until = nil, mReady, now
 			m.storedState = got
 		}
+		// A queue that drops its oldest messages does not count held ones toward its limit. After the restart they do
+		// count, so the queue may have dropped them before the peek. They have been released all the same.
+		for _, m := range q.msgs {
+			if m.owner != nil && q.cfg().Overflow == settings.OverflowDropOldest {
+				m.owner, m.status, m.until = nil, mReady, now
+			}
+		}
 	}
 	r.verify()
 }
