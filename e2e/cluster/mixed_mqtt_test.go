@@ -50,7 +50,9 @@ func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
 	if s.client, err = harness.TryDialMQTT(s.t, s.n.MQTT, session); err != nil {
 		return fmt.Errorf("%s: connect: %w", s.name, err)
 	}
-	if want := s.persistent && !cleanStart; s.client.SessionPresent != want {
+	// The broker ends a session whose queue was deleted, so that the client subscribes again.
+	mayEnd := s.subs[mixedTransient] != nil && !s.client.SessionPresent
+	if want := s.persistent && !cleanStart; s.client.SessionPresent != want && !mayEnd {
 		return fmt.Errorf("%s: session present = %v, want %v", s.name, s.client.SessionPresent, want)
 	}
 	if !s.client.SessionPresent {
