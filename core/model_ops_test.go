@@ -259,7 +259,7 @@ func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err
 			key := dedupKeyOf(q.cfg().DedupScope, m)
 			_, known := q.original(m, r.now())
 			fresh[i] = !seen[key] && !known
-			seen[key] = true
+			seen[key] = seen[key] || fresh[i] // a duplicate records no key
 		}
 		if fresh[i] {
 			n++
