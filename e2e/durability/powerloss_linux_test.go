@@ -48,7 +48,7 @@ func TestPowerLossKeepsAcknowledgedWrites(t *testing.T) {
 
 // TestPowerLossFindsSkippedFsync is the control. The broker has its default settings, but the kernel ignores its fsync
 // calls. The checks must then find lost data after a power cut. They must find nothing after a mere SIGKILL, which
-// shows that it is the power cut that loses it.
+// shows that the power cut causes the loss.
 func TestPowerLossFindsSkippedFsync(t *testing.T) {
 	for _, w := range crashWorkloads() {
 		t.Run(w.name+"/power", func(t *testing.T) {

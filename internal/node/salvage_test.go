@@ -75,11 +75,6 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 		}
 		noError(t, n.Close())
 	}
-	// If Close interrupts the cleanup after a purge, the next start finishes it with a range deletion. The store flushes
-	// ten seconds after that, so on a very slow machine it can have an extra table and an obsolete write-ahead log.
-	if tables, _ := filepath.Glob(filepath.Join(dir, "*.sst")); len(tables) > 2 {
-		return buildMixedStore(t)
-	}
 	return dir, messages
 }
 
@@ -152,6 +147,14 @@ func damageFirst(t *testing.T, pattern, how string, percent int) {
 func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 	t.Parallel()
 	source, want := buildMixedStore(t)
+	// If Close interrupts the cleanup after a purge, the next start finishes it with a range deletion. The store flushes
+	// ten seconds after that, so on a very slow machine it can have an extra table and an obsolete write-ahead log.
+	for range 5 {
+		if tables, _ := filepath.Glob(filepath.Join(source, "*.sst")); len(tables) <= 2 {
+			break
+		}
+		source, want = buildMixedStore(t)
+	}
 	type fault struct {
 		files, how string
 		percent    int
