@@ -29,6 +29,8 @@ var (
 	ErrLimit         = errors.New("limit exceeded")
 	ErrClientID      = errors.New("invalid client ID") // the client ID is too long, or is required but missing
 	ErrClientIDInUse = errors.New("client ID in use")
+	// ErrCannotCreate accompanies core.ErrForbidden if the permission is needed only because the queue is missing.
+	ErrCannotCreate = errors.New("the queue does not exist, and creating it needs the manage permission")
 	// ErrComposite means that this kind of subscription needs a single destination. It wraps ErrInvalid.
 	ErrComposite = fmt.Errorf("%w: only a topic subscription can have a composite name", ErrInvalid)
 	// ErrPatternConflict means that the queue is already bound to the topic filter with a different routing pattern.

@@ -162,7 +162,7 @@ func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
 		_, err = c.declare(name, cfg)
 	}
 	if errors.Is(err, core.ErrForbidden) && c.client.CheckQueue(access.Manage, name) != nil {
-		return fmt.Errorf("%w; the queue does not exist, and creating it needs the manage permission", err)
+		return fmt.Errorf("%w; %w", err, ErrCannotCreate)
 	}
 	return err
 }

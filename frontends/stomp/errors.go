@@ -62,6 +62,8 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Access refused", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message, detail = "not_found", "the queue does not exist"
+	case errors.Is(err, dest.ErrCannotCreate):
+		message, detail = "Access refused", dest.ErrCannotCreate.Error()
 	case errors.Is(err, core.ErrForbidden):
 		message, detail = "Access refused", "the user lacks permission for this operation"
 	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
