@@ -112,6 +112,43 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("shards", func(t *testing.T) { testShardedUpgrade(t, next) })
 	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, next, true) })
 	t.Run("witness-last", func(t *testing.T) { testRollingUpgrade(t, next, false) })
+	for _, d := range []database{postgres(), mysql()} {
+		t.Run(d.name, func(t *testing.T) { d.testUpgrade(t, next) })
+	}
+}
+
+// testUpgrade upgrades two brokers whose log is in a database, on the schema that the old version created. While their
+// versions differ, each one serves as the primary and is killed.
+func (d database) testUpgrade(t *testing.T, next string) {
+	p := d.startPair(t)
+	check := func(event string) {
+		t.Helper()
+		p.logEvent(event)
+		retry(t, "wait for a healthy cluster", p.health)
+		retry(t, "wait for the expected versions and features", p.checkVersions)
+		p.ledger.write(50)
+	}
+	upgrade := func(m *member) {
+		t.Helper()
+		m.stop()
+		m.binary = next
+		m.start()
+		check("upgraded node " + m.name)
+	}
+
+	upgrade(p.b)
+	p.each(func(primary *member) {
+		p.makePrimary(primary)
+		p.ledger.write(50)
+		primary.kill()
+		p.ledger.write(50)
+		primary.start()
+		check("killed and restarted node " + primary.name)
+	})
+	upgrade(p.a)
+	p.makePrimary(p.a)
+	p.verifyReplicas(p.a)
+	p.ledger.requireNoLoss()
 }
 
 // adoptShard returns a testCluster that manages the running nodes of s. The caller must not use s afterward.
