@@ -1,11 +1,13 @@
 package core
 
 import (
+	"encoding/hex"
 	"errors"
 	"reflect"
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/inspect"
 )
@@ -91,4 +93,21 @@ func FuzzMoveTask(f *testing.F) {
 			t.Errorf("decoding a move task returned %v, want ErrCorrupt", err)
 		}
 	})
+}
+
+// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+func TestFrozenMoveTask(t *testing.T) {
+	const name = "move/0000010000000001/0000010000000003"
+	const frozen = "010403000102838080808020818080808020828080808020f40380d095ffbc31070501020b0c09848080808020808080808080808080018580808080" +
+		"200c64656164206c65747465727307c3b6726465727381017b22494473223a5b2249443a61225d2c2254657874223a22c3bc222c2253656c6563746f" +
+		"72223a22222c22537461746573223a5b227265616479225d2c2247726f7570223a22222c224d696e416765223a333630303030303030303030302c22" +
+		"4d6178416765223a302c22536f75726365223a22222c224361757365223a22227d0003616e6e0000"
+	want := sampleMoveTask()
+	want.By = &access.User{Name: "ann"}
+	if got := hex.EncodeToString(want.append(nil)); string(want.key()) != name || got != frozen {
+		t.Errorf("the task is stored under %q as %s, want %q and %s", want.key(), got, name, frozen)
+	}
+	if got, err := decodeMoveTask(want.append(nil)); err != nil || !sameTask(got, want) {
+		t.Errorf("the task decodes as %+v, %v; want %+v", got, err, want)
+	}
 }

@@ -55,3 +55,14 @@ func TestRecordOfSteadyProducerIsSmall(t *testing.T) {
 		t.Errorf("record has %d bytes, want at most 8", n)
 	}
 }
+
+// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+func TestFrozenWindow(t *testing.T) {
+	frozen, want := []byte{0xac, 0x02, 1, 4, 2, 0, 3, 10}, window{{1, 5}, {7, 7}, {10, 20}}
+	if got := want.encode(300); !slices.Equal(got, frozen) {
+		t.Errorf("the window is encoded as %x, want %x", got, frozen)
+	}
+	if got, minute, ok := decode(frozen); !ok || minute != 300 || !slices.Equal(got, want) {
+		t.Errorf("got the window %v, minute %d, %t; want %v, 300, true", got, minute, ok, want)
+	}
+}

@@ -21,7 +21,8 @@ var update = flag.Bool("update", false, "add new entries to the lists in testdat
 // stablePackages returns the packages that docs/compatibility.md declares stable.
 func stablePackages() []string {
 	return []string{
-		".", "cmd/cli", "configs", "core", "core/access", "core/event", "core/message", "core/settings",
+		".", "cmd/cli", "configs", "configs/elasticmq",
+		"core", "core/access", "core/claim", "core/event", "core/message", "core/settings",
 		"frontends", "frontends/frontendtest", "frontends/push", "plugins", "plugins/plugintest",
 	}
 }
@@ -171,28 +172,62 @@ func typeText(typ ast.Expr) string {
 	return types.ExprString(typ)
 }
 
-// Nodes exchange these JSON fields, or store them in their data directories. A decoder skips a field that it does not
-// know, so a rename would lose a value without any error.
-func TestClusterJSONFields(t *testing.T) {
-	var lines []string
+// jsonFields returns the JSON fields that the types of a file declare, in the form "TYPE.FIELD GOTYPE".
+func jsonFields(f *ast.File) (fields []string) {
 	tag := regexp.MustCompile(`json:"([^",-][^",]*)`)
-	eachSource(t, func(folder string, f *ast.File) {
-		if !regexp.MustCompile(`^cluster/(replica|router|internal/(gossip|peers|natsserver))$`).MatchString(folder) {
-			return
+	for n := range ast.Preorder(f) {
+		spec, ok := n.(*ast.TypeSpec)
+		if !ok {
+			continue
 		}
-		for n := range ast.Preorder(f) {
-			spec, ok := n.(*ast.TypeSpec)
-			if !ok {
+		for n := range ast.Preorder(spec) {
+			if field, ok := n.(*ast.Field); ok && field.Tag != nil {
+				if m := tag.FindStringSubmatch(field.Tag.Value); m != nil {
+					fields = append(fields, fmt.Sprintf("%s.%s %s", spec.Name, m[1], typeText(field.Type)))
+				}
+			}
+		}
+	}
+	return fields
+}
+
+// Nodes exchange these JSON fields, store them, or return them from the REST routes of plugins. A decoder skips a field
+// that it does not know, so a rename would lose a value without any error.
+func TestJSONFields(t *testing.T) {
+	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver))|` +
+		`core/(access|inspect|settings|internal/record)|frontends/(sns|sqs)|internal/node|plugins/(bridge|jsonschema))$`)
+	var lines []string
+	eachSource(t, func(folder string, f *ast.File) {
+		if folders.MatchString(folder) {
+			for _, field := range jsonFields(f) {
+				lines = append(lines, folder+" "+field)
+			}
+		}
+	})
+	checkList(t, "json.txt", true, lines)
+}
+
+// A record that a build looks up under another name seems to be missing, and one with another version is rejected. This
+// test recognizes the constants for such names and versions, and for the names of stored attributes, by their identifiers.
+func TestStoredNamesAndVersions(t *testing.T) {
+	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(jetstream|link|mysql|natsserver|postgres|sqllog))?|` +
+		`core(/.+)?|frontends/(destination|mqtt|mqtt/state|sns)|internal/node|plugins/bridge(/internal/driver)?|storage)$`)
+	identifier := regexp.MustCompile(`(?i)(version|format|prefix|records?|attribute|property)$|^Property`)
+	unrelated := regexp.MustCompile(`^(max|min|tested|attr|wrongLast)`)
+	var lines []string
+	eachSource(t, func(folder string, f *ast.File) {
+		for _, decl := range f.Decls {
+			constants, ok := decl.(*ast.GenDecl)
+			if !ok || constants.Tok != token.CONST || !folders.MatchString(folder) {
 				continue
 			}
-			for n := range ast.Preorder(spec) {
-				if field, ok := n.(*ast.Field); ok && field.Tag != nil {
-					if m := tag.FindStringSubmatch(field.Tag.Value); m != nil {
-						lines = append(lines, fmt.Sprintf("%s %s.%s %s", folder, spec.Name, m[1], typeText(field.Type)))
-					}
+			for _, spec := range constants.Specs {
+				c := spec.(*ast.ValueSpec)
+				if name := c.Names[0].Name; len(c.Values) == 1 && identifier.MatchString(name) && !unrelated.MatchString(name) {
+					lines = append(lines, folder+" "+name+" = "+types.ExprString(c.Values[0]))
 				}
 			}
 		}
 	})
-	checkList(t, "cluster-json.txt", true, lines)
+	checkList(t, "stored.txt", true, lines)
 }

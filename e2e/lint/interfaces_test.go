@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -30,10 +31,19 @@ func TestConfigurationKeys(t *testing.T) {
 
 // Tests of frontends/admin check that the OpenAPI document matches the route table and the Go types.
 func TestRESTRoutes(t *testing.T) {
+	type parameter struct {
+		Name, In string
+		Ref      string `yaml:"$ref"`
+	}
+	type operation struct{ Parameters []parameter }
 	var document struct {
-		Paths      map[string]map[string]any
+		Paths map[string]struct {
+			Parameters                          []parameter
+			Get, Head, Put, Post, Patch, Delete *operation
+		}
 		Components struct {
-			Schemas map[string]struct{ Properties map[string]any }
+			Schemas    map[string]struct{ Properties map[string]any }
+			Parameters map[string]parameter
 		}
 	}
 	if err := yaml.Unmarshal([]byte(readText(t, "../../frontends/admin/openapi.yaml")), &document); err != nil {
@@ -41,9 +51,20 @@ func TestRESTRoutes(t *testing.T) {
 	}
 	var lines []string
 	for route, item := range document.Paths {
-		for _, method := range []string{"get", "head", "put", "post", "patch", "delete"} {
-			if item[method] != nil {
-				lines = append(lines, "route "+route+" "+strings.ToUpper(method))
+		for method, op := range map[string]*operation{
+			"GET": item.Get, "HEAD": item.Head, "PUT": item.Put, "POST": item.Post, "PATCH": item.Patch, "DELETE": item.Delete,
+		} {
+			if op == nil {
+				continue
+			}
+			lines = append(lines, "route "+route+" "+method)
+			for _, p := range slices.Concat(item.Parameters, op.Parameters) {
+				if p.Ref != "" {
+					p = document.Components.Parameters[path.Base(p.Ref)]
+				}
+				if p.In != "path" {
+					lines = append(lines, p.In+" "+route+" "+method+" "+p.Name)
+				}
 			}
 		}
 	}
@@ -59,6 +80,11 @@ func TestRESTRoutes(t *testing.T) {
 			}
 		}
 	})
+	code := regexp.MustCompile(`http\.Status(\w+), (?:Error\{\s*Code: +)?"([a-z_]+)"`)
+	source := readText(t, "../../frontends/admin/api.go") + readText(t, "../../frontends/admin/auth.go")
+	for _, m := range code.FindAllStringSubmatch(source, -1) {
+		lines = append(lines, "code "+m[2]+" "+m[1])
+	}
 	checkList(t, "rest.txt", true, lines)
 }
 

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"encoding/hex"
 	"errors"
 	"reflect"
 	"strings"
@@ -68,4 +69,33 @@ func FuzzDecode(f *testing.F) {
 			t.Errorf("got %+v, error %v; want %+v", again, err, s)
 		}
 	})
+}
+
+// These are the names and values that v0.1.0 stores. Never change them; see docs/compatibility.md.
+func TestFrozenRecords(t *testing.T) {
+	session := fullSession()
+	session.Listed, session.Will.Zeros = true, 0b10101
+	key, replay := session.Key(), Replay{Filter: "f/#", After: "f/a"}
+	value := session.Append(nil)
+	for _, c := range [][2]string{
+		{Name(key), "mqtt/session/p/a%2Fb"},
+		{Queue(key), "mqtt/p/a%2Fb"},
+		{WithID(In(key), 0x1a2b), "mqtt/in/p:a%2Fb/1a2b"},
+		{WithID(Out(key), 1), "mqtt/out/p:a%2Fb/0001"},
+		{ReplayName(key, "f/#"), "mqtt/replay/p:a%2Fb/29b308da031bea9925611ac0bc67c52c"},
+		{Key(strings.Repeat("x", 201)), "%%84a0678c90937f5dcf9994d5866668da"},
+		{hex.EncodeToString(value), "010f03612f620170078080808080200502af0174017803040163017202000102016101310161013202057374616666000203662f23010103ffffff7f" +
+			"0a2473686172652f672f74010000000201858080808080808010"},
+		{hex.EncodeToString(replay.Append(nil)), "0103662f2303662f61"},
+	} {
+		if got, want := c[0], c[1]; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	if got, err := Decode(value); err != nil || !reflect.DeepEqual(got, session) {
+		t.Errorf("the session decodes as %+v, %v; want %+v", got, err, session)
+	}
+	if got, err := DecodeReplay(replay.Append(nil)); err != nil || got != replay {
+		t.Errorf("the replay decodes as %+v, %v; want %+v", got, err, replay)
+	}
 }
