@@ -57,6 +57,13 @@ func TestMixedCheckerAcceptsValidHistories(t *testing.T) {
 			h.releasing(h.push(a, "q", 1))
 			h.delete(h.receive("q", 2, 1)...)
 		},
+		"a subscriber reads a purged message after its group has moved on": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1)
+			h.purged("q.fifo", h.purging("q.fifo"))
+			h.send("q.fifo", 2)
+			h.delete(h.push(b, "q.fifo", 2))
+			h.push(a, "q.fifo", 1)
+		},
 		"lease expires": func(h *mixedHistory, a, _ *mixedHolder) {
 			h.send("q", 1)
 			h.receive("q", 1, 1)
@@ -149,6 +156,12 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 			h.push(a, "q", 1)
 		},
 		"from the same group arrived": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.delete(h.push(a, "q.fifo", 2))
+			h.delete(h.push(b, "q.fifo", 1))
+		},
+		"g/1 after q.fifo/g/2": func(h *mixedHistory, a, b *mixedHolder) { // both were sent after the purge
+			h.purged("q.fifo", h.purging("q.fifo"))
 			h.send("q.fifo", 1, 2)
 			h.delete(h.push(a, "q.fifo", 2))
 			h.delete(h.push(b, "q.fifo", 1))

@@ -215,7 +215,10 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() && !b.inFailover {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
 	}
-	if a.queue == k.queue && after(e.leftAt) {
+	// A purge ends leases without notice, so it can remove a message that is on its way to a subscriber. The group's next
+	// message may then arrive first.
+	maybePurged := b.cleared[k.queue] && e.settling && a.requestedAt.IsZero()
+	if a.queue == k.queue && after(e.leftAt) && !maybePurged {
 		b.violateLocked("%s got %s after %s", a.holder.name, k, e.leftReason)
 	}
 	for _, other := range e.leases {
