@@ -19,6 +19,8 @@ type mQueue struct {
 	bound  map[string]*mSelector // the selector of each binding, by topic filter; a nil selector matches every message
 	lanes  bool                  // the queue may hold messages that have a group
 	cold   bool                  // the queue may have been reloaded from storage, so a receive may return a partial batch
+	// afterPoison tells for each selector whether its latest delivery may have been a poison message.
+	afterPoison map[string]bool
 }
 
 func (q *mQueue) cfg() *settings.QueueConfig { return &q.info.Config }

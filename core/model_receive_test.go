@@ -49,6 +49,9 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 		if inOrder {
 			r.checkOrder(q, sel, m, delivered, now)
 		}
+		if sel != nil {
+			q.afterPoison[sel.text] = m.state.Receives > 3 || !inOrder && q.afterPoison[sel.text]
+		}
 		r.sameContent(m, &d.Stored)
 		delivered = append(delivered, m)
 	}
@@ -126,8 +129,11 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		}
 		return
 	}
+	// The delayed lane mixes groups. Only a message without a group may take the turn after a poison message there, so
+	// that the poison message's own group cannot overtake it.
+	passesGroups := q.cfg().Kind == settings.KindStandard && sel != nil && q.afterPoison[sel.text] && m.due != 0 && m.group == ""
 	for _, n := range ready {
-		if n.lane() != m.lane() {
+		if n.lane() != m.lane() || passesGroups && n.group != "" {
 			continue
 		}
 		// The mixed flag is true if a redelivered message keeps its original position among the new messages of its

@@ -145,7 +145,7 @@ func newModelRun(t *rapid.T, p profile) *modelRun {
 	}
 	r.n.open()
 	for _, name := range []string{"a", "b", "c", "d"} {
-		r.queues = append(r.queues, &mQueue{name: name, dedup: make(map[string]mDedup)})
+		r.queues = append(r.queues, &mQueue{name: name, dedup: make(map[string]mDedup), afterPoison: make(map[string]bool)})
 	}
 	return r
 }
