@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"regexp"
@@ -23,8 +24,8 @@ const (
 	mixedRoundsSoak = 20
 	mixedTime       = 1500 * time.Millisecond // how long clients run in each round before the test empties the queues
 	mixedTimeSoak   = 10 * time.Second
-	mixedClients    = 4 // per protocol
-	maxMixedDrain   = time.Minute
+	mixedClients    = 4           // per protocol
+	maxMixedStall   = time.Minute // longest time in which the final backlog may fail to shrink
 	// maxIdleGoroutines is the tolerance of the goroutine leak check. The broker's pools may keep this many extra
 	// goroutines after all clients have disconnected.
 	maxIdleGoroutines = 40
@@ -344,20 +345,38 @@ func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
 	m.recordError(err)
 }
 
-// drain waits until the background consumers have emptied all queues.
+// drain waits until the background consumers have emptied all queues. They are slow, and the backlog grows with the
+// number of kills, so drain waits for as long as they make progress.
 func (m *mixedTest) drain(client *harness.SQSClient) {
 	m.t.Helper()
 	// No consumer drains the mixedTransient queue. Mark it as being purged, so that the checker does not report its
 	// remaining messages as lost.
 	m.checker.purging(mixedTransient)
-	err := harness.Eventually(maxMixedDrain, func() (bool, error) {
-		time.Sleep(10 * time.Millisecond)
-		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.nonzeroCounts(client, queue)) > 0 })
-		return empty || m.checker.violationCount() > 0, nil
-	})
-	if err != nil {
-		m.checkEmpty(client, "despite an active consumer")
+	for left := math.MaxInt; left > 0 && m.checker.violationCount() == 0; {
+		before := left
+		if err := harness.Eventually(maxMixedStall, func() (bool, error) {
+			time.Sleep(10 * time.Millisecond)
+			left = m.backlog(client)
+			return left < before || m.checker.violationCount() > 0, nil
+		}); err != nil {
+			m.checkEmpty(client, "despite an active consumer")
+			return
+		}
 	}
+}
+
+// backlog returns the number of messages in all queues that have a background consumer.
+func (m *mixedTest) backlog(client *harness.SQSClient) (total int) {
+	for _, queue := range m.from {
+		for name, value := range client.Attributes(m.t, m.url(queue)) {
+			if strings.HasPrefix(name, "ApproximateNumberOfMessages") {
+				n, err := strconv.Atoi(value)
+				must(m.t, err)
+				total += n
+			}
+		}
+	}
+	return total
 }
 
 // nonzeroCounts returns the queue's nonzero ApproximateNumberOfMessages* attributes.
