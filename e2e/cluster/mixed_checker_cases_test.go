@@ -123,7 +123,7 @@ func TestMixedCheckerAcceptsValidHistories(t *testing.T) {
 }
 
 func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
-	for want, build := range map[string]func(h *mixedHistory, a, b *mixedHolder){
+	expectMixedViolations(t, map[string]func(h *mixedHistory, a, b *mixedHolder){
 		"never arrived": func(h *mixedHistory, _, _ *mixedHolder) { h.send("q", 1) },
 		"missing from the final drain": func(h *mixedHistory, a, _ *mixedHolder) {
 			h.send("q", 1)
@@ -155,22 +155,6 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 			h.advance(9 * time.Second)
 			h.push(a, "q", 1)
 		},
-		"from the same group arrived": func(h *mixedHistory, a, b *mixedHolder) {
-			h.send("q.fifo", 1, 2)
-			h.delete(h.push(a, "q.fifo", 2))
-			h.delete(h.push(b, "q.fifo", 1))
-		},
-		"g/1 after q.fifo/g/2": func(h *mixedHistory, a, b *mixedHolder) { // both were sent after the purge
-			h.purged("q.fifo", h.purging("q.fifo"))
-			h.send("q.fifo", 1, 2)
-			h.delete(h.push(a, "q.fifo", 2))
-			h.delete(h.push(b, "q.fifo", 1))
-		},
-		"g/1 from the same group": func(h *mixedHistory, a, b *mixedHolder) {
-			h.send("q.fifo", 1, 2)
-			h.push(a, "q.fifo", 1)
-			h.push(b, "q.fifo", 2)
-		},
 		"the limit is 2": func(h *mixedHistory, _, _ *mixedHolder) {
 			h.send("l", 1)
 			for count := range 3 {
@@ -195,7 +179,33 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 			h.advance(10 * time.Second)
 			h.receive("q", 1, 1)
 		},
-	} {
+	})
+}
+
+func TestMixedCheckerRejectsViolationsOfFIFOOrder(t *testing.T) {
+	expectMixedViolations(t, map[string]func(h *mixedHistory, a, b *mixedHolder){
+		"from the same group arrived": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.delete(h.push(a, "q.fifo", 2))
+			h.delete(h.push(b, "q.fifo", 1))
+		},
+		"g/1 after q.fifo/g/2": func(h *mixedHistory, a, b *mixedHolder) { // both were sent after the purge
+			h.purged("q.fifo", h.purging("q.fifo"))
+			h.send("q.fifo", 1, 2)
+			h.delete(h.push(a, "q.fifo", 2))
+			h.delete(h.push(b, "q.fifo", 1))
+		},
+		"g/1 from the same group": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.push(a, "q.fifo", 1)
+			h.push(b, "q.fifo", 2)
+		},
+	})
+}
+
+// expectMixedViolations checks that each history produces a violation that contains its key.
+func expectMixedViolations(t *testing.T, histories map[string]func(h *mixedHistory, a, b *mixedHolder)) {
+	for want, build := range histories {
 		t.Run(want, func(t *testing.T) {
 			h := newMixedHistory()
 			build(h, &mixedHolder{name: "a"}, &mixedHolder{name: "b"})
