@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// host starts and crashes a broker. Every start uses the same data directory.
+// host starts and crashes a broker. Every start uses the same data directory. Call both functions from the test's own
+// goroutine, because mounts and system call filters belong to its thread.
 type host struct {
 	start func() *harness.Node
 	crash func(*harness.Node) // returns when the broker can be started again

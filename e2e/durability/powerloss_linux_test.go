@@ -84,7 +84,8 @@ type loopDisk struct {
 	image, dir string
 }
 
-// newLoopDisk creates a file system and mounts it until the test ends.
+// newLoopDisk creates a file system and mounts it until the test ends. Only the calling goroutine and the processes that
+// it starts can see the mount.
 func newLoopDisk(t *testing.T) *loopDisk {
 	t.Helper()
 	if os.Getenv("LEASEMQ_SOAK") == "" {
@@ -93,6 +94,9 @@ func newLoopDisk(t *testing.T) *loopDisk {
 	d := &loopDisk{t: t, image: filepath.Join(t.TempDir(), "ext4.img"), dir: t.TempDir()}
 	if out, err := exec.Command("mkfs.ext4", "-q", d.image, "4G").CombinedOutput(); err != nil {
 		harness.Unavailable(t, "mkfs.ext4: %v\n%s", err, out)
+	}
+	if err := isolateMounts(); err != nil {
+		harness.Unavailable(t, "a mount namespace needs root: %v", err)
 	}
 	if out, err := d.mount(); err != nil {
 		harness.Unavailable(t, "mounting an image needs root and a loop device: %v\n%s", err, out)
@@ -103,6 +107,17 @@ func newLoopDisk(t *testing.T) *loopDisk {
 		}
 	})
 	return d
+}
+
+// isolateMounts locks the calling goroutine to its thread and gives the thread its own mount namespace. Otherwise any
+// process that creates a namespace, as "ip netns exec" does, would keep a copy of the mount. The file system would then
+// outlive the power cut, and mounting the image again would return it in its shut-down state.
+func isolateMounts() error {
+	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return err
+	}
+	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 }
 
 // mount attaches a loop device, which the kernel releases when the file system is unmounted. The long commit interval
