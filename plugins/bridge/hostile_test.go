@@ -138,6 +138,7 @@ func TestHostileInputEndsTheConnection(t *testing.T) {
 		{"mqtt", "endless length", true, "\x30\xff\xff\xff\xff\xff", "size limit"},
 		{"mqtt", "many properties", true, string(publish(packets.Publish{Properties: manyProperties})), "size limit"},
 		{"mqtt", "no packet ID", true, string(publish(packets.Publish{QoS: 1})), "packet ID"},
+		{"mqtt", "topic alias", true, string(publish(packets.Publish{Properties: &packets.Properties{TopicAlias: new(uint16(1))}})), "alias"},
 		{"mqtt", "QoS 2", true, string(publish(packets.Publish{QoS: 2, PacketID: 1})), "QoS"},
 	}, func(t *testing.T, h hostileInput) {
 		s := attack(t, h.protocol, h.greets, []byte(h.input))
@@ -148,6 +149,23 @@ func TestHostileInputEndsTheConnection(t *testing.T) {
 			t.Errorf("memory = %+v", s.host.Memory.Stats())
 		}
 	})
+}
+
+// The MQTT client must not respond to a PUBREC on a connection that has closed while it decoded the packet. Here, the
+// failure of its first PINGREQ closes the connection, and many properties make the decoding slow.
+func TestMQTTConnectionClosesDuringAPacket(t *testing.T) {
+	input := bytes.NewBufferString(connack)
+	_, _ = (&packets.Pubrec{PacketID: 1, Properties: &packets.Properties{User: make([]packets.User, 10_000)}}).WriteTo(input)
+	for range 50 {
+		s := newSite(t, "local", smallBodies)
+		s.connect(remoteAt("remote", "mqtt", serve(t, func(c net.Conn) {
+			_, _ = packets.ReadPacket(c)
+			_, _ = c.Write(input.Bytes())
+			_, _ = c.(*net.TCPConn).SetLinger(0), c.Close()
+		}), bridge.Link{Direction: "in", Topic: "t/#"}))
+		s.await("an error", func() bool { links := s.links(); return len(links) > 0 && links[0].LastError != "" })
+		s.stop()
+	}
 }
 
 func TestMalformedIncomingMessageIsPoison(t *testing.T) {

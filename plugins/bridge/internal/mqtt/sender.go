@@ -47,8 +47,8 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 			m.Done(err)
 			continue
 		}
-		response := make(chan packets.ControlPacket, 1)
-		if err := c.session.AddToSession(s.ctx, p, response); err != nil {
+		response, err := c.session.AddToSession(s.ctx, p)
+		if err != nil {
 			return err
 		}
 		if _, err := p.WriteTo(c.socket); err != nil {
