@@ -150,7 +150,7 @@ func (r *Replica) connectEmbedded(ctx context.Context) error {
 	if err := r.admission.await(ctx); err != nil {
 		return err
 	}
-	if err := r.log.startServer(r.id); err != nil {
+	if err := r.log.startServer(ctx, r.id); err != nil {
 		return err
 	}
 	r.members.notify() // addresses may have changed while the server was starting

@@ -164,7 +164,7 @@ func (r *Replica) connectBrokers(ctx context.Context) error {
 		return err
 	}
 	defer r.members.notify() // addresses may change while the server is starting
-	return r.log.startServer(r.id)
+	return r.log.startServer(ctx, r.id)
 }
 
 // contactBrokers returns the statuses of the running brokers. The database can become reachable before the brokers do,

@@ -49,7 +49,7 @@ type logClient struct {
 }
 
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
-func (l *logClient) startServer(id *identity.Identity) error {
+func (l *logClient) startServer(ctx context.Context, id *identity.Identity) error {
 	l.routes = l.wantedRoutes()
 	o := natsserver.Options{
 		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
@@ -67,10 +67,27 @@ func (l *logClient) startServer(id *identity.Identity) error {
 		return err
 	}
 	l.server.Store(server)
-	if l.conn, err = jetstream.Connect("", server.Client()); err == nil {
-		l.system, err = jetstream.Connect("", server.SystemClient())
+	if l.conn, err = l.connect(ctx, "", server.Client()); err == nil {
+		l.system, err = l.connect(ctx, "", server.SystemClient())
 	}
 	return err
+}
+
+// connect connects to NATS, retrying until ctx is canceled. Even the handshake with the embedded server can fail: it
+// times out if the process stalls.
+func (l *logClient) connect(ctx context.Context, url string, options ...nats.Option) (*nats.Conn, error) {
+	for first := true; ; first = false {
+		c, err := jetstream.Connect(url, options...)
+		if err == nil {
+			return c, nil
+		}
+		if first {
+			l.opts.Logger.Warn("connecting to NATS failed; retrying", "error", err)
+		}
+		if !wait.For(ctx.Done(), retryInterval) {
+			return nil, ctx.Err()
+		}
+	}
 }
 
 // problem explains why this node's log replica cannot take part in elections, and how to fix that. It returns "" if
@@ -88,18 +105,7 @@ func (l *logClient) problem() string {
 // connectExternal connects to the configured NATS cluster, retrying until ctx is canceled.
 func (l *logClient) connectExternal(ctx context.Context) (err error) {
 	connect := func(user NATSUser) (*nats.Conn, error) {
-		for first := true; ; first = false {
-			c, err := jetstream.Connect(l.opts.NATS, nats.Name("leasemq "+l.opts.Node), nats.UserInfo(user.Name, user.Password))
-			if err == nil {
-				return c, nil
-			}
-			if first {
-				l.opts.Logger.Warn("connecting to NATS failed; retrying", "error", err)
-			}
-			if !wait.For(ctx.Done(), retryInterval) {
-				return nil, ctx.Err()
-			}
-		}
+		return l.connect(ctx, l.opts.NATS, nats.Name("leasemq "+l.opts.Node), nats.UserInfo(user.Name, user.Password))
 	}
 	if l.conn, err = connect(l.opts.NATSUser); err == nil && l.opts.NATSSystemUser.Name != "" {
 		l.system, err = connect(l.opts.NATSSystemUser)

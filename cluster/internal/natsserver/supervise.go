@@ -78,6 +78,7 @@ func (v *supervisor) startLog(damage string) (err error) {
 	}
 	if err = v.s.start(v.progress.Fence != ""); err == nil {
 		v.system, err = nats.Connect("", v.s.SystemClient(), nats.MaxReconnects(-1), nats.ReconnectWait(pollInterval), nats.ReconnectBufSize(-1),
+			nats.RetryOnFailedConnect(true), // the handshake times out if the process stalls
 			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 				v.s.o.Logger.Debug("log supervisor connection error", "error", err)
 			}))

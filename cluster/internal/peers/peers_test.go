@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"reflect"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -116,6 +118,50 @@ func (w *testCluster) serve(i int, o Options) *Server {
 	}
 	w.t.Fatal(err)
 	return nil
+}
+
+// gatedConn is a connection to a NATS server that delivers nothing while its gate is locked.
+type gatedConn struct {
+	net.Conn
+	gate sync.Mutex
+}
+
+func (c *gatedConn) InProcessConn() (net.Conn, error) { return c, nil }
+
+func (c *gatedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.gate.Lock()
+	defer c.gate.Unlock()
+	return n, err
+}
+
+func TestServeSurvivesStalledConnection(t *testing.T) {
+	t.Parallel()
+	server := startServers(t)[0]
+	pipe, err := server.InProcessConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn := &gatedConn{Conn: pipe}
+	nc, err := nats.Connect("", server.Client(), nats.InProcessServer(conn))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	conn.gate.Lock()
+	s, err := Serve(nc, Options{Cluster: "test", Node: "n0", Logger: discardLogger(), Status: func() Status { return Status{Role: RoleStandby} }})
+	conn.gate.Unlock()
+	if err != nil {
+		t.Fatalf("Serve failed on a stalled connection: %v", err)
+	}
+	defer s.Close()
+	client, err := New(nc, ClientOptions{Cluster: "test"})
+	if err == nil {
+		_, err = client.Status(testContext(t), "n0")
+	}
+	if err != nil {
+		t.Errorf("request after the stall: %v", err)
+	}
 }
 
 func names(all []Status) (out []string) {

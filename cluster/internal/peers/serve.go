@@ -128,10 +128,9 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 			return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
 		}
 	}
-	// Make sure that the subscriptions are active before returning.
-	if err := nc.FlushTimeout(defaultWait); err != nil {
-		return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
-	}
+	// Wait for the subscriptions to become active. A stalled or interrupted connection only delays that, because the
+	// client subscribes again when it reconnects.
+	_ = nc.FlushTimeout(defaultWait)
 	return s, nil
 }
 
