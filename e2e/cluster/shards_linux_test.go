@@ -23,6 +23,7 @@ func TestIsolatedShardFailsOverAndRejoins(t *testing.T) {
 	heal = c.Isolate(replaced)
 	home.Primary(replaced)
 	retry(t, "connect to the new primary of shard 0 through shard 1", func() error {
+		first.RequireAlive()
 		_, err := harness.TryDialMQTT(t, first.MQTT, harness.MQTTSession{ID: "sensor"})
 		return err
 	})
