@@ -19,8 +19,9 @@ func TestConformance(t *testing.T) {
 	conformanceSuite().Run(t)
 }
 
+// This test does not run in parallel. With the race detector on a busy machine, the package's CPU-bound tests can delay
+// the shards' pings until their links time out.
 func TestConformanceThroughAnotherShard(t *testing.T) {
-	t.Parallel()
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner
 	suite.Run(t)

@@ -160,7 +160,7 @@ func (r *fixture) dial() Peer {
 func (r *fixture) send(p Peer, body string) {
 	r.t.Helper()
 	if err := p.Send(queue, []byte(body)); err != nil {
-		r.t.Fatalf("send %q: %v", body, err)
+		r.t.Fatalf("send %.40q: %v", body, err)
 	}
 }
 
