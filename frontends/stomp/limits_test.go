@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -26,6 +28,14 @@ func eventually(ok func() bool) bool {
 	return true
 }
 
+// goroutineStacks returns the stack of each goroutine. It omits the idle workers that package push keeps for reuse,
+// because their number depends on scheduling.
+func goroutineStacks() []string {
+	idleWorker := regexp.MustCompile(`\(\*Cond\)\.Wait.*\n.*\n.*\(\*workerPool\)\.work`)
+	b := make([]byte, 4<<20)
+	return slices.DeleteFunc(strings.Split(string(b[:runtime.Stack(b, true)]), "\n\n"), idleWorker.MatchString)
+}
+
 // Repeated SUBSCRIBE and UNSUBSCRIBE must not leak goroutines or leave receivers waiting on the queue.
 func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	address, client := listenAndServe(t)
@@ -34,7 +44,7 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.HangUp()
-	before := runtime.NumGoroutine()
+	before := len(goroutineStacks())
 	for i := range 500 {
 		id := strconv.Itoa(i)
 		if err := p.do(&frame.Frame{Command: frame.Subscribe, Headers: headers("id", id, "destination", "/queue/idle")}); err != nil {
@@ -46,10 +56,12 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	}
 	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "idle")
-		return err == nil && st.Waiters == 0 && runtime.NumGoroutine() < before+20
+		return err == nil && st.Waiters == 0 && len(goroutineStacks()) < before+20
 	}) {
 		st, err := client.Stats(t.Context(), "idle")
-		t.Errorf("leak after unsubscribing: %d queue waiters (error %v) and %d goroutines, compared with %d at the start", st.Waiters, err, runtime.NumGoroutine(), before)
+		stacks := goroutineStacks()
+		t.Errorf("leak after unsubscribing: %d queue waiters (error %v) and %d goroutines, compared with %d at the start:\n%s",
+			st.Waiters, err, len(stacks), before, strings.Join(stacks, "\n\n"))
 	}
 }
 
