@@ -141,10 +141,15 @@ func (l *logClient) newestGeneration(ctx context.Context) (uint32, error) {
 
 // superseded reports whether the servers are known to have a newer generation than this node.
 func (l *logClient) superseded(ctx context.Context) bool {
+	return l.reached(ctx, l.meta.get().Generation+1)
+}
+
+// reached reports whether a log of the given generation, or a newer one, is known to have been created.
+func (l *logClient) reached(ctx context.Context, generation uint32) bool {
 	ctx, cancel := context.WithTimeout(ctx, generationPollInterval)
 	defer cancel()
 	newest, err := l.newestGeneration(ctx)
-	return err == nil && newest > l.meta.get().Generation
+	return err == nil && newest >= generation
 }
 
 // open switches to the newest generation of the log.

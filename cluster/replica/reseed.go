@@ -1,7 +1,9 @@
 package replica
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -153,16 +155,33 @@ func checkReseed(self, confirm string, brokers []string, all []peers.Status) err
 //
 // A peer may have become the primary on the old log in the meantime. In that case, resumeReseed returns
 // cluster.ErrGeneration, which makes this node fetch a snapshot instead.
+//
+// The operator's confirmation does not cover later writes. This node therefore halts until checkReseed passes with every
+// broker present, or until an operator confirms another reseed.
 func (r *Replica) resumeReseed(ctx context.Context) error {
-	all, err := r.peerStatuses(ctx)
-	if err != nil {
-		r.logger.Debug("peer status query failed", "error", err)
-	}
+	defer r.activity.Store("")
 	at := r.store().Applied()
-	for _, s := range all {
-		if s.Generation < at.Generation && s.Epoch > at.Epoch {
-			return fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
+	for inUse := false; ; {
+		all, _ := r.peerStatuses(ctx) // an error means that no broker responded
+		for _, s := range all {
+			if s.Generation < at.Generation && s.Epoch > at.Epoch {
+				return fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
+			}
+		}
+		if at.Seq > 0 || r.log.reached(ctx, at.Generation) { // the new log has already been created
+			return r.openLog(ctx)
+		}
+		err := checkReseed(r.opts.Node, r.opts.Node, r.members.brokers(), all)
+		if err == nil && !inUse { // do not ask again, because an idle log may only mean that its primary is paused
+			inUse, err = r.logInUse(ctx)
+		}
+		if err == nil && !inUse {
+			return r.openLog(ctx)
+		}
+		r.activity.Store(fmt.Sprintf("a reseed was interrupted; start every broker, or run 'broker cluster reseed' again: %v",
+			cmp.Or(err, errors.New("a running cluster is using the old log, and a reseed would discard its writes"))))
+		if resume, err := r.halt(ctx, time.After(retryInterval)); resume || err != nil {
+			return err
 		}
 	}
-	return r.openLog(ctx)
 }

@@ -532,23 +532,54 @@ func TestReseedResumesAfterCrash(t *testing.T) {
 	c.awaitStandby()
 	c.stop(1 - first)
 	c.stop(first)
-	db, _, err := storage.Open(storage.Options{
-		Dir: filepath.Join(c.dir, string(rune('a'+first)), "store"), Replicated: true, Profile: storage.DefaultProfile(), Logger: slog.New(slog.DiscardHandler),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := cluster.Reseed(db, 2); err != nil {
-		t.Error(err)
-	}
-	if err := db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	c.interruptReseed(first)
 	c.restartWithoutLog()
 	c.await("a standby on the new log", func(st status.Cluster) bool {
 		return st.Nodes[first].Role == "primary" && st.Nodes[1-first].Role == "standby" && st.Generation == 2
 	})
 	c.expectMessages(1-first, "one")
+}
+
+// interruptReseed leaves the store of stopped node i as a crash between the two steps of a reseed does.
+func (c *testCluster) interruptReseed(i int) {
+	c.t.Helper()
+	db, _, err := storage.Open(storage.Options{
+		Dir: filepath.Join(c.dir, string(rune('a'+i)), "store"), Replicated: true, Profile: storage.DefaultProfile(), Logger: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	if _, err := cluster.Reseed(db, 2); err != nil {
+		c.t.Error(err)
+	}
+	if err := db.Close(); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// After an interrupted reseed, the other broker accepts a message on the old log and then stops. The first broker must
+// not take its silence as permission to finish the reseed. Only an operator may discard that message.
+func TestInterruptedReseedWaitsForEveryBroker(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	first := c.primary()
+	other := 1 - first
+	c.send(first, "one")
+	c.awaitStandby()
+	c.stop(first)
+	c.interruptReseed(first)
+	c.send(c.primary(), "two")
+	c.stop(other)
+	c.start(first)
+	c.await("the broker to wait for its peer", func(st status.Cluster) bool {
+		return strings.Contains(st.Nodes[first].Warning, "a reseed was interrupted")
+	})
+	c.await("the broker to ask for confirmation of another reseed", func(status.Cluster) bool {
+		return c.reseed(first, string(rune('a'+first))) == http.StatusBadRequest
+	})
+	c.start(other)
+	c.awaitStandby()
+	c.expectMessages(first, "one", "two")
 }
 
 // A node warns if the configured log size exceeds the free disk space. The test assumes that less than 1 TiB is free.
