@@ -96,7 +96,8 @@ type Server struct {
 	running sync.WaitGroup
 }
 
-// Serve starts handling requests. The Server does not close nc.
+// Serve starts handling requests. If nc is stalled or reconnecting, Serve may return before peers can reach the Server.
+// The Server does not close nc.
 func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	o, err := o.check()
 	if err != nil {
