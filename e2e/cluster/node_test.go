@@ -245,7 +245,7 @@ func freePorts(t *testing.T, n int) (ports []string) {
 	return ports
 }
 
-// saveLogs writes the node logs to the artifact directory if the test failed.
+// saveLogs writes the node logs, with the stacks of nodes that still run, to the artifact directory if the test failed.
 func (tc *testCluster) saveLogs() {
 	if !tc.t.Failed() {
 		return
@@ -254,6 +254,7 @@ func (tc *testCluster) saveLogs() {
 		if m == nil || m.process == nil {
 			continue
 		}
+		m.process.DumpStacks()
 		if err := os.WriteFile(filepath.Join(tc.t.ArtifactDir(), m.name+".log"), []byte(m.earlierOutput+m.process.Log.String()), 0o600); err != nil {
 			tc.t.Log(err)
 		}

@@ -127,6 +127,15 @@ func SpawnCommand(t testing.TB, command []string) *Node {
 	return n
 }
 
+// DumpStacks ends a running process with SIGQUIT, which makes it print the stacks of its goroutines to n.Log.
+func (n *Node) DumpStacks() {
+	_ = n.Cmd.Process.Signal(syscall.SIGQUIT) // fails if the process has exited
+	select {
+	case <-n.Exited:
+	case <-time.After(5 * time.Second): // the process may be suspended
+	}
+}
+
 // AwaitListeners waits for the broker to write the given file, which lists the addresses of its listeners. It stores
 // those addresses in n.
 func (n *Node) AwaitListeners(ports string) {
