@@ -219,6 +219,9 @@ func (s *Server) start(fenced bool) error {
 func (s *Server) shutDown() {
 	s.acceptor.stop()
 	if ns := s.nats(); ns != nil {
+		if s.ranOut.Load() {
+			s.stopRaft()
+		}
 		ns.Shutdown()
 		ns.WaitForShutdown()
 	}

@@ -2,11 +2,15 @@ package natsserver
 
 import (
 	"context"
+	"regexp"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -50,6 +54,38 @@ func (s *Server) guardSpace(format string, args []any) {
 		if strings.HasPrefix(format, prefix) && s.outOfSpace(true) {
 			s.ranOut.Store(true)
 			runtime.Goexit()
+		}
+	}
+}
+
+// compactionDeadlock matches the stack of a goroutine that will never continue. If a write fails partway while NATS
+// compacts a Raft log or a stream, the file store locks a mutex that it already holds, and logs nothing.
+const compactionDeadlock = `\.rebuildState\+.*\n.*\.flushPendingMsgs\+.*\n.*\(\*fileStore\)\.(compactLocked|purgeLocked|PurgeEx)\+`
+
+// stopRaft stops the Raft groups. It keeps a subsequent shutdown from compacting their logs, which is unsafe on a full
+// disk; see compactionDeadlock.
+func (s *Server) stopRaft() {
+	for name := range s.groups() {
+		if node := s.raftNode(name); node != nil {
+			_ = node.StepDown() // fails if it is not the leader
+			node.Stop()
+		}
+	}
+}
+
+// watchForDeadlock ends the process if the disk has filled up during a compaction; see compactionDeadlock. NATS can
+// then neither continue nor shut down, whereas the log recovers from a crash. It returns when done is closed.
+//
+// Reading all stacks is expensive, so that happens only while the supervisor is blocked.
+func (v *supervisor) watchForDeadlock(done <-chan struct{}) {
+	for wait.For(done, v.s.o.stuckWait) {
+		if v.polled.Swap(false) {
+			continue
+		}
+		var stacks strings.Builder
+		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // writing to memory cannot fail
+		if regexp.MustCompile(compactionDeadlock).MatchString(stacks.String()) {
+			panic("the log server cannot continue after a failed write to " + v.s.o.Dir + "; free some space and restart the node")
 		}
 	}
 }

@@ -4,10 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
@@ -145,4 +148,72 @@ func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
 	}
 	full.Store(false)
 	c.awaitCurrent()
+}
+
+// startWithoutRoomToCompact starts a cluster in which server 0 can save a snapshot of the stream's Raft group. The
+// compaction that follows the snapshot would fail in the middle of a write.
+func startWithoutRoomToCompact(t *testing.T, tune func(*Options)) (c *damageCluster, setFull func(bool)) {
+	elsewhere := t.TempDir()
+	c = &damageCluster{servers: startServers(t, func(i int, o *Options) {
+		if i == 0 {
+			setFull = mountDisk(t, filepath.Join(o.Dir, groupsDir))
+			tune(o)
+		}
+	})}
+	const tombstoneBytes = 30 // what a compaction writes for each entry that it removes
+	c.append(pageSize/tombstoneBytes + 20)
+	l, dir := c.open(2), filepath.Join(c.options[0].Dir, groupsDir, c.group(0))
+	node := c.running[0].raftNode(c.group(0))
+	c.await("the server to be a follower", func() bool {
+		_ = node.StepDown() // fails if it is not the leader
+		return node.PauseApply() == nil
+	})
+	// Leave an entry unapplied. Otherwise, NATS replaces the whole Raft log.
+	c.await("a page to end within a tombstone", func() bool {
+		c.appendRecord(l, int(c.last))
+		c.await("the entry to arrive", func() bool {
+			index := func(i int) uint64 { return c.running[i].groups()[c.group(i)].PIndex }
+			return index(0) == max(index(1), index(2))
+		})
+		blocks, _ := filepath.Glob(filepath.Join(dir, "msgs", "*.blk"))
+		info, err := os.Stat(blocks[len(blocks)-1])
+		noError(t, err)
+		return (pageSize-info.Size()%pageSize)%pageSize%tombstoneBytes != 0
+	})
+	snapshots := filepath.Join(dir, "snapshots")
+	noError(t, os.CopyFS(elsewhere, os.DirFS(snapshots)))
+	noError(t, syscall.Mount(elsewhere, snapshots, "", syscall.MS_BIND, "")) // unmounted along with the disk
+	setFull(true)
+	return c, setFull
+}
+
+func TestSuspensionNeedsNoRoomToCompact(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	var full atomic.Bool
+	c, setFull := startWithoutRoomToCompact(t, func(o *Options) { o.HasRoom = func(bool) bool { return !full.Load() } })
+	full.Store(true)
+	c.await("the log to be suspended", func() bool { return c.running[0].Problem() == fullProblem })
+	setFull(false)
+	full.Store(false)
+	c.append(1)
+}
+
+// The test runs itself in a child process. If it fails after an upgrade of NATS because the compaction returns, remove
+// watchForDeadlock and stopRaft.
+func TestDeadlockedCompactionEndsTheProcess(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	const child = "LEASEMQ_DEADLOCK_CHILD"
+	if os.Getenv(child) != "" {
+		c, _ := startWithoutRoomToCompact(t, func(o *Options) { o.stuckWait = 5 * time.Second })
+		t.Fatalf("the compaction returned %v", c.running[0].raftNode(c.group(0)).InstallSnapshot([]byte("state"), true))
+	}
+	mountDisk(t, t.TempDir()) // skips the test if the child would not be able to mount
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=3m")
+	cmd.Env = append(os.Environ(), child+"=1", "TMPDIR="+t.TempDir())
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS} // its mounts end with it
+	if output, err := cmd.CombinedOutput(); !strings.Contains(string(output), "panic: the log server cannot continue") {
+		t.Errorf("the child process ended with %v:\n%s", err, output)
+	}
 }

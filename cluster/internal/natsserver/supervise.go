@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -53,7 +54,8 @@ type supervisor struct {
 	liftedAt     time.Time           // when this server was last allowed back into elections
 	liftedRoutes []*server.RouteInfo // the peer connections that existed at liftedAt
 
-	suspendedAt time.Time // when the log was last suspended
+	suspendedAt time.Time   // when the log was last suspended
+	polled      atomic.Bool // run has begun an iteration since watchForDeadlock last looked
 
 	checkedAt time.Time // time of the last health check
 	// activity is the sum of the replica's stored bytes and applied Raft indexes at a recent health check. If the sum
@@ -168,7 +170,11 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
+	done := make(chan struct{})
+	defer close(done)
+	v.s.running.Go(func() { v.watchForDeadlock(done) })
 	for wait.Sleep(ctx, v.s.untilPoll()) == nil {
+		v.polled.Store(true)
 		if !v.followSpace(ctx) {
 			continue
 		}
