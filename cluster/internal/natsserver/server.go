@@ -114,15 +114,18 @@ func Start(o Options) (*Server, error) {
 	}
 	ats.Register() // NATS would start this ticker later, at a time that untilPoll does not know
 	s.tickerStart = time.Now()
-	v := &supervisor{s: s}
+	v, done := &supervisor{s: s}, make(chan struct{})
+	s.running.Go(func() { v.watchForDeadlock(done) })
 	if err := v.start(""); err != nil {
 		v.stop()
 		ats.Unregister()
+		close(done)
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	s.running.Go(func() {
+		defer close(done)
 		defer ats.Unregister()
 		v.run(ctx)
 	})

@@ -17,7 +17,9 @@ const (
 	// resumeDelay is the shortest time for which the log stays suspended. It limits how often the log restarts on a
 	// disk that has room only briefly.
 	resumeDelay = 2 * time.Second
-	fullProblem = "this node's disk is full, so its log replica is stopped; it resumes when you free some space"
+	// deadlockInterval is the time between checks for a deadlock in NATS.
+	deadlockInterval = 5 * time.Second
+	fullProblem      = "this node's disk is full, so its log replica is stopped; it resumes when you free some space"
 )
 
 // isNoSpace reports whether v is an error that means a full disk or an exceeded quota. It compares text, because NATS
@@ -78,7 +80,7 @@ func (s *Server) stopRaft() {
 //
 // Reading all stacks is expensive, so that happens only while the supervisor is blocked.
 func (v *supervisor) watchForDeadlock(done <-chan struct{}) {
-	for wait.For(done, v.s.o.stuckWait) {
+	for wait.For(done, deadlockInterval) {
 		if v.polled.Swap(false) {
 			continue
 		}
@@ -102,6 +104,7 @@ func (v *supervisor) start(damage string) error {
 			v.s.suspended = wasSuspended && err != nil
 			return err
 		}
+		v.s.ranOut.Store(true)
 		v.stop()
 	}
 	v.s.o.Logger.Error("disk is full; the log replica is stopped until there is room", "dir", v.s.o.Dir)

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
@@ -152,18 +151,23 @@ func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
 
 // startWithoutRoomToCompact starts a cluster in which server 0 can save a snapshot of the stream's Raft group. The
 // compaction that follows the snapshot would fail in the middle of a write.
-func startWithoutRoomToCompact(t *testing.T, tune func(*Options)) (c *damageCluster, setFull func(bool)) {
+func startWithoutRoomToCompact(t *testing.T, hasRoom func(bool) bool) (c *damageCluster, setFull func(bool)) {
 	elsewhere := t.TempDir()
 	c = &damageCluster{servers: startServers(t, func(i int, o *Options) {
 		if i == 0 {
 			setFull = mountDisk(t, filepath.Join(o.Dir, groupsDir))
-			tune(o)
+			o.HasRoom = hasRoom
 		}
 	})}
 	const tombstoneBytes = 30 // what a compaction writes for each entry that it removes
-	c.append(pageSize/tombstoneBytes + 20)
+	c.append(1)
 	l, dir := c.open(2), filepath.Join(c.options[0].Dir, groupsDir, c.group(0))
 	node := c.running[0].raftNode(c.group(0))
+	node.SetObserver(true) // a new leader would compact its log
+	for range pageSize/tombstoneBytes + 20 {
+		c.appendRecord(l, 1)
+	}
+	c.awaitCurrent()
 	c.await("the server to be a follower", func() bool {
 		_ = node.StepDown() // fails if it is not the leader
 		return node.PauseApply() == nil
@@ -191,7 +195,7 @@ func TestSuspensionNeedsNoRoomToCompact(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	var full atomic.Bool
-	c, setFull := startWithoutRoomToCompact(t, func(o *Options) { o.HasRoom = func(bool) bool { return !full.Load() } })
+	c, setFull := startWithoutRoomToCompact(t, func(bool) bool { return !full.Load() })
 	full.Store(true)
 	c.await("the log to be suspended", func() bool { return c.running[0].Problem() == fullProblem })
 	setFull(false)
@@ -206,7 +210,7 @@ func TestDeadlockedCompactionEndsTheProcess(t *testing.T) {
 	t.Parallel()
 	const child = "LEASEMQ_DEADLOCK_CHILD"
 	if os.Getenv(child) != "" {
-		c, _ := startWithoutRoomToCompact(t, func(o *Options) { o.stuckWait = 5 * time.Second })
+		c, _ := startWithoutRoomToCompact(t, nil)
 		t.Fatalf("the compaction returned %v", c.running[0].raftNode(c.group(0)).InstallSnapshot([]byte("state"), true))
 	}
 	mountDisk(t, t.TempDir()) // skips the test if the child would not be able to mount

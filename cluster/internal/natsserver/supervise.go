@@ -170,9 +170,6 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
-	done := make(chan struct{})
-	defer close(done)
-	v.s.running.Go(func() { v.watchForDeadlock(done) })
 	for wait.Sleep(ctx, v.s.untilPoll()) == nil {
 		v.polled.Store(true)
 		if !v.followSpace(ctx) {
