@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -23,6 +24,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster"
@@ -166,23 +168,36 @@ func (c *testCluster) send(i int, body string) string {
 }
 
 // expectMessages receives and deletes messages through node i and compares their bodies with want.
+//
+// A lease that expires on a busy machine can lose the response to a receive. That message is delivered again after later
+// ones, so the order is checked only if no message was received twice.
 func (c *testCluster) expectMessages(i int, want ...string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 	client, url := c.sqs(i), aws.String("http://"+c.nodes[i].Addr("sqs")+"/000000000000/q")
 	var got []string
+	redelivered := false
 	for len(got) < len(want) {
-		res, err := client.ReceiveMessage(ctx, &sqs.ReceiveMessageInput{QueueUrl: url, MaxNumberOfMessages: 1, WaitTimeSeconds: 5})
+		res, err := client.ReceiveMessage(ctx, &sqs.ReceiveMessageInput{
+			QueueUrl: url, MaxNumberOfMessages: 1, WaitTimeSeconds: 5, MessageSystemAttributeNames: []types.MessageSystemAttributeName{"All"},
+		})
 		if err != nil {
 			c.t.Fatalf("receive through node %d: %v", i, err)
 		}
 		for _, m := range res.Messages {
 			got = append(got, *m.Body)
+			if count, _ := strconv.Atoi(m.Attributes["ApproximateReceiveCount"]); count > 1 {
+				c.t.Logf("message %q was received %d times", *m.Body, count)
+				redelivered = true
+			}
 			if _, err := client.DeleteMessage(ctx, &sqs.DeleteMessageInput{QueueUrl: url, ReceiptHandle: m.ReceiptHandle}); err != nil {
 				c.t.Fatalf("delete through node %d: %v", i, err)
 			}
 		}
+	}
+	if redelivered {
+		got, want = slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))
 	}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		c.t.Errorf("node %d delivered %q, want %q", i, got, want)
