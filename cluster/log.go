@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,6 +86,19 @@ type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.
 func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of the log is %d", e.Last) }
+
+// LastSeq returns the sequence number of the log's newest record, or 0 if nothing was ever appended. Unlike Log.Info,
+// it never returns a stale value, so it fails while the log has no leader.
+func LastSeq(ctx context.Context, log Log) (uint64, error) {
+	// Try to append far past the end. The append fails with an error that holds the last sequence number.
+	const beyond = 1 << 56
+	pad := Record{Kind: KindPad, Epoch: 1}
+	_, err := log.AppendAtomic(ctx, beyond, [][]byte{pad.Append(nil)})
+	if wrong, ok := errors.AsType[*WrongLastError](err); ok {
+		return wrong.Last, nil
+	}
+	return 0, cmp.Or(err, ErrUnknown)
+}
 
 // Store is the local state to which a member applies the log.
 type Store interface {

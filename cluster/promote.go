@@ -61,19 +61,11 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	if node == "" {
 		return nil
 	}
-	// To learn where the log really ends, try to append far past its end. The append fails with an error that holds the
-	// log's last sequence number.
-	const beyond = 1 << 40
-	pad := Record{Kind: KindPad, Epoch: m.chain.At().Epoch}
-	_, err := m.o.Log.AppendAtomic(ctx, seq+beyond, [][]byte{pad.Append(nil)})
-	var wrong *WrongLastError
-	switch {
-	case !errors.As(err, &wrong):
-		return err
-	case wrong.Last < seq:
-		return stop(fmt.Errorf("the log ends at record %d, but node %s has applied %d: %w", wrong.Last, node, seq, ErrDiverged))
+	last, err := LastSeq(ctx, m.o.Log)
+	if err == nil && last < seq {
+		return stop(fmt.Errorf("the log ends at record %d, but node %s has applied %d: %w", last, node, seq, ErrDiverged))
 	}
-	return nil
+	return err
 }
 
 // claim tries to make this node the primary. It appends an epoch record right after the last record that the node

@@ -68,7 +68,12 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 	// Query the log after the brokers. In the other order, the first record could be written and applied between the
 	// two queries. This node would then see an empty log and a broker with data, and wrongly conclude that the log was
 	// lost.
-	info, logErr := r.log.current.Load().Info(ctx)
+	log := r.log.current.Load()
+	info, logErr := log.Info(ctx)
+	if logErr == nil && info.Last == 0 && r.log.database == nil && slices.ContainsFunc(all, func(s peers.Status) bool { return s.HasState() }) {
+		// During an election, any replica may have answered, including this node's empty one.
+		info.Last, logErr = cluster.LastSeq(ctx, log)
+	}
 	if logErr == nil && info.Last > 0 {
 		return "", nil
 	}

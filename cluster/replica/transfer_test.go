@@ -133,7 +133,7 @@ func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names 
 	conn, err := nats.Connect("", nats.InProcessServer(natsServer), nats.Timeout(time.Minute))
 	must(err)
 	t.Cleanup(conn.Close)
-	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute})
+	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute, Nodes: func() []string { return names }})
 	must(err)
 	status := peers.Status{Role: peers.RolePrimary}
 	status.SetApplied(historyOf(peerHistory).At)
