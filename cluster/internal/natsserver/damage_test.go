@@ -174,11 +174,18 @@ func dropLastRecord(b []byte) []byte {
 
 func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	c := startDamageCluster(t)
-	c.stop(0) // a clean shutdown writes the Raft snapshot files
-	stopped := copyDir(t, c.options[0].Dir)
-	c.start(0)
-	c.append(5)
-	killed := copyDir(t, c.options[0].Dir)
+	// The Raft log must end with a record. An election adds another kind of entry, so start over after one.
+	var stopped, killed string
+	c.await("an append without an election", func() bool {
+		c.stop(0) // a clean shutdown writes the Raft snapshot files
+		stopped = copyDir(t, c.options[0].Dir)
+		c.start(0)
+		c.append(4)
+		term := c.running[0].groups()[c.group(0)].Term
+		c.append(1)
+		killed = copyDir(t, c.options[0].Dir)
+		return term == c.running[0].groups()[c.group(0)].Term
+	})
 	noProgress := copyDir(t, killed)
 	editFile(t, noProgress, progressName, deleteFile)
 	check := func(name, image, pattern string, edit func([]byte) []byte, want string) {
