@@ -88,7 +88,7 @@ type WrongLastError struct{ Last uint64 }
 func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of the log is %d", e.Last) }
 
 // LastSeq returns the sequence number of the log's newest record, or 0 if nothing was ever appended. Unlike Log.Info,
-// it never returns a stale value, so it fails while the log has no leader.
+// it accepts an answer only from a leader of the log, so it fails during an election.
 func LastSeq(ctx context.Context, log Log) (uint64, error) {
 	// Try to append far past the end. The append fails with an error that holds the last sequence number.
 	const beyond = 1 << 56

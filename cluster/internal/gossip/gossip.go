@@ -211,7 +211,7 @@ func (g *Gossip) Leave() error {
 	g.loops.Wait()
 	err := g.Update(func(n *Node) { n.Leaving = true })
 	if err == nil {
-		err = g.publish(g.timing.leave)
+		err = g.list.UpdateNode(g.timing.leave)
 	}
 	err = errors.Join(err, g.list.Leave(g.timing.leave), g.close())
 	if err != nil {
@@ -240,19 +240,20 @@ func (g *Gossip) close() error {
 	return g.list.Shutdown()
 }
 
-// publish hands the current metadata to memberlist, and waits up to timeout for its broadcast. Calls must not overlap.
+// publish hands the current metadata to memberlist. Calls must not overlap.
 //
 // Memberlist silently drops an update if this node refutes a suspicion at the same moment, so publish retries.
-func (g *Gossip) publish(timeout time.Duration) error {
+func (g *Gossip) publish() {
 	const maxTries = 1000 // a forged suspicion with the highest incarnation number can make every try fail
 	before := g.list.LocalNode().Meta
 	for range maxTries {
 		changed := !bytes.Equal(before, (&delegate{g}).NodeMeta(0))
-		if err := g.list.UpdateNode(timeout); !changed || !bytes.Equal(before, g.list.LocalNode().Meta) {
-			return err
+		_ = g.list.UpdateNode(time.Millisecond) // a timeout only means that the update is still propagating
+		if !changed || !bytes.Equal(before, g.list.LocalNode().Meta) {
+			return
 		}
 	}
-	return errors.New("memberlist keeps dropping this node's metadata")
+	g.log.Warn("cannot publish this node's gossip metadata")
 }
 
 // publishLoop propagates the changes made by Update. It pauses after each update, but a promotion is published at once.
@@ -271,7 +272,7 @@ func (g *Gossip) publishLoop() {
 		case <-g.ctx.Done():
 			return
 		}
-		_ = g.publish(time.Millisecond) // a timeout only means that the update is still propagating
+		g.publish()
 		if promoted {
 			g.pushToOtherShards()
 		}
