@@ -555,7 +555,8 @@ func TestReseedResumesAfterCrash(t *testing.T) {
 	c.expectMessages(1-first, "one")
 }
 
-// interruptReseed leaves the store of stopped node i as a crash between the two steps of a reseed does.
+// interruptReseed simulates a crash during a reseed on stopped node i. It raises the generation in the node's store,
+// but does not create the new log.
 func (c *testCluster) interruptReseed(i int) {
 	c.t.Helper()
 	db, _, err := storage.Open(storage.Options{

@@ -120,6 +120,7 @@ func Start(o Options) (*Server, error) {
 		v.stop()
 		ats.Unregister()
 		close(done)
+		s.running.Wait()
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
