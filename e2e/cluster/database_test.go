@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,10 +11,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/mysqltest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/storage"
 )
 
 const (
@@ -211,6 +214,7 @@ func (d database) testRecovery(t *testing.T) {
 		"outdated-broker-serves":  (*databasePair).serveFromOutdatedBroker,
 		"emptied-with-one-broker": (*databasePair).emptyDatabaseAndBroker,
 		"paused-during-reseed":    (*databasePair).reseedWithoutPausedBroker,
+		"interrupted-reseed":      (*databasePair).serveDuringInterruptedReseed,
 		"unsafe-settings":         (*databasePair).useUnsafeSettings,
 		"restored-backup":         (*databasePair).restoreBackup,
 	} {
@@ -273,6 +277,29 @@ func (p *databasePair) reseedWithoutPausedBroker() {
 	p.b.thaw()
 }
 
+// interruptReseed leaves the store of a stopped broker as a crash between the two steps of the first reseed does: it has
+// the new generation, but that log does not exist.
+func (m *member) interruptReseed() {
+	db, _, err := storage.Open(storage.Options{Dir: filepath.Join(m.dataDir(), "store"), Replicated: true, Logger: slog.New(slog.DiscardHandler)})
+	must(m.t, err)
+	_, err = cluster.Reseed(db, 2)
+	must(m.t, err)
+	must(m.t, db.Close())
+}
+
+// serveDuringInterruptedReseed lets broker "b" accept messages on the old log and then stop. Broker "a" must not finish
+// its reseed, which would discard them.
+func (p *databasePair) serveDuringInterruptedReseed() {
+	p.each((*member).stop)
+	p.a.interruptReseed()
+	p.b.start()
+	p.ledger.write(20)
+	p.b.stop()
+	p.a.start()
+	p.a.awaitAdminText("/readyz", "a reseed was interrupted")
+	p.b.start()
+}
+
 func (p *databasePair) restoreEarlierGeneration() {
 	restore := p.db.Backup()
 	p.db.Exec(p.kind.dropTables)
@@ -315,7 +342,7 @@ func (p *databasePair) useUnsafeSettings() {
 }
 
 // restoreBackup replaces both stores, while the database still holds the log of the old cluster. The restored broker
-// must leave that log alone as long as the old cluster uses it.
+// must leave that log alone as long as the old cluster uses it, even if it has already begun to reseed.
 func (p *databasePair) restoreBackup() {
 	file := filepath.Join(p.t.TempDir(), "backup.tar")
 	_, err := runBroker(p.t, "backup", "download", file, "--admin", "http://"+p.b.admin)
@@ -326,6 +353,10 @@ func (p *databasePair) restoreBackup() {
 	p.awaitPrimary("b")
 	p.b.start()
 	p.b.awaitAdminText("/readyz", "a running cluster is using the log")
+	p.b.stop()
+	p.b.interruptReseed()
+	p.b.start()
+	p.b.awaitAdminText("/readyz", "a reseed was interrupted", "a is following log generation 1")
 	p.each((*member).stop)
 	must(p.t, os.RemoveAll(p.a.dataDir()))
 	p.b.start()
