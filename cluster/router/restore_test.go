@@ -103,6 +103,32 @@ func (s *simulation) wantRetention(shard int, queue string, want time.Duration) 
 	}
 }
 
+// A shard that returns empty is suspended whenever another shard checks it. If that happens after it has begun a history
+// of its own, it may hold new data, and the reason must not call it empty.
+func TestSuspensionReasonDependsOnWhenAnEmptyShardIsChecked(t *testing.T) {
+	for want, late := range map[string]bool{"has returned empty": false, "has returned with other data": true} {
+		t.Run(want, func(t *testing.T) {
+			simulate(t, 2, func(s *simulation) {
+				s.declare("q", standard(1))
+				s.send(0, "q", "a")
+				s.settle()
+				if late {
+					s.Stop(0)
+				}
+				s.empty(1)
+				if late {
+					s.Start(0)
+					s.settle()
+				}
+				s.wantSuspended(1, "q")
+				if got := s.Shard(1).Router.Suspended().Error(); !strings.Contains(got, want) {
+					s.t.Errorf("reason = %q, want it to contain %q", got, want)
+				}
+			})
+		})
+	}
+}
+
 func TestShardThatLostDataIsSuspendedUntilItsDataReturnsOrTheLossIsConfirmed(t *testing.T) {
 	for name, test := range map[string]struct {
 		shard int

@@ -185,7 +185,8 @@ func TestShardLossEndsWhenTheVolumesReturn(t *testing.T) {
 	runOn(t, home, "shard", "drain", "1", "--no-wait")
 	swapVolumes(t, s, "original")
 	s.Start()
-	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned empty`, "shard", "ls")
+	// A shard that is not checked within a second of its start begins a history of its own, and is then no longer empty.
+	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned (empty|with other data)`, "shard", "ls")
 	awaitOutput(t, home, `q +standard +0\+ `, "queue", "ls")
 	swapVolumes(t, s, "empty")
 	for _, m := range s.Members {
