@@ -358,3 +358,37 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 		}
 	}
 }
+
+// outdatedLookup answers the first stream lookup as the servers did before the stream was created.
+type outdatedLookup struct {
+	jetstream.JetStream
+	answered bool
+}
+
+func (js *outdatedLookup) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	if !js.answered {
+		js.answered = true
+		return nil, jetstream.ErrStreamNotFound
+	}
+	return js.JetStream.Stream(ctx, name)
+}
+
+// All nodes of a new cluster open the log at once, so the stream can appear just after a node has failed to find it. That
+// node must not take it for an earlier generation and delete it.
+func TestOpenKeepsStreamThatWasJustCreated(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	first := startServers(t).open(0)
+	want := first.stream.CachedInfo().Cluster.RaftGroup
+	for _, replace := range []bool{false, true} {
+		late := &Log{o: first.o, name: first.name, subject: first.subject, tail: first.tail, js: &outdatedLookup{JetStream: first.js}}
+		late.o.ReplaceEarlier = replace
+		info, err := late.openStream(testContext(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := info.Cluster.RaftGroup; got != want {
+			t.Fatalf("with ReplaceEarlier %v, the stream was replaced: its Raft group is %s, want %s", replace, got, want)
+		}
+	}
+}

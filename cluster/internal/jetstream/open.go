@@ -221,6 +221,8 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 		case err != nil:
 		case n > 0 && found[n-1] > l.o.Generation:
 			err = ErrSuperseded
+		case n > 0 && found[n-1] == l.o.Generation:
+			err = errNoLeader // it has just been created, and other nodes may already be using it
 		default:
 			if err = l.removeEarlier(ctx, found); err == nil {
 				l.stream, err = l.js.CreateStream(ctx, l.config())
