@@ -103,7 +103,7 @@ func (s *simulation) wantRetention(shard int, queue string, want time.Duration) 
 	}
 }
 
-// A shard that returns empty is suspended whenever another shard checks it. If that happens after it has begun a history
+// A shard that returns empty is suspended regardless of when another shard checks it. If it has already begun a history
 // of its own, it may hold new data, and the reason must not call it empty.
 func TestSuspensionReasonDependsOnWhenAnEmptyShardIsChecked(t *testing.T) {
 	for want, late := range map[string]bool{"has returned empty": false, "has returned with other data": true} {

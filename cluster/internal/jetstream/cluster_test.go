@@ -359,15 +359,15 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 	}
 }
 
-// outdatedLookup answers the first stream lookup as the servers did before the stream was created.
+// outdatedLookup responds to the first stream lookup as the servers did before the stream was created.
 type outdatedLookup struct {
 	jetstream.JetStream
-	answered bool
+	responded bool
 }
 
 func (js *outdatedLookup) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
-	if !js.answered {
-		js.answered = true
+	if !js.responded {
+		js.responded = true
 		return nil, jetstream.ErrStreamNotFound
 	}
 	return js.JetStream.Stream(ctx, name)
