@@ -289,6 +289,21 @@ func (r amqpRemote) declare(t *testing.T, queue string, arguments map[string]any
 	if !r.rabbitMQ {
 		return
 	}
+	// RabbitMQ ends the session if it has no credit for the response. go-amqp grants credit in the background and has no
+	// way to wait for that, so the request can arrive first.
+	response, err := r.putQueue(t, queue, arguments)
+	for tries := 0; err != nil && strings.Contains(err.Error(), "insufficient credit") && tries < 20; tries++ {
+		t.Logf("declaring %s again: %v", queue, err)
+		response, err = r.putQueue(t, queue, arguments)
+	}
+	must(t, err)
+	if status := *response.Properties.Subject; status != "201" && status != "200" { // 200 if an earlier try created it
+		t.Fatalf("got the status %s: %v", status, response.Value)
+	}
+}
+
+// putQueue sends RabbitMQ a request to create a queue, and returns the response.
+func (r amqpRemote) putQueue(t *testing.T, queue string, arguments map[string]any) (*amqp.Message, error) {
 	const node = "/management"
 	s, paired := r.dial(t), map[string]any{"paired": true}
 	requests, err := s.NewSender(s.ctx, node, &amqp.SenderOptions{
@@ -299,16 +314,15 @@ func (r amqpRemote) declare(t *testing.T, queue string, arguments map[string]any
 		Name: node, Properties: paired, TargetAddress: node, RequestedSenderSettleMode: amqp.SenderSettleModeSettled.Ptr(), SettlementMode: amqp.ReceiverSettleModeFirst.Ptr(),
 	})
 	must(t, err)
-	// go-amqp grants credit in the background, and RabbitMQ refuses a request if it has none for the response.
-	s.roundTrip()
-	must(t, requests.Send(s.ctx, &amqp.Message{
+	s.roundTrip() // usually long enough for the credit to be sent
+	err = requests.Send(s.ctx, &amqp.Message{
 		Properties: &amqp.MessageProperties{MessageID: queue, Subject: new("PUT"), To: new(r.prefix + queue), ReplyTo: new("$me")},
 		Value:      map[string]any{"durable": true, "arguments": arguments},
-	}, nil))
-	response, err := responses.Receive(s.ctx, nil)
-	if must(t, err); *response.Properties.Subject != "201" {
-		t.Fatalf("got the status %s: %v", *response.Properties.Subject, response.Value)
+	}, nil)
+	if err != nil {
+		return nil, err
 	}
+	return responses.Receive(s.ctx, nil)
 }
 
 // amqpSession is a go-amqp session whose methods fail the test on error.
