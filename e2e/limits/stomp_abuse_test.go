@@ -8,11 +8,13 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // Parameters of the STOMP abuse tests.
@@ -246,7 +248,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 // TestSTOMPIdleConnectionsAreCheap opens many idle subscriber connections with heartbeats enabled, and checks how much
 // memory and how many goroutines each one uses.
 func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
-	n := harness.StartNode(t, "--memory")
+	n := harness.StartNode(t, "--memory", "--dev")
 	before, err := harness.ProcessMemory(n.PID())
 	if err != nil {
 		t.Skip(err)
@@ -275,26 +277,21 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	}
 	err = harness.Eventually(harness.StartTimeout, func() (bool, error) { return goroutinesOf(t, n) < goroutines+50, nil })
 	if err != nil {
-		t.Errorf("%d goroutines leaked: %v", goroutinesOf(t, n)-goroutines, err)
+		leaked := goroutinesOf(t, n) - goroutines
+		n.DumpStacks()
+		t.Errorf("%d goroutines leaked: %v\n%s", leaked, err, n.Log)
 	}
 }
 
-// goroutinesOf returns how many goroutines a node has.
+// goroutinesOf returns how many goroutines a node has. It omits the idle workers that package push keeps for reuse,
+// because their number depends on scheduling. The node must run with --dev, which enables profiles.
 func goroutinesOf(t *testing.T, n *harness.Node) int {
 	t.Helper()
-	resp, err := http.Get("http://" + n.Admin + "/metrics")
-	if err != nil {
-		t.Fatal(err)
+	status, stacks, err := harness.Get(t, "http://"+n.Admin+"/debug/pprof/goroutine?debug=2")
+	if err != nil || status != http.StatusOK {
+		t.Fatalf("cannot read the goroutine profile: status %d: %v", status, err)
 	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, rest, found := strings.Cut(string(text), "\ngo_goroutines ")
-	var count int
-	if _, err := fmt.Sscan(rest, &count); !found || err != nil {
-		t.Fatalf("cannot read the go_goroutines metric: %v", err)
-	}
-	return count
+	idleWorker := regexp.MustCompile(`\(\*Cond\)\.Wait.*\n.*\n.*\(\*workerPool\)\.work`)
+	all, idle := bytes.Count(stacks, []byte("\n\n"))+1, len(idleWorker.FindAll(stacks, -1))
+	return all - min(idle, push.MaxIdleWorkers)
 }
