@@ -1,6 +1,7 @@
 package openwire_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -101,6 +102,23 @@ func TestLoginAgainAsAnotherUser(t *testing.T) {
 	}
 	wantException(t, c.Send(openwiretest.Queue("private"), "m"), classSecurity)
 	c.send(openwiretest.Queue("q"), "m")
+}
+
+// A login replaces the session while earlier responses are still being written. This test relies on the race detector.
+func TestLoginAgainWithoutWaitingForResponses(t *testing.T) {
+	header := wire.Header{ResponseRequired: true}
+	c := start(t).connectAs(wire.ConnectionInfo{ConnectionID: "c"})
+	for range 100 {
+		for range 20 {
+			if err := errors.Join(
+				c.Write(&wire.RemoveInfo{Header: header, ObjectID: wire.ConnectionID("c")}),
+				c.Write(&wire.ConnectionInfo{Header: header, ConnectionID: "c", ClientID: "pooled"}),
+			); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.send(openwiretest.Queue("q"), "m")
+	}
 }
 
 func TestLoginAgainAfterRemovingTheConnection(t *testing.T) {

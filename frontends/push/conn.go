@@ -52,7 +52,8 @@ type Conn struct {
 	accepted *frontends.Conn // Socket, or the connection below a WebSocket
 	ctx      context.Context
 	cancel   context.CancelFunc
-	// settled holds the method value c.checkSettled. Creating that value once avoids an allocation in each call to Settle.
+	// settled calls checkSettled with the session's client. It can run after another login has replaced c.Client.
+	// Creating it once for each session avoids an allocation in each call to Settle.
 	settled  func([]error, error)
 	lazyAcks atomic.Bool // core.Client.SettleLazily has been called since CommitAcks
 
@@ -77,7 +78,7 @@ type Conn struct {
 func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
 	c := &Conn{Socket: socket, Account: accepted.Account(), server: s, accepted: accepted, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.changed.L, c.settled = &c.Mutex, c.checkSettled
+	c.changed.L = &c.Mutex
 	c.readBuffer.Account = c.Account
 	c.Handler = s.options.NewHandler(c)
 	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
@@ -198,6 +199,7 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	client.OnInterrupt(c.Handler.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
+	c.settled = func(errs []error, err error) { checkSettled(client, errs, err) }
 	c.bucket = c.server.workers.bucket(client.Principal().Name)
 	c.Unlock()
 	c.Owner.Account = c.Account
@@ -346,18 +348,18 @@ func (c *Conn) CommitAcks() {
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	err := c.SettleAsync(queue, batch, true, c.settled)
-	c.checkSettled(nil, err)
+	c.settled(nil, err)
 	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)
 	}
 }
 
 // checkSettled ends the session if settlements did not reach their shard. Their messages would otherwise stay leased.
-func (c *Conn) checkSettled(errs []error, err error) {
+func checkSettled(client *core.Client, errs []error, err error) {
 	if i := slices.IndexFunc(errs, ShardLost); i >= 0 {
 		err = errs[i]
 	}
 	if ShardLost(err) {
-		c.Client.Interrupt(err)
+		client.Interrupt(err)
 	}
 }

@@ -165,8 +165,9 @@ func (w *writer) run() {
 func (c *Conn) flushLocked(b []byte) error {
 	if c.out.confirm {
 		c.out.confirm = false
+		client := c.Client // another login can replace it once the lock is released
 		c.Unlock()
-		err := c.Client.ConfirmPrimary()
+		err := client.ConfirmPrimary()
 		c.Lock()
 		if err != nil {
 			return err
