@@ -52,8 +52,8 @@ type Conn struct {
 	accepted *frontends.Conn // Socket, or the connection below a WebSocket
 	ctx      context.Context
 	cancel   context.CancelFunc
-	// settled calls checkSettled with the session's client. It can run after another login has replaced c.Client.
-	// Creating it once for each session avoids an allocation in each call to Settle.
+	// settled receives the results of Settle. It keeps its own reference to the client, because a result can arrive after
+	// another login has replaced c.Client. BeginSession creates it, so that Settle does not allocate a closure.
 	settled  func([]error, error)
 	lazyAcks atomic.Bool // core.Client.SettleLazily has been called since CommitAcks
 

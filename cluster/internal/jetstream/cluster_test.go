@@ -359,7 +359,7 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 	}
 }
 
-// outdatedLookup responds to the first stream lookup as the servers did before the stream was created.
+// outdatedLookup fails the first stream lookup with ErrStreamNotFound, as if the stream had not been created yet.
 type outdatedLookup struct {
 	jetstream.JetStream
 	responded bool
