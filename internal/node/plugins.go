@@ -30,6 +30,7 @@ type pluginSet struct {
 	reserved  []string           // reserved queue name prefixes
 	auth      plugins.Chain
 	hostAuth  plugins.Authenticator // the value of Host.Auth; set by init
+	witness   bool                  // keepAuthenticators has been called
 
 	// pluginSet.init collects the plugins' admin routes and metrics here.
 	routes       map[string]http.Handler // by plugin name
@@ -109,7 +110,7 @@ func (s *pluginSet) keepAuthenticators() {
 		p.listeners = nil
 		kept = append(kept, p)
 	}
-	s.enabled = kept
+	s.enabled, s.witness = kept, true
 }
 
 // init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,
@@ -204,7 +205,9 @@ func (s *pluginSet) describe() (map[string]any, error) {
 func (s *pluginSet) reload(c configs.Config) (failed map[string]bool, errs error) {
 	failed = map[string]bool{}
 	for p := range implementing[plugins.Reloader](s.all) {
-		if !slices.Contains(s.enabled, p) && !reflect.DeepEqual(p.impl.Config(), c.Section(p.name)) {
+		_, authenticates := p.impl.(plugins.Authenticator)
+		canRun := !s.witness || authenticates // a witness ignores the other plugins in a shared configuration file
+		if canRun && !slices.Contains(s.enabled, p) && !reflect.DeepEqual(p.impl.Config(), c.Section(p.name)) {
 			p.log.Warn("settings of a disabled plugin changed; enabling it needs a restart", "plugin", p.name)
 		}
 		err := s.reloadSection(c, p.name)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
@@ -23,6 +25,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/jsonschema"
 )
 
 // named implements only plugins.Plugin, without a role interface such as plugins.Frontend.
@@ -451,6 +454,25 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 	// witness must initialize the plugin but not run it.
 	if calls := fakes[2].calls.String(); strings.TrimSpace(calls) != "a.Init\na.Collector.Describe" {
 		t.Errorf("want only initialization on the witness, got:\n%s", calls)
+	}
+}
+
+func TestWitnessAsksForARestartOnlyToEnableAnAuthenticator(t *testing.T) {
+	a, log := newFake("a"), new(logs)
+	a.disabled = true
+	addr := clustertest.FreeAddresses(t, 4)
+	n := run(t, broker.Data(t.TempDir()), broker.WithPlugins(a, jsonschema.New()),
+		broker.WithLogger(slog.New(slog.NewTextHandler(log, nil))), broker.Edit(func(c *configs.Config) {
+			c.Cluster.Node, c.Cluster.Witness = "c", true
+			c.Cluster.Listen, c.Cluster.GossipListen, c.Cluster.Join = addr[0], addr[1], addr[1:]
+		}))
+	cfg := n.Config()
+	cfg.Section("jsonschema").(*jsonschema.Config).Rules = []jsonschema.Rule{{Queue: "q", SchemaFile: "q.json"}}
+	if err := errors.Join(cfg.Set("a.color", "blue"), n.Reload(cfg)); err != nil {
+		t.Fatal(err)
+	}
+	if got := log.lines("disabled plugin"); len(got) != 1 || !strings.Contains(got[0], "plugin=a") {
+		t.Errorf("the witness logged %q, want one warning, about plugin a", got)
 	}
 }
 
