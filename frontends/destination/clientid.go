@@ -101,14 +101,14 @@ func (c *Conn) takeOver(wanted claim.Claim) error {
 // same client. It reports whether the connection is ending.
 func (c *Conn) yieldClientID(request string) bool {
 	c.conn.Lock()
-	stopped := c.conn.StoppedLocked()
+	stopped, loginAge := c.conn.StoppedLocked(), c.conn.LoginAge()
 	c.conn.Unlock()
 	if stopped {
 		return true
 	}
 	var t takeover
 	resumes := json.Unmarshal([]byte(request), &t) == nil && len(t.ResumeID) > 0 &&
-		string(t.ResumeID) == c.options.ResumeID && t.LoginAge <= c.conn.LoginAge()
+		string(t.ResumeID) == c.options.ResumeID && t.LoginAge <= loginAge
 	if !resumes && frontends.PeerAlive(c.conn.Socket) {
 		return false
 	}

@@ -29,7 +29,8 @@ type loginState struct {
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
 // LoginAge returns the time since the login began. If the node requires no authentication, the result is the same for
-// all connections. Call it only after Login has returned.
+// all connections. Call it only after Login has returned. A goroutine other than the handler's must hold the
+// connection's lock, because the client may log in again.
 func (c *Conn) LoginAge() time.Duration { return time.Since(c.login.started) }
 
 // LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
@@ -45,7 +46,9 @@ func (c *Conn) LoginSupersededBy(other *Conn) bool {
 // watchLogin detects a disconnect by reading ahead. Unlike peeking at the socket, reading works on every transport, and
 // works even if the client has sent more requests after its login request.
 func (c *Conn) watchLogin(cancel func()) (stop func()) {
+	c.Lock()
 	c.login.started = time.Now()
+	c.Unlock()
 	// readFor sets the read deadline to d from now. It ignores errors, because SetReadDeadline fails only on a closed
 	// socket, and the next read then fails too.
 	readFor := func(d time.Duration) { _ = c.Socket.SetReadDeadline(time.Now().Add(d)) }
