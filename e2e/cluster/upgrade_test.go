@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,10 +31,10 @@ func upgradeBase(t *testing.T) string {
 	if runAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
 		t.Fatal(`cannot find the revision to upgrade from in a shallow clone: run "git fetch --unshallow --tags"`)
 	}
-	tags := runAtRoot(t, "git", "-c", "versionsort.suffix=-", "tag", "--list", "--no-column", "--sort=-version:refname",
-		"--merged", "HEAD", "--no-contains", "HEAD", "v[0-9]*")
+	tags := runAtRoot(t, "git", "tag", "--list", "--no-column", "--sort=-version:refname", "--merged", "HEAD", "--no-contains", "HEAD")
+	release := regexp.MustCompile(`(?m)^v[0-9.]+$`).FindString(tags) // skip prereleases, which most users never run
 	freeze := runAtRoot(t, "git", "log", "--no-show-signature", "--reverse", "--diff-filter=A", "--format=%H", "--", "docs/compatibility.md")
-	base, _, _ := strings.Cut(cmp.Or(tags, freeze, "HEAD"), "\n")
+	base, _, _ := strings.Cut(cmp.Or(release, freeze, "HEAD"), "\n")
 	return base
 }
 
