@@ -191,11 +191,11 @@ func jsonFields(f *ast.File) (fields []string) {
 	return fields
 }
 
-// Nodes exchange these JSON fields, store them, or return them from the REST routes of plugins. A decoder skips a field
-// that it does not know, so a rename would lose a value without any error.
+// Nodes exchange these JSON fields, store them, or return them from the REST routes of plugins, or the CLI prints them.
+// A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
-	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver))|` +
-		`core/(access|inspect|settings|internal/record)|frontends/(sns|sqs)|internal/node|plugins/(bridge|jsonschema))$`)
+	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver))|cmd/cli|` +
+		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/node|plugins/(bridge|jsonschema))$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
 		if folders.MatchString(folder) {
