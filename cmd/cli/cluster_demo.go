@@ -633,6 +633,12 @@ func demoPorts(path string, nodes []*demoNode, listeners []demoListener) (map[st
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the ports of the previous run: %w", err)
 	}
+	saved := map[int]bool{}
+	for _, ports := range before {
+		for _, port := range ports {
+			saved[port] = true
+		}
+	}
 	// Keep each chosen port bound until all ports have been chosen. Otherwise, the same free port could be chosen for
 	// two listeners.
 	var held []io.Closer
@@ -649,7 +655,7 @@ func demoPorts(path string, nodes []*demoNode, listeners []demoListener) (map[st
 			if n.witness && l.plugin != "" {
 				continue
 			}
-			port, hold, err := freePort(before[node][l.key()], l.key() == "gossip")
+			port, hold, err := freePort(before[node][l.key()], l.key() == "gossip", saved)
 			if err != nil {
 				return nil, err
 			}
@@ -661,12 +667,17 @@ func demoPorts(path string, nodes []*demoNode, listeners []demoListener) (map[st
 }
 
 // freePort binds a loopback port and returns its number and sockets. If the requested port is 0 or already in use, a
-// random port is chosen. If udp is true, the port is bound for UDP as well as TCP.
-func freePort(want int, udp bool) (int, []io.Closer, error) {
-	var last error
+// random port is chosen, but none of those saved for other listeners. If udp is true, the port is bound for UDP as well
+// as TCP.
+func freePort(want int, udp bool, saved map[int]bool) (int, []io.Closer, error) {
+	last := errors.New("the ports file lists too many ports")
 	for range demoPortTries {
 		if want == 0 {
-			want = minDemoPort + mathrand.IntN(maxDemoPort-minDemoPort)
+			port := minDemoPort + mathrand.IntN(maxDemoPort-minDemoPort)
+			if saved[port] {
+				continue
+			}
+			want = port
 		}
 		hold, err := holdPort(want, udp)
 		if err == nil {

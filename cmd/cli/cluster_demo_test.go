@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -17,23 +18,25 @@ import (
 
 func TestDemoReusesFreePorts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
-	first, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
+	// Prepare the arguments once. Between two calls the ports are free, and another process could take one.
+	nodes, listeners := demoNodes(1, minDemoBrokers), standardListeners(t)
+	first, err := demoPorts(file, nodes, listeners)
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[int]bool{}
-	for node, listeners := range first {
-		if want := map[string]int{"a": 10, "b": 10, "w": 3}[node]; len(listeners) != want {
-			t.Errorf("node %s has %d ports, want %d", node, len(listeners), want)
+	for node, ports := range first {
+		if want := map[string]int{"a": 10, "b": 10, "w": 3}[node]; len(ports) != want {
+			t.Errorf("node %s has %d ports, want %d", node, len(ports), want)
 		}
-		for name, port := range listeners {
+		for name, port := range ports {
 			if port < minDemoPort || port >= maxDemoPort || seen[port] {
 				t.Errorf("port %d (%s on node %s) is out of range or assigned twice", port, name, node)
 			}
 			seen[port] = true
 		}
 	}
-	again, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
+	again, err := demoPorts(file, nodes, listeners)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +54,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer packets.Close()
-	third, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
+	third, err := demoPorts(file, nodes, listeners)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,6 +64,30 @@ func TestDemoReusesFreePorts(t *testing.T) {
 	third["a"]["sqs"], third["b"]["gossip"] = first["a"]["sqs"], first["b"]["gossip"]
 	if !reflect.DeepEqual(third, first) {
 		t.Errorf("unaffected ports changed: got %v, want %v", third, first)
+	}
+}
+
+// A new port for node a must not displace a saved port of node b, which is assigned later. With this many listeners, a
+// purely random choice would do so in nearly every run.
+func TestDemoDoesNotReassignSavedPorts(t *testing.T) {
+	const count = 300
+	file, saved := filepath.Join(t.TempDir(), "ports.json"), map[string]int{}
+	var listeners []demoListener
+	for i := range count {
+		l := demoListener{flag: strconv.Itoa(i), plugin: "p"}
+		listeners, saved[l.key()] = append(listeners, l), minDemoPort+i
+	}
+	if err := writePorts(file, map[string]map[string]int{"b": saved}); err != nil {
+		t.Fatal(err)
+	}
+	ports, err := demoPorts(file, demoNodes(1, minDemoBrokers), listeners)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, port := range ports["a"] {
+		if port < minDemoPort+count {
+			t.Errorf("node a got port %d, which was saved for node b", port)
+		}
 	}
 }
 
