@@ -13,16 +13,17 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 )
 
-// refusalCounter counts the connections that a server refuses.
-type refusalCounter struct {
+// logCounter counts the log messages that contain its text.
+type logCounter struct {
 	slog.Handler
+	text  string
 	count *atomic.Int32
 }
 
-func (refusalCounter) Enabled(context.Context, slog.Level) bool { return true }
+func (logCounter) Enabled(context.Context, slog.Level) bool { return true }
 
-func (h refusalCounter) Handle(_ context.Context, r slog.Record) error {
-	if strings.Contains(r.Message, "authentication error") {
+func (h logCounter) Handle(_ context.Context, r slog.Record) error {
+	if strings.Contains(r.Message, h.text) {
 		h.count.Add(1)
 	}
 	return nil
@@ -39,7 +40,7 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 		var running [2]*Server
 		for i, o := range []Options{{Name: "a", ID: "A", Routes: routes("NEW")}, {Name: "c", ID: "OLD", Routes: routes("OLD")}} {
 			o.Cluster, o.Dir, o.Secret, o.NoLog, o.Listen = "test", t.TempDir(), "secret", true, address[i]
-			o.Logger = slog.New(refusalCounter{slog.DiscardHandler, &refused[i]})
+			o.Logger = slog.New(logCounter{slog.DiscardHandler, "authentication error", &refused[i]})
 			id, err := identity.New([]byte("a secret of the test"), o.Cluster, o.Name)
 			if noError(t, err); secure {
 				o.TLS = id.Peers()

@@ -3,6 +3,7 @@ package natsserver
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,9 +54,15 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var setFull func(bool)
+			// A restart on the full disk can fail within milliseconds, so polling Problem could miss it.
+			var suspensions, restarts atomic.Int32
 			c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
 				if i == 0 {
 					setFull = mountDisk(t, filepath.Join(o.Dir, dir))
+					o.Logger = slog.New(slog.NewMultiHandler(
+						logCounter{slog.DiscardHandler, "disk is full", &suspensions},
+						logCounter{slog.DiscardHandler, "disk has room again", &restarts},
+					))
 				}
 			})}
 			c.append(5)
@@ -70,14 +77,14 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 			setFull(true)
 			node.ResumeApply()
 			// The server has no HasRoom function, so it is restarted on the full disk, and fails a second time.
-			for round := range 2 {
+			for round := range int32(2) {
 				if round > 0 {
-					c.await("the log to be restarted", func() bool { return c.running[0].Problem() != fullProblem })
+					c.await("the log to be restarted", func() bool { return restarts.Load() > 0 })
 				}
 				c.await("the log to be suspended", func() bool {
 					setFull(true) // again, because the server frees space when it stops
 					c.appendLarge(3)
-					return c.running[0].Problem() == fullProblem
+					return suspensions.Load() > round && c.running[0].Problem() == fullProblem
 				})
 			}
 			setFull(false)
