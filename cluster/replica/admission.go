@@ -64,7 +64,7 @@ type admissionReport struct {
 	HasLog     bool          `json:"has_log,omitempty"`
 	Checked    bool          `json:"checked,omitempty"`    // the log has been checked for damage since the node started
 	Rebuilding bool          `json:"rebuilding,omitempty"` // see natsserver.Rebuilding
-	Fenced     bool          `json:"fenced,omitempty"`     // the log replica cannot vote
+	Fenced     bool          `json:"fenced,omitempty"`     // see natsserver.Fenced
 	Primary    string        `json:"primary,omitempty"`    // as of the node's last status check
 
 	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
@@ -76,13 +76,13 @@ func (r *admissionReport) recordedIn(list []logMember) bool {
 }
 
 func (a *admission) report() admissionReport {
-	md, self := a.meta.get(), a.members.gossip.Self()
+	md, self, dir := a.meta.get(), a.members.gossip.Self(), filepath.Join(a.opts.Dir, logDir)
 	return admissionReport{
 		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
 		ClusterID: md.ClusterID, Log: md.Log, Uptime: time.Since(a.started),
-		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Fenced: a.log.problem() != "", Primary: a.latest.Load().Primary,
+		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: a.latest.Load().Primary,
 		// Read Checked first: the check records any damage before the server starts.
-		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
+		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(dir), Fenced: natsserver.Fenced(dir),
 	}
 }
 
