@@ -191,7 +191,7 @@ func jsonFields(f *ast.File) (fields []string) {
 	return fields
 }
 
-// Nodes exchange these JSON fields, store them, or return them from the REST routes of plugins, or the CLI prints them.
+// These JSON fields appear in messages between nodes, in stored data, in the REST routes of plugins and in CLI output.
 // A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver))|cmd/cli|` +
