@@ -64,7 +64,6 @@ type admissionReport struct {
 	HasLog     bool          `json:"has_log,omitempty"`
 	Checked    bool          `json:"checked,omitempty"`    // the log has been checked for damage since the node started
 	Rebuilding bool          `json:"rebuilding,omitempty"` // see natsserver.Rebuilding
-	Fenced     bool          `json:"fenced,omitempty"`     // see natsserver.Fenced
 	Primary    string        `json:"primary,omitempty"`    // as of the node's last status check
 
 	Refusal string `json:"refusal,omitempty"` // why the request's claim is not in effect yet
@@ -82,7 +81,7 @@ func (a *admission) report() admissionReport {
 		ClusterID: md.ClusterID, Log: md.Log, Uptime: time.Since(a.started),
 		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: a.latest.Load().Primary,
 		// Read Checked first: the check records any damage before the server starts.
-		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(dir), Fenced: natsserver.Fenced(dir),
+		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(dir),
 	}
 }
 
@@ -338,12 +337,13 @@ func possibleLoss(old logMember, members []admissionReport) (obstacle string) {
 		return needsConfirmation(old.Node)
 	case some(func(r admissionReport) bool { return !r.Checked }):
 		return "waiting for the other log members to check their logs"
-	case old.Witness, some(func(r admissionReport) bool { return r.Primary != "" && r.Primary != old.Node }):
+	case old.Witness:
 		return ""
-	case some(func(r admissionReport) bool { return r.Fenced }):
-		return "" // after a power failure, the log may need all three nodes before there can be a primary
+	case members[0].Primary != "" && members[0].Primary != old.Node && members[0].Primary == members[1].Primary:
+		return "" // one report is not enough: a node that was paused still names the primary from before the pause
 	}
-	// The log holds only recent writes. Only a primary proves that another broker has the rest.
+	// The log holds only recent writes. Only a primary proves that another broker has the rest. After a power failure,
+	// the log may need all three nodes before there can be a primary, and then the operator must decide.
 	return fmt.Sprintf("no other broker has become the primary, so the previous %s may have the only current data; "+
 		"start it with that data, or run 'broker cluster replace %[1]s'", old.Node)
 }

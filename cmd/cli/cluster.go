@@ -212,8 +212,9 @@ func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace NAME",
 		Short: "Let an empty node replace a log member although writes may be lost",
-		Long: "An empty node replaces a log member by itself if the other two log members are running with their data.\n" +
-			"Otherwise it waits for this command. Without --confirm, the command only says what could be lost.",
+		Long: "An empty node replaces a log member by itself if the other two log members are running with their data,\n" +
+			"and another broker is the primary or the node is a witness. Otherwise it waits for this command.\n" +
+			"Without --confirm, the command only says what could be lost.",
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node again, to accept the possible loss")

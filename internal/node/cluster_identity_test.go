@@ -165,12 +165,11 @@ func TestReplacementWaitsWhileAnotherLogIsLost(t *testing.T) {
 	c.expectMessages(c.primary(), "one")
 }
 
-// The standby is too far behind to catch up from the log, so the primary has the only current store. An empty node must
-// not displace it without a confirmation.
-func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t)
-	newest := c.primary()
+// stopOnlyCurrentBroker returns a cluster whose brokers are both stopped. Broker newest has the messages "one" and "two".
+// The other broker has only "one", and is too far behind to catch up from the log.
+func stopOnlyCurrentBroker(t *testing.T) (c *testCluster, newest int) {
+	c = startCluster(t)
+	newest = c.primary()
 	c.send(newest, "one")
 	c.awaitStandby()
 	var applied uint64
@@ -179,6 +178,13 @@ func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
 	c.await("the primary's position", func(st status.Cluster) bool { applied = st.Nodes[newest].Applied; return applied > 0 })
 	c.await("the log to be trimmed", func(st status.Cluster) bool { return st.Log.First > applied })
 	c.stop(newest)
+	return c, newest
+}
+
+// An empty node must not displace the only current store without a confirmation.
+func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
+	t.Parallel()
+	c, newest := stopOnlyCurrentBroker(t)
 	unmounted := filepath.Join(t.TempDir(), "data")
 	noError(t, os.Rename(c.nodeDir(newest), unmounted))
 	c.start(1 - newest)
@@ -189,6 +195,45 @@ func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
 	noError(t, os.Rename(unmounted, c.nodeDir(newest)))
 	c.start(newest)
 	c.expectMessages(c.primary(), "one", "two")
+}
+
+// After a power failure, the log can need a third node. That is no reason to give up the only current store without a
+// confirmation. Once the operator has accepted the loss, a reseed resumes service from the outdated broker.
+func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	c, newest := stopOnlyCurrentBroker(t)
+	outdated, names := 1-newest, []string{"a", "b"}
+	c.stop(2)
+	appendIncompleteRecord(t, c.nodeDir(2))
+	noError(t, os.RemoveAll(c.nodeDir(newest)))
+	c.start(2)
+	c.start(outdated)
+	awaitAdmin(t, c.nodes[2], "/readyz", 503, "may have lost its last records")
+	c.start(newest)
+	awaitAdmin(t, c.nodes[newest], "/readyz", 503, "may have the only current data")
+	if code, body := c.replace(outdated, names[newest], names[newest]); code != http.StatusNoContent {
+		t.Fatalf("confirming the replacement returned %d %s", code, body)
+	}
+	for _, i := range []int{outdated, newest} {
+		awaitAdmin(t, c.nodes[i], "/readyz", 503, "snapshot transfer failed")
+	}
+	if code := c.reseed(outdated, names[outdated]); code != http.StatusNoContent {
+		t.Fatalf("reseed status = %d, want 204", code)
+	}
+	c.expectMessages(c.primary(), "one")
+}
+
+// appendIncompleteRecord ends the Raft log in a stopped node's data directory with the first half of a 64-byte record.
+func appendIncompleteRecord(t *testing.T, dir string) {
+	t.Helper()
+	blocks, err := filepath.Glob(filepath.Join(dir, "log/jetstream/$SYS/_js_/S-*/msgs/*.blk"))
+	if err != nil || len(blocks) != 1 {
+		t.Fatalf("Raft log files: %q, error %v; want one", blocks, err)
+	}
+	b, err := os.ReadFile(blocks[0])
+	noError(t, err)
+	b = append(binary.LittleEndian.AppendUint32(b, 64), make([]byte, 28)...)
+	noError(t, os.WriteFile(blocks[0], b, 0o600))
 }
 
 // The witness returns with an older copy of its directory while the only other node with the latest write is down. It

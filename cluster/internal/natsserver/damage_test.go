@@ -314,9 +314,6 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			if problem := c.running[2].Problem(); !strings.Contains(problem, "start the other nodes") {
 				t.Errorf("Problem() = %q, want advice to start the other nodes", problem)
 			}
-			if !Fenced(c.options[2].Dir) {
-				t.Error("the damaged replica is not reported as fenced")
-			}
 			if got, want := c.quarantined(2), name == "flipped bit"; got != want {
 				t.Errorf("quarantined = %v, want %v", got, want)
 			}
@@ -381,9 +378,6 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	// Stop applying Raft entries. NATS does the same while a replica copies the records that it is missing.
 	noError(t, c.running[0].raftNode(c.group(0)).PauseApply())
 	c.await("the replica to report that it is incomplete", func() bool { return strings.Contains(c.running[0].Problem(), "copying") })
-	if Fenced(c.options[0].Dir) {
-		t.Error("a replica that is only copying records is reported as fenced")
-	}
 	editFile(t, c.options[0].Dir, groupsDir+"/S-*/snapshots/*", flipBit)
 	c.running[0].raftNode(c.group(0)).Stop() // NATS stops the Raft node like this after an I/O error
 	c.await("the log to be moved aside", func() bool { return c.quarantined(0) })

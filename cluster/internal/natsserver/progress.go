@@ -93,13 +93,6 @@ func Rebuilding(dir string) bool {
 	return err != nil || len(p.Groups) == 0 || p.Fence != "" && p.Fence != fenceIncompleteTail
 }
 
-// Fenced reports whether the replica in dir cannot vote until it has caught up. A replica that is only copying records,
-// restarting or out of disk space is not fenced: it recovers without a third node.
-func Fenced(dir string) bool {
-	p, err := readProgress(dir)
-	return err == nil && p.Fence != ""
-}
-
 // CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log replica of another format. It writes
 // nothing, and leaves damage for Start to handle.
 func CheckFormat(dir string) error {
