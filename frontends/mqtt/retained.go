@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -24,6 +25,18 @@ const (
 	replayBatchBytes    = 256 << 10 // limit on the bytes copied in one commit
 	replayBacklogBytes  = 4 << 20   // copying pauses while a queue holds this many bytes; see waitForCapacity
 	replayPollInterval  = 5 * time.Millisecond
+)
+
+// A replay copies only the retained messages that were published up to its cutoff, a time in Unix milliseconds. Later
+// ones reach the client through its subscription. See findCutoff.
+const (
+	noRetained int64 = 0             // no retained message matches the filter
+	noCutoff   int64 = math.MaxInt64 // the cutoff is unknown, so every retained message is copied
+
+	// Limits on the search for cutoffs, during which SUBACK and the client's next packets wait.
+	cutoffMessages = 1000        // per filter
+	cutoffBytes    = 4 << 20     // per filter
+	cutoffTimeout  = time.Second // per SUBSCRIBE
 )
 
 // pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
@@ -66,6 +79,7 @@ type replayer struct {
 type replay struct {
 	sub            state.Sub
 	after          string // last topic whose retained message was read; the replay continues after it
+	cutoff         int64  // see findCutoff
 	reliable, qos0 replayBatch
 	bytes          int64            // memory of both batches, charged to the account
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
@@ -77,18 +91,40 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// register stores a progress record for each requested subscription that is about to get retained messages. With the
-// record, sending can resume after a disconnect. Only QoS 1 and 2 subscriptions of a persistent session get a record.
+// findCutoff returns the time of the newest retained message that matches filter. It returns noCutoff if the messages
+// are too many or cannot be read before ctx ends.
+//
+// Call it after binding the filter and before sending SUBACK. Any newer message is then delivered through the binding.
+// The cutoff is not the current time, because the messages may have been stamped by another shard's clock.
+func (p *replayer) findCutoff(ctx context.Context, filter string) int64 {
+	if ctx.Err() != nil {
+		return noCutoff
+	}
+	cutoff, messages, size := noRetained, 0, 0
+	err := p.session.client.Retained(ctx, filter, func(_ string, m *core.Stored) bool {
+		cutoff, messages, size = max(cutoff, m.EnqueuedAt), messages+1, size+m.SizeBytes()
+		if messages > cutoffMessages || size > cutoffBytes {
+			cutoff = noCutoff
+		}
+		return cutoff != noCutoff
+	})
+	if err != nil {
+		return noCutoff // the replay reports the error if it persists
+	}
+	return cutoff
+}
+
+// register sets the cutoff of each request that wants retained messages. For a QoS 1 or 2 subscription of a persistent
+// session that is about to get some, it also stores a progress record, so that sending can resume after a disconnect.
 func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
+	search, cancel := context.WithTimeout(ctx, cutoffTimeout)
+	defer cancel()
 	var filters []string
 	for i := range requests {
-		if r := &requests[i]; p.session.persistent && r.QoS > 0 && r.wantsRetained() {
-			err := p.session.client.Retained(ctx, r.Filter, func(string, *core.Stored) bool {
+		if r := &requests[i]; r.wantsRetained() {
+			r.cutoff = p.findCutoff(search, r.Filter)
+			if p.session.persistent && r.QoS > 0 && r.cutoff != noRetained {
 				filters = append(filters, r.Filter)
-				return false
-			})
-			if err != nil {
-				return err
 			}
 		}
 	}
@@ -121,7 +157,7 @@ func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) 
 	p.mu.Unlock()
 	for _, r := range unfinished {
 		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
-			p.start(ctx, *sub, r.After, reliableQueue, qos0Queue)
+			p.start(ctx, *sub, r.After, noCutoff, reliableQueue, qos0Queue)
 		} else {
 			err = cmp.Or(err, p.cancel(ctx, r.Filter))
 		}
@@ -166,7 +202,10 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 
 // start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
 // set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
-func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
+func (p *replayer) start(ctx context.Context, sub state.Sub, after string, cutoff int64, reliableQueue, qos0Queue string) {
+	if cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	i := slices.IndexFunc(p.queue, func(r *replay) bool { return r.sub.Filter == sub.Filter })
@@ -176,6 +215,7 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueu
 	}
 	r := p.queue[i]
 	r.sub, r.pending, r.reliable.queue, r.qos0.queue = sub, p.pending[sub.Filter], reliableQueue, qos0Queue
+	r.cutoff = max(r.cutoff, cutoff)
 	r.passes++
 	if !p.running {
 		p.running = true
@@ -248,7 +288,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 			return false
 		}
 		r.after = topic
-		if p.session.skipsOwn(&r.sub, m) {
+		if m.EnqueuedAt > r.cutoff || p.session.skipsOwn(&r.sub, m) {
 			return true
 		}
 		batch := &r.reliable

@@ -32,6 +32,7 @@ type subscribeRequest struct {
 	retainHandling byte
 	shared         bool
 	previous       *state.Sub // the subscription that this one replaces, or nil
+	cutoff         int64      // see replayer.findCutoff
 	code           byte       // code for the SUBACK: the granted QoS, or the reason for failure
 	err            error
 }
@@ -123,7 +124,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
-			c.replayer.start(c.Context(), r.Sub, "", c.reliableQueue, c.qos0Queue)
+			c.replayer.start(c.Context(), r.Sub, "", r.cutoff, c.reliableQueue, c.qos0Queue)
 		}
 	}
 	return nil

@@ -115,3 +115,42 @@ func TestRetainedMessageNeverFollowsItsReplacement(t *testing.T) {
 		}
 	})
 }
+
+// A message that is published after SUBACK arrives through the subscription, so the replay must not repeat it. Here the
+// replay is late because it waits for an earlier one, whose messages the client has not acknowledged yet.
+func TestRetainedMessagePublishedAfterSubackArrivesOnce(t *testing.T) {
+	const backlog = 3*replayBatchMessages + 1 // more than a replay queues without acknowledgements
+	for _, session := range []string{"clean", "expiry=60"} {
+		synctest.Test(t, func(t *testing.T) {
+			ln := frontendtest.NewPipeListener()
+			serveOn(t, "mqtt", ln)
+			sub, pub := newPeer(ln.Dial(t)), newPeer(ln.Dial(t))
+			defer sub.HangUp()
+			defer pub.HangUp()
+			must(t, sub.connect("v=5 id=s rm=1 "+session))
+			must(t, pub.connect("v=5 id=p clean"))
+			step := func(p *peer, script string) {
+				must(t, p.write(script))
+				time.Sleep(time.Second)
+			}
+			step(pub, numbered(backlog, "PUBLISH backlog/%[1]d retain qos=1 id=%[1]d p=x;")+
+				"PUBLISH b/kept retain qos=1 id=2001 p=old; PUBLISH b/replaced retain qos=1 id=2002 p=old")
+			step(sub, "SUBSCRIBE 1 backlog/#:qos=1; SUBSCRIBE 2 a:qos=1 b/+:qos=1")
+			step(pub, "PUBLISH a retain qos=1 id=2003 p=new; PUBLISH b/added retain qos=1 id=2004 p=new; "+
+				"PUBLISH b/replaced retain qos=1 id=2005 p=new")
+			var got []string
+			for {
+				pk, err := sub.await(packets.Publish, time.Second)
+				if err != nil {
+					break
+				}
+				must(t, sub.write(fmt.Sprint("PUBACK ", pk.PacketID)))
+				if !strings.HasPrefix(pk.TopicName, "backlog/") {
+					got = append(got, fmt.Sprintf("%s=%s retain=%t", pk.TopicName, pk.Payload, pk.FixedHeader.Retain))
+				}
+			}
+			equal(t, "messages", strings.Join(got, ", "),
+				"a=new retain=false, b/added=new retain=false, b/replaced=new retain=false, b/kept=old retain=true")
+		})
+	}
+}
