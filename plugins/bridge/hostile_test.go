@@ -94,8 +94,27 @@ func greet(c net.Conn, protocol string, links int) {
 	}
 }
 
-// attack starts an incoming link with a window of 2, to a remote that sends the input on its first connection.
-func attack(t *testing.T, protocol string, greets bool, input []byte, edit ...func(*settings.QueueConfig)) *site {
+// acceptSubscription plays an MQTT remote that accepts a login and one subscription. It turns the keep-alive off, so the
+// link has no reason to reconnect, however long a test takes.
+func acceptSubscription(c net.Conn) {
+	_, _ = packets.ReadPacket(c)
+	_, _ = (&packets.Connack{Properties: &packets.Properties{ServerKeepAlive: new(uint16(0))}}).WriteTo(c)
+	if p, err := packets.ReadPacket(c); err == nil {
+		_, _ = (&packets.Suback{PacketID: p.PacketID(), Reasons: []byte{1}, Properties: &packets.Properties{}}).WriteTo(c)
+	}
+}
+
+// attack starts an incoming link with a window of 2, to a remote that sends the input on every connection.
+func attack(t *testing.T, protocol string, greets bool, input []byte) *site {
+	return attackAfter(t, protocol, func(c net.Conn) {
+		if greets {
+			greet(c, protocol, 1)
+		}
+	}, input)
+}
+
+// attackAfter is like attack, but the remote runs handshake before it sends the input.
+func attackAfter(t *testing.T, protocol string, handshake func(net.Conn), input []byte, edit ...func(*settings.QueueConfig)) *site {
 	s, link := newSite(t, "local", smallBodies), bridge.Link{Direction: "in", Queue: "q", Window: 2}
 	s.declare("q", edit...)
 	if protocol == "mqtt" {
@@ -103,9 +122,7 @@ func attack(t *testing.T, protocol string, greets bool, input []byte, edit ...fu
 		check(t, s.client.Bind(t.Context(), core.Binding{Queue: "q", Filter: "t/#"}))
 	}
 	s.connect(remoteAt("remote", protocol, serve(t, func(c net.Conn) {
-		if greets {
-			greet(c, protocol, 1)
-		}
+		handshake(c)
 		var reading sync.WaitGroup
 		reading.Go(func() { _, _ = io.Copy(io.Discard, c) })
 		_, _ = c.Write(input)
@@ -187,7 +204,11 @@ func TestRemoteThatIgnoresItsCreditTakesLimitedMemory(t *testing.T) {
 				input = append(input, publish(packets.Publish{QoS: 1, PacketID: uint16(i + 1), Payload: []byte(body)})...)
 			}
 		}
-		s := attack(t, protocol, true, input, func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+		handshake := acceptSubscription
+		if protocol == "amqp" {
+			handshake = func(c net.Conn) { greet(c, protocol, 1) }
+		}
+		s := attackAfter(t, protocol, handshake, input, func(c *settings.QueueConfig) { c.MaxMessages = 1 })
 		s.awaitState(bridge.StateBlocked, "full")
 		refused := s.offered.Load()
 		s.await("a retry", func() bool { return s.offered.Load() > refused }) // meanwhile, the remote sends what it can
