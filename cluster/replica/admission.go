@@ -75,13 +75,13 @@ func (r *admissionReport) recordedIn(list []logMember) bool {
 }
 
 func (a *admission) report() admissionReport {
-	md, self, dir := a.meta.get(), a.members.gossip.Self(), filepath.Join(a.opts.Dir, logDir)
+	md, self := a.meta.get(), a.members.gossip.Self()
 	return admissionReport{
 		Self:      logMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
 		ClusterID: md.ClusterID, Log: md.Log, Uptime: time.Since(a.started),
 		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: a.latest.Load().Primary,
 		// Read Checked first: the check records any damage before the server starts.
-		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(dir),
+		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}
 }
 

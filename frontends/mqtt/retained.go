@@ -33,7 +33,7 @@ const (
 	noRetained int64 = 0             // no retained message matches the filter
 	noCutoff   int64 = math.MaxInt64 // the cutoff is unknown, so every retained message is copied
 
-	// Limits on the search for cutoffs, during which SUBACK and the client's next packets wait.
+	// Limits on findCutoff. It delays SUBACK, and the connection handles no other packet while it runs.
 	cutoffMessages = 1000        // per filter
 	cutoffBytes    = 4 << 20     // per filter
 	cutoffTimeout  = time.Second // per SUBSCRIBE
@@ -91,8 +91,8 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// findCutoff returns the time of the newest retained message that matches filter. It returns noCutoff if the messages
-// are too many or cannot be read before ctx ends.
+// findCutoff returns the time of the newest retained message that matches filter. It returns noRetained if none
+// matches. It returns noCutoff if the matches exceed cutoffMessages or cutoffBytes, the read fails, or ctx ends.
 //
 // Call it after binding the filter and before sending SUBACK. Any newer message is then delivered through the binding.
 // The cutoff is not the current time, because the messages may have been stamped by another shard's clock.
