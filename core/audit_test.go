@@ -27,6 +27,20 @@ func Trim(e *Engine) {
 	}
 }
 
+// LowerLoadedLimit makes the next queue that is loaded exceed the limit on loaded queues.
+func LowerLoadedLimit(e *Engine) {
+	e.queues.mu.Lock()
+	defer e.queues.mu.Unlock()
+	e.queues.limit = 0
+}
+
+// HoldDeadLetters makes the dead letters of an existing queue wait, as they do while another queue of the same user
+// moves its own. They continue when the returned function is called.
+func HoldDeadLetters(e *Engine, name string) (release func()) {
+	q, _ := e.queue(name)
+	return e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
+}
+
 // Loaded returns how many queues are in memory.
 func Loaded(e *Engine) int {
 	e.queues.mu.RLock()

@@ -355,18 +355,19 @@ func (p *queueOps) rollback() {
 //	}
 type queueOpsList struct {
 	publisher *Client
-	size      int    // total size of the publisher's messages; see sequencer.admit
-	largest   int    // size of the largest of those messages
-	body      int    // size of the largest body that is new to the broker
-	endTurn   func() // set while the list has the publisher's turn; see spend
+	size      int      // total size of the publisher's messages; see sequencer.admit
+	largest   int      // size of the largest of those messages
+	body      int      // size of the largest body that is new to the broker
+	endTurn   func()   // set while the list has the publisher's turn; see spend
+	pinned    []*queue // queues that stay loaded until end; see queue
 
 	opsAttempt
 }
 
 // opsAttempt is the part of a queueOpsList that each attempt builds anew.
 type opsAttempt struct {
-	parts   []queueOps // one per queue
-	index   map[*queue]int
+	parts   []queueOps           // one per queue
+	index   map[QID]int          // positions in parts; a queue that was reloaded has two objects, but one ID
 	retain  []*fanout            // topic publishes with Retain set
 	tapped  []*fanout            // topic publishes that began while a tap was open
 	fence   *sync.RWMutex        // set while a publish with Retain is in progress; see retainedStore.fence
@@ -454,8 +455,32 @@ func (l *queueOpsList) leaveFence() {
 	}
 }
 
+// queue is like Engine.queue, but pins the queue if it has to be loaded. Otherwise, loading the last queues of a large
+// operation would evict its first ones, in every attempt.
+func (l *queueOpsList) queue(name string) (*queue, error) {
+	e := l.publisher.engine
+	if q := e.queues.get(name); q != nil {
+		return q, e.life.CheckServing()
+	}
+	q, err := e.queue(name)
+	if err == nil {
+		l.pin(q)
+	}
+	return q, err
+}
+
+// pin keeps q loaded until end. If q has already been evicted, commitOps notices, and the next attempt loads it again.
+func (l *queueOpsList) pin(q *queue) {
+	if q.pin() {
+		l.pinned = append(l.pinned, q)
+	}
+}
+
 // end releases what the list holds.
 func (l *queueOpsList) end() {
+	for _, q := range l.pinned {
+		q.unpin()
+	}
 	if l.leaveFence(); l.endTurn == nil {
 		return
 	}
@@ -469,13 +494,13 @@ func (l *queueOpsList) end() {
 // of returns the operations for q, adding an empty entry to the list if q has none. The next call may reallocate the
 // list, which invalidates the returned pointer.
 func (l *queueOpsList) of(q *queue) *queueOps {
-	i, ok := l.index[q]
+	i, ok := l.index[q.id]
 	if !ok {
 		if l.index == nil {
-			l.index = make(map[*queue]int)
+			l.index = make(map[QID]int)
 		}
 		i = len(l.parts)
-		l.index[q] = i
+		l.index[q.id] = i
 		l.parts = append(l.parts, queueOps{q: q})
 	}
 	return &l.parts[i]

@@ -61,8 +61,20 @@ func unlockBoth(a, b *queue) {
 // deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
 // already have the status lanes.LeaseDead.
 func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
+	if !q.pin() {
+		return nil // the reloaded queue finds the messages again, as it would after a restart
+	}
+	defer q.unpin()
+	target := deadLetterTarget{q}
+	dlq := target.resolve()
+	for dlq != nil && !dlq.pin() {
+		dlq = target.resolve()
+	}
+	if dlq != nil {
+		defer dlq.unpin()
+	}
 	var last *commit
-	for dlq := (deadLetterTarget{q}).resolve(); len(seqs) > 0; {
+	for len(seqs) > 0 {
 		// The queues of one user take turns, so that they do not all load large messages at once.
 		endTurn := e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
 		e.seq.admit(0)

@@ -296,6 +296,7 @@ func (e *Engine) start() error {
 		})
 	}
 	e.life.Background(e.sweep)
+	e.life.Background(e.limitLoaded)
 	e.life.Background(e.idle.run)
 	return nil
 }

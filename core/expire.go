@@ -46,8 +46,6 @@ func (e *Engine) sweep() {
 			heads = e.sweepOnce(heads)
 			e.retained.sweep()
 			e.quotas.Sweep()
-		case <-e.queues.trimWake:
-			e.trim()
 		case <-e.life.Closing:
 			return
 		case <-e.life.Failed:
@@ -162,7 +160,7 @@ func (q *queue) evict() int64 {
 	busy := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.Due.Paging || q.lanes.Tail.Paging || q.lanes.Due.Next != 0 && parked > 0
-	if q.deleted || q.evicted || busy || q.idleSweeps < evictAfter {
+	if q.deleted || q.evicted || busy || q.pins.Load() > 0 || q.idleSweeps < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
@@ -176,8 +174,35 @@ func (q *queue) evict() int64 {
 	return q.headAt
 }
 
-// trim keeps a client that publishes to very many queues from exhausting memory between two periodic sweeps. It unloads
-// the queues that have not been used since the previous trim.
+// pin prevents the queue's eviction until unpin is called. It returns false, and does nothing, if the queue has already
+// been evicted.
+func (q *queue) pin() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.evicted {
+		q.pins.Add(1)
+	}
+	return !q.evicted
+}
+
+func (q *queue) unpin() { q.pins.Add(-1) }
+
+// limitLoaded calls trim whenever too many queues are loaded, so that a client that uses very many queues cannot
+// exhaust memory. It runs until the engine stops, separately from sweep, because one sweep can take many seconds.
+func (e *Engine) limitLoaded() {
+	for {
+		select {
+		case <-e.queues.trimWake:
+			e.trim()
+		case <-e.life.Closing:
+			return
+		case <-e.life.Failed:
+			return
+		}
+	}
+}
+
+// trim unloads the queues that have not been used since the previous trim.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.Stopped() {
@@ -189,6 +214,10 @@ func (e *Engine) trim() {
 
 // expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
 func (q *queue) expireAll() {
+	if !q.pin() {
+		return // the next sweep loads the queue again
+	}
+	defer q.unpin()
 	for !q.engine.life.Stopped() {
 		keep := deadLetterTarget{q}.takesExpired()
 		if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {

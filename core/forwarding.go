@@ -18,7 +18,7 @@ type forwarder struct {
 	parts   *queueOpsList
 	fan     *fanout // creates the copies of this one message
 	op      int32
-	visited []*queue
+	visited []QID
 }
 
 // forward follows the rules for a message sent to q, adds the resulting operations to the list, and returns
@@ -35,7 +35,7 @@ func (e *Engine) forward(l *queueOpsList, q *queue, m *Message, op int32) (Messa
 // follow applies the rules of q to the message. The main argument is true if the original message is being forwarded,
 // and false if it is a copy made by a CopyTo rule.
 func (fw *forwarder) follow(q *queue, main bool) error {
-	fw.visited = append(fw.visited, q)
+	fw.visited = append(fw.visited, q.id)
 	cfg := q.config()
 	// A message that q only forwards still counts as a publish to q, so it restarts q's idle period.
 	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 {
@@ -79,11 +79,11 @@ func (fw *forwarder) next(from *queue, name string, isCopy bool) (*queue, error)
 		}
 		return nil, nil
 	}
-	q, err := fw.engine.queue(name)
+	q, err := fw.parts.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
 		return nil, err
-	case err == nil && slices.Contains(fw.visited, q):
+	case err == nil && slices.Contains(fw.visited, q.id):
 		return nil, nil
 	case err == nil && len(fw.visited) < maxForwardingQueues:
 		if !q.isDeleted() && q.memory == nil {
@@ -121,7 +121,7 @@ func (fw *forwarder) put(q *queue, cfg *settings.QueueConfig, main bool) error {
 		return err
 	}
 	if main {
-		if q != fw.visited[0] && d.tooLarge(cfg) {
+		if q.id != fw.visited[0] && d.tooLarge(cfg) {
 			return fmt.Errorf("queue %q: %w: the queue's limit is %d bytes", q.name, ErrTooLarge, cfg.MaxMessageBytes)
 		}
 		d.copy, d.op = false, fw.op
@@ -143,6 +143,10 @@ func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async fun
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
+	if !q.pin() { // every attempt starts from q
+		return nil, nil, errEvicted
+	}
+	defer q.unpin()
 	l := queueOpsList{publisher: c}
 	defer l.end()
 	l.measure(msgs...)
@@ -155,22 +159,22 @@ func (e *Engine) publishForwarded(c *Client, q *queue, msgs []Message, async fun
 		for i := 0; i < len(msgs) && err == nil; i++ {
 			out[i].id, err = e.forward(&l, q, &msgs[i], int32(i))
 		}
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	done, err = e.commitOps(&l, func(batch *commitBatch) {
-		for i := range l.parts {
-			for j := range l.parts[i].pending {
-				if d := &l.parts[i].pending[j]; !d.copy {
-					out[d.op] = *d
+		if err != nil {
+			continue
+		}
+		done, err = e.commitOps(&l, func(batch *commitBatch) {
+			for i := range l.parts {
+				for j := range l.parts[i].pending {
+					if d := &l.parts[i].pending[j]; !d.copy {
+						out[d.op] = *d
+					}
 				}
 			}
-		}
-		if async != nil {
-			batch.onPublished(async, func() []Published { return appendPublished(nil, out) })
-		}
-	})
+			if async != nil {
+				batch.onPublished(async, func() []Published { return appendPublished(nil, out) })
+			}
+		})
+	}
 	if err == ErrNoQueue && len(l.parts) > 0 {
 		// A destination queue is being deleted. Return errEvicted, so that the caller retries and follows the rules
 		// again.

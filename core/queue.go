@@ -32,6 +32,7 @@ type queue struct {
 	skipped atomic.Pointer[error]
 
 	longPolls atomic.Int32 // number of receives that are in longPoll
+	pins      atomic.Int32 // number of operations that need the queue to stay loaded; see pin
 
 	mu      sync.Mutex
 	deleted bool // the queue was deleted; it stays in Engine.queues until the deletion is durable

@@ -193,12 +193,14 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
 	q, err := e.loadQueue(name)
-	if err == nil {
+	for err == nil {
 		if info, pending, ok := q.redeclare(); ok {
 			e.loadMu.Unlock()
 			return info, false, wait(ctx, pending)
 		}
-		err = ErrNoQueue
+		if err = ErrNoQueue; !q.isDeleted() {
+			q, err = e.loadQueue(name) // the queue was only evicted
+		}
 	}
 	if err == ErrNoQueue {
 		err = cmp.Or(refused, e.checkDeadLetter(name, cfg.Redelivery.DeadLetterQueue))

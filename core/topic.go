@@ -163,7 +163,7 @@ func (e *Engine) targets(l *queueOpsList, p *TopicPublish) (_ []target, subscrib
 			}
 			continue
 		}
-		q, err := e.queue(b.Queue)
+		q, err := l.queue(b.Queue)
 		switch {
 		case err == ErrNoQueue || err == nil && q.id != b.id:
 			continue // the bound queue is being deleted
@@ -297,7 +297,7 @@ func (f *fanout) parts(l *queueOpsList) ([]queueOps, error) {
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
 	for n := 0; len(targets) > 0; targets = targets[n:] {
 		q := targets[0].q
-		for n = 1; n < len(targets) && targets[n].q == q; n++ {
+		for n = 1; n < len(targets) && targets[n].q.id == q.id; n++ {
 		}
 		from, cfg := len(pending), q.config()
 		// Reading a topic must not affect its publishers, so only the operator or a user who may publish can make

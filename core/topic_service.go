@@ -185,7 +185,7 @@ func (c *Client) AuthorizeSubscription(s Subscription) error {
 	}
 	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
 		if err == nil {
-			_, err = c.engine.subscriberQueue(name)
+			_, err = subscriberQueue(c.engine.queue, name)
 		}
 	}
 	return c.auditDenial(err)
@@ -256,12 +256,12 @@ func (s *Subscribed) Close() {
 	}
 }
 
-// subscriberQueue returns the named queue, or nil if there is no stored queue of that name.
-func (e *Engine) subscriberQueue(name string) (*queue, error) {
+// subscriberQueue looks up the named queue. It returns nil if there is no stored queue of that name.
+func subscriberQueue(lookup func(name string) (*queue, error), name string) (*queue, error) {
 	if name == "" {
 		return nil, nil
 	}
-	q, err := e.queue(name)
+	q, err := lookup(name)
 	switch {
 	case err == ErrNoQueue || err == nil && (q.isDeleted() || q.memory != nil):
 		return nil, nil
@@ -369,7 +369,7 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 	if t.Queue == "" {
 		return nil
 	}
-	q, err := c.engine.subscriberQueue(t.Queue)
+	q, err := subscriberQueue(c.list.queue, t.Queue)
 	if q == nil || err != nil {
 		return fmt.Errorf("queue %q: %w", t.Queue, cmp.Or(err, ErrNoQueue))
 	}
@@ -436,7 +436,7 @@ func (c *subscriberCopies) add(b *binding) error {
 func (c *subscriberCopies) destination(b *binding, made *Copy) (*queue, error) {
 	s, e := b.subscribed, c.engine
 	fits := func(q *queue) bool { return q != nil && checkMessage(made.Message, sizeLimit(q)) == nil }
-	q, misplaced := e.subscriberQueue(s.Queue)
+	q, misplaced := subscriberQueue(c.list.queue, s.Queue)
 	switch {
 	case misplaced != nil && !errors.Is(misplaced, ErrCrossShard):
 		return nil, misplaced
@@ -447,7 +447,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (*queue, error) {
 	if q == nil {
 		reason = discard.NoQueue
 	}
-	if q, err := e.subscriberQueue(s.DeadLetterQueue); err != nil {
+	if q, err := subscriberQueue(c.list.queue, s.DeadLetterQueue); err != nil {
 		return nil, err
 	} else if q != nil && s.User != nil && e.actAs(*s.User).CheckQueue(access.Write, q.name) != nil {
 		reason = discard.Denied

@@ -303,7 +303,7 @@ func (t *Tx) addOps(l *queueOpsList, out []Published) error {
 		q := byName[op.queue]
 		if q == nil {
 			var err error
-			if q, err = e.queue(op.queue); err == ErrNoQueue && op.msg == nil {
+			if q, err = l.queue(op.queue); err == ErrNoQueue && op.msg == nil {
 				if op.settle.mustHold {
 					return fmt.Errorf("queue %q: %w", op.queue, ErrNotHeld)
 				}
@@ -328,6 +328,7 @@ func (t *Tx) addOps(l *queueOpsList, out []Published) error {
 			p.settle = append(p.settle, op.settle)
 			if p.dlq == nil {
 				if p.dlq = (deadLetterTarget{q}).resolveFor(t.client, &op.settle); p.dlq != nil {
+					l.pin(p.dlq)
 					// Add the dead-letter queue to the list, so that the commit locks it too. The call may reallocate
 					// the list, so p must not be used afterward.
 					l.of(p.dlq)

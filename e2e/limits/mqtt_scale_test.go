@@ -20,6 +20,7 @@ const (
 	mqttOffline       = 300
 	mqttOfflineSoak   = 100_000
 	mqttGroupSoak     = 1_000 // number of offline sessions that share one topic filter
+	mqttBroadcastSoak = 30_000
 	mqttOfflineRSS    = 500 << 20
 	mqttOfflineStart  = 2 * time.Second
 	mqttRetained      = 3_000
@@ -66,15 +67,14 @@ func TestMQTTIdleConnections(t *testing.T) {
 	n.RequireAlive()
 }
 
-// TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. The broker must restart quickly
-// with the sessions intact.
-func TestMQTTManyOfflineSessions(t *testing.T) {
-	count, group := harness.SoakOr(mqttOffline, mqttOfflineSoak), harness.SoakOr(mqttOffline, mqttGroupSoak)
-	data := t.TempDir()
-	n := harness.StartNode(t, "--data", data)
-	session := func(i int) harness.MQTTSession { return harness.MQTTSession{ID: fmt.Sprint("away-", i), Expiry: 3600} }
+func offlineSession(i int) harness.MQTTSession {
+	return harness.MQTTSession{ID: fmt.Sprint("away-", i), Expiry: 3600}
+}
+
+// createOfflineSessions creates count sessions and disconnects them. Session i subscribes to away/N/#, with N = i/group.
+func createOfflineSessions(t *testing.T, n *harness.Node, count, group int) {
 	harness.Concurrently(count, func(i int) {
-		p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
+		p, err := harness.TryDialMQTT(t, n.MQTT, offlineSession(i))
 		if err != nil {
 			t.Errorf("create session %d: %v", i, err)
 			return
@@ -83,6 +83,33 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 		_ = p.Write(packets.NewControlPacket(packets.DISCONNECT))
 		_ = p.Conn.Close()
 	})
+}
+
+// TestMQTTBroadcastToOfflineSessions publishes one message to a whole fleet. In a soak run, the fleet has more queues
+// than the broker keeps in memory.
+func TestMQTTBroadcastToOfflineSessions(t *testing.T) {
+	count := harness.SoakOr(mqttOffline, mqttBroadcastSoak)
+	n := harness.StartNode(t, "--data", t.TempDir())
+	createOfflineSessions(t, n, count, count)
+	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+	began := time.Now()
+	publisher.MustPublish(t, harness.Publication{Topic: "away/0/x", Body: "update"})
+	t.Logf("published to %d sessions in %v", count, time.Since(began))
+	for i := 0; i < count; i += count / 20 {
+		if m := harness.DialMQTT(t, n.MQTT, offlineSession(i)).Next(t); string(m.Payload) != "update" {
+			t.Errorf("session %d: got message %v, want the broadcast", i, m)
+		}
+	}
+	checkRSS(t, n, "after the broadcast", mqttOfflineRSS)
+}
+
+// TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. The broker must restart quickly
+// with the sessions intact.
+func TestMQTTManyOfflineSessions(t *testing.T) {
+	count, group := harness.SoakOr(mqttOffline, mqttOfflineSoak), harness.SoakOr(mqttOffline, mqttGroupSoak)
+	data := t.TempDir()
+	n := harness.StartNode(t, "--data", data)
+	createOfflineSessions(t, n, count, group)
 	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
 	var first, later []time.Duration
 	for i := range count / group {
@@ -116,7 +143,7 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 	for k := range resumes {
 		i := k * (count - 1) / (resumes - 1)
 		began := time.Now()
-		p := harness.DialMQTT(t, n.MQTT, session(i))
+		p := harness.DialMQTT(t, n.MQTT, offlineSession(i))
 		for body := range mqttOfflineBodies {
 			if m := p.Next(t); string(m.Payload) != strconv.Itoa(body) || !p.SessionPresent {
 				t.Fatalf("session %d: got message %v, want payload %d; Session Present = %v, want true", i, m, body, p.SessionPresent)
