@@ -359,7 +359,7 @@ type queueOpsList struct {
 	largest   int      // size of the largest of those messages
 	body      int      // size of the largest body that is new to the broker
 	endTurn   func()   // set while the list has the publisher's turn; see spend
-	pinned    []*queue // queues that stay loaded until end; see queue
+	pinned    []*queue // queues that stay loaded until end; see queueOpsList.queue
 
 	opsAttempt
 }
@@ -455,8 +455,9 @@ func (l *queueOpsList) leaveFence() {
 	}
 }
 
-// queue is like Engine.queue, but pins the queue if it has to be loaded. Otherwise, loading the last queues of a large
-// operation would evict its first ones, in every attempt.
+// queue is like Engine.queue, but pins the queue if it has to be loaded. Without the pin, loading the last queues of a
+// large operation would evict its first ones, in every attempt. A queue that is already loaded is not pinned, which
+// keeps the common case cheap. If it is evicted, the next attempt pins it.
 func (l *queueOpsList) queue(name string) (*queue, error) {
 	e := l.publisher.engine
 	if q := e.queues.get(name); q != nil {
@@ -469,7 +470,7 @@ func (l *queueOpsList) queue(name string) (*queue, error) {
 	return q, err
 }
 
-// pin keeps q loaded until end. If q has already been evicted, commitOps notices, and the next attempt loads it again.
+// pin keeps q loaded until end, unless q has already been evicted.
 func (l *queueOpsList) pin(q *queue) {
 	if q.pin() {
 		l.pinned = append(l.pinned, q)

@@ -368,13 +368,22 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 }
 
 // checkShares returns ErrQuota if there is an ACL, and dead letters would move from one payer to another that has no
-// room for them. The source's payer could otherwise store any number of messages and message groups.
+// room for them. The source's payer could otherwise store any number of messages and message groups. It also
+// fails if the payer of dlq has no memory to load that queue.
 func (t deadLetterTarget) checkShares(dlq *queue) error {
-	if dlq.engine.acl() == nil || dlq.lanes.Usage.Payer == t.source.lanes.Usage.Payer {
+	if dlq.engine.acl() == nil {
 		return nil
 	}
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
+	if !dlq.loaded && !dlq.evicted && dlq.lanes.AdmitLoad() != nil {
+		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no groups or leases to load
+			return err
+		}
+	}
+	if dlq.lanes.Usage.Payer == t.source.lanes.Usage.Payer {
+		return nil
+	}
 	return cmp.Or(dlq.checkSpaceLocked(0), dlq.lanes.AdmitGroups(1))
 }
 

@@ -160,7 +160,7 @@ func expectOnce(t *testing.T, n *node, body string, queues ...string) {
 }
 
 // trimmingStore is a Store that evicts all idle queues whenever a queue is loaded. An operation on a few queues then
-// meets the evictions that an operation on tens of thousands of queues causes.
+// sees the same evictions as an operation on tens of thousands of queues.
 type trimmingStore struct {
 	core.Store
 	engine atomic.Pointer[core.Engine] // nil turns the evictions off
@@ -197,6 +197,16 @@ func TestOperationOnManyQueuesSurvivesEvictions(t *testing.T) {
 		"forwarding": func(t *testing.T, n *node) { publish(t, n, text("x")) },
 		"topic in a transaction": func(t *testing.T, n *node) {
 			transact(t, n, func(tx *core.Tx) error { return tx.PublishTopic(toTopic) })
+		},
+		"subscriptions": func(t *testing.T, n *node) {
+			service := n.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{"service"}})
+			unchanged := func(o *core.Offer) core.Copy { return core.Copy{Message: o.Message} }
+			for _, q := range queues {
+				if _, err := service.Subscribe(core.Subscription{Topic: "service", Queue: q, Copy: unchanged}, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			publishTo(t, n, core.TopicPublish{Topic: "service", Messages: toTopic.Messages})
 		},
 		"queues in a transaction": func(t *testing.T, n *node) {
 			transact(t, n, func(tx *core.Tx) (err error) {

@@ -157,10 +157,11 @@ func (q *queue) evict() int64 {
 	q.idleSweeps++
 	q.dispatch.Selectors.DropIdle(e.clock.Now())
 	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
-	busy := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+	busy := parked > 0 || q.use.consumers > 0 || q.longPolls.Load() > 0 || q.pins.Load() > 0 ||
+		q.leases.Held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.Due.Paging || q.lanes.Tail.Paging || q.lanes.Due.Next != 0 && parked > 0
-	if q.deleted || q.evicted || busy || q.pins.Load() > 0 || q.idleSweeps < evictAfter {
+	if q.deleted || q.evicted || busy || q.idleSweeps < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
@@ -202,7 +203,7 @@ func (e *Engine) limitLoaded() {
 	}
 }
 
-// trim unloads the queues that have not been used since the previous trim.
+// trim unloads the queues that have not been used since the previous trim or sweep.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.Stopped() {

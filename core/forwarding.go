@@ -41,7 +41,11 @@ func (fw *forwarder) follow(q *queue, main bool) error {
 	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 {
 		q.mu.Lock()
 		q.use.published(q, nil)
+		evicted := q.evicted
 		q.mu.Unlock()
+		if evicted {
+			return errEvicted
+		}
 	}
 	for _, name := range cfg.Forwarding.CopyTo {
 		to, err := fw.next(q, name, true)

@@ -426,6 +426,38 @@ func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
 	})
 }
 
+// A receive must not try forever to move a message to a dead-letter queue that its user has no memory to load.
+func TestDeadLetterQueueThatCannotBeLoadedKeepsMessages(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.GroupBytes = 128 << 10 }, func(t *testing.T, n *aclNode) { // 256 groups
+		msgs := make([]core.Message, 140)
+		for i := range msgs {
+			msgs[i].Group = fmt.Sprint(i)
+		}
+		for _, name := range []string{"a-1", "a-2", "a-dead"} {
+			n.ok(n.declare("ann", name, settings.QueueConfig{}))
+			n.ok(n.send("ann", name, msgs...))
+			n.restart()
+		}
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 1}}))
+		for _, name := range []string{"a-q", "a-1", "a-2"} {
+			n.ok(n.send("ann", name, core.Message{}))
+		}
+		receive := func(want int) {
+			t.Helper()
+			got, err := n.as("ann").Receive(t.Context(), "a-q", core.ReceiveOptions{Max: 1, Visibility: time.Second}, nil)
+			if err != nil || len(got) != want {
+				t.Errorf("Receive = %d messages, %v; want %d", len(got), err, want)
+			}
+			time.Sleep(15 * time.Second)
+		}
+		receive(1)
+		receive(1)
+		n.ok(n.as("ann").Purge(t.Context(), "a-1"))
+		receive(0)
+		n.holds("a-dead", 141)
+	})
+}
+
 func TestReaderCannotStopATopic(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		one := settings.QueueConfig{MaxMessages: 1, Overflow: settings.OverflowReject}

@@ -606,6 +606,10 @@ func (r *mover) step(limit int) moveStep {
 	if err != nil {
 		return r.afterError(r.Source, err)
 	}
+	if !q.pin() {
+		return r.afterError(r.Source, errEvicted)
+	}
+	defer q.unpin()
 	scan := search{engine: e, name: r.Source, matcher: r.matcher, page: SearchPage{Next: r.next}, batchSize: limit, task: r.moveTask}
 	scan.page.Next.Shard = uint16(e.shard)
 	scan.batch, scan.headers = make([]candidate, 0, r.scanned), make([]byte, 0, r.scannedBytes+r.scannedBytes/8)

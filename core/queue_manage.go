@@ -198,7 +198,9 @@ func (e *Engine) declare(ctx context.Context, c *Client, name string, cfg settin
 			e.loadMu.Unlock()
 			return info, false, wait(ctx, pending)
 		}
-		if err = ErrNoQueue; !q.isDeleted() {
+		if q.isDeleted() {
+			err = ErrNoQueue
+		} else {
 			q, err = e.loadQueue(name) // the queue was only evicted
 		}
 	}

@@ -824,7 +824,7 @@ func (e *Engine) limitFanout(bindings []*binding, n int) []*binding {
 }
 
 // skipCopies counts n messages that b missed because its payer's bindings needed too much work. If the queue is the
-// internal queue of a subscription, its next receive fails with the given error.
+// internal queue of a subscription, and stays loaded, its next receive fails with the given error.
 func (e *Engine) skipCopies(b *binding, n int, reason error) {
 	e.discards.Add(discard.TooCostly, b.Queue, int64(n))
 	if q := e.queues.get(b.Queue); q != nil && q.skipped.Load() == nil && e.reservedQueue(q.name) {
