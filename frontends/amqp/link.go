@@ -62,6 +62,9 @@ func (s *session) attach(theirs *wire.Attach) error {
 	default:
 		err = l.attachProducer(theirs, &ours)
 	}
+	if err != nil && !l.dynamic {
+		l.address, l.name = "", destination.Name{} // a refused link needs only its handle, and the address can be large
+	}
 	c.Account.Add(linkBytes + len(l.address))
 	c.Lock()
 	switch {
