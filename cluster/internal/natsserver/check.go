@@ -31,7 +31,8 @@ const (
 	checksumSize   = 8
 	recordHeader   = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)
 	hasHeaders     = 1 << 31 // bit of a record's length field that is set if the record has headers
-	deletionFlags  = 3 << 62 // bits of a record's sequence number that mark a deletion
+	erased         = 1 << 63 // bit of a record's sequence number that is set if the record has been overwritten
+	tombstone      = 1 << 62 // bit of a record's sequence number that is set if the record deletes an earlier one
 	entryHeader    = 42      // size in bytes: leader, term, commit index, previous term and index (8 each), item count (2)
 	snapshotHeader = 20      // size in bytes: term (8), index (8), length of the peer list (4)
 
@@ -140,7 +141,15 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	le, dir := binary.LittleEndian, filepath.Join(groupsDir, group)
 	log := in.checkSnapshot(group)
 	log.newSnapshot = log.PIndex > known.PIndex
+	snapshotIndex := log.PIndex
 	intact := in.scan(dir, func(index uint64, entry []byte) {
+		if index&tombstone != 0 {
+			// NATS deletes entries once a snapshot covers them. It never reads them again, even if they remain in the block.
+			if index &^= tombstone; snapshotIndex < index && index <= log.PIndex {
+				in.damaged(dir, "the snapshot that replaced Raft entry %d is missing", index)
+			}
+			return
+		}
 		if index > log.PIndex+1 {
 			in.damaged(dir, "Raft entries %d to %d are missing", log.PIndex+1, index-1)
 		}
@@ -244,6 +253,9 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	}
 	next, last := max(state.FirstSeq, log.purgedBelow, 1), uint64(0)
 	in.scan(dir, func(seq uint64, _ []byte) {
+		if seq&tombstone != 0 {
+			return
+		}
 		if last = max(last, seq); seq == next {
 			next++
 		}
@@ -261,7 +273,7 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	}
 }
 
-// scan visits the records of a stream or Raft log in order, and reports whether all were readable.
+// scan visits the records of a stream or Raft log in order, including tombstones, and reports whether all were readable.
 //
 // NATS stores records in files called blocks. Like NATS, scan skips the rest of a block after an unreadable record.
 //
@@ -315,7 +327,7 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 		if !bytes.Equal(b[size-checksumSize:size], checksum(b[4:20], b[recordHeader:start], data)) {
 			return false
 		}
-		if seq := le.Uint64(b[4:]); seq&deletionFlags == 0 {
+		if seq := le.Uint64(b[4:]); seq&erased == 0 {
 			visit(seq, data[headers:])
 		}
 		b = b[size:]

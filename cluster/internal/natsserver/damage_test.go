@@ -250,6 +250,40 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	check("trimmed", c.options[0].Dir, raftBlock, bytes.Clone, "intact")
 }
 
+// If a snapshot covers only part of a block, NATS leaves the covered entries in the block and appends tombstones. Those
+// entries cannot replace a lost snapshot: NATS would ignore them, and then discard the rest of the Raft log.
+func TestInspectDetectsLostSnapshotOfPartlyCompactedLog(t *testing.T) {
+	c := startDamageCluster(t)
+	groups := []string{metaGroup, c.group(0)}
+	for _, group := range groups {
+		node := c.running[0].raftNode(group)
+		c.await("a Raft entry that server 0 has not applied", func() bool {
+			paused := node.PauseApply() == nil // fails on the leader
+			if last, committed, _ := node.Progress(); paused && last > committed {
+				return true
+			}
+			for i, s := range c.running {
+				// A new leader, server 1 or 2, adds an entry. StepDown fails on a follower.
+				_ = s.raftNode(group).StepDown(c.running[i%2+1].raftNode(group).ID())
+			}
+			return false
+		})
+	}
+	c.stop(0) // writes snapshots of the applied entries
+	for _, group := range groups {
+		dir := copyDir(t, c.options[0].Dir)
+		p, err := readProgress(dir)
+		noError(t, err)
+		if in := inspect(dir, p); in.damage != "" {
+			t.Fatalf("damage before any edit: %s", in.damage)
+		}
+		editFile(t, dir, filepath.Join(groupsDir, group, "snapshots/*"), deleteFile)
+		if inspect(dir, p).damage == "" {
+			t.Errorf("the loss of the snapshot of %s is not detected", group)
+		}
+	}
+}
+
 // The test sets up three servers:
 //   - Server 0 has all acknowledged records, but is down.
 //   - Server 1 was offline when the last records were written.
