@@ -457,7 +457,7 @@ func (l *queueOpsList) leaveFence() {
 
 // queue is like Engine.queue, but pins the queue if it has to be loaded. Without the pin, loading the last queues of a
 // large operation would evict its first ones, in every attempt. A queue that is already loaded is not pinned, which
-// keeps the common case cheap. If it is evicted, the next attempt pins it.
+// keeps the common case cheap. If it is evicted, the attempt fails, and the attempt that reloads it pins it.
 func (l *queueOpsList) queue(name string) (*queue, error) {
 	e := l.publisher.engine
 	if q := e.queues.get(name); q != nil {

@@ -59,7 +59,7 @@ func unlockBoth(a, b *queue) {
 }
 
 // deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
-// already have the status lanes.LeaseDead.
+// already have the status lanes.LeaseDead. It does nothing if q has been evicted.
 func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
 	if !q.pin() {
 		return nil // the reloaded queue finds the messages again, as it would after a restart
@@ -368,8 +368,8 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 }
 
 // checkShares returns ErrQuota if there is an ACL, and dead letters would move from one payer to another that has no
-// room for them. The source's payer could otherwise store any number of messages and message groups. It also
-// fails if the payer of dlq has no memory to load that queue.
+// room for them. The source's payer could otherwise store any number of messages and message groups. With an ACL, it
+// also fails if the payer of dlq has no memory to load that queue.
 func (t deadLetterTarget) checkShares(dlq *queue) error {
 	if dlq.engine.acl() == nil {
 		return nil

@@ -31,7 +31,7 @@ type queue struct {
 	// skipped tells the next receive from an internal queue why a topic message was not copied to it; see skipCopies.
 	skipped atomic.Pointer[error]
 
-	longPolls atomic.Int32 // number of receives that are in longPoll
+	longPolls atomic.Int32 // number of long polls in progress, which keep the queue loaded
 	pins      atomic.Int32 // number of operations that need the queue to stay loaded; see pin
 
 	mu      sync.Mutex

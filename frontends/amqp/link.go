@@ -62,7 +62,7 @@ func (s *session) attach(theirs *wire.Attach) error {
 	default:
 		err = l.attachProducer(theirs, &ours)
 	}
-	if err != nil && !l.dynamic {
+	if err != nil && !l.dynamic { // removeLinks needs the name of a dynamic link
 		l.address, l.name = "", destination.Name{} // a refused link needs only its handle, and the address can be large
 	}
 	c.Account.Add(linkBytes + len(l.address))
