@@ -71,3 +71,10 @@ func (c *Conn) LogIn(user string, onEvict func()) error {
 	}
 	return nil
 }
+
+// EndSession closes the connection's account and drops the callback that was passed to LogIn. The session's state can
+// then be garbage collected while Close lingers.
+func (c *Conn) EndSession() {
+	c.account.Close()
+	c.onEvict.Store(new(func() {}))
+}

@@ -249,6 +249,10 @@ func amqpAttacks(body string) []attack {
 			c.write(wire.Frame{Channel: uint16(1 + t.nth), Body: &wire.Begin{Window: openWindow()}})
 		})}},
 		{name: "links", steps: []step{many(func(c *amqpClient, _ turn) { c.attach(amqptest.Sender("")) })}},
+		{name: "links with long addresses", steps: []step{many(func(c *amqpClient, t turn) {
+			c.ignoresRefusals = true
+			c.attach(amqptest.Sender(t.queue("q").name + "?" + strings.Repeat("&", 10_000)))
+		})}},
 		{name: "refused links", steps: []step{refused(10_000), refused(0)}},
 		{name: "empty transactions", steps: []step{many(func(c *amqpClient, _ turn) { c.coordinate(wire.TypeDeclare) })}},
 		{name: "large unfinished messages", steps: []step{large}},

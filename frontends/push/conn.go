@@ -83,7 +83,7 @@ func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
 	c.Handler = s.options.NewHandler(c)
 	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
 	s.mu.Lock()
-	s.conns[c] = struct{}{}
+	s.conns[socket] = c
 	s.mu.Unlock()
 	if c.Draining() {
 		c.interrupt() // shutdown has begun, and Server.drain may have missed this new connection
@@ -132,23 +132,31 @@ func (c *Conn) close() {
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
 	c.Unlock()
-	c.Account.Close()
-	// The client can keep the socket lingering. Meanwhile, it counts as a connection without a login.
-	bytes, abort := connBytes, func() { _ = frontends.Unwrap(c.Socket).Close() }
-	if _, ws := c.Socket.(*webSocket); ws || frontends.IsTLS(c.Socket) {
-		bytes = webSocketBytes
-	}
-	defer c.server.options.Host.Memory.Admit(bytes, c.Socket.RemoteAddr(), abort).Close()
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
 		if c.Draining() {
 			socket.SetLinger(drainingLingerTime)
 		}
 	}
-	_ = c.Socket.Close()
-	c.server.mu.Lock()
-	delete(c.server.conns, c)
-	c.server.mu.Unlock()
+	c.accepted.EndSession()
+	c.server.closeSocket(c.Socket)
+}
+
+// closeSocket closes the socket of a finished connection. The client can keep the socket lingering. Meanwhile, it counts
+// as a connection without a login, so nothing may refer to the Conn: its memory is no longer charged to anyone.
+func (s *Server) closeSocket(socket net.Conn) {
+	s.mu.Lock()
+	s.conns[socket] = nil
+	s.mu.Unlock()
+	bytes, abort := connBytes, func() { _ = frontends.Unwrap(socket).Close() }
+	if _, ws := socket.(*webSocket); ws || frontends.IsTLS(socket) {
+		bytes = webSocketBytes
+	}
+	defer s.options.Host.Memory.Admit(bytes, socket.RemoteAddr(), abort).Close()
+	_ = socket.Close()
+	s.mu.Lock()
+	delete(s.conns, socket)
+	s.mu.Unlock()
 }
 
 // Context returns a context that is canceled when the connection is stopped or the server begins to shut down.

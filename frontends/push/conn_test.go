@@ -6,11 +6,13 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
@@ -29,6 +31,26 @@ func TestDrainSendsFinalResponses(t *testing.T) {
 		}
 		stalled.expect("<EOF>")
 	})
+}
+
+// A finished connection is no longer charged for its state, so a client must not be able to keep that state in memory.
+func TestLingeringSocketDoesNotRetainItsConnection(t *testing.T) {
+	finished := make(chan weak.Pointer[Conn], 1)
+	l := serveLoopback(t, "test", testTimeout, func(c *Conn) {
+		if err := c.accepted.LogIn("user", c.evict); err != nil {
+			t.Error(err)
+		}
+		c.Lock()
+		defer c.Unlock()
+		c.HurryLocked()
+		finished <- weak.Make(c)
+	})
+	if _, err := io.ReadAll(dial(t, l)); err != nil { // returns when the server has closed its half and lingers
+		t.Fatal(err)
+	}
+	if runtime.GC(); (<-finished).Value() != nil {
+		t.Error("the finished connection is still reachable")
+	}
 }
 
 func TestListenerFailureStopsServer(t *testing.T) {

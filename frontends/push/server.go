@@ -76,7 +76,7 @@ type Server struct {
 	bytesIn, bytesOut, stalled atomic.Int64
 
 	mu        sync.Mutex
-	conns     map[*Conn]struct{}
+	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
 	listeners []*frontends.Listener
 }
 
@@ -86,7 +86,7 @@ func NewServer(o Options) *Server {
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	s := &Server{
 		options: o,
-		conns:   make(map[*Conn]struct{}),
+		conns:   make(map[net.Conn]*Conn),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
@@ -147,8 +147,15 @@ func (s *Server) acceptTCP(l *frontends.Listener) error {
 // drain stops reading from all connections and waits until pending responses have been sent. It closes any connection
 // that takes too long.
 func (s *Server) drain() {
-	for _, c := range s.Conns() {
-		c.interrupt()
+	s.mu.Lock()
+	conns := maps.Clone(s.conns)
+	s.mu.Unlock()
+	for socket, c := range conns {
+		if c != nil {
+			c.interrupt()
+		} else {
+			_ = socket.SetReadDeadline(time.Unix(1, 0)) // stop lingering
+		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
 	defer cancel()
@@ -166,7 +173,7 @@ func (s *Server) drain() {
 func (s *Server) Conns() []*Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.conns))
+	return slices.DeleteFunc(slices.Collect(maps.Values(s.conns)), func(c *Conn) bool { return c == nil })
 }
 
 // Stats holds a server's counters.

@@ -36,16 +36,22 @@ func (h socketHandler) Finish(error) {}
 // serveWebSockets calls serve for each WebSocket connection until the test ends.
 func serveWebSockets(t *testing.T, timeout time.Duration, serve func(net.Conn)) net.Listener {
 	t.Helper()
+	return serveLoopback(t, "test_ws", timeout, func(c *Conn) { serve(c.Socket) })
+}
+
+// serveLoopback calls serve for each connection to a loopback listener with the given name, until the test ends.
+func serveLoopback(t *testing.T, listener string, timeout time.Duration, serve func(*Conn)) net.Listener {
+	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := NewServer(Options{
 		Name: "test", Host: plugintest.NewHost(), Subprotocols: []string{"known", "other"}, loginTimeout: timeout,
-		NewHandler: func(c *Conn) Handler { return socketHandler{serve: func() { serve(c.Socket) }} },
+		NewHandler: func(c *Conn) Handler { return socketHandler{serve: func() { serve(c) }} },
 	})
 	served := make(chan error, 1)
-	go func() { served <- s.Serve(t.Context(), map[string]net.Listener{"test_ws": l}) }()
+	go func() { served <- s.Serve(t.Context(), map[string]net.Listener{listener: l}) }()
 	t.Cleanup(func() {
 		if err := <-served; err != nil {
 			t.Errorf("serve: %v", err)

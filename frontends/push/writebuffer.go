@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"time"
+	"weak"
 )
 
 // HighWater is the number of unsent bytes at which message deliveries pause.
@@ -112,7 +113,12 @@ func (c *Conn) AbortLocked() {
 // disconnecting a client. Without this limit, a client that has stopped reading could hold on to its unacknowledged
 // messages.
 func (c *Conn) HurryLocked() {
+	conn := weak.Make(c) // the timer must not keep a finished connection in memory; see Server.closeSocket
 	time.AfterFunc(hurryTimeout, func() {
+		c := conn.Value()
+		if c == nil {
+			return
+		}
 		c.Lock()
 		defer c.Unlock()
 		if c.out.writing {
