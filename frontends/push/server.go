@@ -154,7 +154,7 @@ func (s *Server) drain() {
 		if c != nil {
 			c.interrupt()
 		} else {
-			_ = socket.SetReadDeadline(time.Unix(1, 0)) // stop lingering
+			_ = frontends.Unwrap(socket).SetReadDeadline(time.Unix(1, 0)) // stop lingering
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
@@ -169,7 +169,7 @@ func (s *Server) drain() {
 	s.handlers.Wait()
 }
 
-// Conns returns the connections that are open now.
+// Conns returns the connections that are open now. Unlike Stats, it leaves out those whose sockets only linger.
 func (s *Server) Conns() []*Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -222,7 +222,8 @@ func (s *webSocket) Close() error {
 	s.once.Do(func() {
 		_ = s.pipeReader.Close() // closing a pipe never fails
 		if d := time.Duration(s.linger.Load()); d > 0 {
-			timeout := time.AfterFunc(d, func() { _ = s.ws.CloseNow() })
+			// Close the socket itself, because CloseNow only waits for a handshake that has begun.
+			timeout := time.AfterFunc(d, func() { _ = frontends.Unwrap(s).Close() })
 			s.err = s.ws.Close(websocket.StatusNormalClosure, "")
 			timeout.Stop()
 		}

@@ -214,3 +214,26 @@ func TestOriginPatterns(t *testing.T) {
 		}
 	}
 }
+
+// During the closing handshake, the WebSocket library waits for the rest of a data frame without a timeout.
+func TestWebSocketLingerEndsDespiteUnfinishedFrame(t *testing.T) {
+	c := dial(t, serveWebSockets(t, testTimeout, func(s net.Conn) {
+		_, _ = s.Read(make([]byte, 1))
+	}))
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
+	_, _ = io.WriteString(c, "GET /ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n")
+	r := bufio.NewReader(c)
+	if response, err := http.ReadResponse(r, nil); err != nil || response.StatusCode != http.StatusSwitchingProtocols {
+		t.Fatalf("upgrade: %v, %v", response, err)
+	}
+	const whole, unfinished = "\x82\x81\x00\x00\x00\x00x", "\x82\x82\x00\x00\x00\x00x" // masked binary frames
+	_, _ = io.WriteString(c, whole)
+	if _, err := r.ReadByte(); err != nil { // the server's close frame
+		t.Fatal(err)
+	}
+	_, _ = io.WriteString(c, strings.Repeat(whole, 100)+unfinished)
+	if _, err := io.Copy(io.Discard, r); errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the server did not close the connection")
+	}
+}
