@@ -76,5 +76,5 @@ func (c *Conn) LogIn(user string, onEvict func()) error {
 // then be garbage collected while Close lingers.
 func (c *Conn) EndSession() {
 	c.account.Close()
-	c.onEvict.Store(new(func() {}))
+	c.onEvict.Store(new(func() {})) // with nil, a late eviction would abort the socket
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
@@ -64,7 +63,7 @@ type conn struct {
 	encoder   wire.Encoder
 	consumers map[*consumer]struct{}
 	backlog   push.Backlog
-	keepAlive *time.Timer
+	keepAlive *push.Timer
 	accepted  acceptedRange
 	written   []writtenDelivery // in the order of the output
 	// clean is true if the connection was ended on purpose. Its unsettled messages then do not count as failed deliveries.
@@ -254,9 +253,8 @@ func (c *conn) endLocked(reason error) {
 		}
 		write(c.encoder.Append(c.BufferLocked(), wire.Frame{Body: &wire.Close{Error: c.errorOf(reason)}}))
 	}
-	if c.StopLocked(); c.keepAlive != nil {
-		c.keepAlive.Stop()
-	}
+	c.StopLocked()
+	c.keepAlive.Stop()
 }
 
 // abandonLocked closes the socket without a response, so that a failover client reconnects and repeats its request.

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -167,7 +168,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	c.writeOpenLocked(false)
 	if theirs.IdleTimeout > 0 {
 		interval := max(time.Duration(theirs.IdleTimeout)*time.Millisecond/2, minKeepAlive)
-		c.keepAlive = time.AfterFunc(interval, func() { c.sendKeepAlive(interval) })
+		c.keepAlive = push.AfterFunc(interval, func() { c.sendKeepAlive(interval) })
 	}
 	c.Unlock()
 	c.opened = true

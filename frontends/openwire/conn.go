@@ -220,7 +220,7 @@ func (c *conn) Finish(err error) {
 	c.Lock()
 	c.clean = c.clean || c.Draining()
 	c.endLocked(err)
-	c.keepAlive.stop()
+	c.keepAlive.timer.Stop()
 	closeAt := c.errorAt.Add(errorWait)
 	c.Unlock()
 	defer func() { time.Sleep(time.Until(closeAt)) }()

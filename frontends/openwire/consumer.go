@@ -248,7 +248,7 @@ const noWaitTimeout = 500 * time.Millisecond
 // pull is a request for one message from a consumer whose prefetch is 0.
 type pull struct {
 	noWait bool        // end the request as soon as the queue is found empty
-	timer  *time.Timer // nil if the request waits indefinitely
+	timer  *push.Timer // nil if the request waits indefinitely
 }
 
 // pull handles MessagePull.
@@ -271,7 +271,7 @@ func (c *conn) pull(cmd *wire.MessagePull) {
 	k.endPullLocked()
 	k.pull = p
 	if timeout > 0 && !k.subscription.Options.Browse { // a browser would mistake a timeout for the end of the queue
-		p.timer = time.AfterFunc(timeout, func() {
+		p.timer = push.AfterFunc(timeout, func() {
 			c.Lock()
 			defer c.Unlock()
 			if k.pull == p {
@@ -284,7 +284,7 @@ func (c *conn) pull(cmd *wire.MessagePull) {
 
 // endPullLocked forgets the consumer's pull request, if any.
 func (k *consumer) endPullLocked() {
-	if k.pull != nil && k.pull.timer != nil {
+	if k.pull != nil {
 		k.pull.timer.Stop()
 	}
 	k.pull = nil

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -50,7 +51,7 @@ func (c *conn) negotiate() error {
 		delay := min(max(theirs.MaxInactivityInitialDelay, 0), initialInactivityDelay.Milliseconds())
 		c.keepAlive.timeout = max(format.MaxInactivity, minInactivity)
 		c.keepAlive.firstCheck = time.Now().Add(time.Duration(delay) * time.Millisecond)
-		c.keepAlive.timer = time.AfterFunc(c.keepAlive.interval(), c.sendKeepAlive)
+		c.keepAlive.timer = push.AfterFunc(c.keepAlive.interval(), c.sendKeepAlive)
 	}
 	return nil
 }
@@ -130,7 +131,7 @@ func resultAfterLogout(cmd wire.Command) error {
 type keepAlive struct {
 	timeout    time.Duration // 0 disables the checks
 	firstCheck time.Time     // the client may stay silent until this time
-	timer      *time.Timer
+	timer      *push.Timer
 }
 
 // interval returns the time between the broker's keep-alives.
@@ -145,12 +146,6 @@ func (k *keepAlive) readDeadline(now time.Time) time.Time {
 		return k.firstCheck.Add(k.timeout)
 	}
 	return now.Add(k.timeout)
-}
-
-func (k *keepAlive) stop() {
-	if k.timer != nil {
-		k.timer.Stop()
-	}
 }
 
 func (c *conn) sendKeepAlive() {

@@ -43,6 +43,9 @@ func TestLingeringSocketDoesNotRetainItsConnection(t *testing.T) {
 		c.Lock()
 		defer c.Unlock()
 		c.HurryLocked()
+		heartBeat := AfterFunc(time.Hour, c.interrupt)
+		heartBeat.Stop()
+		t.Cleanup(heartBeat.Stop) // keeps the stopped timer reachable, as the runtime may
 		finished <- weak.Make(c)
 	})
 	if _, err := io.ReadAll(dial(t, l)); err != nil { // returns when the server has closed its half and lingers

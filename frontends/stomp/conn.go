@@ -152,7 +152,7 @@ func (c *conn) Finish(err error) {
 	// Wait until the write buffer has been flushed. An ack:auto message is deleted from its queue only after it is
 	// written to the socket, so any such message that is still buffered would be requeued.
 	c.WaitFlushedLocked()
-	c.heartBeat.stop()
+	c.heartBeat.timer.Stop()
 	c.Unlock()
 	c.background.Wait()
 	if c.Owner != nil {

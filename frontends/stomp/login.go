@@ -154,7 +154,7 @@ func negotiateInterval(requested, minimum time.Duration) time.Duration {
 // interval, it sends a newline. The fields are guarded by the connection's lock.
 type heartBeat struct {
 	interval time.Duration // 0 disables heart-beats
-	timer    *time.Timer
+	timer    *push.Timer
 }
 
 // restart resets the timer, so that the next heart-beat is sent one interval from now. It is called after each write to
@@ -163,18 +163,12 @@ func (h *heartBeat) restart(c *push.Conn) {
 	if h.timer != nil {
 		h.timer.Reset(h.interval)
 	} else if h.interval > 0 {
-		h.timer = time.AfterFunc(h.interval/2, func() {
+		h.timer = push.AfterFunc(h.interval/2, func() {
 			c.Lock()
 			defer c.Unlock()
 			if c.BufferedLocked() == 0 {
 				c.WriteStatelessLocked(append(c.BufferLocked(), '\n'))
 			}
 		})
-	}
-}
-
-func (h *heartBeat) stop() {
-	if h.timer != nil {
-		h.timer.Stop()
 	}
 }
