@@ -31,13 +31,24 @@ func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	d.pipe.push(item)
 }
 
-// encode builds the batch for c and assigns it the next position. It runs on Submit's goroutine.
-func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
+// newBatch returns an empty batch that has room for the changes.
+func (d *DB) newBatch(changes ...*change.Change) *pebble.Batch {
 	size := batchOverhead
-	for i := range c.Edits {
-		size += batchOverheadPerEdit + len(c.Edits[i].Key) + len(c.Edits[i].Value)
+	for _, c := range changes {
+		for i := range c.Edits {
+			size += batchOverheadPerEdit + len(c.Edits[i].Key) + len(c.Edits[i].Value)
+		}
 	}
 	b := d.pebble.NewBatchWithSize(size, d.batchOptions...)
+	// Repr writes the batch's header. If the first record did that, Pebble would replace the buffer with one whose size is
+	// a power of two. A large batch keeps its buffer until it is flushed.
+	b.Repr()
+	return b
+}
+
+// encode builds the batch for c and assigns it the next position. It runs on Submit's goroutine.
+func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
+	b := d.newBatch(c)
 	d.encoder.begin(b)
 	if err := d.encoder.change(c); err != nil {
 		return nil, 0, err

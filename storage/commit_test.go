@@ -108,6 +108,19 @@ func TestChangeLargerThanAMemTable(t *testing.T) {
 	}
 }
 
+func TestLargeBatchIsNotRoundedUp(t *testing.T) {
+	d, _ := mustOpen(t, small(Options{FS: vfs.NewMem()}))
+	defer d.Close()
+	const size = 8 << 20
+	b, _, err := d.encode(&change.Change{Edits: []change.Edit{put(ref(1, 1), make([]byte, size))}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := cap(b.Repr()); got > size+size/8 {
+		t.Errorf("the batch for a value of %d bytes has a capacity of %d bytes", size, got)
+	}
+}
+
 func TestSubmitBlocksWhenThePipelineIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, _ := mustOpen(t, onMem())

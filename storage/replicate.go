@@ -92,13 +92,7 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 }
 
 func (d *DB) encodeAt(at change.LogPosition, changes []*change.Change) (*pebble.Batch, error) {
-	size := batchOverhead
-	for _, c := range changes {
-		for i := range c.Edits {
-			size += batchOverheadPerEdit + len(c.Edits[i].Key) + len(c.Edits[i].Value)
-		}
-	}
-	b := d.pebble.NewBatchWithSize(size, d.batchOptions...)
+	b := d.newBatch(changes...)
 	d.encoder.begin(b)
 	for _, c := range changes {
 		if err := d.encoder.change(c); err != nil {
