@@ -37,11 +37,17 @@ func NewReader(src io.Reader, maxBytes int) *Reader {
 // most 256 bytes. If f fails, Fill returns the error. Close calls f with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 
-// reserveDouble asks the OnResize function for permission to double the buffer.
-func (r *Reader) reserveDouble() error {
-	if size := 2 * len(r.buf); size > maxUnreportedBytes {
-		return r.resize(size)
+// grow doubles the buffer if the OnResize function permits it.
+func (r *Reader) grow() error {
+	size := 2 * len(r.buf)
+	if size > maxUnreportedBytes {
+		if err := r.resize(size); err != nil {
+			return err
+		}
 	}
+	buf := make([]byte, size) // append would allocate more than has been reserved
+	copy(buf, r.buf)
+	r.buf = buf
 	return nil
 }
 
@@ -123,12 +129,11 @@ func (r *Reader) Fill() error {
 		r.buf = nil
 	case len(have) == 0:
 	case len(have) == len(r.buf):
-		if err := r.reserveDouble(); err != nil {
-			return err
-		}
 		// The packet does not fit. Double the buffer instead of allocating the packet's declared length, because a
 		// client can declare a huge length and never send the data.
-		r.buf = append(r.buf, make([]byte, len(r.buf))...)
+		if err := r.grow(); err != nil {
+			return err
+		}
 	default:
 		copy(r.buf, have)
 	}
@@ -140,8 +145,8 @@ func (r *Reader) Fill() error {
 	r.w += n
 	if n > 0 {
 		// A read that fills the buffer has probably left data behind. Let the next read take more.
-		if r.w == len(r.buf) && r.w < maxReadAheadBytes && r.reserveDouble() == nil {
-			r.buf = append(r.buf, make([]byte, len(r.buf))...)
+		if r.w == len(r.buf) && r.w < maxReadAheadBytes {
+			_ = r.grow() // the smaller buffer works too
 		}
 		return nil
 	}

@@ -178,3 +178,13 @@ func TestErrorfEscapesControlCharacters(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestReaderAllocatesOnlyWhatItReserves(t *testing.T) {
+	r, reserved := NewReader(bytes.NewReader(make([]byte, 1<<20)), 1<<20), maxUnreportedBytes
+	r.OnResize(func(size int) error { reserved = size; return nil })
+	for r.Fill() == nil {
+		if cap(r.buf) > reserved {
+			t.Fatalf("the buffer has a capacity of %d bytes, but only %d are reserved", cap(r.buf), reserved)
+		}
+	}
+}
