@@ -24,7 +24,8 @@ import (
 
 const (
 	fallbackMemoryLimit = 4 << 30   // applies if the system does not report its memory
-	programBytes        = 32 << 20  // resident part of the executable, which the Go runtime does not count
+	programBytes        = 48 << 20  // resident part of the executable, which the Go runtime does not count
+	heapAlarmMargin     = 32 << 20  // the heap is full when it is this close to three quarters of the limit
 	minCommitBytes      = 20 << 20  // exceeds the largest message of any protocol
 	fullBodyLimit       = 512 << 20 // lowest memory limit that allows bodies of core.MaxBodyBytes
 	heapCheckInterval   = time.Second
@@ -55,7 +56,7 @@ func memoryLimit(c configs.Node) int64 {
 // garbage collection.
 func RuntimeMemoryLimit(c configs.Node) int64 {
 	limit := memoryLimit(c)
-	return limit - limit/8 - programBytes
+	return limit - limit/8 - min(programBytes, limit/4) // stay above the level at which watchHeap blocks producers
 }
 
 // memory divides the node's memory limit among the node's components. Part of the limit is assigned to no component.
@@ -112,7 +113,7 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	full := func() bool {
 		metrics.Read(sample)
-		return int64(sample[0].Value.Uint64()) > m.limit/4*3-programBytes
+		return int64(sample[0].Value.Uint64()) > m.limit/4*3-heapAlarmMargin
 	}
 	for tick, streak := time.Tick(heapCheckInterval), 0; ; {
 		select {
