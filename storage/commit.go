@@ -62,11 +62,12 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	return b, d.pos, nil
 }
 
-// AwaitCompaction waits while writing values of the given size could make a compaction exceed Profile.CompactionBytes.
-// It returns after five seconds at the latest, and at once for values that are small in comparison.
+// AwaitCompaction waits while writing values of the given size could make a compaction use more than half of
+// Profile.CompactionBytes. The rest is left for scans, which also hold one value for each sublevel of L0. It returns after
+// five seconds at the latest, and at once for values that are small in comparison.
 func (d *DB) AwaitCompaction(valueBytes int) {
 	p := d.opts.Profile
-	limit := max(p.CompactionBytes/max(valueBytes, 1), p.sublevels())
+	limit := max(p.CompactionBytes/2/max(valueBytes, 1), p.sublevels())
 	if p.CompactionBytes == 0 || limit > 8*compactionSublevels {
 		return
 	}
