@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,6 +42,22 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 	if receive("q") != 1 || receive("q") != 0 || receive("dead") != 1 {
 		t.Error("the message is not in the dead-letter queue")
 	}
+}
+
+// Dead-lettering writes a message again, so it must be paced like a publish.
+func TestExpiryOfLargeMessageWaitsForTheStore(t *testing.T) {
+	const size = 200 << 10
+	var waits atomic.Int64
+	tune := func(o *core.Options) { o.AwaitStore = func(messageBytes int) { waits.Add(int64(messageBytes / size)) } }
+	withUsers(t, tune, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}}))
+		n.ok(n.send("ann", "a-q", core.Message{Body: make([]byte, size), TTL: time.Second}))
+		time.Sleep(10 * time.Second)
+		if got := waits.Load(); got != 2 {
+			t.Errorf("the engine waited for the store %d times, want once for the publish and once for the dead letter", got)
+		}
+	})
 }
 
 func TestDeadLetterName(t *testing.T) {

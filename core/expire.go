@@ -108,7 +108,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	st := q.journal.state
 	q.mu.Unlock()
 	if over || q.memory == nil && headExpired(e.store, qid, &st, q.config(), e.clock.Now()) {
-		q.expireAll()
+		q.expireAll(false)
 	}
 	return q.evict()
 }
@@ -214,7 +214,8 @@ func (e *Engine) trim() {
 }
 
 // expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
-func (q *queue) expireAll() {
+// See Engine.deadLetter for paced.
+func (q *queue) expireAll(paced bool) {
 	if !q.pin() {
 		return // the next sweep loads the queue again
 	}
@@ -226,7 +227,7 @@ func (q *queue) expireAll() {
 		}
 		seqs, err := q.expireBatch(keep)
 		if err == nil && keep && len(seqs) > 0 {
-			err = q.engine.deadLetter(q, seqs)
+			err = q.engine.deadLetter(q, seqs, paced)
 		}
 		if err != nil {
 			q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
@@ -384,7 +385,7 @@ func (q *queue) dropExpired(seqs []Seq) {
 		return
 	}
 	if keep {
-		if err := q.engine.deadLetter(q, seqs); err != nil {
+		if err := q.engine.deadLetter(q, seqs, false); err != nil {
 			q.engine.life.LogError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
@@ -453,7 +454,7 @@ func (q *queue) startExpiryLocked() {
 	}
 	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.ByPlace)/expireLanes)
 	q.engine.life.Background(func() {
-		q.expireAll()
+		q.expireAll(true)
 		q.mu.Lock()
 		q.trimming = false
 		q.mu.Unlock()
