@@ -283,3 +283,6 @@ func SelectorCursors(e *Engine) int {
 	}
 	return n
 }
+
+// CachedBytes returns the size of the messages that durable queues have cached.
+func (e *Engine) CachedBytes() int64 { return e.budget.WindowBytes.Load() }

@@ -60,10 +60,7 @@ func unlockBoth(a, b *queue) {
 
 // deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
 // already have the status lanes.LeaseDead. It does nothing if q has been evicted.
-//
-// If paced is set, it calls Options.AwaitStore after each large batch. That can take seconds, so only a goroutine that
-// nobody waits for may set it.
-func (e *Engine) deadLetter(q *queue, seqs []Seq, paced bool) error {
+func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
 	if !q.pin() {
 		return nil // the reloaded queue finds the messages again, as it would after a restart
 	}
@@ -78,11 +75,16 @@ func (e *Engine) deadLetter(q *queue, seqs []Seq, paced bool) error {
 	}
 	var last *commit
 	for len(seqs) > 0 {
-		done, err := e.deadLetterBatch(q, dlq, &seqs, paced)
-		if err != nil {
+		// The queues of one user take turns, so that they do not all load large messages at once.
+		endTurn := e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
+		e.seq.admit(0)
+		done, size, err := e.writeDeadLetters(q, dlq, &seqs)
+		if last = cmp.Or(done, last); size > maxFreeBytes && done != nil {
+			err = done.wait()
+		}
+		if endTurn(); err != nil {
 			return err
 		}
-		last = cmp.Or(done, last)
 	}
 	if last == nil {
 		return nil
@@ -90,29 +92,9 @@ func (e *Engine) deadLetter(q *queue, seqs []Seq, paced bool) error {
 	return last.wait()
 }
 
-// deadLetterBatch calls writeDeadLetters, and waits for the commit if the batch is large.
-func (e *Engine) deadLetterBatch(q, dlq *queue, rest *[]Seq, paced bool) (*commit, error) {
-	user := q.lanes.Usage.Payer.User
-	if paced {
-		defer e.pacedMoves.Take(user, nil)() // a separate turn, so that waiting for the store delays no receive
-	}
-	// The queues of one user take turns, so that they do not all load large messages at once.
-	endTurn := e.budget.DeadLetters.Take(user, nil)
-	e.seq.admit(0)
-	done, size, largest, err := e.writeDeadLetters(q, dlq, rest)
-	if size > maxFreeBytes {
-		err = done.wait()
-	}
-	endTurn()
-	if paced && size > maxFreeBytes && e.awaitStore != nil && !e.life.Stopped() {
-		e.awaitStore(largest)
-	}
-	return done, err
-}
-
 // writeDeadLetters takes about one batch of messages from the front of *rest, moves them from q to dlq as part of the
-// open batch, and returns their total and largest size. A message that cannot be moved stays in q.
-func (e *Engine) writeDeadLetters(q, dlq *queue, rest *[]Seq) (_ *commit, size, largest int, _ error) {
+// open batch, and returns their size. A message that cannot be moved stays in q.
+func (e *Engine) writeDeadLetters(q, dlq *queue, rest *[]Seq) (_ *commit, size int, _ error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
 	if dlq != nil && dlq != q && dlq.usableLocked() != nil {
@@ -138,14 +120,14 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, rest *[]Seq) (_ *commit, size, 
 			continue
 		}
 		le.Status = lanes.LeaseDeleting
-		recs[s], size, largest = rec, size+len(rec), max(largest, len(rec))
+		recs[s], size = rec, size+len(rec)
 	}
 	if len(recs) == 0 {
-		return nil, 0, 0, nil
+		return nil, 0, nil
 	}
 	batch, err := e.seq.begin()
 	if err != nil {
-		return nil, 0, 0, err
+		return nil, 0, err
 	}
 	defer e.seq.end()
 	now := e.clock.Now()
@@ -164,7 +146,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, rest *[]Seq) (_ *commit, size, 
 		}
 	}
 	q.journal.snapshot(batch)
-	return batch.done, size, largest, nil
+	return batch.done, size, nil
 }
 
 // keepLocked is called when the message of lease i should be dead-lettered but the dead-letter queue is unusable. It

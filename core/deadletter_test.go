@@ -1,7 +1,9 @@
 package core_test
 
 import (
+	"bytes"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -58,6 +61,119 @@ func TestExpiryOfLargeMessageWaitsForTheStore(t *testing.T) {
 			t.Errorf("the engine waited for the store %d times, want once for the publish and once for the dead letter", got)
 		}
 	})
+}
+
+// A scan must not keep the large messages that it only looks at, and must wait for each size of message.
+func TestExpiryOfLargeMessagesWithFullCache(t *testing.T) {
+	for _, delay := range []time.Duration{0, time.Second} {
+		var waits atomic.Int64
+		tune := func(o *core.Options) {
+			o.WindowBytes, o.AwaitStore = 1, func(messageBytes int) { waits.Add(int64(messageBytes / 1e6)) }
+		}
+		withUsers(t, tune, func(t *testing.T, n *aclNode) {
+			n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+			n.ok(n.declare("ann", "a-q", settings.QueueConfig{
+				Delay: delay, ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5},
+			}))
+			for _, size := range []int{11e5, 2e5, 11e5} {
+				n.ok(n.send("ann", "a-q", core.Message{Body: make([]byte, size), TTL: time.Hour}))
+			}
+			n.restart()
+			time.Sleep(5*time.Minute + time.Second)
+			if got := n.engine.CachedBytes(); got != 0 {
+				t.Errorf("delay %v: the sweep left %d bytes in the cache", delay, got)
+			}
+			waits.Store(0)
+			time.Sleep(time.Hour)
+			n.holds("a-dead", 3)
+			if got := waits.Load(); got != 2 {
+				t.Errorf("delay %v: the scan waited for %d of the 2 largest messages", delay, got)
+			}
+		})
+	}
+}
+
+func TestSmallExpiredMessagesDoNotStarveALargeOne(t *testing.T) {
+	tune := func(o *core.Options) { o.WindowBytes, o.AwaitStore = 1, func(int) { time.Sleep(2 * time.Second) } }
+	withUsers(t, tune, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}}))
+		n.ok(n.send("ann", "a-q", core.Message{Body: make([]byte, 11e5), Delay: time.Second, TTL: 2 * time.Second}))
+		for range 30 {
+			n.ok(n.send("ann", "a-q", core.Message{TTL: 100 * time.Millisecond}))
+			time.Sleep(700 * time.Millisecond)
+		}
+		if st, err := n.as("ann").Stats(t.Context(), "a-dead"); err != nil || st.Bytes < 11e5 {
+			t.Errorf("the dead-letter queue holds %d bytes (error %v), so the large message is missing", st.Bytes, err)
+		}
+		time.Sleep(time.Minute)
+		n.holds("a-dead", 31)
+	})
+}
+
+// While large expired messages wait for the store, everything else must go on as usual.
+func TestExpiryWaitsWithoutHoldingMessages(t *testing.T) {
+	const large = 10 // messages of 1 MB, which take more than one batch
+	dead := settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}
+	for name, during := range map[string]func(n *aclNode, resume func()){
+		"length limit": func(n *aclNode, _ func()) {
+			for range 30 {
+				n.ok(n.send("ann", "a-q", core.Message{}))
+			}
+			n.holds("a-q", 20)
+			n.discarded(discard.Overflow, large+10)
+		},
+		"small message in another queue": func(n *aclNode, _ func()) {
+			n.ok(n.declare("ann", "a-retry", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: dead}))
+			n.ok(n.send("ann", "a-retry", core.Message{TTL: time.Second}))
+			time.Sleep(3 * time.Second)
+			n.holds("a-retry", 0)
+		},
+		"order across a sweep": func(n *aclNode, resume func()) {
+			n.ok(n.send("ann", "a-q", core.Message{Body: []byte{large}, TTL: time.Second}))
+			time.Sleep(5 * time.Minute)
+			resume()
+			n.holds("a-q", 0)
+			for want := byte(0); want <= large; {
+				got, err := n.receive("ann", "a-dead", nil)
+				if n.ok(err); len(got) == 0 {
+					n.t.Fatalf("dead letter %d is missing", want)
+				}
+				for _, d := range got {
+					if d.Body[0] != want {
+						n.t.Fatalf("got dead letter %d, want %d", d.Body[0], want)
+					}
+					want++
+				}
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var stalled atomic.Pointer[chan struct{}]
+			tune := func(o *core.Options) {
+				o.AwaitStore = func(int) {
+					if c := stalled.Load(); c != nil {
+						<-*c
+					}
+				}
+			}
+			withUsers(t, tune, func(t *testing.T, n *aclNode) {
+				n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+				n.ok(n.declare("ann", "a-q", settings.QueueConfig{
+					ExpiredToDLQ: true, Redelivery: dead, MaxMessages: 20, Overflow: settings.OverflowDropOldest,
+				}))
+				for i := range byte(large) {
+					n.ok(n.send("ann", "a-q", core.Message{Body: bytes.Repeat([]byte{i}, 1e6), TTL: time.Second}))
+				}
+				c := make(chan struct{})
+				resume := sync.OnceFunc(func() { close(c) })
+				defer resume()
+				stalled.Store(&c)
+				time.Sleep(3 * time.Second)
+				during(n, resume)
+			})
+		})
+	}
 }
 
 func TestDeadLetterName(t *testing.T) {

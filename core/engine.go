@@ -59,7 +59,7 @@ type Options struct {
 	// it by the size of the largest message. The default and maximum is 64 MiB.
 	CommitBytes int64
 	// AwaitStore, if set, is called in the publisher's turn before a large publish or transaction, with the size of its
-	// largest message. A queue's expiry scan calls it after each large batch of dead letters. It may wait until the store
+	// largest message. A queue's expiry scan calls it before each batch of large dead letters. It may wait until the store
 	// has the memory for such messages.
 	AwaitStore func(messageBytes int)
 	// Space, if set, returns the bytes that the store uses and how many more it can take. It must be cheap. If there is
@@ -193,7 +193,8 @@ type Engine struct {
 	queueUsage   queueUsage
 	stored       budget.Counter // see Options.BindingBytes
 	searches     budget.Turns   // of filtered searches
-	pacedMoves   budget.Turns   // see deadLetterBatch
+	pacedMoves   budget.Turns   // see expirePaced
+	removals     budget.Turns   // by queue name; see removeInBatches
 	space        budget.Space
 	awaitStore   func(int) // Options.AwaitStore
 	bodyBytes    int       // Options.BodyBytes

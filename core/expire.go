@@ -108,7 +108,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	st := q.journal.state
 	q.mu.Unlock()
 	if over || q.memory == nil && headExpired(e.store, qid, &st, q.config(), e.clock.Now()) {
-		q.expireAll(false)
+		q.expireAll()
 	}
 	return q.evict()
 }
@@ -213,33 +213,114 @@ func (e *Engine) trim() {
 	e.queues.resetLimit()
 }
 
-// expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
-// See Engine.deadLetter for paced.
-func (q *queue) expireAll(paced bool) {
+// expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit. It leaves
+// large dead letters to deferExpiryLocked.
+func (q *queue) expireAll() {
 	if !q.pin() {
 		return // the next sweep loads the queue again
 	}
 	defer q.unpin()
-	for !q.engine.life.Stopped() {
-		keep := deadLetterTarget{q}.takesExpired()
-		if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {
-			return // the dead-letter queue is still unusable; the next sweep tries again
-		}
-		seqs, err := q.expireBatch(keep)
-		if err == nil && keep && len(seqs) > 0 {
-			err = q.engine.deadLetter(q, seqs, paced)
-		}
-		if err != nil {
-			q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
-			return
-		}
-		if len(seqs) == 0 {
-			return
-		}
-		if done := q.engine.seq.barrier(); done != nil && done.wait() != nil {
-			return
-		}
+	q.removeInBatches(q.expireOnce)
+}
+
+// expireOnce drops or dead-letters one batch of expired messages, and reports whether more may be left.
+func (q *queue) expireOnce() bool {
+	keep := deadLetterTarget{q}.takesExpired()
+	if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {
+		return false // the dead-letter queue is still unusable; the next sweep tries again
 	}
+	seqs, err := q.expireBatch(keep)
+	if err == nil && keep && len(seqs) > 0 {
+		err = q.engine.deadLetter(q, seqs)
+	}
+	if err != nil {
+		q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
+	}
+	return err == nil && len(seqs) > 0
+}
+
+// removeInBatches calls remove and waits for its commit, until remove returns false or the engine stops. A queue's
+// batches take turns, so that dead letters stay in order, and trimming does not count messages that are being expired.
+func (q *queue) removeInBatches(remove func() bool) {
+	e := q.engine
+	for more := true; more && !e.life.Stopped(); {
+		endTurn := e.removals.Take(q.name, nil)
+		if more = remove(); more {
+			done := e.seq.barrier()
+			more = done == nil || done.wait() == nil
+		}
+		endTurn()
+	}
+}
+
+// expiryPace limits the large messages that a queue's expiry scans dead-letter. Dead-lettering writes a message again,
+// so it must wait for the store like a publish. That can take seconds. No message is set aside during the wait, so
+// receives and the queue's limits work as usual.
+type expiryPace struct {
+	waiting bool // no scan runs until the store is ready
+	largest int  // size limit for a message of the current batch
+	credit  int  // bytes of large messages that the current batch may still take
+}
+
+// deferExpiryLocked reports whether a scan must stop at an expired message of size bytes. If so, it continues the scan in
+// the background once the store is ready.
+func (q *queue) deferExpiryLocked(size int) bool {
+	if size <= maxFreeBytes || q.engine.awaitStore == nil || !q.rec.Config.DeadLettersExpired() {
+		return false
+	}
+	if q.pace.credit > 0 && size <= q.pace.largest {
+		q.pace.credit -= size
+		return false
+	}
+	q.pace.waiting = true
+	q.pins.Add(1)
+	q.engine.life.Background(func() {
+		defer q.unpin()
+		q.expirePaced(size)
+		q.expireAll()
+	})
+	return true
+}
+
+// expirePaced waits until the store is ready for messages of about size bytes, and then expires one batch of them. The
+// queues of one user take turns, so that they do not all write as soon as the store is ready.
+func (q *queue) expirePaced(size int) {
+	e := q.engine
+	defer e.pacedMoves.Take(q.lanes.Usage.Payer.User, nil)()
+	if e.life.Stopped() {
+		return
+	}
+	if (deadLetterTarget{q}).takesExpired() {
+		e.awaitStore(size)
+	}
+	defer e.removals.Take(q.name, nil)()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	granted := expiryPace{largest: 2 * size, credit: targetBatchBytes}
+	q.pace = granted
+	// Small messages that expired during the wait may come first.
+	const maxBatches = 8
+	for i, more := 0, true; i < maxBatches && more && q.pace == granted; i++ {
+		q.mu.Unlock()
+		more = q.expireOnce()
+		e.seq.flush()
+		q.mu.Lock()
+	}
+	q.pace.credit = 0
+}
+
+// stopsExpiryLocked reports whether an expiry scan must stop at candidate c, whose encoded message is rec.
+func (q *queue) stopsExpiryLocked(c *lanes.Candidate, rec []byte, now int64) bool {
+	if !q.config().Expired(rec, now) || c.Index < 0 && !q.lanes.Expired(&c.Entry, now) {
+		q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
+	} else if !q.deferExpiryLocked(len(rec)) {
+		return false
+	}
+	// The unexpired heads of groups stay cached, because every batch would read them all again.
+	if len(rec) > maxFreeBytes && (q.pace.waiting || c.Lane == nil || c.Lane == q.lanes.Tail) {
+		q.lanes.Uncache(c)
+	}
+	return true
 }
 
 // scheduleExpiryLocked requests that an expiry scan run no later than the given time. The caller must then call
@@ -262,6 +343,9 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 		return nil, nil
 	}
 	q.dispatch.ExpireUnattended()
+	if q.pace.waiting {
+		return nil, nil
+	}
 	picks, oldest, err := q.expireHeadsLocked(q.engine.clock.Now())
 	if len(picks) == 0 {
 		if err == nil && q.leases.Len() == 0 && q.lanes.Due.Count == 0 {
@@ -292,7 +376,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
 	for _, l := range q.lanes.All() {
 		var head int64
-		if head, err = q.expireLaneLocked(l, now, &picks); err != nil || len(picks) >= dropBatch {
+		if head, err = q.expireLaneLocked(l, now, &picks); err != nil || len(picks) >= dropBatch || q.pace.waiting {
 			return picks, 0, err
 		}
 		oldest = clock.Earliest(oldest, head)
@@ -322,8 +406,7 @@ func (q *queue) expireLaneLocked(l *lanes.Lane, now int64, picks *[]pick) (int64
 			if err != nil {
 				return 0, err
 			}
-			if !q.config().Expired(rec, now) || c.Index < 0 && !q.lanes.Expired(&c.Entry, now) {
-				q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
+			if q.stopsExpiryLocked(&c, rec, now) {
 				return message.EnqueuedAt(rec), nil
 			}
 			*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
@@ -363,8 +446,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		if err != nil {
 			return err
 		}
-		if !q.config().Expired(rec, now) || c.Index < 0 && !q.lanes.Expired(&c.Entry, now) {
-			q.scheduleExpiryLocked(q.rec.Config.DeadLetterAt(rec))
+		if q.stopsExpiryLocked(&c, rec, now) {
 			return nil
 		}
 		*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
@@ -385,7 +467,7 @@ func (q *queue) dropExpired(seqs []Seq) {
 		return
 	}
 	if keep {
-		if err := q.engine.deadLetter(q, seqs, false); err != nil {
+		if err := q.engine.deadLetter(q, seqs); err != nil {
 			q.engine.life.LogError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
@@ -434,13 +516,7 @@ func (q *queue) startTrimLocked() {
 		return
 	}
 	q.trimming = true
-	q.engine.life.Background(func() {
-		for q.trimBatch() && !q.engine.life.Stopped() {
-			if done := q.engine.seq.barrier(); done != nil && done.wait() != nil {
-				return
-			}
-		}
-	})
+	q.engine.life.Background(func() { q.removeInBatches(q.trimBatch) })
 }
 
 // startExpiryLocked starts a background expiry scan if no scan is running and none has run recently.
@@ -454,9 +530,10 @@ func (q *queue) startExpiryLocked() {
 	}
 	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.ByPlace)/expireLanes)
 	q.engine.life.Background(func() {
-		q.expireAll(true)
+		q.expireAll()
 		q.mu.Lock()
 		q.trimming = false
+		q.startTrimLocked() // for messages that arrived during the scan
 		q.mu.Unlock()
 	})
 }

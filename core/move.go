@@ -625,7 +625,7 @@ func (r *mover) step(limit int) moveStep {
 		return r.commitLocked(q, &p, keepExpired)
 	})
 	if len(s.dead) > 0 {
-		if err := e.deadLetter(q, s.dead, false); err != nil {
+		if err := e.deadLetter(q, s.dead); err != nil {
 			e.life.LogError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}

@@ -40,7 +40,7 @@ type queue struct {
 	// the queue by name again.
 	evicted  bool
 	loaded   bool // the queue's leases and lanes have been read from storage
-	trimming bool // a goroutine is removing expired or excess messages
+	trimming bool // the goroutine of startTrimLocked or startExpiryLocked is running
 	// rec is never modified. A configuration change replaces it with a new record.
 	rec     *record.Queue
 	readErr error // most recent storage read error
@@ -55,6 +55,7 @@ type queue struct {
 	attempts lanes.AttemptCache
 	use      useTracker
 	backlog  backlogWatch
+	pace     expiryPace
 
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed

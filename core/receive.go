@@ -351,7 +351,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *lanes.Waiter, out []Delivery) 
 		return out, false, err
 	}
 	if len(dead) > 0 {
-		if err := e.deadLetter(q, dead, false); err != nil {
+		if err := e.deadLetter(q, dead); err != nil {
 			return out, false, err
 		}
 	}

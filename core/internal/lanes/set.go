@@ -254,6 +254,21 @@ func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
 	return Candidate{}, FoundNone
 }
 
+// Uncache drops the message of c from the cache if the cache is full and the lane has read no other message. A page has at
+// least one message, whatever its size, so a scan that takes nothing would otherwise leave one behind in every queue.
+func (ls *Set) Uncache(c *Candidate) {
+	if c.Index >= 0 || ls.Budget.HasCapacity() {
+		return
+	}
+	if l, d := c.Lane, ls.Due; l != nil && l.Window.Len() == 1 && !l.AtTail && !l.Paging {
+		l.Window.reset()
+		l.Next, l.gapEnd = c.Entry.Seq, max(l.gapEnd, c.Entry.Seq)
+	} else if l == nil && d.Window.Len() == 1 && d.Unread && !d.Paging {
+		d.Window.reset()
+		d.Due, d.Seq = c.Entry.Due, c.Entry.Seq
+	}
+}
+
 // NextDue returns the next ready message of the delayed lane. Requeued messages come first.
 func (ls *Set) NextDue() (Candidate, FindResult) {
 	d := ls.Due
