@@ -279,7 +279,8 @@ func (id *identity) save(confirm bool) error {
 		for _, missing := range s.Missing {
 			next.Confirmed = max(next.Confirmed, missing.Confirmed)
 		}
-		next.Confirmed++
+		// The lost history may hold confirmations that no shard has reported yet. The clock has moved past them.
+		next.Confirmed = max(next.Confirmed+1, uint64(time.Now().UnixMilli()))
 		clear(s.Missing)
 	}
 	if stamped {

@@ -554,3 +554,32 @@ func TestOperatorCanRemoveOrphanedPartitionFromDrainingShard(t *testing.T) {
 		s.awaitRetired(1)
 	})
 }
+
+// A backup does not know that an earlier restore of it was confirmed. The second confirmation must still be the newer one.
+func TestConfirmationOfASecondRestoreHoldsForAShardThatWasDown(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard(0))
+		s.settle()
+		s.Stop(0)
+		first, second := s.Backup(0), s.Backup(0) // a restored shard writes to its copy
+		s.Start(0)
+		s.settle()
+		s.send(0, "q", "lost")
+
+		s.Shard(0).Epoch += 1000 // as a restore does
+		s.replace(0, first)
+		s.confirm(0, 0)
+		s.send(0, "q", "lost too")
+		s.settle()
+
+		s.Stop(1)
+		s.Shard(0).Epoch += 1000
+		s.replace(0, second)
+		s.confirm(0, 0)
+		s.Start(1)
+		s.settle()
+		s.wantHealthy()
+		s.send(1, "q", "kept")
+		s.wantStored("q", 1, 0)
+	})
+}
