@@ -36,7 +36,7 @@ type Log interface {
 	//
 	// The done callback receives the outcome:
 	//   - A nil error means that a majority has the record on stable storage.
-	//   - A *WrongLastError or an error wrapping ErrRefused means that nothing was stored.
+	//   - A *WrongLastError or an error wrapping ErrRefused means that the server that responded stored nothing.
 	//   - Any other error leaves the outcome unknown. The record may still be stored later.
 	//
 	// Callbacks may run on any goroutine and in any order. Each runs at least once, and only its first call counts.
@@ -78,10 +78,10 @@ var (
 )
 
 // WrongLastError means that Log.Append was rejected because the log does not end where the caller expected. Last is the
-// actual last sequence number.
+// last sequence number on the log's leader.
 //
-// Only this error reports the end of the log with a guarantee that the value is current (linearizable). Log.Info may
-// return a stale value.
+// Unlike Log.Info, the value is current, with one exception. If the log is a LeaderMover, a leader that was deposed
+// during a partition may respond until it steps down. Last is then stale, and the new leader may have stored the record.
 type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.

@@ -5,21 +5,31 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
+
+// deposedLeaderTime bounds how long a log leader may keep responding after another has been elected. NATS checks every
+// 10 s whether a leader has been without a quorum for 10 s.
+const deposedLeaderTime = 25 * time.Second
+
+// confirmLossTimeout is how long confirmLoss waits for a log that has stopped responding. The node must halt eventually,
+// because only a halted node can reseed the cluster or join a reseeded one.
+const confirmLossTimeout = 2 * time.Minute
 
 // promote tries to make this node the primary by appending an epoch record. If another primary is alive or the log is
 // unavailable, promote returns a nil lease and a nil error. The caller then goes back to following the log as a
 // standby.
 func (m *Member) promote(ctx context.Context) (*Lease, error) {
-	trying, cancel := context.WithTimeout(ctx, m.o.Lease)
-	defer cancel()
-	if err := m.checkEnd(trying); fatal(err) != nil {
+	if err := m.checkEnd(ctx); fatal(err) != nil {
 		return nil, fatal(err)
 	} else if err != nil {
 		m.retryLog.Warn("promotion failed: cannot determine the end of the log", "error", err)
 		m.failover.retry()
 		return nil, nil
 	}
+	trying, cancel := context.WithTimeout(ctx, m.o.Lease)
+	defer cancel()
 	for {
 		l, last, err := m.claim(trying)
 		if l != nil || fatal(err) != nil {
@@ -30,7 +40,9 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 		case err != nil:
 			m.retryLog.Warn("promotion failed: cannot append to the log", "error", err)
 		case last < at:
-			return nil, fmt.Errorf("the log ends at record %d, but this node has applied %d: %w", last, at, ErrDiverged)
+			if err := fatal(m.confirmLoss(ctx, "this node", at, last)); err != nil {
+				return nil, err
+			}
 		case last > at:
 			alive, err := m.catchUp(trying, last)
 			if fatal(err) != nil {
@@ -61,11 +73,56 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	if node == "" {
 		return nil
 	}
-	last, err := LastSeq(ctx, m.o.Log)
+	last, err := m.lastSeq(ctx)
 	if err == nil && last < seq {
-		return stop(fmt.Errorf("the log ends at record %d, but node %s has applied %d: %w", last, node, seq, ErrDiverged))
+		return m.confirmLoss(ctx, "node "+node, seq, last)
 	}
 	return err
+}
+
+// lastSeq calls LastSeq with a timeout of one lease.
+func (m *Member) lastSeq(ctx context.Context) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, m.o.Lease)
+	defer cancel()
+	return LastSeq(ctx, m.o.Log)
+}
+
+// confirmLoss is called when the log reports that it ends at last, although a node has applied a later record. It returns
+// a fatal error that wraps ErrDiverged if the log has lost records, and otherwise an error that is not fatal.
+//
+// If the log elects its leader, the report may come from a deposed one. confirmLoss then asks again until the log has
+// the record, or until such a leader must have stepped down.
+func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uint64) error {
+	_, doubtful := m.o.Log.(LeaderMover)
+	for began := m.clock(); doubtful; {
+		m.retryLog.Warn("promotion delayed: the log leader lacks applied records", "last", last, "applied", applied)
+		if !wait.For(ctx.Done(), m.o.Lease/retryDivisor) {
+			return ctx.Err()
+		}
+		waited := m.clock() - began
+		switch seq, err := m.lastSeq(ctx); {
+		case err == nil && seq < applied:
+			last, doubtful = seq, waited < deposedLeaderTime
+		case err == nil && m.reachesEpoch(ctx, seq):
+			return errors.New("a deposed log leader responded")
+		default:
+			doubtful = waited < confirmLossTimeout
+		}
+	}
+	return stop(fmt.Errorf("the log ends at record %d, but %s has applied %d: %w", last, node, applied, ErrDiverged))
+}
+
+// reachesEpoch reports whether record seq is known to belong to this node's epoch or a later one. A log that lost records
+// can grow again. Following it reveals the conflict only if the node does not skip the new records as stale.
+func (m *Member) reachesEpoch(ctx context.Context, seq uint64) (reaches bool) {
+	ctx, cancel := context.WithTimeout(ctx, m.o.Lease)
+	defer cancel()
+	err := m.o.Log.Read(ctx, seq, seq, func(e Entry) error {
+		r, err := DecodeRecord(e.Data)
+		reaches = err == nil && r.Epoch >= m.chain.At().Epoch
+		return err
+	})
+	return err == nil && reaches
 }
 
 // claim tries to make this node the primary. It appends an epoch record right after the last record that the node

@@ -38,7 +38,8 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 		if waiting := r.logWarning(); waiting != "" {
 			return fmt.Errorf("%w: this node is %s", ErrState, waiting)
 		}
-		return fmt.Errorf("%w: nothing to reseed: this node is consistent with the log or has no data", ErrState)
+		return fmt.Errorf("%w: nothing to reseed: this node is consistent with the log or has no data; "+
+			"if the log has just lost records, retry when 'broker cluster status' shows the store as diverged", ErrState)
 	}
 	select {
 	case err := <-req.done:

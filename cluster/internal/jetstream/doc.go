@@ -5,7 +5,8 @@
 // # Assumptions
 //
 //   - Each append states the sequence number at which it expects the log to end. If the log ends elsewhere,
-//     the stream leader rejects the append with "wrong last sequence: N", where N is the actual end.
+//     the stream leader rejects the append with "wrong last sequence: N", where N is the end of its log.
+//     It does so without a quorum, so after a partition, a deposed leader can report an old end for up to 20 s.
 //   - Reads are not linearizable, because a lagging replica or deposed leader may serve them. A read is
 //     retried until it returns the records that are known to exist.
 //   - Records are published as plain NATS messages with this package's own reply inbox. Unacknowledged
