@@ -589,7 +589,7 @@ func TestDeposedLogLeaderDoesNotHaltNodes(t *testing.T) {
 	})
 }
 
-// While a node waits to rule out a deposed leader, a log that did lose records may change. The node must still halt.
+// The log loses records. The node must halt even if the log stops responding or grows while the node confirms the loss.
 func TestNodeHaltsIfShortLogChanges(t *testing.T) {
 	for name, then := range map[string]func(*testing.T, *testNode){
 		"stops responding": func(_ *testing.T, n *testNode) { n.conn.Partition(time.Hour) },

@@ -91,7 +91,7 @@ func (m *Member) lastSeq(ctx context.Context) (uint64, error) {
 // a fatal error that wraps ErrDiverged if the log has lost records, and otherwise an error that is not fatal.
 //
 // If the log elects its leader, the report may come from a deposed one. confirmLoss then asks again until the log has
-// the record, or until such a leader must have stepped down.
+// the record, or until deposedLeaderTime has passed. Without a conclusive answer, it assumes a loss after confirmLossTimeout.
 func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uint64) error {
 	_, doubtful := m.o.Log.(LeaderMover)
 	for began := m.clock(); doubtful; {

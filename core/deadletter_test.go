@@ -63,7 +63,8 @@ func TestExpiryOfLargeMessageWaitsForTheStore(t *testing.T) {
 	})
 }
 
-// A scan must not keep the large messages that it only looks at, and must wait for each size of message.
+// An expiry scan must not leave a large message in a full cache. After waiting for the store on behalf of one message, it
+// must wait again before it dead-letters a much larger one.
 func TestExpiryOfLargeMessagesWithFullCache(t *testing.T) {
 	for _, delay := range []time.Duration{0, time.Second} {
 		var waits atomic.Int64

@@ -298,7 +298,7 @@ func (q *queue) expirePaced(size int) {
 	defer q.mu.Unlock()
 	granted := expiryPace{largest: 2 * size, credit: targetBatchBytes}
 	q.pace = granted
-	// Small messages that expired during the wait may come first.
+	// The first batches may hold only small messages that expired during the wait, so repeat until one reaches a large message.
 	const maxBatches = 8
 	for i, more := 0, true; i < maxBatches && more && q.pace == granted; i++ {
 		q.mu.Unlock()
@@ -316,7 +316,7 @@ func (q *queue) stopsExpiryLocked(c *lanes.Candidate, rec []byte, now int64) boo
 	} else if !q.deferExpiryLocked(len(rec)) {
 		return false
 	}
-	// The unexpired heads of groups stay cached, because every batch would read them all again.
+	// Keep the first message of a group or priority cached if it has not expired. Otherwise, every batch would read it again.
 	if len(rec) > maxFreeBytes && (q.pace.waiting || c.Lane == nil || c.Lane == q.lanes.Tail) {
 		q.lanes.Uncache(c)
 	}

@@ -279,7 +279,7 @@ func (id *identity) save(confirm bool) error {
 		for _, missing := range s.Missing {
 			next.Confirmed = max(next.Confirmed, missing.Confirmed)
 		}
-		// The lost history may hold confirmations that no shard has reported yet. The clock has moved past them.
+		// The lost history may hold confirmations that no shard has reported yet. Using the current time outranks them.
 		next.Confirmed = max(next.Confirmed+1, uint64(time.Now().UnixMilli()))
 		clear(s.Missing)
 	}
