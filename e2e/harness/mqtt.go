@@ -24,10 +24,11 @@ type MQTTClient struct {
 
 // MQTTSession holds the client ID and session options for CONNECT.
 type MQTTSession struct {
-	ID         string
-	CleanStart bool   // discard any existing session
-	Expiry     uint32 // session expiry in seconds; 0 ends the session with the connection
-	ReceiveMax uint16 // limit on unacknowledged deliveries (Receive Maximum); 0 omits the property
+	ID          string
+	CleanStart  bool   // discard any existing session
+	Expiry      uint32 // session expiry in seconds; 0 ends the session with the connection
+	ReceiveMax  uint16 // limit on unacknowledged deliveries (Receive Maximum); 0 omits the property
+	NoKeepAlive bool   // disable the keep-alive interval, which is otherwise 60 s
 
 	User, Password string       // omitted if empty
 	Will           *Publication // omitted if nil
@@ -59,6 +60,9 @@ func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	connect := packets.NewControlPacket(packets.CONNECT)
 	c := connect.Content.(*packets.Connect)
 	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.CleanStart, 60
+	if s.NoKeepAlive {
+		c.KeepAlive = 0
+	}
 	c.Username, c.UsernameFlag, c.Password, c.PasswordFlag = s.User, s.User != "", []byte(s.Password), s.Password != ""
 	c.Properties.SessionExpiryInterval = &s.Expiry
 	if w := s.Will; w != nil {

@@ -403,7 +403,7 @@ type mqttClient struct {
 }
 
 func loginMQTT(conn net.Conn, s session) (client, error) {
-	options := harness.MQTTSession{ID: s.id, User: s.user, Password: s.password}
+	options := harness.MQTTSession{ID: s.id, User: s.user, Password: s.password, NoKeepAlive: true}
 	if s.persistent {
 		options.Expiry = 3600
 	}
