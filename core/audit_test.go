@@ -11,9 +11,12 @@ import (
 
 // LockQueue blocks all operations on an existing queue until the returned unlock function is called.
 func LockQueue(e *Engine, name string) (unlock func()) {
-	q, _ := e.queue(name)
+	q, _ := e.acquire(name)
 	q.mu.Lock()
-	return q.mu.Unlock
+	return func() {
+		q.mu.Unlock()
+		q.unref()
+	}
 }
 
 // SetMaxReturned limits how many messages awaiting redelivery each lane keeps in memory. Call it before using the
@@ -37,7 +40,8 @@ func LowerLoadedLimit(e *Engine) {
 // HoldDeadLetters makes the dead letters of an existing queue wait, as they do while another queue of the same user
 // moves its own. They continue when the returned function is called.
 func HoldDeadLetters(e *Engine, name string) (release func()) {
-	q, _ := e.queue(name)
+	q, _ := e.acquire(name)
+	defer q.unref()
 	return e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
 }
 
@@ -59,6 +63,9 @@ func Audit(e *Engine) error {
 	kept := int64(0)
 	for name, q := range e.queues.byName {
 		q.mu.Lock()
+		if n := q.refs.Load() - q.longPolls.Load(); n != 0 {
+			errs = append(errs, fmt.Errorf("queue %q: %d references are left", name, n))
+		}
 		if !q.deleted && q.loaded {
 			for _, err := range q.audit() {
 				errs = append(errs, fmt.Errorf("queue %q: %w", name, err))

@@ -199,8 +199,8 @@ func (c *Client) checkReroute(to Target) error {
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
 	cfg := new(settings.QueueConfig)
 	if queue != "" {
-		if q, err := e.queue(queue); err == nil {
-			cfg = q.config()
+		if rec, err := e.queueRecord(queue); err == nil {
+			cfg = rec.Config
 		} else if rerouted {
 			return fmt.Errorf("queue %q: %w", queue, err)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Binding limits.
@@ -373,8 +374,8 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 // It returns at once if the named queue is a memory queue. That is safe, because a memory queue has no stored bindings,
 // and no topic message can be published until the load has finished.
 func (e *Engine) awaitBindings(name string) error {
-	q, err := e.queue(name)
-	if err != nil || q.memory != nil {
+	rec, err := e.queueRecord(name)
+	if err != nil || rec.Config.Kind == settings.KindMemory {
 		return err
 	}
 	return e.bindings.awaitLoaded()
@@ -497,15 +498,15 @@ func (e *Engine) listBindings(ctx context.Context, name, after string, limit int
 //
 // The result is up to date, because no stored binding can change until that load has finished.
 func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error) {
-	q, err := e.queue(name)
+	rec, err := e.queueRecord(name)
 	if err != nil {
 		return nil, err
 	}
-	if q.memory == nil {
+	if rec.Config.Kind != settings.KindMemory {
 		prefix := record.BindingName(name, "")
 		return e.readBindings(prefix, prefix+after, limit)
 	}
-	return e.bindings.page(q.id, after, limit), nil
+	return e.bindings.page(rec.ID, after, limit), nil
 }
 
 // readBindings reads up to limit binding records that have the prefix and sort after the given name.
@@ -824,11 +825,13 @@ func (e *Engine) limitFanout(bindings []*binding, n int) []*binding {
 }
 
 // skipCopies counts n messages that b missed because its payer's bindings needed too much work. If the queue is the
-// internal queue of a subscription, and stays loaded, its next receive fails with the given error.
+// internal queue of a subscription, its next receive fails with the given error.
 func (e *Engine) skipCopies(b *binding, n int, reason error) {
 	e.discards.Add(discard.TooCostly, b.Queue, int64(n))
-	if q := e.queues.get(b.Queue); q != nil && q.skipped.Load() == nil && e.reservedQueue(q.name) {
-		q.skipped.Store(new(reason))
+	if !e.reservedQueue(b.Queue) {
+		return
+	}
+	if q := e.queues.noteSkipped(b.Queue, b.id, reason); q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		q.wakeAllLocked()

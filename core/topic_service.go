@@ -183,9 +183,11 @@ func (c *Client) AuthorizeSubscription(s Subscription) error {
 	if err == nil && s.DeadLetterQueue != "" {
 		err = c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue})
 	}
+	l := queueOpsList{publisher: c}
+	defer l.end()
 	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
 		if err == nil {
-			_, err = subscriberQueue(c.engine.queue, name)
+			_, err = subscriberQueue(l.queue, name)
 		}
 	}
 	return c.auditDenial(err)

@@ -48,7 +48,8 @@ func (dp *Dispatcher) Reset(st *record.QueueState) {
 	dp.lanes.Reset(st)
 	dp.Selectors.Reset()
 	dp.order = laneIndex{}
-	if dp.Sticky != nil {
+	// The consumers of a closed queue may already have joined its successor, whose lock then guards them.
+	if dp.Sticky != nil && !dp.lanes.Closed {
 		for c := range dp.Sticky.Consumers {
 			clear(c.Held)
 		}

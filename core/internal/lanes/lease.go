@@ -88,7 +88,7 @@ func (t *LeaseTable) JoinSession(le *Lease, s *SessionLeases) {
 // Sorted returns the sequence numbers of the leased messages in ascending order.
 func (s *SessionLeases) Sorted() []change.Seq { return slices.Sorted(maps.Keys(s.seqs)) }
 
-// Forget drops all leases at once, after the queue has been deleted.
+// Forget drops all leases at once, after the queue has been purged or closed.
 func (s *SessionLeases) Forget() {
 	s.account.Add(-len(s.seqs) * leaseBytes)
 	clear(s.seqs)
