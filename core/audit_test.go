@@ -26,7 +26,7 @@ func SetMaxReturned(e *Engine, n int) { e.budget.ReturnedMax.Store(int64(n)) }
 // Trim evicts idle queues from memory.
 func Trim(e *Engine) {
 	for range evictAfter {
-		e.trim()
+		e.evictIdle()
 	}
 }
 

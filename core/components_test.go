@@ -59,7 +59,7 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 }
 
 func TestCatalogKeepsRecreatedQueue(t *testing.T) {
-	c := newLoadedQueues()
+	c := newQueueTable()
 	deleted, recreated := &queue{name: "q"}, &queue{name: "q"}
 	c.add(deleted)
 	c.add(recreated)

@@ -78,7 +78,7 @@ func TestCountersSurviveEvictionAndPurge(t *testing.T) {
 	})
 }
 
-func TestSurveyIncludesUnloadedQueues(t *testing.T) {
+func TestSurveyIncludesUnqueueTable(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "a", "b")
 		publish(t, n, numbered(0, 3)...)

@@ -1,0 +1,217 @@
+package core
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// These delays apply while a dead-letter queue is unusable.
+const (
+	deadLetterRetry = 10 * time.Second // delay before the next attempt to dead-letter a message
+	keptRejectDelay = time.Second      // minimum delay before a rejected message is redelivered
+)
+
+// deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
+type deadLetterTarget struct{ source *queue }
+
+// expected reports whether the source's dead-letter queue exists or would be created on demand. Unlike resolve, it
+// never creates the queue.
+func (t deadLetterTarget) expected() bool {
+	policy := &t.source.config().Redelivery
+	return policy.OnDemand() || policy.DeadLetterQueue != "" && (t.usable() || t.source.deadLetterRetryAt.Load() != 0)
+}
+
+// usable reports whether resolve finds a queue.
+func (t deadLetterTarget) usable() bool {
+	dlq := t.resolve()
+	dlq.unref()
+	return dlq != nil
+}
+
+// takesExpired reports whether expired messages are dead-lettered instead of dropped.
+func (t deadLetterTarget) takesExpired() bool { return t.source.config().ExpiredToDLQ && t.expected() }
+
+// resolveFor returns the dead-letter queue if settlement s of client c may dead-letter its message. It returns nil for
+// any other settlement.
+func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
+	q := t.source
+	cfg := q.config()
+	if !s.Action.mayDeadLetter() || !s.valid() || s.Action == SettleExpired && !cfg.ExpiredToDLQ {
+		return nil
+	}
+	// Avoid creating a dead-letter queue before it is needed. Each receive can fail at most once, so a message has
+	// failed no more often than it has been received.
+	r, err := q.receiptOf(s)
+	switch givesUp := s.givesUp(cfg, r.Receives); {
+	case err != nil && s.Action == SettleReject:
+		return nil
+	case givesUp && cfg.Redelivery.DeadLetterQueue == "":
+		name := s.Fallback
+		if cfg.Kind == settings.KindFIFO {
+			name += ".fifo"
+		}
+		if name == q.name || c.AuthorizeQueue(access.Write, name) != nil {
+			return nil
+		}
+		return t.ensure(name, false)
+	case s.Action == SettleReject && cfg.Redelivery.OnDemand() && !givesUp && !cfg.Redelivery.Exhausted(r.Receives):
+		return nil
+	}
+	return t.resolve()
+}
+
+// resolve returns the dead-letter queue, or nil if it is unset or unusable. The caller must call unref.
+func (t deadLetterTarget) resolve() *queue {
+	q, e := t.source, t.source.engine
+	policy := &q.config().Redelivery
+	if policy.DeadLetterQueue == "" {
+		return nil
+	}
+	name := settings.DeadLetterName(policy.DeadLetterQueue, q.name)
+	// Any client can fill a memory queue, so the operator's policy is not enough to store its messages.
+	if q.memory != nil && q.creator.AuthorizeQueue(access.Write, name) != nil {
+		return nil
+	}
+	granted := e.granted(q.shared.Load(), settings.Destination{Queue: name})
+	if granted && policy.OnDemand() {
+		return t.ensure(name, name != policy.DeadLetterQueue)
+	}
+	dlq, err := e.acquire(name)
+	defer dlq.unref()
+	exists := err == nil && !dlq.isDeleted() && dlq.memory == nil
+	if !granted || exists && t.checkShares(dlq) != nil {
+		q.deadLetterRetryAt.Store(e.clock.Now() + deadLetterRetry.Milliseconds()) // keep the messages until this changes
+		return nil
+	}
+	if q.deadLetterRetryAt.Store(0); !exists {
+		return nil
+	}
+	dlq.ref()
+	return dlq
+}
+
+// ensure returns the named dead-letter queue, creating it if necessary. If the queue is unusable, ensure logs the
+// reason and returns nil. See create for the meaning of dedicated.
+func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
+	q, e := t.source, t.source.engine
+	dlq, err := e.acquire(name)
+	if errors.Is(err, ErrNoQueue) || err == nil && dlq.isDeleted() {
+		dlq.unref()
+		dlq, err = t.create(name, dedicated)
+	}
+	if err == nil {
+		err = cmp.Or(t.check(name, dlq.config().Kind), t.checkShares(dlq))
+	}
+	if err == nil {
+		q.deadLetterRetryAt.Store(0)
+		return dlq
+	}
+	dlq.unref()
+	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
+		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
+		e.life.LogError("dead-letter queue is unusable; keeping messages", err, "queue", q.name, "dead_letter_queue", name)
+	}
+	return nil
+}
+
+// check returns an error if a queue of the given name and kind cannot hold the source's dead letters.
+func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
+	switch q := t.source; {
+	case name == q.name:
+		return errors.New("a queue cannot be its own dead-letter queue")
+	case kind == settings.KindMemory || q.engine.reservedQueue(name):
+		return errors.New("the name is reserved for internal queues")
+	}
+	return nil
+}
+
+// checkShares returns ErrQuota if there is an ACL, and dead letters would move from one payer to another that has no
+// room for them. The source's payer could otherwise store any number of messages and message groups. With an ACL, it
+// also fails if the payer of dlq has no memory to load that queue.
+func (t deadLetterTarget) checkShares(dlq *queue) error {
+	if dlq.engine.acl() == nil {
+		return nil
+	}
+	dlq.mu.Lock()
+	defer dlq.mu.Unlock()
+	if !dlq.loaded && dlq.lanes.AdmitLoad() != nil {
+		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no groups or leases to load
+			return err
+		}
+	}
+	if dlq.lanes.Usage.Payer == t.source.lanes.Usage.Payer {
+		return nil
+	}
+	return cmp.Or(dlq.checkSpaceLocked(0), dlq.lanes.AdmitGroups(1))
+}
+
+// create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe
+// because commits are ordered: a message that is added to the new queue cannot become durable before the queue does.
+//
+// If dedicated is true, the dead-letter queue serves only this source queue. A dedicated queue counts toward the quota
+// of the user who created the source queue. If it did not count, that user could bypass the quota by repeatedly
+// creating and deleting source queues, leaving a dead-letter queue behind each time.
+func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
+	e := t.source.engine
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	// The name normally decides the kind of queue. However, a policy can make the source a FIFO queue even though its
+	// name lacks ".fifo". Its dedicated dead-letter queue must then be a FIFO queue too.
+	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == settings.KindFIFO {
+		cfg = settings.DefaultQueueConfig(settings.KindFIFO)
+	}
+	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, settings.RetentionFromArrival
+	cfg.SaveDefaults()
+	if err := t.check(name, cfg.Kind); err != nil {
+		return nil, err
+	}
+	by := Principal{Broker: true}
+	if creator := t.source.shared.Load().Creator; dedicated && creator != nil {
+		by = Principal{Name: *creator}
+	}
+	c := e.Client(by)
+	if err := e.queueUsage.loadFor(c, chargedResource(&cfg)); err != nil {
+		return nil, err
+	}
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
+	dlq, err := e.loadQueue(name)
+	if err != ErrNoQueue && (err != nil || !dlq.isDeleted()) {
+		return dlq, err
+	}
+	dlq.unref()
+	if _, _, err := e.create(c, name, cfg, nil); err != nil {
+		return nil, err
+	}
+	c.auditChange("queue.create", name)
+	e.life.Log.Info("dead-letter queue created", "queue", name, "source", t.source.name)
+	return e.loadQueue(name)
+}
+
+// checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
+// caller holds e.loadMu.
+func (e *Engine) checkDeadLetter(source, name string) error {
+	if e.allowDeadLetter == nil || name == "" || name == source {
+		return nil
+	}
+	name = settings.DeadLetterName(name, source)
+	dlq, err := e.loadQueue(name)
+	defer dlq.unref()
+	switch {
+	case errors.Is(err, ErrNoQueue):
+		return nil
+	case err != nil:
+		return err
+	}
+	if !dlq.isDeleted() && !e.allowDeadLetter(dlq.config(), source) {
+		return fmt.Errorf("%w: queue %s may not use %s as its dead-letter queue", ErrDeadLetterQueue, source, name)
+	}
+	return nil
+}

@@ -1,0 +1,278 @@
+package core
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/leasemq/broker/core/internal/record"
+)
+
+// evictAfter is how many runs of Engine.sweep or Engine.evictIdle must find a queue unused before the queue is unloaded from
+// memory.
+const evictAfter = 2
+
+// minLoadedLimit is the lowest value of queueTable.limit. When the number of loaded queues exceeds
+// queueTable.limit, the engine unloads idle queues without waiting for the next sweep.
+const minLoadedLimit = 16 << 10
+
+// queueTable holds the queues that are loaded in memory, by name. A lookup tries this map first and then storage.
+//
+// A queue that is being created or deleted stays in the map until the creation or deletion is durable. Until then,
+// a lookup in storage could miss the new queue or still find the deleted one.
+type queueTable struct {
+	mu        sync.RWMutex
+	byName    map[string]*queue
+	demanded  map[*queue]struct{} // the queues that may have demand; see Client.Demand
+	skipped   map[QID]*error      // queue.skipped of the queues that are not loaded, by queue ID
+	limit     int                 // size above which idle queues are evicted
+	overLimit chan struct{}       // signaled when limit is exceeded
+}
+
+func newQueueTable() queueTable {
+	return queueTable{
+		byName: make(map[string]*queue), demanded: make(map[*queue]struct{}), skipped: make(map[QID]*error),
+		limit: minLoadedLimit, overLimit: make(chan struct{}, 1),
+	}
+}
+
+// get returns the named queue, or nil if it is not loaded. The caller has no reference, so the queue may be closed at any time.
+func (c *queueTable) get(name string) *queue {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.byName[name]
+}
+
+// acquire is like get, but the queue stays loaded until the caller calls unref.
+func (c *queueTable) acquire(name string) *queue {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	q := c.byName[name]
+	if q != nil {
+		q.ref()
+	}
+	return q
+}
+
+// removeUnused removes q and returns true, unless q has a reference. The caller holds q.mu.
+func (c *queueTable) removeUnused(q *queue) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if q.refs.Load() > 0 {
+		return false
+	}
+	if reason := q.skipped.Load(); reason != nil {
+		c.skipped[q.id] = reason
+	}
+	q.engine.meters.Unload(q.name, q.meter)
+	delete(c.demanded, q)
+	delete(c.byName, q.name)
+	return true
+}
+
+// all returns the loaded queues in a new slice, so that the caller can lock them without holding c.mu.
+func (c *queueTable) all() []*queue {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return slices.Collect(maps.Values(c.byName))
+}
+
+// add inserts q and requests eviction of idle queues if the map is over its limit.
+func (c *queueTable) add(q *queue) {
+	c.mu.Lock()
+	c.byName[q.name] = q
+	q.skipped.Store(c.skipped[q.id])
+	delete(c.skipped, q.id)
+	large := len(c.byName) > c.limit
+	c.mu.Unlock()
+	if large {
+		signal(c.overLimit)
+	}
+}
+
+// remove removes q, unless a newer queue has taken its name.
+func (c *queueTable) remove(q *queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if delete(c.demanded, q); c.byName[q.name] == q {
+		delete(c.byName, q.name)
+	}
+}
+
+// setDemanded adds q to c.demanded or removes it. The caller holds q.mu.
+func (c *queueTable) setDemanded(q *queue, demanded bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if delete(c.demanded, q); demanded && c.byName[q.name] == q {
+		c.demanded[q] = struct{}{}
+	}
+}
+
+// noteSkipped sets queue.skipped, whether or not the queue is loaded. It returns the queue if its receives must be woken.
+func (c *queueTable) noteSkipped(name string, id QID, reason error) *queue {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	q := c.byName[name]
+	if q == nil {
+		c.skipped[id] = &reason
+		return nil
+	}
+	if !q.skipped.CompareAndSwap(nil, &reason) {
+		return nil
+	}
+	return q
+}
+
+// resetLimit postpones the next eviction of idle queues until the map has grown by an eighth.
+func (c *queueTable) resetLimit() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limit = max(minLoadedLimit, len(c.byName)+len(c.byName)/8)
+}
+
+// acquire returns the named queue, which stays loaded until the caller calls unref. It may be marked as deleted.
+func (e *Engine) acquire(name string) (*queue, error) {
+	if err := e.life.CheckServing(); err != nil {
+		return nil, err
+	}
+	q := e.queues.acquire(name)
+	if q != nil {
+		return q, nil
+	}
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
+	return e.loadQueue(name)
+}
+
+// queueRecord returns the record of the named queue, for callers that only read its settings. The queue may be marked as
+// deleted.
+func (e *Engine) queueRecord(name string) (*record.Queue, error) {
+	q, err := e.acquire(name)
+	if err != nil {
+		return nil, err
+	}
+	defer q.unref()
+	return q.shared.Load(), nil
+}
+
+// loadQueue returns the named queue, first reading it from storage into e.queues if needed. The caller holds
+// e.loadMu, and must call unref.
+func (e *Engine) loadQueue(name string) (*queue, error) {
+	q := e.queues.acquire(name)
+	if q != nil {
+		return q, nil
+	}
+	qid, err := e.store.QueueID(name)
+	if err != nil {
+		return nil, fmt.Errorf("queue %q: %w", name, err)
+	}
+	if qid == 0 {
+		return nil, ErrNoQueue
+	}
+	b, err := e.store.QueueRecord(qid)
+	if err != nil {
+		return nil, fmt.Errorf("queue %q: %w", name, err)
+	}
+	rec, err := record.DecodeQueue(b)
+	if err != nil {
+		return nil, fmt.Errorf("queue %q: %w", name, err)
+	}
+	st, err := record.ReadQueueState(e.store, qid)
+	if err != nil {
+		return nil, fmt.Errorf("queue %q: %w", name, err)
+	}
+	q = e.newQueue(rec, qid, st, false)
+	q.redeliverBelow = min(st.Watermark, e.uncleanBelow)
+	q.ref()
+	e.queues.add(q)
+	return q, nil
+}
+
+// withQueue calls f with the named queue loaded and locked.
+func (e *Engine) withQueue(name string, f func(q *queue) error) error {
+	q, err := e.acquire(name)
+	if err != nil {
+		return err
+	}
+	defer q.unref()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if err := q.usableLocked(); err != nil {
+		return err
+	}
+	return f(q)
+}
+
+// ref keeps the queue loaded until unref. The caller holds another reference, or the lock of a queue that is not closed.
+func (q *queue) ref() { q.refs.Add(1) }
+
+// unref ends a reference. It does nothing if q is nil.
+func (q *queue) unref() {
+	if q != nil && q.refs.Add(-1) < 0 {
+		panic("core: queue " + q.name + " has a negative reference count")
+	}
+}
+
+// goLocked runs f in the background, with a reference to q.
+func (q *queue) goLocked(f func()) {
+	q.ref()
+	q.engine.life.Background(func() {
+		defer q.unref()
+		f()
+	})
+}
+
+// closeLocked detaches a queue that is being deleted or evicted from everything that points to it.
+func (q *queue) closeLocked() {
+	q.lanes.Closed = true
+	if q.timer != nil {
+		q.timer.Stop()
+	}
+	q.resetLocked()
+}
+
+// evict unloads the queue if it is idle.
+//
+// Whether or not it unloads the queue, evict returns the enqueue time of the oldest message that the last sweep saw.
+// The result is 0 if that time is unknown.
+func (q *queue) evict() int64 {
+	e := q.engine
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.idleSweeps++
+	q.dispatch.Selectors.DropIdle(e.clock.Now())
+	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
+	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch()
+	if q.lanes.Closed || busy || q.idleSweeps < evictAfter || !e.queues.removeUnused(q) {
+		return q.headAt
+	}
+	q.closeLocked()
+	return q.headAt
+}
+
+// limitLoaded calls evictIdle whenever too many queues are loaded, so that a client that uses very many queues cannot
+// exhaust memory. It runs until the engine stops, separately from sweep, because one sweep can take many seconds.
+func (e *Engine) limitLoaded() {
+	for {
+		select {
+		case <-e.queues.overLimit:
+			e.evictIdle()
+		case <-e.life.Closing:
+			return
+		case <-e.life.Failed:
+			return
+		}
+	}
+}
+
+// evictIdle unloads the queues that have not been used since the previous call or sweep.
+func (e *Engine) evictIdle() {
+	for _, q := range e.queues.all() {
+		if q.memory == nil && !e.life.Stopped() {
+			q.evict()
+		}
+	}
+	e.queues.resetLimit()
+}
