@@ -37,12 +37,12 @@ func LowerLoadedLimit(e *Engine) {
 	e.queues.limit = 0
 }
 
-// HoldDeadLetters makes the dead letters of an existing queue wait, as they do while another queue of the same user
+// HoldDeadLetters makes the large dead letters of an existing queue wait, as they do while another queue of the same user
 // moves its own. They continue when the returned function is called.
 func HoldDeadLetters(e *Engine, name string) (release func()) {
 	q, _ := e.acquire(name)
 	defer q.unref()
-	return e.budget.DeadLetters.Take(q.lanes.Usage.Payer.User, nil)
+	return e.rewrites.Take(q.lanes.Usage.Payer.User, nil)
 }
 
 // Loaded returns how many queues are in memory.
@@ -72,23 +72,26 @@ func Audit(e *Engine) error {
 			}
 		}
 		if q.memory == nil {
-			kept += int64(q.lanes.Due.Window.Bytes + q.lanes.Tail.Window.Bytes + q.lanes.Tail.Recent.Bytes)
+			kept += int64(q.lanes.Due.Window.HeldBytes() + q.lanes.Tail.Window.HeldBytes() + q.lanes.Tail.Recent.HeldBytes())
 		}
 		for _, l := range q.lanes.ByPlace {
-			kept += int64(l.Window.Bytes + l.Recent.Bytes)
+			kept += int64(l.Window.HeldBytes() + l.Recent.HeldBytes())
 		}
 		for _, v := range q.dispatch.Selectors.Cursors {
 			if v.Started {
-				kept += int64(v.Due.Window.Bytes)
+				kept += int64(v.Due.Window.HeldBytes())
 			}
 			for _, cl := range v.Lanes {
-				kept += int64(cl.Window.Bytes)
+				kept += int64(cl.Window.HeldBytes())
 			}
 		}
 		q.mu.Unlock()
 	}
-	if n := e.budget.WindowBytes.Load(); n != kept {
+	if n := e.budget.Cache.Used(); n != kept {
 		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the memory budget counts %d", kept, n))
+	}
+	if limit := e.budget.Cache.Limit(); kept > limit {
+		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the limit is %d", kept, limit))
 	}
 	return errors.Join(errs...)
 }
@@ -139,6 +142,7 @@ func (q *queue) audit() (errs []error) {
 		buckets += b.Len
 	}
 	check(inFlight == q.leases.InFlight && hidden == q.leases.Hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.InFlight, q.leases.Hidden)
+	check(q.leases.Dead == 0 && q.leases.DeadBytes == 0, "%d dead letters with %d bytes are still counted", q.leases.Dead, q.leases.DeadBytes)
 	check(returned[nil] == q.lanes.Due.NumReturned, "delayed lane: %d returned messages, but the counter is %d", returned[nil], q.lanes.Due.NumReturned)
 	for _, l := range all {
 		check(returned[l] == l.NumReturned, "lane %v: %d returned messages, but the counter is %d", l.Place, returned[l], l.NumReturned)
@@ -292,4 +296,4 @@ func SelectorCursors(e *Engine) int {
 }
 
 // CachedBytes returns the size of the messages that durable queues have cached.
-func (e *Engine) CachedBytes() int64 { return e.budget.WindowBytes.Load() }
+func (e *Engine) CachedBytes() int64 { return e.budget.Cache.Used() }

@@ -26,7 +26,8 @@ func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay.durable(6, []dedupKey{{1}}) // the entry was written by batch 7, so it must outlive the commit of batch 6
 	key := func(b byte) dedupKeys { return dedupKeys{byScope: [2]dedupKey{settings.DedupQueue: {b}}} }
 	pending := []pendingMessage{{dedup: key(1)}, {dedup: key(2)}, {dedup: key(2)}}
-	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
+	batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
+	fresh := len(slices.DeleteFunc(pending, func(d pendingMessage) bool { return d.original != nil || d.sameAs != nil }))
 	if fresh != 1 || batch != 7 || err != nil {
 		t.Errorf("findDuplicates returned %d new messages, commit batch %d to wait for, and error %v; want 1, 7, nil", fresh, batch, err)
 	}

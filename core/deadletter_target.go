@@ -85,7 +85,7 @@ func (t deadLetterTarget) resolve() *queue {
 	dlq, err := e.acquire(name)
 	defer dlq.unref()
 	exists := err == nil && !dlq.isDeleted() && dlq.memory == nil
-	if !granted || exists && t.checkShares(dlq) != nil {
+	if !granted || exists && t.admit(dlq) != nil {
 		q.deadLetterRetryAt.Store(e.clock.Now() + deadLetterRetry.Milliseconds()) // keep the messages until this changes
 		return nil
 	}
@@ -94,6 +94,14 @@ func (t deadLetterTarget) resolve() *queue {
 	}
 	dlq.ref()
 	return dlq
+}
+
+// resolveOr is like resolve, but uses the fallback, unless that is empty, if the source has no dead-letter queue.
+func (t deadLetterTarget) resolveOr(fallback string) *queue {
+	if fallback != "" && t.source.config().Redelivery.DeadLetterQueue == "" {
+		return t.ensure(fallback, false)
+	}
+	return t.resolve()
 }
 
 // ensure returns the named dead-letter queue, creating it if necessary. If the queue is unusable, ensure logs the
@@ -106,7 +114,7 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 		dlq, err = t.create(name, dedicated)
 	}
 	if err == nil {
-		err = cmp.Or(t.check(name, dlq.config().Kind), t.checkShares(dlq))
+		err = cmp.Or(t.check(name, dlq.config().Kind), t.admit(dlq))
 	}
 	if err == nil {
 		q.deadLetterRetryAt.Store(0)
@@ -131,24 +139,19 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 	return nil
 }
 
-// checkShares returns ErrQuota if there is an ACL, and dead letters would move from one payer to another that has no
-// room for them. The source's payer could otherwise store any number of messages and message groups. With an ACL, it
-// also fails if the payer of dlq has no memory to load that queue.
-func (t deadLetterTarget) checkShares(dlq *queue) error {
-	if dlq.engine.acl() == nil {
-		return nil
-	}
+// admit returns ErrQuota if dlq cannot take dead letters now, or its payer has no memory to load it. The caller must know
+// that before it takes any message from the source, so admit asks for an empty message that starts a group. The limits can
+// thus be exceeded by one batch.
+func (t deadLetterTarget) admit(dlq *queue) error {
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
-	if !dlq.loaded && dlq.lanes.AdmitLoad() != nil {
+	if !dlq.loaded && dlq.engine.acl() != nil && dlq.lanes.AdmitLoad() != nil {
 		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no groups or leases to load
 			return err
 		}
 	}
-	if dlq.lanes.Usage.Payer == t.source.lanes.Usage.Payer {
-		return nil
-	}
-	return cmp.Or(dlq.checkSpaceLocked(0), dlq.lanes.AdmitGroups(1))
+	a := dlq.admissionFrom(t.source, fromDeadLetter)
+	return dlq.admitLocked(&a, &pendingMessage{lane: Place{Kind: PlaceGroup}})
 }
 
 // create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe

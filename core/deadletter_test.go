@@ -51,7 +51,9 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 func TestExpiryOfLargeMessageWaitsForTheStore(t *testing.T) {
 	const size = 200 << 10
 	var waits atomic.Int64
-	tune := func(o *core.Options) { o.AwaitStore = func(messageBytes int) { waits.Add(int64(messageBytes / size)) } }
+	tune := func(o *core.Options) {
+		o.AwaitStore = func(_ <-chan struct{}, messageBytes int) { waits.Add(int64(messageBytes / size)) }
+	}
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
 		n.ok(n.declare("ann", "a-q", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}}))
@@ -69,14 +71,14 @@ func TestExpiryOfLargeMessagesWithFullCache(t *testing.T) {
 	for _, delay := range []time.Duration{0, time.Second} {
 		var waits atomic.Int64
 		tune := func(o *core.Options) {
-			o.WindowBytes, o.AwaitStore = 1, func(messageBytes int) { waits.Add(int64(messageBytes / 1e6)) }
+			o.WindowBytes, o.AwaitStore = 1, func(_ <-chan struct{}, messageBytes int) { waits.Add(min(int64(messageBytes/1e6), 1)) }
 		}
 		withUsers(t, tune, func(t *testing.T, n *aclNode) {
 			n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
 			n.ok(n.declare("ann", "a-q", settings.QueueConfig{
 				Delay: delay, ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5},
 			}))
-			for _, size := range []int{11e5, 2e5, 11e5} {
+			for _, size := range []int{11e5, 2e5, 23e5} {
 				n.ok(n.send("ann", "a-q", core.Message{Body: make([]byte, size), TTL: time.Hour}))
 			}
 			n.restart()
@@ -95,7 +97,9 @@ func TestExpiryOfLargeMessagesWithFullCache(t *testing.T) {
 }
 
 func TestSmallExpiredMessagesDoNotStarveALargeOne(t *testing.T) {
-	tune := func(o *core.Options) { o.WindowBytes, o.AwaitStore = 1, func(int) { time.Sleep(2 * time.Second) } }
+	tune := func(o *core.Options) {
+		o.WindowBytes, o.AwaitStore = 1, func(<-chan struct{}, int) { time.Sleep(2 * time.Second) }
+	}
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
 		n.ok(n.declare("ann", "a-q", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 5}}))
@@ -152,7 +156,7 @@ func TestExpiryWaitsWithoutHoldingMessages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var stalled atomic.Pointer[chan struct{}]
 			tune := func(o *core.Options) {
-				o.AwaitStore = func(int) {
+				o.AwaitStore = func(<-chan struct{}, int) {
 					if c := stalled.Load(); c != nil {
 						<-*c
 					}

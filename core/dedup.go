@@ -65,12 +65,11 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	}
 }
 
-// findDuplicates marks each pending message that duplicates an earlier publish or another pending message. It returns
-// the count and total size of the messages that are not duplicates.
+// findDuplicates marks each pending message that duplicates an earlier publish or another pending message.
 //
-// It also returns waitFor, the number of a commit batch. The caller must wait for that batch, so that no duplicate is
+// It returns waitFor, the number of a commit batch. The caller must wait for that batch, so that no duplicate is
 // acknowledged before its original is durable.
-func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
+func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
 	// Search for duplicates up to the current time, not just up to each message's timestamp. A concurrent publish may
 	// have stored the same deduplication ID after that timestamp was assigned.
@@ -82,7 +81,7 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 		}
 		original, n, err := o.findOriginal(x, qid, d, max(d.at, now))
 		if err != nil {
-			return 0, 0, 0, err
+			return 0, err
 		}
 		if original != nil {
 			d.original, waitFor = original, max(waitFor, n)
@@ -98,10 +97,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 			}
 			batch[d.dedup.current()] = d
 		}
-		fresh++
-		size += d.counted
 	}
-	return fresh, size, waitFor, nil
+	return waitFor, nil
 }
 
 // findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an

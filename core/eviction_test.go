@@ -115,7 +115,7 @@ func reconfigure(t *testing.T, n *node, name string, edit func(*settings.QueueCo
 }
 
 // Dead letters wait for their turn without the source's lock. If the source were evicted and reloaded meanwhile, the
-// old object would overwrite the stored counters. An evicted dead-letter queue would be mistaken for a missing one.
+// old object would overwrite the stored counters. An evicted dead-letter queue must not be mistaken for a missing one.
 func TestDeadLetteringPreventsEviction(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		ctx := t.Context()
@@ -123,7 +123,7 @@ func TestDeadLetteringPreventsEviction(t *testing.T) {
 		reconfigure(t, n, "q", func(c *settings.QueueConfig) {
 			c.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 1}
 		})
-		publish(t, n, text("poison"))
+		publish(t, n, core.Message{Body: make([]byte, 200<<10)})
 		take(t, n, core.ReceiveOptions{Max: 1, Visibility: time.Second})
 		time.Sleep(2 * time.Second)
 
@@ -135,8 +135,8 @@ func TestDeadLetteringPreventsEviction(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		if core.Trim(n.engine); core.Loaded(n.engine) != 2 {
-			t.Error("the source or its dead-letter queue was evicted while dead letters were waiting")
+		if core.Trim(n.engine); !core.IsLoaded(n.engine, "q") {
+			t.Error("the source was evicted while dead letters were waiting")
 		}
 		publish(t, n, core.Message{Body: []byte("later"), Delay: time.Minute}) // the waiting receive must not take it
 		release()

@@ -25,7 +25,7 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 	case le != nil && le.Status == lanes.LeaseDeleting:
 		return false
 	case le != nil:
-		v.State, v.InFlight = le.State(), le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden
+		v.State, v.InFlight = le.State(), le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden || le.Status == lanes.LeaseDead
 		v.Status.DueAt = v.State.VisibleAt
 	}
 	if v.Status.DueAt <= now {
@@ -36,6 +36,8 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 		v.Status.State, v.Status.Receiver, v.Status.ReceivedAt = inspect.InFlight, le.Receiver, le.ReceivedAt
 	case v.Expired:
 		v.Status.State = inspect.Expired
+	case le != nil && le.Status == lanes.LeaseDead:
+		v.Status.State = inspect.InFlight
 	case v.Status.DueAt != 0 && le != nil:
 		v.Status.State = inspect.Backoff
 	case v.Status.DueAt != 0:

@@ -23,6 +23,8 @@ func TestModel(t *testing.T) {
 	profiles := []profile{
 		{name: "small", runs: 110, steps: 700},
 		{name: "no-window", runs: 40, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1 }},
+		{name: "small-cache", runs: 30, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1500 }},
+		{name: "uncached-bodies", runs: 15, steps: 400, paged: true, pad: 5000, tune: func(o *core.Options) { o.WindowBytes = 20_000 }},
 		{name: "large-bodies", runs: 12, steps: 300, paged: true, pad: 100_000, verifyEvery: 10},
 		{name: "spilling", runs: 40, steps: 400, paged: true, maxReturned: 2},
 	}

@@ -54,7 +54,7 @@ func TestInvalidMoveTasksAreRejected(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"a newer version":   with(func(b []byte) []byte { b[0] = 3; return b }),
 		"a newer state":     with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),
-		"a newer failure":   with(func(b []byte) []byte { b[2] = byte(MoveFailureTime) + 1; return b }),
+		"a newer failure":   with(func(b []byte) []byte { b[2] = byte(MoveFailureTooLarge) + 1; return b }),
 		"trailing bytes":    with(func(b []byte) []byte { return append(b, 0) }),
 		"delete everything": (&moveTask{MoveTask: MoveTask{MoveOptions: MoveOptions{Delete: true}}}).append(nil),
 		"rate too high":     tooFast.append(nil),

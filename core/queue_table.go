@@ -1,10 +1,12 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/leasemq/broker/core/internal/record"
 )
@@ -225,7 +227,7 @@ func (q *queue) goLocked(f func()) {
 
 // closeLocked detaches a queue that is being deleted or evicted from everything that points to it.
 func (q *queue) closeLocked() {
-	q.lanes.Closed = true
+	q.lanes.Close()
 	if q.timer != nil {
 		q.timer.Stop()
 	}
@@ -275,4 +277,53 @@ func (e *Engine) evictIdle() {
 		}
 	}
 	e.queues.resetLimit()
+}
+
+// A pass of reclaimCache visits every loaded queue, so the pause after it grows with their number.
+const (
+	reclaimPause         = 20 * time.Millisecond
+	reclaimPausePerQueue = 20 * time.Microsecond
+)
+
+// reclaimCache keeps part of the message cache free for the queues that are being consumed; see lanes.Cache. It runs
+// until the engine stops.
+func (e *Engine) reclaimCache() {
+	for {
+		select {
+		case <-e.budget.Cache.Pressure():
+			queues := e.queues.all()
+			shrinkCaches(queues)
+			e.life.Sleep(reclaimPause+time.Duration(len(queues))*reclaimPausePerQueue, nil)
+		case <-e.life.Closing:
+			return
+		case <-e.life.Failed:
+			return
+		}
+	}
+}
+
+// shrinkCaches evicts messages from the queues that are not being consumed, and then from those that cache the most.
+func shrinkCaches(queues []*queue) {
+	type usage struct {
+		q     *queue
+		bytes int
+	}
+	var consumed []usage
+	for _, q := range queues {
+		q.mu.Lock()
+		switch bytes := q.lanes.CachedBytes(); {
+		case bytes == 0:
+		case q.dispatch.Consumed():
+			consumed = append(consumed, usage{q, bytes})
+		default:
+			q.dispatch.ShrinkCache()
+		}
+		q.mu.Unlock()
+	}
+	slices.SortFunc(consumed, func(a, b usage) int { return cmp.Compare(b.bytes, a.bytes) })
+	for _, u := range consumed {
+		u.q.mu.Lock()
+		u.q.dispatch.ShrinkCache()
+		u.q.mu.Unlock()
+	}
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"context"
 	"math"
 
@@ -180,19 +179,16 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 // It releases q.mu while it reads storage, so messages may be published or deleted during the scan. Those changes are
 // recorded by lanes.AgeTracker.Track and lanes.AgeTracker.Drop.
 func (q *queue) scanAgesLocked(after, delay int64) error {
-	r := &lanes.AgeScan{Store: q.engine.store, QID: q.journal.qid, After: after, Deleted: make(map[Seq]struct{})}
-	r.End = cmp.Or(q.ages.From, q.engine.seq.lastSeq()+1)
-	q.ages.Scan = r
+	r := q.ages.BeginScan(q.engine.store, q.journal.qid, after, q.engine.seq.lastSeq()+1)
 	q.mu.Unlock()
 	err := r.Run()
 	q.mu.Lock()
 	q.pagerLocked().Paged.Broadcast()
 	a := &q.ages
-	if a.Scan != r {
+	if !a.EndScan(r) {
 		// The result is outdated: during the scan, the queue was reset or its delay was changed.
 		return nil
 	}
-	a.Scan = nil
 	if err != nil {
 		return err
 	}

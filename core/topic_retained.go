@@ -94,7 +94,7 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
-	store := paced.Open(ctx, e.store, e.budget.Pool, &e.budget.Reads, c.principal.Name)
+	store := paced.Open(ctx, e.store, e.budget.Pool, &e.retainedReads, c.principal.Name)
 	defer store.Close()
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {

@@ -485,7 +485,7 @@ func (c *subscriberCopies) put(q *queue, b *binding, i int, made *Copy, optional
 		} else if made.SequenceAt > 0 {
 			d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
 		}
-		d.encode(&m, make([]byte, 0, m.MaxRecordBytes(counted)))
+		d.encode(&m)
 		if len(m.Body) >= largeBodyBytes {
 			if c.large == nil {
 				c.large = make(map[largeCopy]pendingMessage)
@@ -556,7 +556,7 @@ func (p *queueOps) ordersTopic() bool { return len(p.pending) > 0 && p.pending[0
 func skipTopicDuplicates(parts []queueOps) error {
 	for i := range parts {
 		if p := &parts[i]; p.ordersTopic() && p.q.loaded {
-			if _, _, _, err := p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
+			if _, err := p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
 				return err
 			}
 			for _, d := range p.pending {

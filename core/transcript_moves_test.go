@@ -43,7 +43,7 @@ func moves(c *call) string {
 
 func moveTask(t *core.MoveTask) string {
 	states := []string{"running", "completed", "cancelling", "cancelled", "failed"}
-	failures := []string{"", " no-destination", " no-origin", " full", " unreadable", " time"}
+	failures := []string{"", " no-destination", " no-origin", " full", " unreadable", " time", " too-large"}
 	out := fmt.Sprintf("%s%s moved=%d/%d", states[t.State], failures[t.Failure], t.Moved, t.ToMove)
 	if t.Expired != 0 {
 		out += fmt.Sprintf(" expired=%d", t.Expired)

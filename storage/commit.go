@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Submit implements change.Committer. It must not be called concurrently, and keeps no reference to c. It blocks if too
@@ -64,16 +65,16 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 
 // AwaitCompaction waits while writing values of the given size could make a compaction use more than half of
 // Profile.CompactionBytes. The rest is left for scans, which also hold one value for each sublevel of L0. It returns after
-// five seconds at the latest, and at once for values that are small in comparison.
-func (d *DB) AwaitCompaction(valueBytes int) {
+// five seconds at the latest, when cancel is closed, and at once for values that are small in comparison.
+func (d *DB) AwaitCompaction(cancel <-chan struct{}, valueBytes int) {
 	p := d.opts.Profile
 	limit := max(p.CompactionBytes/2/max(valueBytes, 1), p.sublevels())
 	if p.CompactionBytes == 0 || limit > 8*compactionSublevels {
 		return
 	}
-	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); time.Sleep(compactionPollInterval) {
+	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); {
 		sublevels := int(d.pebble.Metrics().Levels[0].Sublevels)
-		if d.endRead(); sublevels <= limit {
+		if d.endRead(); sublevels <= limit || !wait.For(cancel, compactionPollInterval) {
 			return
 		}
 	}

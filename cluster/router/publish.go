@@ -269,9 +269,9 @@ func (k *conn) inTurn(c *core.Client, size int, write func() error) error {
 	return write()
 }
 
-func serveAwaitStore(_ context.Context, s *inbound, _ *core.Client, size int) (none, error) {
+func serveAwaitStore(ctx context.Context, s *inbound, _ *core.Client, size int) (none, error) {
 	if await := s.router.options.AwaitStore; await != nil {
-		await(size)
+		await(ctx.Done(), size)
 	}
 	return none{}, nil
 }

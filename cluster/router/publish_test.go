@@ -287,7 +287,7 @@ func TestSendsContinueWhileAQueueMoves(t *testing.T) {
 func TestLargePublishWaitsForTheStoreWithoutBlockingTheLink(t *testing.T) {
 	waiting, resume := make(chan int, 8), make(chan struct{})
 	f := newFixture(t, 2, func(o *core.Options) {
-		o.AwaitStore = func(size int) {
+		o.AwaitStore = func(_ <-chan struct{}, size int) {
 			waiting <- size
 			<-resume
 		}

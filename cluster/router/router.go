@@ -46,7 +46,7 @@ type Options struct {
 	// Memory, if set, is charged for the leases and memory queues that the clients of other shards have on this one.
 	Memory *budget.Pool
 	// AwaitStore is the engine's core.Options.AwaitStore. It is called for the clients of other shards.
-	AwaitStore func(messageBytes int)
+	AwaitStore func(cancel <-chan struct{}, messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
 	// Provision, if set, is called when more queues can be created: on the home shard after [Router.Add] has made a shard

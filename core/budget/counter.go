@@ -70,9 +70,14 @@ func (c *Counter) Admit(p Payer, n int) error {
 	return nil
 }
 
-// Refuse counts a refused request, and returns an error that wraps quota.ErrQuota and names p and the purpose.
+// Refuse counts a refused request, and returns the result of Exhausted.
 func (c *Counter) Refuse(p Payer) error {
 	_ = c.Pool.Refuse()
+	return c.Exhausted(p)
+}
+
+// Exhausted returns an error that wraps quota.ErrQuota and names p and the purpose.
+func (c *Counter) Exhausted(p Payer) error {
 	return fmt.Errorf("%w: %v has used its share of node.memory_limit for %s", quota.ErrQuota, p, c.Purpose)
 }
 

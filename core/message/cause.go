@@ -10,15 +10,15 @@ import (
 // ActiveMQ uses the same name.
 const HeaderFailureCause = "dlqDeliveryFailureCause"
 
-// maxCauseBytes limits the value of HeaderFailureCause.
-const maxCauseBytes = 1 << 10
+// MaxCauseBytes limits the value of HeaderFailureCause.
+const MaxCauseBytes = 1 << 10
 
 // FailureCause returns the value of the attribute HeaderFailureCause without surrounding spaces, or nil. The result has
 // at most 1 KiB, even if a publisher set the attribute.
 func (s *Stored) FailureCause() []byte {
 	for a := range s.AttributeViews {
 		if a.Name == HeaderFailureCause {
-			return bytes.TrimSpace(a.Value[:min(len(a.Value), maxCauseBytes)])
+			return bytes.TrimSpace(a.Value[:min(len(a.Value), MaxCauseBytes)])
 		}
 	}
 	return nil
@@ -33,7 +33,7 @@ func (s *Stored) SetFailureCause(cause string) {
 			return ' '
 		}
 		return r
-	}, strings.ToValidUTF8(cause[:min(len(cause), maxCauseBytes)], ""))
+	}, strings.ToValidUTF8(cause[:min(len(cause), MaxCauseBytes)], ""))
 	var encoded []byte
 	count := 0
 	s.Attributes(func(a Attribute) bool {

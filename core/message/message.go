@@ -165,3 +165,18 @@ type Stored struct {
 
 // SizeBytes returns the size of the body and the encoded attributes.
 func (s *Stored) SizeBytes() int { return len(s.Body) + len(s.attributes) }
+
+// SentBytes returns the size that is compared with message size limits, as [Message.SizeBytes] does. It leaves out the
+// attributes that dead-lettering adds, and includes a shared body even if that is not loaded.
+func (s *Stored) SentBytes() int {
+	n := len(s.Body)
+	if s.ref != nil {
+		n = s.ref.length()
+	}
+	for a := range s.AttributeViews {
+		if a.Name != HeaderFailureCause && a.Name != PropertyOriginalExpiration {
+			n += (&Message{Attributes: []Attribute{a}}).SizeBytes()
+		}
+	}
+	return n
+}

@@ -269,13 +269,26 @@ const maxHeaderBytes = 1 << 10
 
 // RecordHeaders returns a small copy of a record, without the body, the topic and the attributes that do not fit into 1
 // KiB. It returns nil if rec is not a valid record.
-func RecordHeaders(rec []byte) []byte {
+func RecordHeaders(rec []byte) []byte { return shorten(rec, false) }
+
+// RecordSummary is like RecordHeaders, but keeps the topic. It returns rec itself if that is small.
+func RecordSummary(rec []byte) []byte {
+	if len(rec) <= maxHeaderBytes {
+		return rec
+	}
+	return shorten(rec, true)
+}
+
+func shorten(rec []byte, keepTopic bool) []byte {
 	var s Stored
 	if rec == nil || Decode(rec, &s) != nil {
 		return nil
 	}
 	kept := s
 	kept.Body, kept.ref, kept.Topic, kept.attributes, kept.attributeCount = nil, nil, nil, nil, 0
+	if keepTopic {
+		kept.Topic = s.Topic
+	}
 	for a := range s.AttributeViews {
 		if len(kept.attributes)+len(a.Name)+len(a.Type)+len(a.Value) <= maxHeaderBytes {
 			kept.attributes, kept.attributeCount = appendAttribute(kept.attributes, &a), kept.attributeCount+1
@@ -364,6 +377,19 @@ func RecordGroup(rec []byte) []byte {
 		r.Take(BodyRefBytes)
 	}
 	return r.Bytes()
+}
+
+// RecordDeadLetterReason returns why the message was dead-lettered, or DeadLetterNone if it was not or cannot be decoded.
+// The record must have passed CheckRecord.
+func RecordDeadLetterReason(rec []byte) DeadLetterReason {
+	if rec[1]&recordDeadLetter == 0 {
+		return DeadLetterNone
+	}
+	var s Stored
+	if Decode(rec, &s) != nil {
+		return DeadLetterNone
+	}
+	return s.DeadLetter.Reason
 }
 
 // Decode decodes rec into s. It leaves s.Seq unchanged, because a record does not contain its sequence number. The

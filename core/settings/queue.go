@@ -280,11 +280,17 @@ func (c *QueueConfig) PastRetention(enqueuedAt, now int64) bool {
 
 // Expired reports whether a message has exceeded its TTL or the queue's retention period.
 func (c *QueueConfig) Expired(rec []byte, now int64) bool {
-	if at := message.ExpiresAt(rec); at != 0 && at <= now {
-		return true
+	at := c.ExpiryTime(message.EnqueuedAt(rec), message.ExpiresAt(rec))
+	return at != 0 && at <= now
+}
+
+// ExpiryTime returns when a message exceeds its TTL or the queue's retention period, or 0 if it never does. Times are in
+// Unix milliseconds, and expiresAt is 0 for a message without a TTL.
+func (c *QueueConfig) ExpiryTime(enqueuedAt, expiresAt int64) int64 {
+	if keep := c.Retention.Milliseconds(); keep > 0 && (expiresAt == 0 || enqueuedAt+keep < expiresAt) {
+		return enqueuedAt + keep
 	}
-	keep := c.Retention.Milliseconds()
-	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
+	return expiresAt
 }
 
 // DeadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
@@ -297,11 +303,7 @@ func (c *QueueConfig) DeadLetterAt(rec []byte) int64 {
 	if !c.DeadLettersExpired() {
 		return 0
 	}
-	at := message.ExpiresAt(rec)
-	if keep := c.Retention.Milliseconds(); keep > 0 && (at == 0 || message.EnqueuedAt(rec)+keep < at) {
-		at = message.EnqueuedAt(rec) + keep
-	}
-	return at
+	return c.ExpiryTime(message.EnqueuedAt(rec), message.ExpiresAt(rec))
 }
 
 // OperatorRejects reports whether an internal queue uses OverflowReject, with limits that its subscriber cannot have

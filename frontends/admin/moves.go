@@ -214,5 +214,5 @@ func moveStateNames() []string {
 
 // moveFailureNames lists the API names of core.MoveFailure, indexed by value.
 func moveFailureNames() []string {
-	return []string{"", "no_destination", "no_origin", "destination_full", "unreadable", "time_over"}
+	return []string{"", "no_destination", "no_origin", "destination_full", "unreadable", "time_over", "too_large"}
 }

@@ -1760,7 +1760,7 @@ components:
         state: {type: string, enum: [running, completed, cancelling, cancelled, failed]}
         failure:
           type: string
-          enum: [no_destination, no_origin, destination_full, unreadable, time_over]
+          enum: [no_destination, no_origin, destination_full, unreadable, time_over, too_large]
           description: Why the task failed.
         started_at: {type: string, format: date-time}
         to_move: {type: integer, format: int64, description: "Ready messages when the task started. With a filter, the matches found so far."}

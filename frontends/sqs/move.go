@@ -304,6 +304,8 @@ func moveFailureCode(f core.MoveFailure) string {
 		return "CouldNotDetermineMessageSource"
 	case core.MoveFailureFull:
 		return faultOverLimit.info().code
+	case core.MoveFailureTooLarge:
+		return faultInvalidParameter.info().code
 	case core.MoveFailureTime:
 		return faultTimeout.info().code
 	}

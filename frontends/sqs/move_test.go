@@ -10,7 +10,7 @@ import (
 // InternalFailure.
 func TestEveryMoveFailureHasACode(t *testing.T) {
 	seen := map[string]core.MoveFailure{}
-	for f := core.MoveFailureNoDestination; f <= core.MoveFailureTime; f++ {
+	for f := core.MoveFailureNoDestination; f <= core.MoveFailureTooLarge; f++ {
 		code := moveFailureCode(f)
 		if (code == "InternalFailure") != (f == core.MoveFailureUnreadable) {
 			t.Errorf("core.MoveFailure(%d) has code %s; want InternalFailure for MoveFailureUnreadable and for nothing else", f, code)

@@ -106,6 +106,22 @@ func (a *AgeTracker) Track(seq change.Seq, at, delay int64, now func() int64) {
 	a.add(seq, at, delay)
 }
 
+// BeginScan registers a scan of storage for the messages that were enqueued after the given time and are not counted
+// yet. The last argument is the next sequence number that the node will assign.
+func (a *AgeTracker) BeginScan(store change.Store, qid change.QID, after int64, next change.Seq) *AgeScan {
+	a.Scan = &AgeScan{Store: store, QID: qid, After: after, End: cmp.Or(a.From, next), Deleted: make(map[change.Seq]struct{})}
+	return a.Scan
+}
+
+// EndScan ends scan r. It returns false if the result is outdated, because the tracker has been reset.
+func (a *AgeTracker) EndScan(r *AgeScan) bool {
+	if a.Scan != r {
+		return false
+	}
+	a.Scan = nil
+	return true
+}
+
 // Merge adds the result of storage scan r to the count of delayed messages. It leaves out messages that have been
 // deleted or received.
 func (a *AgeTracker) Merge(r *AgeScan, delay int64, received func(AgedMessage) bool) {

@@ -26,6 +26,12 @@ type AttemptLease struct {
 	nonce    uint32
 }
 
+// Extend sets a new deadline for lease i, which l refers to. The attempt can still be repeated afterward.
+func (l *AttemptLease) Extend(leases *LeaseTable, i int32, deadline int64) {
+	leases.Schedule(i, deadline)
+	l.Deadline = deadline
+}
+
 // unchanged reports whether the lease is still in flight, and has been neither renewed nor extended.
 func (l *AttemptLease) unchanged(leases *LeaseTable) bool {
 	_, le := leases.Find(l.Seq)

@@ -20,44 +20,29 @@ const (
 
 // Budget accounts for the messages that all queues of a node keep in memory.
 type Budget struct {
-	windowMax   int64
-	WindowBytes atomic.Int64 // total size of the messages that durable queues have cached
-	Pool        *budget.Pool // may be nil
+	Cache Cache
+	Pool  *budget.Pool // may be nil
 	// ReturnedMax limits how many requeued messages per lane keep their leases in memory. Further leases are spilled:
 	// they exist only in storage.
 	ReturnedMax atomic.Int64
 
 	groups budget.Counter // counts message groups and selector cursors
 	leases budget.Counter // counts the leases that no session holds
-	Turns  budget.Turns
-	// Reads of retained messages, steps of move tasks and dead-lettering have separate turns, because each of them can
-	// wait for one of the others.
-	Reads, Moves, DeadLetters budget.Turns
+	// Turns limits each user to one costly operation at a time: a scan by a selector, or a large publish.
+	Turns budget.Turns
 
 	// NoDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
 	NoDelays delayedLane
 }
 
-// HasCapacity reports whether more messages may be cached.
-func (m *Budget) HasCapacity() bool { return m.WindowBytes.Load() < m.windowMax }
-
 // Init sets the limits, in bytes, on cached messages, on message groups and selector cursors, and on leases. A limit
 // of 0 on groups or leases means none. The pool may be nil.
 func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
-	m.Pool, m.windowMax = pool, windows
+	m.Pool = pool
+	m.Cache.init(windows)
 	m.groups = budget.Counter{Capacity: int(groups), Purpose: "message groups and selectors", Pool: pool}
 	m.leases = budget.Counter{Capacity: int(leases), Purpose: "messages in flight", Pool: pool}
 	m.ReturnedMax.Store(maxReturned)
-}
-
-// pageBytes returns the size of a page, that is, how many bytes of messages to read from storage at once. Every lane
-// that is being read keeps one page in memory. To limit that memory, pageBytes returns a smaller size while the message
-// cache is full.
-func (m *Budget) pageBytes() int {
-	if m.HasCapacity() {
-		return pageBytes
-	}
-	return pageBytes / 32
 }
 
 // QueueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
@@ -75,24 +60,13 @@ func (ls *Set) countGroups(n int) {
 	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes)
 }
 
-// AdmitGroup returns an error if a message for the lane at p would start a new message group and there is no memory for
-// another group. One publish can start several groups, so the caller passes the same counter, started, for all of its
-// messages. AdmitGroup increments the counter for each new group.
-func (ls *Set) AdmitGroup(p change.Place, started *int) error {
-	if p.Kind != change.PlaceGroup || ls.ByPlace[p] != nil {
-		return nil
-	}
-	*started++
-	return ls.AdmitGroups(*started)
+// StartsGroup reports whether a message for the lane at p would start a new message group.
+func (ls *Set) StartsGroup(p change.Place) bool {
+	return p.Kind == change.PlaceGroup && ls.ByPlace[p] == nil
 }
 
-// AdmitGroups returns an error if there is no memory for n more message groups.
-func (ls *Set) AdmitGroups(n int) error {
-	if ls.HasGroupRoom(n) {
-		return nil
-	}
-	return ls.Budget.groups.Refuse(ls.Usage.Payer)
-}
+// GroupsExhausted returns the error for a message that starts a group although HasGroupRoom is false.
+func (ls *Set) GroupsExhausted() error { return ls.Budget.groups.Exhausted(ls.Usage.Payer) }
 
 // HasGroupRoom reports whether there is memory for n more message groups.
 func (ls *Set) HasGroupRoom(n int) bool {
@@ -104,7 +78,7 @@ func (ls *Set) HasGroupRoom(n int) bool {
 func (ls *Set) AdmitLoad() error {
 	for _, c := range [...]*budget.Counter{&ls.Budget.groups, &ls.Budget.leases} {
 		if c.Overdrawn(ls.Usage.Payer) {
-			return c.Refuse(ls.Usage.Payer)
+			return c.Exhausted(ls.Usage.Payer)
 		}
 	}
 	return nil

@@ -34,6 +34,7 @@ type Search struct {
 // Begin prepares a search for the matches of cursor v, which may be nil. The limit comes from FairShare.
 func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
 	s.cursor, s.rest = v, limit
+	dp.lanes.cache.receivedAt = s.Now
 	sub := s.Subscriber
 	if sub != nil {
 		s.strict, s.Ordered = sub.Exclusive || sub.InOrder, s.Ordered || sub.Exclusive
@@ -198,6 +199,15 @@ func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool
 	}
 	dp.Rotate(c, delivered)
 	return first
+}
+
+// StoppedAtShare is called when a receive ends because it has had its fair share. Messages may remain, so WakeSkipped
+// will wake other receives.
+func (dp *Dispatcher) StoppedAtShare(s *Search) {
+	dp.Waiters.Wakeups.Skipped = true
+	if s.cursor != nil {
+		s.cursor.Waiters.Skipped = true
+	}
 }
 
 // Rotate passes the turn to the next lane in the ring after a message has been taken. A FIFO lane is an exception: it

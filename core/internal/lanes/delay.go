@@ -13,7 +13,9 @@ type delayedLane struct {
 	Cursor Position // every message before this position has a delivery record or is deleted
 	Count  int64    // number of stored messages that have never been received
 
-	Window window // due messages, in order
+	Window   window // due messages, in order
+	cached   cacheItem
+	uncached uncachedHead
 
 	// The next page read starts at the position given by the two fields Due and Seq.
 	Due    uint64
@@ -60,6 +62,13 @@ func (d *delayedLane) add(n, due uint64) {
 		return
 	}
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
+}
+
+// remove takes a message that has never been received out of the lane.
+func (d *delayedLane) remove(p Position) {
+	d.Window.remove(p)
+	d.uncached.forget(p.Seq)
+	d.Count--
 }
 
 // Durable is called when batch n becomes durable. It lowers d.Next, the next due time, if a delayed message in batch n

@@ -30,9 +30,9 @@ type Dispatcher struct {
 	skipPoison bool
 	// stalled is set when a search has reached the lookahead. Taking any message may let that search succeed.
 	stalled bool
-	// Returning counts the consumers that are between two receives and have credit for more messages. They count as
+	// returning counts the consumers that are between two receives and have credit for more messages. They count as
 	// ready although they are not waiting; see core.Watch.
-	Returning atomic.Int32
+	returning atomic.Int32
 	// emptied estimates how many empty lanes have built up in the ring since sweepRing last removed such lanes.
 	emptied int
 }
@@ -57,9 +57,9 @@ func (dp *Dispatcher) Reset(st *record.QueueState) {
 	}
 }
 
-// Add appends a new message to the lane at p and returns the lane. The keep argument says whether the lane may cache
-// the encoded message rec in memory.
-func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte, keep bool) *Lane {
+// Add appends a new message to the lane at p and returns the lane. The lane may cache the encoded message rec, which
+// must not share its buffer with other messages.
+func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte) *Lane {
 	l := dp.lanes.Tail
 	if p.Kind != change.PlaceTail {
 		if l = dp.lanes.ByPlace[p]; l == nil {
@@ -70,7 +70,8 @@ func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte, keep bool) *
 		}
 		l.Count++
 	}
-	l.add(s, rec, keep)
+	l.add(s, rec, dp.mayCache(rec))
+	dp.lanes.cache.enforceLimit()
 	return l
 }
 
@@ -119,6 +120,13 @@ func (dp *Dispatcher) Restore(r change.Ref, ms change.MessageState, now int64) {
 	dp.lanes.Leases.Schedule(i, ms.VisibleAt)
 }
 
+// RestoreDead is like Restore, for a message that is on its way to the dead-letter queue.
+func (dp *Dispatcher) RestoreDead(r change.Ref, ms change.MessageState) {
+	i, le := dp.lanes.Leases.restore(r, dp.lanes.Get(r.Place), ms)
+	dp.lanes.SetAside(i)
+	dp.lanes.BlockGroup(le)
+}
+
 // adopt is called when a client presents a receipt whose lease is not in memory. It rebuilds the lease, marks the
 // message as ready and returns the lease's index.
 //
@@ -126,7 +134,7 @@ func (dp *Dispatcher) Restore(r change.Ref, ms change.MessageState, now int64) {
 func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.MessageState, recorded bool) int32 {
 	i, le := dp.lanes.Leases.Add(r.Ref.Seq)
 	le.Place, le.Lane = r.Ref.Place, l
-	le.SetRecordInfo(rec)
+	dp.lanes.Leases.describe(le, &entry{Record: rec})
 	if recorded {
 		le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
 		le.Sets, le.Recorded = SetsMany, true
@@ -136,11 +144,9 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 		le.Receives, le.Failures, le.Nonce = r.Receives, r.Receives, r.Nonce
 		le.FirstReceived = dp.clock.Now()
 		if l != nil {
-			l.Window.remove(Position{Seq: r.Ref.Seq})
-			l.Recent.remove(Position{Seq: r.Ref.Seq})
+			l.remove(r.Ref.Seq)
 		} else {
-			dp.lanes.Due.Window.remove(Position{Due: r.Ref.Place.N, Seq: r.Ref.Seq})
-			dp.lanes.Due.Count--
+			dp.lanes.Due.remove(Position{Due: r.Ref.Place.N, Seq: r.Ref.Seq})
 		}
 	}
 	dp.Requeue(le)
@@ -149,7 +155,7 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 
 // Seize prepares the removal of a stored message, whatever its state. It returns the index of the message's lease, and
 // creates that lease if necessary, from the delivery record st if the lease was spilled. The message must exist and must
-// not be in the process of being deleted. The caller must set the lease's status, and call Removed after the deletion.
+// not be in the process of being deleted. The caller must set the lease's status.
 func (dp *Dispatcher) Seize(p change.Place, s change.Seq, rec []byte, st change.MessageState) int32 {
 	i, le := dp.lanes.Leases.Find(s)
 	if le == nil {
@@ -162,7 +168,7 @@ func (dp *Dispatcher) Seize(p change.Place, s change.Seq, rec []byte, st change.
 			le.Place, le.Lane = p, l
 		}
 	}
-	le.SetRecordInfo(rec)
+	dp.lanes.Leases.describe(le, &entry{Record: rec})
 	// If a crash undoes the removal, the rest of a FIFO group must not have overtaken the message.
 	dp.lanes.BlockGroup(le)
 	return i
@@ -173,15 +179,6 @@ func dueOf(p change.Place) uint64 {
 		return p.N
 	}
 	return 0
-}
-
-// Removed is called after the deletion of a message from Seize. If that has emptied a group or priority, its lane has
-// nothing left to read from storage, and can be freed without waiting for a receive to find that out.
-func (dp *Dispatcher) Removed(l *Lane) {
-	if l != nil && l != dp.lanes.Tail && l.Count == 0 {
-		l.AtTail, l.Spill = true, 0
-		l.Recent.reset()
-	}
 }
 
 // Take removes c, the message chosen for delivery, from the ready messages.
@@ -221,8 +218,8 @@ func (dp *Dispatcher) Requeue(le *Lease) {
 	}
 }
 
-// Spilled is called instead of Requeue if the message's lease is dropped from memory.
-func (dp *Dispatcher) Spilled(le *Lease) {
+// spilled is called instead of Requeue if the message's lease is dropped from memory.
+func (dp *Dispatcher) spilled(le *Lease) {
 	le.Lane.SpillAt(le.Seq)
 	dp.Selectors.onSpilled(le)
 	dp.settled(le.Seq)
@@ -296,7 +293,7 @@ func (dp *Dispatcher) dropIfEmpty(l *Lane) {
 	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
 		return
 	}
-	l.Recent.reset()
+	l.evict()
 	if dp.lanes.ByPlace[l.Place] == l {
 		delete(dp.lanes.ByPlace, l.Place)
 		dp.lanes.countGroups(len(dp.lanes.ByPlace))
@@ -349,9 +346,6 @@ func (dp *Dispatcher) sweepRing() {
 // delayed message needs the timer.
 func (dp *Dispatcher) NextDueAt() int64 {
 	at := int64(dp.lanes.Due.Next)
-	if dp.lanes.Due.Unread && len(dp.Selectors.Cursors) == 0 {
-		at = 0
-	}
 	if len(dp.lanes.sleeping) > 0 && (at == 0 || dp.lanes.sleeping[0].at < at) {
 		at = dp.lanes.sleeping[0].at
 	}
@@ -408,5 +402,8 @@ func (dp *Dispatcher) ExpireUnattended() {
 
 // attended reports whether a consumer is ready to take messages.
 func (dp *Dispatcher) attended() bool {
-	return dp.Returning.Load() != 0 || dp.Waiters.Wakeups.Waiters != 0 || dp.Parked() != 0
+	return dp.returning.Load() != 0 || dp.Waiters.Wakeups.Waiters != 0 || dp.Parked() != 0
 }
+
+// AddReturning changes the number of consumers that are between two receives. It needs no lock.
+func (dp *Dispatcher) AddReturning(n int32) { dp.returning.Add(n) }

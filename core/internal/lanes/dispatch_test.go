@@ -22,6 +22,7 @@ func (noTimer) ScheduleExpiryNowLocked() {}
 // newTestDispatcher returns an empty dispatcher without a queue, an engine or storage.
 func newTestDispatcher(kind settings.QueueKind) *Dispatcher {
 	lanes := &Set{Config: &settings.QueueConfig{Kind: kind}, Leases: new(LeaseTable), Budget: new(Budget), Timer: noTimer{}}
+	lanes.Budget.Cache.init(1 << 20)
 	dp := new(Dispatcher)
 	dp.Init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
 	dp.Reset(&record.QueueState{})
@@ -35,7 +36,7 @@ func addMessage(dp *Dispatcher, s change.Seq, group string) *Lane {
 	if group != "" {
 		place = change.Place{Kind: change.PlaceGroup, N: settings.GroupHash(group)}
 	}
-	return dp.Add(place, s, message.AppendRecord(nil, &message.Message{Group: group}, message.ID{}, 0, 0, 0), true)
+	return dp.Add(place, s, message.AppendRecord(nil, &message.Message{Group: group}, message.ID{}, 0, 0, 0))
 }
 
 // addDurable adds one durable message per group, with consecutive sequence numbers.
@@ -99,8 +100,8 @@ func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
 func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
 	dp := newTestDispatcher(settings.KindStandard)
 	first, second := new(GroupHolder), new(GroupHolder)
-	dp.JoinGroups(first)
-	dp.JoinGroups(second)
+	dp.JoinGroups(first, nil)
+	dp.JoinGroups(second, nil)
 	addDurable(dp, "a", "b")
 	wantTaken(t, dp, first, 1)
 	addDurable(dp, "a")
@@ -129,7 +130,7 @@ func (s laneStore) Messages(_ change.QID, _ change.Place, from, to change.Seq, v
 func newTestPager(dp *Dispatcher, store change.Store) *Pager {
 	mu := new(sync.Mutex)
 	mu.Lock()
-	return &Pager{Store: store, Lanes: dp.lanes, Dispatch: dp, Paged: sync.Cond{L: mu}}
+	return &Pager{Store: store, State: new(record.QueueState), Lanes: dp.lanes, Dispatch: dp, Paged: sync.Cond{L: mu}}
 }
 
 func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
@@ -139,11 +140,11 @@ func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
 	_, le := dp.lanes.Leases.restore(change.Ref{Seq: 2}, dp.lanes.Tail, change.MessageState{})
 	le.Status = LeaseDeleting
 	pg := newTestPager(dp, laneStore{last: 4, duringRead: func() { dp.Forget(2) }})
-	if err := pg.Fetch(dp.lanes.Tail); err != nil {
+	if err := pg.fetch(dp.lanes.Tail); err != nil {
 		t.Fatal(err)
 	}
 	wantTaken(t, dp, nil, 1, 3)
-	if n := dp.lanes.Budget.WindowBytes.Load(); n != 0 {
+	if n := int(dp.lanes.Budget.Cache.Used()) - cap(dp.lanes.Tail.Window.Buf)*entryBytes; n != 0 {
 		t.Errorf("%d bytes remain cached, want 0", n)
 	}
 }

@@ -1,12 +1,14 @@
 // Package lanes decides which message of a queue is delivered next, to whom, and which waiting receive is woken for it.
-// Package core owns the queue around these parts: it takes the lock, calls them, and writes the storage edits.
+// Package core owns the queue around these parts: it takes the lock, calls them, and writes the storage edits. It may
+// read exported fields, but changes them only through methods; e2e/lint checks that.
 //
 // # Parts
 //
 //   - A [Lane] is an ordered sequence of messages. There is one per message group or priority, one for delayed
 //     messages, and the tail lane for the rest. A [Set] holds a queue's lanes, and its ring serves the ready ones
 //     round-robin.
-//   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages. A
+//   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages, and
+//     the [Cache] limits and evicts the windows of all queues (cache.go). A
 //     memory queue has a [MemoryBuffer] instead of storage.
 //   - A [Lease] tracks a received message until its deletion is durable. A timed lease ends with its visibility
 //     timeout, and a session lease with its session. The message is then returned, meaning ready for redelivery. A

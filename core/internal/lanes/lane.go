@@ -3,9 +3,9 @@ package lanes
 import (
 	"cmp"
 	"slices"
-	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 )
 
 // Per-lane memory limits.
@@ -19,9 +19,9 @@ const (
 	// readAheadLanes is the maximum number of lanes that one receive loads from storage in advance. See
 	// Pager.ReadAhead.
 	readAheadLanes = 10
-	PrefetchBelow  = 256 // the next page is prefetched when fewer messages than this are cached
-	// MaxPrefetchBytes is the cache size at which a lane stops prefetching. It is enough to fill one SQS response.
-	MaxPrefetchBytes = 10 << 20
+	prefetchBelow  = 256 // the next page is prefetched when fewer messages than this are cached
+	// maxPrefetchBytes is the cache size at which a lane stops prefetching. It is enough to fill one SQS response.
+	maxPrefetchBytes = 10 << 20
 	maxReturned      = 64 << 10
 )
 
@@ -39,11 +39,16 @@ type Lane struct {
 	Place change.Place
 	Count int64 // number of undeleted messages; not maintained for the queue's default (tail) lane
 
-	Window    window
-	unbounded bool // the window has no size limit; set for memory queues
-	AtTail    bool
-	Next      change.Seq // where the next page read starts; unused if AtTail is set
-	Recent    window
+	AtTail bool
+	Paging bool // a page read is in progress
+	InRing bool
+	Asleep bool // waiting in Set.sleeping for the FIFO queue's delay to end
+
+	cached   cacheItem // accounts for Window and Recent
+	uncached uncachedHead
+	Window   window
+	Next     change.Seq // where the next page read starts; unused if AtTail is set
+	Recent   window
 	// gapEnd is the newest message in the gap between Lane.Window and Lane.Recent. It is unused if AtTail is set.
 	gapEnd change.Seq
 	Newest change.Seq // Seq of the lane's newest message, if known
@@ -64,15 +69,12 @@ type Lane struct {
 
 	InFlight []change.Seq // in-flight messages that block the rest of a FIFO group, sorted
 
-	Paging  bool         // a page read is in progress
-	Deleted []change.Seq // messages deleted during that read; the read may still return them
-	InRing  bool
+	Deleted []change.Seq // messages deleted during a page read; the read may still return them
 	Slot    slot         // entry in Dispatcher.order
 	Holder  *GroupHolder // sticky consumer assigned to this group
-	Asleep  bool         // waiting in Set.sleeping for the FIFO queue's delay to end
 
-	DeltaBatch uint64
-	DeltaIndex int
+	batch      uint64 // see IndexInBatch
+	batchIndex int
 
 	// evaluated is the sequence number up to which the lane's new messages have been passed to the selector cursors.
 	evaluated change.Seq
@@ -93,12 +95,42 @@ func (l *Lane) StoredCursor() change.Seq {
 	return l.Pos
 }
 
+// IndexInBatch returns the lane's position among the lanes that commit batch n changes. The first call for a batch
+// assigns the position next.
+func (l *Lane) IndexInBatch(n uint64, next int) int {
+	if l.batch != n {
+		l.batch, l.batchIndex = n, next
+	}
+	return l.batchIndex
+}
+
 // entry is a message cached in a window. A message can be consumed before older ones, for example by a receive with a
 // selector. Its entry then stays in the window with a nil Record, and is called a hole.
 type entry struct {
 	Seq    change.Seq
 	Due    uint64 // due time; 0 outside the delayed lane
 	Record []byte
+	// wholeSize is 0 unless Record lacks its body; see page.add. It is then the message's size.
+	wholeSize int32
+}
+
+// entryBytes is the size of an entry on a 64-bit system.
+const entryBytes = 48
+
+// size returns the message's contribution to the size of its queue.
+func (e *entry) size() int64 {
+	if e.wholeSize != 0 {
+		return int64(e.wholeSize)
+	}
+	return message.CountedBytes(e.Record)
+}
+
+// Whole returns the encoded message, or nil if it must be read from storage.
+func (e *entry) Whole() []byte {
+	if e.wholeSize != 0 {
+		return nil
+	}
+	return e.Record
 }
 
 // window is an ordered in-memory buffer of messages.
@@ -106,16 +138,31 @@ type window struct {
 	Buf   []entry
 	Head  int
 	Holes int
-	Bytes int
-	// budget points to the node-wide count of the bytes that windows hold. It is nil for a memory queue.
-	budget *atomic.Int64
+	Bytes int // total size of the messages, including the bodies that are not cached
+	// item is charged for the records and for Buf. It is nil in a memory queue, whose session is charged instead.
+	item *cacheItem
 }
 
-func (w *window) add(n int) {
-	w.Bytes += n
-	if w.budget != nil {
-		w.budget.Add(int64(n))
+// count adds the message of e to the window's size if sign is 1, and subtracts it if sign is -1.
+func (w *window) count(e *entry, sign int) {
+	w.Bytes += sign * (len(e.Record) + int(e.wholeSize))
+	w.item.charge(sign * heldBytes(e.Record))
+}
+
+func (w *window) setBuf(buf []entry) {
+	if grown := cap(buf) - cap(w.Buf); grown != 0 {
+		w.item.charge(grown * entryBytes)
 	}
+	w.Buf = buf
+}
+
+// HeldBytes returns the memory of the window's records and buffer. It visits every entry.
+func (w *window) HeldBytes() int {
+	n := cap(w.Buf) * entryBytes
+	for i := w.Head; i < len(w.Buf); i++ {
+		n += heldBytes(w.Buf[i].Record)
+	}
+	return n
 }
 
 func (w *window) Len() int { return len(w.Buf) - w.Head }
@@ -128,22 +175,22 @@ func (w *window) push(e entry) {
 		clear(w.Buf[n:])
 		w.Buf, w.Head = w.Buf[:n], 0
 	}
-	w.Buf = append(w.Buf, e)
-	w.add(len(e.Record))
+	w.setBuf(append(w.Buf, e))
+	w.count(&e, 1)
 }
 
 func (w *window) pop() entry {
 	e := w.Buf[w.Head]
 	w.Buf[w.Head] = entry{}
 	w.Head++
-	w.add(-len(e.Record))
+	w.count(&e, -1)
 	if e.Record == nil {
 		w.Holes--
 	}
 	if w.Head == len(w.Buf) {
 		w.Buf, w.Head = w.Buf[:0], 0
 		if cap(w.Buf) > maxWindowEntries/4 {
-			w.Buf = nil
+			w.setBuf(nil)
 		}
 	}
 	return e
@@ -171,8 +218,8 @@ func (w *window) countUpTo(s change.Seq) int {
 // remove drops the message at position p from the cache. An empty entry, called a hole, stays in its place.
 func (w *window) remove(p Position) {
 	if e := w.at(p); e != nil {
-		w.add(-len(e.Record))
-		e.Record = nil
+		w.count(e, -1)
+		e.Record, e.wholeSize = nil, 0
 		w.Holes++
 	}
 }
@@ -189,8 +236,8 @@ func (w *window) compact() {
 func (w *window) startsWithHole() bool { return w.Len() > 0 && w.front().Record == nil }
 
 func (w *window) reset() {
-	w.add(-w.Bytes)
-	*w = window{budget: w.budget}
+	w.item.charge(-w.HeldBytes())
+	*w = window{item: w.item}
 }
 
 // trim removes holes (see entry) from the front of the cache and advances the read position, l.Pos, past them.
@@ -208,11 +255,12 @@ func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
 	prior := l.Newest
 	l.Newest = s
 	if l.AtTail {
-		if l.unbounded || keep && !l.Window.Full(maxWindowEntries, maxWindowBytes) {
+		if inMemory := l.Window.item == nil; inMemory || keep && !l.Window.Full(maxWindowEntries, maxWindowBytes) {
 			l.Window.push(entry{Seq: s, Record: rec})
 			return
 		}
 		l.AtTail, l.Next, l.gapEnd = false, s, prior
+		l.uncached = uncachedHead{s, timesOf(rec)}
 	}
 	if !keep {
 		l.Recent.reset()
@@ -223,6 +271,13 @@ func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
 		l.gapEnd = l.Recent.pop().Seq
 	}
 	l.Recent.push(entry{Seq: s, Record: rec})
+}
+
+// remove takes a message that has never been received out of the lane's windows.
+func (l *Lane) remove(s change.Seq) {
+	l.Window.remove(Position{Seq: s})
+	l.Recent.remove(Position{Seq: s})
+	l.uncached.forget(s)
 }
 
 // mergePage adds a page of stored messages to the lane's cache. It skips each message for which known(seq) is true.

@@ -17,6 +17,7 @@ type leaseStatus uint8
 
 const (
 	LeaseFree     leaseStatus = iota // the entry in LeaseTable.Slab is unused
+	leaseTaken                       // chosen by an operation that has yet to set the status
 	LeaseInFlight                    // held by a consumer
 	LeaseHidden                      // released by its consumer, but invisible until a delay ends
 	LeaseReturned                    // ready for redelivery
@@ -40,14 +41,18 @@ type Lease struct {
 	Receives uint32
 	Failures uint32
 	Nonce    uint32
-	// Size is the message's size. It is -1 until Size and Segment have been read from storage.
+	// Size is the message's size. It is -1 until the message has been read from storage; see Described.
 	Size    int32
 	Segment change.QID // segment of the shared body; 0 if the body is inline
+	Times   Times
 
 	// group and rank are the message's tag. They are valid only if tagged is set, because a delivery record lacks them.
 	group  uint64
 	rank   uint8
 	tagged bool
+
+	// DeadLetter says why the message was dead-lettered into this queue, if it was.
+	DeadLetter message.DeadLetterReason
 
 	Status leaseStatus
 	// Sets counts how often the delivery record has been written. It is SetsMany if the record was written more than
@@ -100,12 +105,19 @@ const SetsMany = 2
 
 func (l *Lease) setTag(t tag) { l.group, l.rank, l.tagged = t.group, t.rank, true }
 
-// SetRecordInfo copies the message's size, tag and body segment ID from the encoded message rec into the lease.
-func (l *Lease) SetRecordInfo(rec []byte) {
-	l.setTag(tagOf(rec))
-	l.Size, l.Segment = int32(message.CountedBytes(rec)), 0
-	if ref := message.RecordRef(rec); ref != nil {
-		l.Segment = ref.Segment()
+// Described reports whether Size, Segment, Times and DeadLetter are valid. A delivery record lacks them, so a restored
+// lease gets them only from Pager.Read.
+func (l *Lease) Described() bool { return l.Size >= 0 }
+
+// describe copies the properties of the message e into its lease.
+func (t *LeaseTable) describe(le *Lease, e *entry) {
+	if le.Status == LeaseDead {
+		t.DeadBytes += e.size() - int64(max(le.Size, 0))
+	}
+	le.setTag(tagOf(e.Record))
+	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, timesOf(e.Record), message.RecordDeadLetterReason(e.Record)
+	if ref := message.RecordRef(e.Record); ref != nil {
+		le.Segment = ref.Segment()
 	}
 }
 
@@ -135,8 +147,8 @@ func (l *Lease) UndoReceive() {
 	}
 }
 
-// LeaveSession takes l away from its session, if it has one.
-func (t *LeaseTable) LeaveSession(l *Lease) {
+// leaveSession takes l away from its session, if it has one.
+func (t *LeaseTable) leaveSession(l *Lease) {
 	if s := l.Session; s != nil {
 		t.InSessions--
 		delete(s.seqs, l.Seq)
@@ -169,8 +181,9 @@ type LeaseTable struct {
 	ticks   minHeap[int64] // keys of the Buckets map, earliest deadline first; some of those buckets may be empty
 	last    *bucket        // caches the most recently used deadline bucket
 
-	InFlight, Hidden int // number of leases with each status
-	InSessions       int // number of leases that sessions hold
+	InFlight, Hidden, Dead int   // number of leases with each status
+	DeadBytes              int64 // total size of the described messages with the status LeaseDead
+	InSessions             int   // number of leases that sessions hold
 }
 
 // LeaseTickMS is the resolution of lease deadlines. Leases whose deadlines fall in the same tick share a bucket, and
@@ -313,8 +326,8 @@ func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int
 	return i, le
 }
 
-// Held returns the number of messages that are in flight or waiting out a redelivery delay.
-func (t *LeaseTable) Held() int64 { return int64(t.InFlight + t.Hidden) }
+// Held returns the number of messages that are in flight, waiting out a redelivery delay, or being dead-lettered.
+func (t *LeaseTable) Held() int64 { return int64(t.InFlight + t.Hidden + t.Dead) }
 
 // Hold sets a lease's status to LeaseInFlight or LeaseHidden and increments the matching counter.
 func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
@@ -323,22 +336,6 @@ func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
 	} else {
 		t.InFlight++
 	}
-}
-
-// Unhold decrements the count of in-flight or hidden leases, whichever includes le. The caller must then update
-// le.Status.
-//
-// If le is neither in flight nor hidden, Unhold does nothing and returns false.
-func (t *LeaseTable) Unhold(le *Lease) bool {
-	switch le.Status {
-	case LeaseInFlight:
-		t.InFlight--
-	case LeaseHidden:
-		t.Hidden--
-	default:
-		return false
-	}
-	return true
 }
 
 // Has reports whether message s has a lease in memory.
@@ -377,12 +374,12 @@ func (t *LeaseTable) pushReturned(h *minHeap[change.Seq], s change.Seq, n int) {
 	})
 }
 
-// ReleaseCursor lets a lane's stored cursor move past a leased message. Call it when the message gets a delivery record
+// releaseCursor lets a lane's stored cursor move past a leased message. Call it when the message gets a delivery record
 // or is deleted.
 //
 // Calling it earlier could lose the message. After a restart, a message without a delivery record is found only by
 // reading the lane from the stored cursor (see Lane.StoredCursor).
-func (t *LeaseTable) ReleaseCursor(le *Lease) {
+func (t *LeaseTable) releaseCursor(le *Lease) {
 	l := le.Lane
 	if l == nil {
 		return
@@ -412,7 +409,7 @@ func (t *LeaseTable) CandidateBytes(c *Candidate) int64 {
 	if c.Index >= 0 {
 		return int64(max(t.Slab[c.Index].Size, 0))
 	}
-	return message.CountedBytes(c.Entry.Record)
+	return c.Entry.size()
 }
 
 // leaseRun is the number of consecutive sequence numbers per leaseIndex block.

@@ -44,6 +44,12 @@ func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.
 // even a fast subscriber pauses while its write buffer is flushed.
 const ReadyGraceMS = 250
 
+// SetPrefetch sets Prefetch, up to DefaultMemoryMessages.
+func (m *MemoryBuffer) SetPrefetch(messages int) { m.Prefetch = min(messages, DefaultMemoryMessages) }
+
+// NoteTaken records that the subscriber has taken a message.
+func (m *MemoryBuffer) NoteTaken(now int64) { m.TakenAt = now }
+
 // Uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
 // subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its
 // MaxMessages comes from a policy.

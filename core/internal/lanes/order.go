@@ -13,7 +13,7 @@ import (
 // the delayed lane, to priority lanes, and to the lane of a memory queue.
 const lookahead = 1024
 
-// lookaheadPages limits the size of those messages; see Budget.pageBytes.
+// lookaheadPages limits the size of those messages; see Cache.pageBytes.
 const lookaheadPages = 10
 
 // tag holds the properties of a message that decide when it is delivered, and to whom.
@@ -208,7 +208,7 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	}
 	w.compact()
 	byRank := l == nil && ls.Config.Kind == settings.KindPriority
-	room := w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*ls.Budget.pageBytes()
+	room := w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*ls.Budget.Cache.pageBytes()
 	if stored && room && byRank {
 		return Candidate{}, NeedPage
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -20,59 +21,73 @@ type Pager struct {
 	Store    change.Store
 	Name     string // queue name, for errors
 	QID      change.QID
+	State    *record.QueueState // the queue's counters
 	Lanes    *Set
 	Dispatch *Dispatcher
 	Paged    sync.Cond // broadcast when a page read ends; uses the queue lock
 }
 
-// arena copies the records of a page into shared chunks to reduce allocations.
-type arena struct{ b []byte }
+// Reset is called when the queue discards its lanes. A purge also changes the QID.
+func (pg *Pager) Reset(qid change.QID) { pg.QID = qid }
 
-// arenaChunkBytes is the size of each buffer that an arena allocates. The buffers are small because a single record
-// that is still in use keeps its whole buffer from being garbage collected.
-const arenaChunkBytes = 16 << 10
+// A Reader reads pages for one operation. The pages that it has read last stay cached until Close, even beyond the limit.
+// The zero value is ready to use.
+type Reader struct{ pager *Pager }
 
-func (a *arena) copy(rec []byte) []byte {
-	if len(rec) > cap(a.b)-len(a.b) {
-		if len(rec) > arenaChunkBytes/4 {
-			return append([]byte(nil), rec...)
-		}
-		a.b = make([]byte, 0, arenaChunkBytes)
+// open prepares r for reads from a queue, unless it is already open.
+func (r *Reader) open(pg *Pager) {
+	if r.pager == nil {
+		r.pager = pg
+		pg.Lanes.cache.readers++
 	}
-	from := len(a.b)
-	a.b = append(a.b, rec...)
-	return a.b[from:len(a.b):len(a.b)]
 }
 
-func pageSize(page []entry) int {
-	n := 0
-	for i := range page {
-		n += len(page[i].Record)
+// Close ends the operation, and evicts what exceeds the cache's limit. The caller holds the queue lock.
+func (r *Reader) Close() {
+	if pg := r.pager; pg != nil {
+		r.pager = nil
+		pg.Lanes.cache.readers--
+		pg.Lanes.cache.enforceLimit()
 	}
-	return n
 }
 
-func (pg *Pager) readPage(qid change.QID, place change.Place, from, end change.Seq, maxBytes int) ([]entry, error) {
-	var mem arena
-	page := make([]entry, 0, pageEntries)
-	size := 0
-	var bad error
-	err := pg.Store.Messages(qid, place, from, end, func(s change.Seq, rec []byte) bool {
-		if bad = message.CheckRecord(rec); bad != nil {
-			return false
-		}
-		page = append(page, entry{Seq: s, Record: mem.copy(rec)})
-		size += len(rec)
-		return len(page) < pageEntries && size < maxBytes
-	})
-	return page, cmp.Or(err, bad)
+// fill calls read, which adds records to p, without the queue lock. It ends the page's reservation.
+func (pg *Pager) fill(p *page, read func() error) error {
+	defer p.release()
+	averageBytes := pg.State.Bytes / max(pg.State.Messages, 1)
+	pg.Paged.L.Unlock()
+	end := p.cache.awaitRead(averageBytes)
+	err := read()
+	end()
+	pg.Paged.L.Lock()
+	if err = cmp.Or(err, p.err); err != nil {
+		return fmt.Errorf("queue %q: %w", pg.Name, err)
+	}
+	return nil
+}
+
+// ShouldPrefetch reports whether l is running out of cached messages, and the cache has room for more.
+func (ls *Set) ShouldPrefetch(l *Lane) bool {
+	return !l.AtTail && !l.Paging && l.Spill == 0 && l.Next <= ls.DurableTail && !l.Window.Full(prefetchBelow, maxPrefetchBytes) &&
+		ls.Contains(l) && ls.cache.shared.allowsPrefetch()
+}
+
+// Prefetch reads the next page of l if ShouldPrefetch is true.
+func (pg *Pager) Prefetch(l *Lane) error {
+	if !pg.Lanes.ShouldPrefetch(l) {
+		return nil
+	}
+	defer pg.Lanes.cache.enforceLimit()
+	return pg.fetch(l)
 }
 
 // ReadMore loads messages from storage so that the search for the next message to deliver can continue. Call it when
 // the search ends with NeedPage. The search result c says which lane to read.
 //
 // For a receive with a selector, ReadMore may return without progress once cancel, which may be nil, is closed.
-func (pg *Pager) ReadMore(c *Candidate, cancel <-chan struct{}) error {
+func (pg *Pager) ReadMore(r *Reader, c *Candidate, cancel <-chan struct{}) error {
+	r.open(pg)
+	defer pg.Lanes.cache.enforceLimit()
 	switch {
 	case c.cl != nil:
 		return pg.readSelected(c, cancel)
@@ -80,14 +95,14 @@ func (pg *Pager) ReadMore(c *Candidate, cancel <-chan struct{}) error {
 		pg.readTags(c.Lane)
 		return nil
 	case c.Lane == nil:
-		return pg.FetchDue()
+		return pg.fetchDue()
 	}
-	return pg.Fetch(c.Lane)
+	return pg.fetch(c.Lane)
 }
 
 // readTags reads a page of the lane's requeued messages whose leases have no tag. A nil l means the delayed lane.
 func (pg *Pager) readTags(l *Lane) {
-	returned, room := pg.Lanes.Due.Returned, pg.Lanes.Budget.pageBytes()
+	returned, room := pg.Lanes.Due.Returned, pageBytes
 	if l != nil {
 		returned = l.Returned
 	}
@@ -105,7 +120,7 @@ func (pg *Pager) readTags(l *Lane) {
 //
 // A receive stops reading storage as soon as it has one message, so any further messages must already be in memory.
 // ReadAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages. The
-// search result c is the one that was passed to ReadMore.
+// search result c is the one that was passed to ReadMore, whose Reader must still be open.
 func (pg *Pager) ReadAhead(limit int, c *Candidate) error {
 	for i, n := 0, 0; i < readAheadLanes && n < limit; i++ {
 		var l *Lane
@@ -117,7 +132,7 @@ func (pg *Pager) ReadAhead(limit int, c *Candidate) error {
 			break
 		}
 		if _, f := pg.Lanes.NextInLane(l); f == NeedPage && !l.Paging {
-			if err := pg.Fetch(l); err != nil {
+			if err := pg.fetch(l); err != nil {
 				return err
 			}
 		}
@@ -132,9 +147,9 @@ func (pg *Pager) ReadAhead(limit int, c *Candidate) error {
 	return nil
 }
 
-// Fetch reads a lane's next page of messages from storage. It stops at the newest durable message. Storage may already
+// fetch reads a lane's next page of messages from storage. It stops at the newest durable message. Storage may already
 // return newer messages, but they must not be delivered until they have been synced to disk.
-func (pg *Pager) Fetch(l *Lane) error {
+func (pg *Pager) fetch(l *Lane) error {
 	if l.Paging {
 		pg.Paged.Wait()
 		return nil
@@ -152,22 +167,22 @@ func (pg *Pager) Fetch(l *Lane) error {
 		return nil
 	}
 	l.Paging = true
-	qid, from, end, maxBytes := pg.QID, l.Next, pg.Lanes.DurableTail+1, pg.Lanes.Budget.pageBytes()
-	pg.Paged.L.Unlock()
-	page, err := pg.readPage(qid, l.Place, from, end, maxBytes)
-	pg.Paged.L.Lock()
+	qid, from, end, page := pg.QID, l.Next, pg.Lanes.DurableTail+1, pg.Dispatch.newPage(l)
+	err := pg.fill(&page, func() error {
+		return pg.Store.Messages(qid, l.Place, from, end, func(s change.Seq, rec []byte) bool { return page.add(Position{Seq: s}, rec) })
+	})
 	deleted := l.Deleted
 	l.Paging, l.Deleted = false, nil
 	pg.Paged.Broadcast()
 	if err != nil {
-		return fmt.Errorf("queue %q: %w", pg.Name, err)
+		return err
 	}
 	if pg.Lanes.Contains(l) && !l.AtTail && l.Next == from {
 		known := pg.Lanes.Leases.Has
 		if len(deleted) > 0 {
 			known = func(s change.Seq) bool { return pg.Lanes.Leases.Has(s) || slices.Contains(deleted, s) }
 		}
-		l.mergePage(page, end, len(page) >= pageEntries || pageSize(page) >= maxBytes, known)
+		l.mergePage(page.entries, end, page.full(), known)
 		pg.Dispatch.reschedule(l)
 	}
 	return nil
@@ -222,8 +237,8 @@ func (pg *Pager) fetchReturned(l *Lane) error {
 	return nil
 }
 
-// FetchDue reads a page of the delayed lane.
-func (pg *Pager) FetchDue() error {
+// fetchDue reads a page of the delayed lane.
+func (pg *Pager) fetchDue() error {
 	d := pg.Lanes.Due
 	if d.Paging {
 		pg.Paged.Wait()
@@ -231,40 +246,29 @@ func (pg *Pager) FetchDue() error {
 	}
 	d.Paging, d.dueDuringRead = true, false
 	qid, due, seq, end := pg.QID, d.Due, d.Seq, d.End(pg.Dispatch.clock.Now())
-	var page []entry
-	var mem arena
-	var bad error
-	ahead, room := uint64(0), pg.Lanes.Budget.pageBytes()
-	pg.Paged.L.Unlock()
-	err := pg.Store.Delayed(qid, due, seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
-		if due >= end {
-			ahead = due
-			return false
-		}
-		if bad = message.CheckRecord(rec); bad != nil {
-			return false
-		}
-		page = append(page, entry{Seq: s, Due: due, Record: mem.copy(rec)})
-		room -= len(rec)
-		return len(page) < pageEntries && room > 0
+	page, ahead := pg.Dispatch.newPage(nil), uint64(0)
+	err := pg.fill(&page, func() error {
+		return pg.Store.Delayed(qid, due, seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+			if due >= end {
+				ahead = due
+				return false
+			}
+			return page.add(Position{due, s}, rec)
+		})
 	})
-	err = cmp.Or(err, bad)
-	pg.Paged.L.Lock()
 	deleted := d.deleted
 	d.Paging, d.deleted = false, nil
 	pg.Paged.Broadcast()
-	if err != nil || pg.Lanes.Closed || pg.Lanes.Due != d {
+	if evicted := d.Due != due || d.Seq != seq; err != nil || evicted || pg.Lanes.Due != d {
 		return err
 	}
-	for _, e := range page {
+	for _, e := range page.entries {
+		d.Due, d.Seq = e.Due, e.Seq+1
 		if !pg.Lanes.Leases.Has(e.Seq) && !slices.Contains(deleted, e.Seq) {
 			d.Window.push(e)
 		}
 	}
-	if n := len(page); n > 0 {
-		d.Due, d.Seq = page[n-1].Due, page[n-1].Seq+1
-	}
-	if len(page) < pageEntries && room > 0 {
+	if !page.full() {
 		d.Unread = d.dueDuringRead
 		if d.Next != 0 && d.Next < end {
 			// A message is known to be due within the range just read (d.Next). The read may have missed that message
@@ -278,8 +282,7 @@ func (pg *Pager) FetchDue() error {
 	return nil
 }
 
-// Read fetches a leased message from storage and returns it in encoded form. It also saves the message's size and body
-// segment in le.
+// Read fetches a leased message from storage and returns it in encoded form. It also describes the message in le.
 func (pg *Pager) Read(le *Lease) ([]byte, error) {
 	ref := le.Ref(pg.QID)
 	rec, err := pg.Store.Message(ref)
@@ -289,7 +292,7 @@ func (pg *Pager) Read(le *Lease) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("message %v: %w", ref, err)
 	}
-	le.SetRecordInfo(rec)
+	pg.Lanes.Leases.describe(le, &entry{Record: rec})
 	return rec, nil
 }
 

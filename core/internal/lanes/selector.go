@@ -12,8 +12,9 @@ import (
 
 // Selector limits.
 const (
-	cursorPageEntries = 256 // maximum number of matches that a cursor caches from one storage read
-	cursorPageBytes   = 64 << 10
+	// minEagerMatches is how many undelivered matches per lane a cursor may collect even if its user is short of memory.
+	minEagerMatches = 256
+	cursorPageBytes = 64 << 10 // size of the matches that a cursor caches from one storage read
 
 	maxSelectors = 1024 // selectors that one user may have in use on a queue
 	// maxCursorMatches limits a cursor's undelivered matches per lane. Above this number, the cursor stops testing the
@@ -140,12 +141,10 @@ type cursorLane struct {
 	Ready  minHeap[match] // matching messages that may be ready for delivery
 	Poison minHeap[match] // matching messages without a group that were received more than poisonThreshold times
 	Window window         // matching records from the last page
+	cached cacheItem
 
-	// These fields cache the lane's next message, whose sequence number is headSeq.
-	//   - A FIFO queue caches only whether the message matches the selector, in headMatches.
-	//   - Other queues cache the encoded message, in head.
+	// In a FIFO queue, headMatches says whether the lane's next message, headSeq, matches the selector.
 	headSeq     change.Seq
-	head        []byte
 	headMatches bool
 }
 
@@ -205,10 +204,16 @@ func (v *SelectorCursor) laneOf(l *Lane) *cursorLane {
 	}
 	cl := v.Lanes[l]
 	if cl == nil {
-		cl = &cursorLane{cursor: v, Lane: l, Slot: slot{lane: l}, Window: window{budget: v.Due.Window.budget}}
+		cl = v.newLane(l)
 		v.Lanes[l] = cl
 		v.charge(cursorLaneBytes)
 	}
+	return cl
+}
+
+func (v *SelectorCursor) newLane(l *Lane) *cursorLane {
+	cl := &cursorLane{cursor: v, Lane: l, Slot: slot{lane: l}}
+	cl.cached, cl.Window.item = cacheItem{queue: &v.set.lanes.cache, owner: cl}, &cl.cached
 	return cl
 }
 
@@ -345,9 +350,6 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 			ss.Cursors = make(map[string]*SelectorCursor)
 		}
 		ss.Cursors[sel.Text()], ss.index = v, nil
-		// Set the queue's timer, which tells the new cursor when a delayed message is due. The timer may not be running
-		// yet if this is the queue's first selector cursor; see Dispatcher.NextDueAt.
-		ss.lanes.Timer.ArmLocked()
 	}
 	if v.overrun {
 		v.overrun = false
@@ -397,10 +399,8 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	v.Started = true
 	v.charge(bytes)
 	v.Lanes = make(map[*Lane]*cursorLane)
-	v.Due = &cursorLane{
-		cursor: v, Behind: !ss.lanes.FIFO(), pos: ss.lanes.Due.Cursor,
-		Window: window{budget: &ss.lanes.Budget.WindowBytes},
-	}
+	v.Due = v.newLane(nil)
+	v.Due.Behind, v.Due.pos = !ss.lanes.FIFO(), ss.lanes.Due.Cursor
 	if ss.lanes.FIFO() {
 		for _, l := range ss.lanes.Ring {
 			head, _ := ss.lanes.head(l)
@@ -529,7 +529,7 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 		switch {
 		case cl != nil && cl.Behind:
 		case !all, ss.steps <= 0, v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now,
-			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > cursorPageEntries && !v.hasRoom(eagerHeadroom)):
+			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > minEagerMatches && !v.hasRoom(eagerHeadroom)):
 			v.fallBehind(l, from)
 		default:
 			v.evaluating, some = true, true
@@ -702,6 +702,9 @@ func (ss *selectorSet) drop(v *SelectorCursor) {
 		ss.Cursors, ss.Matches = nil, nil
 	}
 }
+
+// HitLimit records that a receive with a selector or a sticky consumer stopped at a limit on leases.
+func (ss *selectorSet) HitLimit() { ss.Limited = true }
 
 // LiftLimit resumes the receives that were paused because the queue had too many leases; see Limited.
 func (ss *selectorSet) LiftLimit() {

@@ -66,37 +66,28 @@ func (ss *selectorSet) candidate(cl *cursorLane, m match) (Candidate, FindResult
 	case le != nil || !slices.Contains(ss.Matches[m.Seq], cl.cursor):
 		return c, FoundNone
 	}
-	if c.Entry = (entry{m.Seq, m.Due, ss.recordAt(cl, m.Position)}); c.Entry.Record == nil {
+	e := ss.entryAt(cl, m.Position)
+	if e == nil {
+		c.Entry = entry{Seq: m.Seq, Due: m.Due}
 		return c, NeedPage
 	}
+	c.Entry = *e
 	return c, FoundOne
 }
 
-// recordAt returns the message at p in encoded form if it is cached, or nil if it must be read from storage. The
-// message must have no lease in memory.
-func (ss *selectorSet) recordAt(cl *cursorLane, p Position) []byte {
+// entryAt returns the message at p if it is cached, or nil if it must be read from storage. The message must have no
+// lease in memory.
+func (ss *selectorSet) entryAt(cl *cursorLane, p Position) *entry {
 	if cl.Lane != nil && p.Seq < cl.Lane.Pos {
 		return nil // the lease was dropped from memory and must be restored from storage
 	}
-	if cl.headSeq == p.Seq && cl.head != nil {
-		return cl.head
-	}
 	if e := cl.Window.at(p); e != nil {
-		return e.Record
+		return e
 	}
 	if cl.Lane == nil {
-		if e := ss.lanes.Due.Window.at(p); e != nil {
-			return e.Record
-		}
-		return nil
+		return ss.lanes.Due.Window.at(p)
 	}
-	if e := cl.Lane.Window.at(p); e != nil {
-		return e.Record
-	}
-	if e := cl.Lane.Recent.at(p); e != nil {
-		return e.Record
-	}
-	return nil
+	return cmp.Or(cl.Lane.Window.at(p), cl.Lane.Recent.at(p))
 }
 
 // take removes a matching message from the selector's cursor and from its lane. The message may be anywhere in the
@@ -111,7 +102,6 @@ func (ss *selectorSet) take(c *Candidate) {
 	default: // found by scanMatches
 		cl.remove(slices.IndexFunc(cl.Ready, func(m match) bool { return m.Position == p }))
 	}
-	cl.headSeq, cl.head = 0, nil
 	cl.Window.remove(p)
 	for cl.Window.startsWithHole() {
 		cl.Window.pop()
@@ -199,7 +189,11 @@ func (pg *Pager) readHead(cl *cursorLane, ref change.Ref) error {
 		pg.Dispatch.Selectors.unmatch(ref.Seq)
 		return nil
 	}
-	cl.headSeq, cl.head = ref.Seq, rec
+	page := pg.Dispatch.newPage(l)
+	page.add(Position{dueOf(ref.Place), ref.Seq}, rec)
+	page.release()
+	cl.Window.reset()
+	cl.Window.push(page.entries[0])
 	return nil
 }
 
@@ -257,16 +251,17 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	} else {
 		page.place = cl.Lane.Place
 	}
+	page.kept = pg.Dispatch.newPage(cl.Lane)
+	page.kept.maxBytes = min(page.kept.maxBytes, cursorPageBytes)
 	if pg.Memory != nil && cl.Lane != nil {
 		page.cached = pg.inMemory(cl)
-	} else if pg.Lanes.Budget.HasCapacity() {
-		page.keep = cursorPageBytes
 	}
 	cl.Paging, cl.dueDuringRead = true, false
 	pg.Dispatch.Selectors.BeginScan()
 	pg.Paged.L.Unlock()
 	err := page.read(pg.Store, qid)
 	pg.Paged.L.Lock()
+	page.kept.release()
 	cl.Paging = false
 	pg.Paged.Broadcast()
 	deleted := pg.Dispatch.Selectors.EndScan()
@@ -286,16 +281,14 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 		cl.Behind = page.next.Seq <= pg.Lanes.DurableTail
 	}
 	cl.Window.reset()
-	for i := range page.found {
-		e := &page.found[i]
-		if _, ok := deleted[e.Seq]; ok {
+	for i, m := range page.found {
+		if _, ok := deleted[m.Seq]; ok {
 			continue
 		}
-		p := Position{Due: e.Due, Seq: e.Seq}
-		_, le := pg.Lanes.Leases.Find(e.Seq)
-		pg.Dispatch.Selectors.addMatch(cl, match{p, page.tags[i]}, le)
-		if le == nil && len(e.Record) > 0 && slices.Contains(pg.Dispatch.Selectors.Matches[e.Seq], v) {
-			cl.Window.push(*e)
+		_, le := pg.Lanes.Leases.Find(m.Seq)
+		pg.Dispatch.Selectors.addMatch(cl, m, le)
+		if le == nil && i < len(page.kept.entries) {
+			cl.Window.push(page.kept.entries[i])
 		}
 	}
 	return nil
@@ -375,10 +368,8 @@ type selectorPage struct {
 	from   Position
 	end    change.Seq // a read of an ordinary lane stops before this sequence number
 	dueEnd uint64     // a read of the delayed lane stops before this due time
-	found  []entry
-	tags   []tag // one for each entry of found
-	keep   int   // how many more bytes of matching messages may be cached
-	mem    arena
+	found  []match
+	kept   page     // the records of the first matches
 	next   Position // start of the next page
 	more   bool     // the page filled up, so more messages may follow
 	ahead  uint64   // first due time at or after dueEnd; 0 if none
@@ -395,11 +386,10 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 			return false
 		}
 		if ok {
-			e := entry{Seq: at.Seq, Due: at.Due}
-			if p.keep -= len(rec); p.keep >= 0 && len(p.found) < cursorPageEntries {
-				e.Record = p.mem.copy(rec)
+			p.found = append(p.found, match{at, tagOf(rec)})
+			if p.cached == nil && !p.kept.full() {
+				p.kept.add(at, rec)
 			}
-			p.found, p.tags = append(p.found, e), append(p.tags, tagOf(rec))
 		}
 		n++
 		size += len(rec)

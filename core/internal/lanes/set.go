@@ -19,6 +19,7 @@ type Set struct {
 	Budget *Budget
 	Usage  QueueShare
 	Timer  Timer
+	cache  queueCache
 
 	Tail           *Lane                  // messages without a group, priority or delay
 	Due            *delayedLane           // may be Budget.NoDelays; add messages only through AddDelayed
@@ -44,8 +45,9 @@ type Timer interface {
 // Reset discards all lanes and leases and restarts from the cursors in st.
 func (ls *Set) Reset(st *record.QueueState) {
 	if ls.Tail != nil {
-		ls.Release()
+		ls.release()
 	}
+	ls.cache.shared = &ls.Budget.Cache
 	*ls.Leases = NewLeaseTable()
 	ls.Tail = ls.newLane(change.Place{}, record.Lane{Cursor: st.Cursor})
 	ls.Due = &ls.Budget.NoDelays
@@ -57,11 +59,22 @@ func (ls *Set) Reset(st *record.QueueState) {
 
 // newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
 func (ls *Set) newDelayedLane(st *record.QueueState) *delayedLane {
-	return &delayedLane{
-		Cursor: Position{st.DueCursor, st.DueSeq}, Count: st.Delayed,
-		Window: window{budget: &ls.Budget.WindowBytes}, Due: st.DueCursor, Seq: st.DueSeq, Unread: st.Delayed > 0,
-	}
+	d := &delayedLane{Cursor: Position{st.DueCursor, st.DueSeq}, Count: st.Delayed, Due: st.DueCursor, Seq: st.DueSeq, Unread: st.Delayed > 0}
+	d.cached, d.Window.item = cacheItem{queue: &ls.cache, owner: d}, &d.cached
+	return d
 }
+
+// Configure replaces the queue's settings, which must not be modified afterward.
+func (ls *Set) Configure(cfg *settings.QueueConfig) { ls.Config = cfg }
+
+// StartEmpty follows Reset if storage holds no messages, and spares the queue a read.
+func (ls *Set) StartEmpty() { ls.Tail.AtTail, ls.Tail.Newest = true, ls.DurableTail }
+
+// MarkDurable makes the messages up to s visible to receives.
+func (ls *Set) MarkDurable(s change.Seq) { ls.DurableTail = max(ls.DurableTail, s) }
+
+// Close marks the queue as deleted or evicted.
+func (ls *Set) Close() { ls.Closed = true }
 
 // AddDelayed registers a delayed message that was published in commit batch n.
 func (ls *Set) AddDelayed(n, due uint64) {
@@ -71,17 +84,15 @@ func (ls *Set) AddDelayed(n, due uint64) {
 	ls.Due.add(n, due)
 }
 
-// Release empties the message caches of all lanes. It gives back to the node's memory budget everything that the queue
-// had used for those caches, its message groups and its leases.
-func (ls *Set) Release() {
+// ClearDelayed resets the cursor and the count of the delayed lane, so that a purge does not store them. Reset must follow.
+func (ls *Set) ClearDelayed() { ls.Due.Cursor, ls.Due.Count = Position{}, 0 }
+
+// release returns the memory of the queue's cached messages, message groups and leases to the node's budget.
+func (ls *Set) release() {
 	ls.countGroups(0)
 	ls.ReleaseLeases()
-	if ls.Due != &ls.Budget.NoDelays {
-		ls.Due.Window.reset()
-	}
-	for _, l := range ls.All() {
-		l.Window.reset()
-		l.Recent.reset()
+	for ls.cache.oldest != nil {
+		ls.cache.oldest.owner.evict()
 	}
 }
 
@@ -140,17 +151,12 @@ func (ls *Set) Contains(l *Lane) bool { return !ls.Closed && ls.Get(l.Place) == 
 
 // newLane returns a lane that has no cached messages and starts reading at st.Cursor.
 func (ls *Set) newLane(p change.Place, st record.Lane) *Lane {
-	w := window{budget: &ls.Budget.WindowBytes}
-	if ls.Config.Kind == settings.KindMemory {
-		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.
-		w.budget = nil
-	}
-	l := &Lane{
-		unbounded: ls.Config.Kind == settings.KindMemory,
-		Place:     p, Pos: st.Cursor, Next: st.Cursor, Count: st.Count,
-		Newest: ls.DurableTail, gapEnd: ls.DurableTail, Window: w, Recent: w,
-	}
+	l := &Lane{Place: p, Pos: st.Cursor, Next: st.Cursor, Count: st.Count, Newest: ls.DurableTail, gapEnd: ls.DurableTail}
 	l.Slot.lane = l
+	if ls.Config.Kind != settings.KindMemory {
+		l.cached = cacheItem{queue: &ls.cache, owner: l}
+		l.Window.item, l.Recent.item = &l.cached, &l.cached
+	}
 	return l
 }
 
@@ -252,21 +258,6 @@ func (ls *Set) NextInWindow(l *Lane) (Candidate, FindResult) {
 		return Candidate{Lane: l}, NeedPage
 	}
 	return Candidate{}, FoundNone
-}
-
-// Uncache drops the message of c from the cache if the cache is full and the lane has read no other message. A page has at
-// least one message, whatever its size, so a scan that takes nothing would otherwise leave one behind in every queue.
-func (ls *Set) Uncache(c *Candidate) {
-	if c.Index >= 0 || ls.Budget.HasCapacity() {
-		return
-	}
-	if l, d := c.Lane, ls.Due; l != nil && l.Window.Len() == 1 && !l.AtTail && !l.Paging {
-		l.Window.reset()
-		l.Next, l.gapEnd = c.Entry.Seq, max(l.gapEnd, c.Entry.Seq)
-	} else if l == nil && d.Window.Len() == 1 && d.Unread && !d.Paging {
-		d.Window.reset()
-		d.Due, d.Seq = c.Entry.Due, c.Entry.Seq
-	}
 }
 
 // NextDue returns the next ready message of the delayed lane. Requeued messages come first.
@@ -373,23 +364,21 @@ func (ls *Set) takeAt(c *Candidate) {
 	p := ls.positionOf(c)
 	switch {
 	case c.Index >= 0:
-		ls.Unreturn(c.Lane)
+		ls.unreturn(c.Lane)
 	case c.Lane != nil:
-		c.Lane.Window.remove(p)
-		c.Lane.Recent.remove(p)
+		c.Lane.remove(p.Seq)
 		c.Lane.trim()
 	default:
-		ls.Due.Window.remove(p)
+		ls.Due.remove(p)
 		ls.Due.trim()
-		ls.Due.Count--
 	}
 }
 
-// Unreturn is called when a returned message stops waiting for redelivery. It decrements NumReturned in lane l, or in
+// unreturn is called when a returned message stops waiting for redelivery. It decrements NumReturned in lane l, or in
 // the delayed lane if l is nil.
 //
 // The message's entry stays in the lane's heap, and is skipped when it reaches the top.
-func (ls *Set) Unreturn(l *Lane) {
+func (ls *Set) unreturn(l *Lane) {
 	if l != nil {
 		l.NumReturned--
 	} else {

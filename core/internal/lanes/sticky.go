@@ -46,12 +46,12 @@ type idleGroup struct {
 func groupPlace(group uint64) change.Place { return change.Place{Kind: change.PlaceGroup, N: group} }
 
 // JoinGroups registers a consumer for sticky message groups. A consumer that is already registered keeps its groups.
-func (dp *Dispatcher) JoinGroups(c *GroupHolder) {
+func (dp *Dispatcher) JoinGroups(c *GroupHolder, r *inspect.Receiver) {
 	if dp.Sticky == nil {
 		dp.Sticky = &stickyGroups{Consumers: make(map[*GroupHolder]struct{}), Idle: make(map[uint64]*list.Element)}
 	}
 	if _, in := dp.Sticky.Consumers[c]; !in {
-		*c = GroupHolder{Held: make(map[*Lane]struct{})}
+		*c = GroupHolder{Held: make(map[*Lane]struct{}), Receiver: r}
 		dp.Sticky.Consumers[c] = struct{}{}
 	}
 }

@@ -58,6 +58,20 @@ type Waiter struct {
 	prev, Next *Waiter
 }
 
+// Renew prepares the waiter for another receive, and takes it out of its list if it has not been woken.
+func (w *Waiter) Renew(want int, d Demand) {
+	if w.Parked {
+		w.List.Remove(w)
+	}
+	w.Want, w.Demand = want, d
+}
+
+// TimeOut keeps the waiter's next receive from waiting again.
+func (w *Waiter) TimeOut() { w.Last = true }
+
+// ClearWakeup is called once the waiter has used or forwarded its wakeup. It needs no lock, because the waiter is in no list.
+func (w *Waiter) ClearWakeup() { w.Woken = false }
+
 // Demand says which messages a waiting receive can take, and how it leases them.
 type Demand struct {
 	Selector *selector.Selector // nil if any message will do

@@ -9,6 +9,7 @@ const columns = ['Started', 'Destination', 'State', 'Progress', '#Moved', ''];
 export const active = (task) => task.state === 'running' || task.state === 'cancelling';
 export const failures = {
   no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue',
+  too_large: 'a message is too large for the destination queue',
   destination_full: 'the destination queue is full', unreadable: 'a message cannot be read', time_over: 'timed out after 36 hours',
 };
 

@@ -1,0 +1,179 @@
+package core
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/leasemq/broker/core/settings"
+)
+
+// source is the way by which a message enters a queue.
+type source uint8
+
+const (
+	fromPublish source = iota
+	fromCopy           // made by a topic or a forwarding rule
+	fromMove
+	fromDeadLetter
+)
+
+// limits is a set of the limits that a queue puts on new messages.
+type limits uint8
+
+const (
+	limitSize   limits = 1 << iota // MaxMessageBytes
+	limitLength                    // MaxMessages and MaxBytes
+	limitShares                    // the payer's shares of the store and of the memory for groups
+)
+
+// An admission tracks the messages that one operation adds to one queue.
+type admission struct {
+	from source
+	// samePayer means that the messages leave another queue of the same payer, so they add nothing to its shares.
+	samePayer bool
+
+	messages, bytes int64
+	groups          int
+	lastGroup       Place
+}
+
+// exemptions returns the limits that do not apply.
+func (a *admission) exemptions() limits {
+	exempt := [...]limits{
+		fromPublish: 0,
+		fromCopy:    0,
+		fromMove:    0,
+		// A refused dead letter would be delivered again and again, and block its FIFO group.
+		fromDeadLetter: limitSize | limitLength,
+	}[a.from]
+	if a.samePayer {
+		exempt |= limitShares
+	}
+	return exempt
+}
+
+// admissionFrom starts the admission of messages that q takes over from another queue.
+func (q *queue) admissionFrom(other *queue, from source) admission {
+	return admission{from: from, samePayer: q.lanes.Usage.Payer == other.lanes.Usage.Payer}
+}
+
+// admitLocked decides whether d may enter q after the messages that a has counted, and then counts d too. The error wraps
+// ErrTooLarge, ErrQueueFull or ErrQuota. The caller chooses the consequence: it fails, skips the copy, or leaves the
+// message where it is.
+func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
+	exempt, next := a.exemptions(), *a
+	next.messages++
+	next.bytes += d.counted
+	if exempt&limitSize == 0 {
+		if err := checkSize(d.size, q.rec.Config); err != nil {
+			return err
+		}
+	}
+	if exempt&limitLength == 0 && q.refusesLocked(next.messages, next.bytes) {
+		return ErrQueueFull
+	}
+	if exempt&limitShares == 0 && q.memory == nil {
+		if err := q.checkSpaceLocked(next.bytes); err != nil {
+			return err
+		}
+		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {
+			next.groups, next.lastGroup = a.groups+1, d.lane
+			if !q.lanes.HasGroupRoom(next.groups) {
+				return q.refuseGroupLocked(a.from)
+			}
+		}
+	}
+	*a = next
+	return nil
+}
+
+// refuseGroupLocked returns the error for a new message group, and counts it if a client's message is affected.
+func (q *queue) refuseGroupLocked(from source) error {
+	if from == fromPublish || from == fromCopy {
+		_ = q.engine.budget.Pool.Refuse() // only counts
+	}
+	return q.lanes.GroupsExhausted()
+}
+
+// checkSize returns ErrTooLarge if a message's size, as Message.SizeBytes defines it, exceeds a queue's limit.
+func checkSize(size int64, cfg *settings.QueueConfig) error {
+	if cfg.MaxMessageBytes > 0 && size > cfg.MaxMessageBytes {
+		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, size, cfg.MaxMessageBytes)
+	}
+	return nil
+}
+
+// refusesLocked reports whether the queue is too full for n more messages of the given total size. A queue with
+// settings.OverflowDropOldest always accepts them, and drops its oldest messages later.
+func (q *queue) refusesLocked(n, size int64) bool {
+	c := q.rec.Config
+	if q.memory != nil {
+		return q.memory.Rejects(c, &q.journal.state, int(n), size)
+	}
+	if c.Overflow != settings.OverflowReject || c.MaxMessages == 0 && c.MaxBytes == 0 {
+		return false
+	}
+	if c.InOrder && q.wouldExceedLocked(n+c.MaxMessages/8, size+c.MaxBytes/8) {
+		// The queue is nearly full, so make room by removing expired messages. Receives normally remove them, but this
+		// queue belongs to one session and gets no receives while that session's client is offline.
+		q.startExpiryLocked()
+	}
+	return q.wouldExceedLocked(n, size)
+}
+
+// wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
+func (q *queue) wouldExceedLocked(n, size int64) bool {
+	maxMessages, maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxMessages), q.rec.PartitionLimit(q.rec.Config.MaxBytes)
+	return maxMessages > 0 && q.journal.state.Messages+n > maxMessages || maxBytes > 0 && q.journal.state.Bytes+size > maxBytes
+}
+
+// checkSpaceLocked returns ErrQuota if the queue's payer has no space in the store for size more bytes.
+func (q *queue) checkSpaceLocked(size int64) error {
+	used := q.journal.state.StoredBytes()
+	if q.journal.space != nil {
+		used = q.journal.space.Load()
+	}
+	return q.engine.space.Check(q.lanes.Usage.Payer, used+size)
+}
+
+// start must precede the encoding of the messages. A large operation waits for the publisher's turn, so that a user's
+// connections cannot all hold encoded copies while they wait for sequencer.admit.
+func (l *queueOpsList) start() error {
+	switch e := l.publisher.engine; {
+	case l.size <= maxFreeBytes:
+	case l.body > e.bodyBytes:
+		return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d", ErrTooLarge, l.body, e.bodyBytes)
+	case l.size > e.commitBytes:
+		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, e.commitBytes>>20)
+	case !l.takeTurn():
+		return context.Canceled
+	case !l.publisher.Serial:
+		e.awaitStore(e.life.Draining, l.largest)
+	}
+	return nil
+}
+
+func (l *queueOpsList) takeTurn() bool {
+	c := l.publisher
+	if l.endTurn = func() {}; !c.Serial && !c.principal.Broker {
+		l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done)
+	}
+	return l.endTurn != nil
+}
+
+// awaitRewrite must precede the loading of large messages that a move task or dead-lettering writes again. It takes the
+// user's turn, and waits until the store is ready for messages of the given size. Call it with no lock and no other turn.
+//
+// It returns the function that ends the turn, or nil if the engine is shutting down. The turn is not that of the user's
+// publishes, which would otherwise wait behind the background work of all of the user's queues.
+func (e *Engine) awaitRewrite(user string, largest int) (end func()) {
+	end = e.rewrites.Take(user, e.life.Draining)
+	if end != nil && largest > maxFreeBytes {
+		e.awaitStore(e.life.Draining, largest)
+	}
+	if end != nil && e.life.IsDraining() {
+		end()
+		return nil
+	}
+	return end
+}

@@ -1,0 +1,165 @@
+package lanes
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// TakeLease is like Take, and returns the index of the message's lease, creating one if needed. The caller must continue
+// with Deliver, SetAside or MarkDeleting.
+func (dp *Dispatcher) TakeLease(c *Candidate) int32 {
+	dp.Take(c)
+	t := dp.lanes.Leases
+	if c.Index >= 0 {
+		t.Slab[c.Index].Status = leaseTaken
+		return c.Index
+	}
+	i, le := t.Add(c.Entry.Seq)
+	le.Status, le.Lane, le.Place = leaseTaken, c.Lane, change.Place{Kind: change.PlaceDelayed, N: c.Entry.Due}
+	if c.Lane != nil {
+		le.Place = c.Lane.Place
+	}
+	t.describe(le, &c.Entry)
+	return i
+}
+
+// Deliver counts a receive, invalidates earlier receipts and puts the message in flight. Pass zeroTimeout=true if the
+// receive has a visibility timeout of 0.
+func (t *LeaseTable) Deliver(le *Lease, to *inspect.Receiver, now int64, zeroTimeout bool) {
+	if le.Receives == 0 {
+		le.FirstReceived = now
+	}
+	le.Receives++
+	le.ReceivedAt, le.Receiver = now, to
+	le.InvalidateReceipts()
+	if zeroTimeout {
+		le.ZeroTimeouts = max(le.ZeroTimeouts, le.ZeroTimeouts+1) // does not wrap around
+	} else {
+		le.ZeroTimeouts = 0
+	}
+	t.Hold(le, LeaseInFlight)
+}
+
+// InvalidateReceipts makes the receipt of the latest delivery stale.
+func (l *Lease) InvalidateReceipts() { l.Nonce = rand.Uint32() }
+
+// CountFailure counts a failed delivery.
+func (l *Lease) CountFailure() { l.Failures++ }
+
+// ClearFailures forgets the failed deliveries.
+func (l *Lease) ClearFailures() { l.Failures = 0 }
+
+// BeginSettlement sets Decided.
+func (l *Lease) BeginSettlement() { l.Decided = true }
+
+// EndSettlement clears Decided, after the settlement has been written or abandoned.
+func (l *Lease) EndSettlement() { l.Decided = false }
+
+// detach ends the deadline, the session and the status of lease i. The caller must set the new status.
+func (ls *Set) detach(i int32) *Lease {
+	t := ls.Leases
+	le := &t.Slab[i]
+	t.Unschedule(i)
+	t.leaveSession(le)
+	switch le.Status {
+	case LeaseInFlight:
+		t.InFlight--
+	case LeaseHidden:
+		t.Hidden--
+	case LeaseReturned:
+		ls.unreturn(le.Lane)
+	case LeaseDead:
+		t.Dead--
+		t.DeadBytes -= int64(max(le.Size, 0))
+	}
+	le.Status = leaseTaken
+	return le
+}
+
+// Extend keeps the message of lease i in flight until the given time, without a session.
+func (ls *Set) Extend(i int32, until int64) {
+	le := ls.detach(i)
+	ls.Leases.Hold(le, LeaseInFlight)
+	ls.BlockGroup(le)
+	ls.Leases.Schedule(i, until)
+}
+
+// Hide keeps the message of lease i from consumers until the given time.
+func (ls *Set) Hide(i int32, until int64) {
+	ls.Leases.Hold(ls.detach(i), LeaseHidden)
+	ls.Leases.Schedule(i, until)
+}
+
+// SetAside reserves the message of lease i for a move to the dead-letter queue.
+func (ls *Set) SetAside(i int32) {
+	le := ls.detach(i)
+	le.Status = LeaseDead
+	ls.Leases.Dead++
+	ls.Leases.DeadBytes += int64(max(le.Size, 0))
+}
+
+// MarkDeleting starts the deletion of the message of lease i. The lease stays in memory until Dispatcher.Forget.
+func (ls *Set) MarkDeleting(i int32) { ls.detach(i).Status = LeaseDeleting }
+
+// Return makes the message of lease i ready again. The second argument is the number of the newest durable batch.
+//
+// If the lane has too many requeued messages, Return drops the lease from memory (spills it), to be restored from its
+// delivery record later. That is safe only if all of these hold:
+//   - The delivery record is durable.
+//   - No page is being read. Such a read could miss the delivery record.
+//   - The lane's cursor has passed the message. Otherwise the message would be read back as new.
+func (dp *Dispatcher) Return(i int32, durableBatch uint64) {
+	ls := dp.lanes
+	le := ls.detach(i)
+	l := le.Lane
+	if l != nil && ls.Config.Kind != settings.KindMemory && int64(l.NumReturned) >= ls.Budget.ReturnedMax.Load() && !l.Paging &&
+		le.Seq < l.Pos && le.Recorded && le.Batch <= durableBatch {
+		dp.spilled(le)
+		ls.Leases.Remove(i)
+	} else {
+		dp.Requeue(le)
+	}
+	if l != nil {
+		dp.Schedule(l)
+	}
+}
+
+// HoldCursor keeps the lane's stored cursor from passing the message until it has a delivery record or is deleted.
+func (l *Lease) HoldCursor() {
+	if l.Recorded {
+		return
+	}
+	// A receive with a selector can lease messages out of order, and a requeued message may already be in the list.
+	if i, ok := slices.BinarySearch(l.Lane.Unrecorded, l.Seq); !ok {
+		l.Lane.Unrecorded = slices.Insert(l.Lane.Unrecorded, i, l.Seq)
+	}
+}
+
+// RecordWritten is called when commit batch n stores the lease's delivery record.
+func (t *LeaseTable) RecordWritten(le *Lease, n uint64) {
+	le.Sets, le.Batch = min(le.Sets+1, SetsMany), n
+	if !le.Recorded {
+		le.Recorded = true
+		t.releaseCursor(le)
+	}
+}
+
+// DeletionWritten is called after MarkDeleting, when commit batch n deletes the message.
+func (ls *Set) DeletionWritten(le *Lease, n uint64) {
+	le.Batch = n
+	ls.Leases.releaseCursor(le)
+	l := le.Lane
+	if l == nil || l == ls.Tail {
+		return
+	}
+	l.Count--
+	if l.Count == 0 {
+		// Nothing is left to read from storage, so the lane can be freed without waiting for a receive to find that out.
+		l.AtTail, l.Spill = true, 0
+		l.Recent.reset()
+	}
+}

@@ -1,0 +1,175 @@
+package core
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"time"
+)
+
+// maintenanceRetry is the pause after background work has failed.
+const maintenanceRetry = time.Second
+
+// maintenance is the background task of one queue. It trims the queue, moves dead letters and expires messages, one batch
+// of each in turn, and ends when nothing is left to do.
+type maintenance struct {
+	q    *queue
+	wake chan struct{} // signaled when trim is set
+	done chan struct{} // closed when the task ends
+
+	// The requested work is guarded by q.mu.
+	trim, expire bool
+	deadLetters  []*deadLetterJob // oldest first
+
+	scan *expiryScan // the scan in progress, or nil; used only by the task's goroutine
+}
+
+// maintenanceLocked returns the queue's task, starting it if necessary. The caller requests work before it unlocks the queue.
+func (q *queue) maintenanceLocked() *maintenance {
+	if q.task == nil {
+		q.task = &maintenance{q: q, wake: make(chan struct{}, 1), done: make(chan struct{})}
+		q.goLocked(q.task.run)
+	}
+	return q.task
+}
+
+// deadLetterLaterLocked hands a job to the queue's task.
+func (q *queue) deadLetterLaterLocked(job *deadLetterJob) {
+	job.done = make(chan struct{})
+	t := q.maintenanceLocked()
+	t.deadLetters = append(t.deadLetters, job)
+}
+
+// lastDeadLetterJobLocked returns the newest unfinished job of the queue's task, or nil.
+func (q *queue) lastDeadLetterJobLocked() *deadLetterJob {
+	if q.task == nil || len(q.task.deadLetters) == 0 {
+		return nil
+	}
+	return q.task.deadLetters[len(q.task.deadLetters)-1]
+}
+
+func (t *maintenance) run() {
+	defer close(t.done)
+	for {
+		job, ok := t.next()
+		if !ok {
+			return
+		}
+		t.trimStep()
+		if job != nil {
+			t.deadLetterStep(job)
+		}
+		if t.scan != nil && !t.expireStep() {
+			t.scan = nil
+		}
+	}
+}
+
+// next returns the oldest job, if any, and starts a requested scan. It ends the task and returns false if there is no work.
+func (t *maintenance) next() (job *deadLetterJob, ok bool) {
+	q := t.q
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if t.expire && t.scan == nil {
+		t.expire, t.scan = false, new(expiryScan)
+	}
+	if len(t.deadLetters) > 0 {
+		job = t.deadLetters[0]
+	}
+	if q.engine.life.Stopped() {
+		return nil, false // q.task stays set, so that no other task starts
+	}
+	if job == nil && t.scan == nil && !t.trim {
+		q.task = nil
+		return nil, false
+	}
+	return job, true
+}
+
+// trimStep drops one batch of messages if a trim has been requested. If the queue is still over its limits after that
+// commit, queue.onDurable requests the next.
+func (t *maintenance) trimStep() {
+	q := t.q
+	q.mu.Lock()
+	requested := t.trim
+	t.trim = false
+	dropped := requested && q.trimBatchLocked()
+	q.mu.Unlock()
+	if dropped {
+		q.engine.seq.flush()
+	}
+}
+
+// deadLetterStep moves the next batch of the oldest job.
+func (t *maintenance) deadLetterStep(job *deadLetterJob) {
+	q, life := t.q, t.q.engine.life
+	b := q.nextDeadLetters(job)
+	err := t.paced(b.largest, func() error {
+		_, err := q.moveDeadLetters(job, b)
+		return err
+	})
+	if err != nil {
+		if !errors.Is(err, ErrNotPrimary) {
+			life.LogError("failed to move dead letters", err, "queue", q.name)
+		}
+		life.Sleep(maintenanceRetry, nil)
+	} else if len(job.seqs) == 0 {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		t.deadLetters[0] = nil
+		t.deadLetters = t.deadLetters[1:]
+		close(job.done)
+	}
+}
+
+// expireStep drops or dead-letters the next batch of expired messages, and reports whether the scan continues.
+//
+// A batch ends before a large dead letter, and the next step waits for the store. No message is set aside during that wait,
+// so receives and the queue's limits work as usual.
+func (t *maintenance) expireStep() bool {
+	q, scan := t.q, t.scan
+	err := t.paced(scan.stoppedAt, func() error {
+		target := deadLetterTarget{q}
+		keep := target.takesExpired()
+		if keep && q.deadLetterRetryAt.Load() != 0 && !target.usable() || q.engine.life.CheckServing() != nil {
+			scan.finished = true // the next sweep tries again
+			return nil
+		}
+		seqs, err := q.expireBatch(scan, keep)
+		if keep {
+			return cmp.Or(err, q.finishDeadLetters(&deadLetterJob{seqs: seqs}, math.MaxInt))
+		}
+		if len(seqs) > 0 {
+			q.engine.seq.flush()
+		}
+		return err
+	})
+	if err != nil {
+		q.engine.life.LogError("failed to expire messages", err, "queue", q.name)
+	}
+	return err == nil && !scan.finished
+}
+
+// paced calls write, which stores messages of up to the given size. If that is large, paced first calls awaitRewrite, and
+// keeps the turn until the messages are durable. The wait can take seconds, so trimming goes on meanwhile.
+func (t *maintenance) paced(largest int, write func() error) error {
+	if largest <= maxFreeBytes {
+		return write()
+	}
+	e := t.q.engine
+	turn := make(chan func(), 1)
+	go func() { turn <- e.awaitRewrite(t.q.lanes.Usage.Payer.User, largest) }()
+	for {
+		select {
+		case <-t.wake:
+			t.trimStep()
+		case end := <-turn:
+			if end == nil {
+				return ErrStopped
+			}
+			defer end()
+			defer e.seq.flush()
+			return write()
+		}
+	}
+}

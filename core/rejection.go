@@ -1,0 +1,161 @@
+package core
+
+import (
+	"context"
+	"maps"
+	"strings"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+)
+
+// One small request can reject any number of large messages, and moving them in its commit would need the memory for all of
+// them. A settlement therefore moves only the small messages for which the commit has room. For the others, it stores a
+// record.Rejection, and the queue's background task moves them. The record makes the settlement atomic and durable all
+// the same: it keeps the messages from being delivered, also after a restart.
+
+// loadDeadLettersLocked loads the messages of the decisions that can move to a dead-letter queue at once. It returns the
+// space that it has reserved for them, which the caller must pass to sequencer.releaseAdmission.
+func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
+	for i := range decisions {
+		d := &decisions[i]
+		if d.to == nil {
+			continue
+		}
+		le := &q.leases.Slab[d.index]
+		// A memory queue ends with its session, which has been charged for the messages.
+		if q.memory == nil {
+			size := max(int(le.Size)+len(d.cause), largeOperationBytes)
+			if size > maxFreeBytes || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.tryAdmit(size) {
+				break // later messages must not overtake this one
+			}
+			reserved += size
+		}
+		d.rec, _ = q.readLocked(le) // the background task handles an unreadable message
+	}
+	return reserved
+}
+
+// rejectLaterLocked sets the messages of the decisions aside. It stores one record.Rejection for each run of messages with the
+// same reason and cause.
+func (q *queue) rejectLaterLocked(batch *commitBatch, decisions []decision) {
+	for len(decisions) > 0 {
+		r := record.Rejection{Queue: q.name, Reason: decisions[0].dead, Cause: decisions[0].cause}
+		if q.rec.Config.Redelivery.DeadLetterQueue == "" {
+			r.Fallback = decisions[0].to.name
+		}
+		for ; len(decisions) > 0 && decisions[0].dead == r.Reason && decisions[0].cause == r.Cause; decisions = decisions[1:] {
+			i := decisions[0].index
+			le := &q.leases.Slab[i]
+			if le.Session != nil {
+				le.CountFailure() // matters only if the message must be kept after all
+			}
+			q.lanes.SetAside(i)
+			le.InvalidateReceipts()
+			q.journal.putState(batch, le, le.StateAt(q.engine.clock.Now()))
+			q.journal.touchLane(batch, le.Lane)
+			r.Seqs = append(r.Seqs, le.Seq)
+		}
+		name := record.RejectionName(q.journal.qid, q.engine.seq.takeSeq())
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: r.Append(nil)})
+		q.deadLetterLaterLocked(&deadLetterJob{seqs: r.Seqs, record: name, storedIn: batch.n})
+	}
+}
+
+// readRejection returns the record of a job, or the zero value if it has none. Waiting jobs do not keep their causes in
+// memory, because no client is charged for them.
+func (e *Engine) readRejection(job *deadLetterJob) (record.Rejection, error) {
+	if job.record == "" {
+		return record.Rejection{}, nil
+	}
+	if err := wait(context.Background(), e.seq.commitOf(job.storedIn)); err != nil {
+		return record.Rejection{}, err
+	}
+	b, err := e.store.Record(job.record)
+	if err != nil {
+		return record.Rejection{}, err
+	}
+	return record.DecodeRejection(b)
+}
+
+// readRejectionsLocked returns the jobs for the queue's stored rejections, and the set of their messages. It skips a damaged
+// record, whose messages are then delivered again.
+func (q *queue) readRejectionsLocked() (jobs []*deadLetterJob, rejected map[Seq]bool, err error) {
+	rejected = make(map[Seq]bool)
+	err = q.engine.store.Records(record.RejectionPrefix(q.journal.qid), "", func(name string, value []byte) bool {
+		if r, err := record.DecodeRejection(value); err == nil {
+			jobs = append(jobs, &deadLetterJob{seqs: r.Seqs, record: name})
+			for _, s := range r.Seqs {
+				rejected[s] = true
+			}
+		}
+		return true
+	})
+	return jobs, rejected, err
+}
+
+// resumeRejections loads the queues that have stored rejections in the background, which starts their tasks.
+func (e *Engine) resumeRejections() error {
+	byQueue := make(map[string][]string)
+	err := e.store.Records(record.RejectionRecords, "", func(name string, value []byte) bool {
+		if r, err := record.DecodeRejection(value); err != nil {
+			e.life.LogError("failed to read pending dead letters", err, "record", name)
+		} else {
+			byQueue[r.Queue] = append(byQueue[r.Queue], name)
+		}
+		return true
+	})
+	e.life.Background(func() {
+		// A load can fail for a while, for example until the node has its lease.
+		for ; len(byQueue) > 0 && !e.life.Stopped(); e.life.Sleep(maintenanceRetry, nil) {
+			maps.DeleteFunc(byQueue, func(queue string, records []string) bool { return e.resumeRejectionsOf(queue, records) == nil })
+		}
+	})
+	return err
+}
+
+// resumeRejectionsOf loads a queue, and deletes those of the given records whose messages are gone.
+func (e *Engine) resumeRejectionsOf(name string, records []string) error {
+	var obsolete []change.Edit
+	inUse := "" // prefix of the records that the queue's task will delete
+	err := e.withQueue(name, func(q *queue) error {
+		if q.lastDeadLetterJobLocked() != nil {
+			inUse = record.RejectionPrefix(q.journal.qid)
+		}
+		return nil
+	})
+	if err != nil && err != ErrNoQueue {
+		return err
+	}
+	for _, r := range records {
+		if inUse == "" || !strings.HasPrefix(r, inUse) {
+			obsolete = append(obsolete, change.Edit{Kind: change.EditDropRecord, Key: []byte(r)})
+		}
+	}
+	_, err = e.seq.write(obsolete...)
+	return err
+}
+
+// awaitDeadLetters precedes the purge or deletion of a queue. It waits until the messages that have been rejected so far
+// have left the queue, because their consumers expect them in the dead-letter queue. It returns errInUse instead of
+// waiting if the condition for the deletion is false.
+func (e *Engine) awaitDeadLetters(name string, condition func(*queue) bool) error {
+	var last *deadLetterJob
+	err := e.withQueue(name, func(q *queue) error {
+		if last = q.lastDeadLetterJobLocked(); last != nil && !condition(q) {
+			return errInUse
+		}
+		return nil
+	})
+	if err != nil || last == nil {
+		return err
+	}
+	select {
+	case <-last.done:
+		return nil
+	case <-e.life.Failed:
+		return e.life.Err()
+	case <-e.life.Draining:
+		return ErrDraining
+	}
+}

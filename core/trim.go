@@ -1,0 +1,81 @@
+package core
+
+import (
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
+// settings.OverflowDropOldest.
+func (q *queue) startTrimLocked() {
+	if m := q.memory; m != nil && m.Prefetch == DefaultMemoryMessages &&
+		q.journal.state.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
+		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
+		// messages (see lanes.MemoryBuffer.Uncounted). Schedule another check, in case the subscriber stalls.
+		q.scheduleExpiryLocked(q.engine.clock.Now() + lanes.ReadyGraceMS)
+		q.ArmLocked()
+	}
+	if !q.needsTrimLocked(0, 0) {
+		return
+	}
+	t := q.maintenanceLocked()
+	t.trim = true
+	signal(t.wake)
+}
+
+// trimBatchLocked drops a batch of the oldest messages from a queue that is over its limits, and reports whether it dropped any.
+func (q *queue) trimBatchLocked() bool {
+	var reader lanes.Reader
+	defer reader.Close()
+	now := q.engine.clock.Now()
+	var picks []pick
+	freed := int64(0)
+	for len(picks) < dropBatch && freed < targetBatchBytes && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
+		c, f := q.dispatch.Next(&lanes.Search{Now: now})
+		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&reader, &c, nil) == nil {
+			continue
+		}
+		if f != lanes.FoundOne {
+			break
+		}
+		if _, err := q.describeLocked(&c); err != nil {
+			break
+		}
+		i := q.takeLocked(&c)
+		freed += int64(q.leases.Slab[i].Size)
+		p := q.dropPickLocked(i)
+		p.dropReason = discard.Overflow
+		picks = append(picks, p)
+		q.dispatch.Rotate(&c, false)
+	}
+	if len(picks) > 0 {
+		if _, err := q.writePicksLocked(picks, nil); err == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// needsTrimLocked reports whether a queue with settings.OverflowDropOldest must drop a message, assuming that n more
+// messages with the given total size are added.
+//
+// In-flight messages cannot be dropped, so a queue filled with them would drop every new message on arrival. Each limit
+// has a rule that prevents this:
+//   - MaxMessages does not count in-flight messages.
+//   - MaxBytes has to count them, because their size is not tracked separately. Instead, the last waiting
+//     message is never dropped to meet MaxBytes.
+//
+// Messages that are on their way to the dead-letter queue count toward neither limit.
+func (q *queue) needsTrimLocked(n, size int64) bool {
+	c := q.rec.Config
+	if c.Overflow != settings.OverflowDropOldest {
+		return false
+	}
+	waiting := q.journal.state.Messages - q.leases.Held() + n
+	if q.memory != nil && waiting > c.MaxMessages {
+		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
+	}
+	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
+	return maxMessages > 0 && waiting > maxMessages || maxBytes > 0 && waiting > 1 && q.journal.state.Bytes-q.leases.DeadBytes+size > maxBytes
+}
