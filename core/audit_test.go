@@ -297,3 +297,18 @@ func SelectorCursors(e *Engine) int {
 
 // CachedBytes returns the size of the messages that durable queues have cached.
 func (e *Engine) CachedBytes() int64 { return e.budget.Cache.Used() }
+
+// QueuesOf returns the number of queues that a session refers to.
+func QueuesOf(o *Owner) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.leases)
+}
+
+// DropCache evicts all cached messages of a queue.
+func DropCache(e *Engine, name string) {
+	_ = e.withQueue(name, func(q *queue) error {
+		q.resetLocked()
+		return q.loadLocked()
+	})
+}

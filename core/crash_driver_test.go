@@ -110,7 +110,12 @@ func runCrash(o crashOptions) error {
 		if w.failed() != nil {
 			break
 		}
+		stop := func() {}
+		if o.seed%3 == 0 {
+			stop = keepEvicting(w.engine)
+		}
 		w.step()
+		stop()
 	}
 	if w.failed() == nil {
 		w.drainAll()

@@ -85,8 +85,14 @@ func (t deadLetterTarget) resolve() *queue {
 	dlq, err := e.acquire(name)
 	defer dlq.unref()
 	exists := err == nil && !dlq.isDeleted() && dlq.memory == nil
-	if !granted || exists && t.admit(dlq) != nil {
-		q.deadLetterRetryAt.Store(e.clock.Now() + deadLetterRetry.Milliseconds()) // keep the messages until this changes
+	var refusal error
+	if !granted {
+		refusal = ErrForbidden
+	} else if exists {
+		refusal = t.admit(dlq)
+	}
+	if refusal != nil {
+		t.markUnusable(name, refusal)
 		return nil
 	}
 	if q.deadLetterRetryAt.Store(0); !exists {
@@ -121,11 +127,17 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 		return dlq
 	}
 	dlq.unref()
+	t.markUnusable(name, err)
+	return nil
+}
+
+// markUnusable makes the source keep its messages until the next attempt, and logs the reason once per attempt.
+func (t deadLetterTarget) markUnusable(name string, reason error) {
+	q, e := t.source, t.source.engine
 	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
 		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
-		e.life.LogError("dead-letter queue is unusable; keeping messages", err, "queue", q.name, "dead_letter_queue", name)
+		e.life.LogError("dead-letter queue is unusable; keeping messages", reason, "queue", q.name, "dead_letter_queue", name)
 	}
-	return nil
 }
 
 // check returns an error if a queue of the given name and kind cannot hold the source's dead letters.
@@ -140,9 +152,10 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 }
 
 // admit returns ErrQuota if dlq cannot take dead letters now, or its payer has no memory to load it. The caller must know
-// that before it takes any message from the source, so admit asks for an empty message that starts a group. The limits can
-// thus be exceeded by one batch.
+// that before it takes any message from the source, so admit asks about a sample message. The limits can thus be
+// exceeded by one batch.
 func (t deadLetterTarget) admit(dlq *queue) error {
+	const groupHeadroom = 8 // the budget rounds sizes, and may not notice a single group
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
 	if !dlq.loaded && dlq.engine.acl() != nil && dlq.lanes.AdmitLoad() != nil {
@@ -151,7 +164,11 @@ func (t deadLetterTarget) admit(dlq *queue) error {
 		}
 	}
 	a := dlq.admissionFrom(t.source, fromDeadLetter)
-	return dlq.admitLocked(&a, &pendingMessage{lane: Place{Kind: PlaceGroup}})
+	var sample pendingMessage
+	if dlq.lanes.MultiLane() {
+		a.groups, sample.lane = groupHeadroom, Place{Kind: PlaceGroup}
+	}
+	return dlq.admitLocked(&a, &sample)
 }
 
 // create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe

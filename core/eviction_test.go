@@ -3,7 +3,9 @@ package core_test
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -275,4 +279,77 @@ func TestDeclareDuringEvictionKeepsTheQueue(t *testing.T) {
 	if got := take(t, n, core.ReceiveOptions{Max: 1}); len(got) != 1 {
 		t.Error("the queue has lost its message")
 	}
+}
+
+// keepEvicting evicts idle queues in a loop until stop is called. It pauses now and then, so that fake time can advance.
+func keepEvicting(e *core.Engine) (stop func()) {
+	var running sync.WaitGroup
+	stopped := make(chan struct{})
+	running.Go(func() {
+		for pause := 50 * time.Microsecond; ; pause += pause / 2 {
+			for range 3 {
+				core.Trim(e)
+				runtime.Gosched()
+			}
+			select {
+			case <-stopped:
+				return
+			case <-time.After(pause):
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		running.Wait()
+	}
+}
+
+// A client with one reply queue per request must not accumulate those queues, or the charges for their leases.
+func TestSessionForgetsClosedQueues(t *testing.T) {
+	for name, end := range map[string]func(*testing.T, *node, core.Receipt) error{
+		"deleted": func(t *testing.T, n *node, _ core.Receipt) error { return n.client.Delete(t.Context(), "q") },
+		"purged":  func(t *testing.T, n *node, _ core.Receipt) error { return n.client.Purge(t.Context(), "q") },
+		"evicted": func(t *testing.T, n *node, r core.Receipt) error {
+			_, err := n.client.Settle(t.Context(), "q", []core.Settlement{{Receipt: r}}, nil)
+			awaitEviction(t, n)
+			return err
+		},
+	} {
+		onNode(t, new(node), func(t *testing.T, n *node) {
+			o := n.client.NewOwner()
+			publish(t, n, text("x"))
+			err := end(t, n, take(t, n, core.ReceiveOptions{Owner: o})[0].Receipt)
+			if got := core.QueuesOf(o); got != 0 || err != nil {
+				t.Errorf("the session still refers to %d %s queues (error %v)", got, name, err)
+			}
+		})
+	}
+}
+
+func TestSkippedCopyIsReportedAfterEviction(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "session/offline", settings.QueueConfig{}, core.Binding{Filter: "news/x", Options: core.BindingOptions{Selector: likes(100)}}))
+		n.ok(n.publish("bob", "news/x", withHeader("a", strings.Repeat("a", 500_000))))
+		core.Trim(n.engine)
+		if core.IsLoaded(n.engine, "session/offline") {
+			t.Fatal("the queue is still loaded")
+		}
+		_, err := n.receive("ann", "session/offline", nil)
+		n.fails(err, message.ErrSelectorWork)
+	})
+}
+
+// Whenever evictions and sweeps happen, a queue must drop exactly the messages that exceed its limit, without delay.
+func TestTrimIsExactDuringEvictions(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{MaxMessages: 10, Overflow: settings.OverflowDropOldest}))
+		for round := range int64(5) {
+			stop := keepEvicting(n.engine)
+			n.ok(n.send("ann", "a-q", numbered(0, 1200)...))
+			n.holds("a-q", 10)
+			n.discarded(discard.Overflow, 1200*(round+1)-10)
+			stop()
+			time.Sleep(time.Minute)
+		}
+	})
 }

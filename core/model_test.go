@@ -26,6 +26,7 @@ func TestModel(t *testing.T) {
 		{name: "small-cache", runs: 30, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1500 }},
 		{name: "uncached-bodies", runs: 15, steps: 400, paged: true, pad: 5000, tune: func(o *core.Options) { o.WindowBytes = 20_000 }},
 		{name: "large-bodies", runs: 12, steps: 300, paged: true, pad: 100_000, verifyEvery: 10},
+		{name: "paced-dead-letters", runs: 6, steps: 300, paged: true, pad: 140_000, verifyEvery: 10},
 		{name: "spilling", runs: 40, steps: 400, paged: true, maxReturned: 2},
 	}
 	for _, p := range profiles {

@@ -54,28 +54,31 @@ func concurrentUse(t *testing.T, selectors ...string) {
 		sels = append(sels, parse(t, text))
 	}
 	for name, kind := range map[string]settings.QueueKind{"standard": settings.KindStandard, "fifo": settings.KindFIFO, "priority": settings.KindPriority} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				n := &node{t: t, fs: vfs.NewMem()}
-				n.open()
-				defer n.close()
-				cfg := settings.DefaultQueueConfig(kind)
-				cfg.ContentDedup = true
-				if _, _, err := n.client.Declare(t.Context(), name, cfg); err != nil {
-					t.Fatal(err)
-				}
-				s := &stress{
-					t: t, n: n, name: name, fifo: kind == settings.KindFIFO, want: 4 * 100, sels: sels,
-					deleted: make(map[string]int), next: make(map[string]int),
-				}
-				s.ctx, s.done = context.WithCancel(t.Context())
-				s.run()
+		for _, cacheBytes := range []int64{core.DefaultWindowBytes, 2000} {
+			t.Run(fmt.Sprint(name, "/cache=", cacheBytes), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { o.WindowBytes = cacheBytes }}
+					n.open()
+					defer n.close()
+					cfg := settings.DefaultQueueConfig(kind)
+					cfg.ContentDedup = true
+					if _, _, err := n.client.Declare(t.Context(), name, cfg); err != nil {
+						t.Fatal(err)
+					}
+					s := &stress{
+						t: t, n: n, name: name, fifo: kind == settings.KindFIFO, want: 4 * 100, sels: sels,
+						deleted: make(map[string]int), next: make(map[string]int),
+					}
+					s.ctx, s.done = context.WithCancel(t.Context())
+					s.run()
+				})
 			})
-		})
+		}
 	}
 }
 
 func (s *stress) run() {
+	stop := keepEvicting(s.n.engine)
 	began := time.Now()
 	var wg sync.WaitGroup
 	for i := range 4 {
@@ -85,6 +88,8 @@ func (s *stress) run() {
 		wg.Go(func() { s.receive(i, rand.New(rand.NewPCG(uint64(i), 1))) })
 	}
 	wg.Wait()
+	stop()
+	synctest.Wait()
 	if took := time.Since(began); took > 10*time.Minute {
 		s.t.Errorf("the run took %v, which suggests that a waiting receive was not woken for a message", took)
 	}
