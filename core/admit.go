@@ -155,7 +155,8 @@ func (l *queueOpsList) start() error {
 
 func (l *queueOpsList) takeTurn() bool {
 	c := l.publisher
-	if l.endTurn = func() {}; !c.Serial && !c.principal.Broker {
+	l.endTurn = func() {}
+	if !c.Serial && !c.principal.Broker {
 		l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done)
 	}
 	return l.endTurn != nil

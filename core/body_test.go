@@ -250,7 +250,8 @@ func TestRetainedMessageOutlivesSharedBody(t *testing.T) {
 	}
 	shown := 0
 	err := n.client.Retained(t.Context(), "a/b", func(_ string, m *core.Stored) bool {
-		if shown++; !bytes.Equal(m.Body, body) {
+		shown++
+		if !bytes.Equal(m.Body, body) {
 			t.Errorf("retained body = %.40q, want the published body", m.Body)
 		}
 		return true

@@ -98,7 +98,8 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 	msgs, targets, rerouted := slices.Clone(batch), make([]Target, len(batch)), false
 	for i := range msgs {
 		from := Target{Queue: queue, Topic: p.Topic, Retain: p.Retain && i == len(msgs)-1}
-		if targets[i] = from; msgs[i].Internal {
+		targets[i] = from
+		if msgs[i].Internal {
 			continue
 		}
 		if err := c.interceptMessage(ctx, &targets[i], &msgs[i]); err != nil {

@@ -64,7 +64,8 @@ func TestBusyClientsShareCommits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow, send := openSlowNode(t)
 		began := time.Now()
-		if send(); time.Since(began) != slow.delay {
+		send()
+		if time.Since(began) != slow.delay {
 			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), slow.delay)
 		}
 		began = time.Now()
@@ -200,7 +201,8 @@ func TestLazyDeletionJoinsNextCommit(t *testing.T) {
 						}
 						took <- time.Since(began)
 					}))
-					if time.Sleep(time.Millisecond); c.then != nil {
+					time.Sleep(time.Millisecond)
+					if c.then != nil {
 						requireOK(t, c.then(n, s))
 					}
 					if d := <-took; d != c.want {

@@ -64,7 +64,8 @@ func TestCatalogKeepsRecreatedQueue(t *testing.T) {
 	deleted, recreated := &queue{name: "q"}, &queue{name: "q"}
 	c.add(deleted)
 	c.add(recreated)
-	if c.remove(deleted); c.get("q") != recreated {
+	c.remove(deleted)
+	if c.get("q") != recreated {
 		t.Error("removing a deleted queue from the catalog also removed a newer queue with the same name")
 	}
 }

@@ -245,14 +245,16 @@ func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, e
 	for segment, b := range known.segments {
 		for s := range b.bodies {
 			v, e := db.Body(segment, s)
-			if err = errors.Join(err, e); v != nil && found[segment] != nil {
+			err = errors.Join(err, e)
+			if v != nil && found[segment] != nil {
 				found[segment].bodies[s] = v
 			}
 		}
 	}
 	for _, r := range known.reaped[max(0, len(known.reaped)-20):] {
 		v, e := db.Body(r.QID, r.Seq)
-		if err = errors.Join(err, e); v != nil {
+		err = errors.Join(err, e)
+		if v != nil {
 			err = errors.Join(err, fmt.Errorf("deleted body %v reappeared", r))
 		}
 	}

@@ -109,7 +109,8 @@ func (i *injector) MaybeError(op errorfs.Op) error {
 	if !i.on {
 		return nil
 	}
-	if i.seen++; i.seen >= i.n {
+	i.seen++
+	if i.seen >= i.n {
 		return errors.New("injected")
 	}
 	return nil

@@ -176,7 +176,8 @@ func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 	for _, a := range sentAttributes(&stored) {
 		m.counted += int64(len(a.Name) + len(a.Type) + len(a.Value))
 	}
-	if s.bodies[e.Ref] = m; !m.copy {
+	s.bodies[e.Ref] = m
+	if !m.copy {
 		l.where[stored.ID] = e.Ref
 	}
 	m.segment, m.body, m.shares = core.RecordRef(e.Value)

@@ -109,7 +109,8 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 				_, err := n.client.Receive(context.Background(), "q", core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()}, nil)
 				mu.Lock()
 				defer mu.Unlock()
-				if acked++; err != nil {
+				acked++
+				if err != nil {
 					t.Error(err)
 				}
 			})

@@ -236,7 +236,8 @@ func (w *crashDriver) transact(awaited bool) {
 		}
 		w.transacted(ps, queues, out, err, at)
 		for i, s := range ss {
-			if s.h.pending = errors.Is(err, core.ErrStopped); err == nil {
+			s.h.pending = errors.Is(err, core.ErrStopped)
+			if err == nil {
 				w.settled(settledIn[i], s, nil, at)
 			}
 		}

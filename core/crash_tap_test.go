@@ -390,7 +390,8 @@ func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	}
 	for row := range known.dedup {
 		v, e := db.Dedup(row.minute, row.qid, row.hash)
-		if err = errors.Join(err, e); v != nil {
+		err = errors.Join(err, e)
+		if v != nil {
 			l.dedup[row] = v
 		}
 	}

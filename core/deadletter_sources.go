@@ -123,7 +123,8 @@ func (r *resolver) inherits(p settings.Policies, name string, qid QID, configure
 	// storage read.
 	if !r.engine.reservedQueue(name) {
 		probe := settings.DefaultQueueConfig(settings.KindStandard)
-		if p.Apply(settings.PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
+		p.Apply(settings.PolicyTarget{Name: name}, &probe)
+		if probe.Redelivery.DeadLetterQueue != configured {
 			return false
 		}
 	}

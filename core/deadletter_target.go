@@ -95,7 +95,8 @@ func (t deadLetterTarget) resolve() *queue {
 		t.markUnusable(name, refusal)
 		return nil
 	}
-	if q.deadLetterRetryAt.Store(0); !exists {
+	q.deadLetterRetryAt.Store(0)
+	if !exists {
 		return nil
 	}
 	dlq.ref()

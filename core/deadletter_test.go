@@ -141,7 +141,8 @@ func TestExpiryWaitsWithoutHoldingMessages(t *testing.T) {
 			n.holds("a-q", 0)
 			for want := byte(0); want <= large; {
 				got, err := n.receive("ann", "a-dead", nil)
-				if n.ok(err); len(got) == 0 {
+				n.ok(err)
+				if len(got) == 0 {
 					n.t.Fatalf("dead letter %d is missing", want)
 				}
 				for _, d := range got {

@@ -76,7 +76,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]
-		if d.original, d.sameAs = nil, nil; d.skip == skipDuplicate {
+		d.original, d.sameAs = nil, nil
+		if d.skip == skipDuplicate {
 			continue
 		}
 		original, n, err := o.findOriginal(x, qid, d, max(d.at, now))

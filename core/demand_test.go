@@ -21,7 +21,8 @@ func (n idleNode) expectDemand(c *core.Client, prefix string, d time.Duration, w
 	n.t.Helper()
 	time.Sleep(d)
 	got, err := c.Demand(n.t.Context(), prefix)
-	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+	slices.Sort(got)
+	if err != nil || !slices.Equal(got, want) {
 		n.t.Fatalf("demand = %q, %v; want %q", got, err, want)
 	}
 }
@@ -101,7 +102,8 @@ func TestNegativePriorityYieldsToLongPolls(t *testing.T) {
 				synctest.Wait()
 				n.send("q")
 			}
-			if synctest.Wait(); polled.Load() != int64(i+1) || bridged.Load() != int64(sent-1) {
+			synctest.Wait()
+			if polled.Load() != int64(i+1) || bridged.Load() != int64(sent-1) {
 				n.t.Fatalf("round %d: the long polls got %d messages and the bridge %d, want %d and %d", i, polled.Load(), bridged.Load(), i+1, sent-1)
 			}
 		}

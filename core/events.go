@@ -244,7 +244,8 @@ type consumerCounts struct {
 func (c *consumerCounts) add(t Target, delta int, report func(total int)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.totals[t] += delta; c.totals[t] == 0 {
+	c.totals[t] += delta
+	if c.totals[t] == 0 {
 		delete(c.totals, t)
 	}
 	report(c.totals[t])

@@ -139,7 +139,8 @@ func TestDeadLetteringPreventsEviction(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		if core.Trim(n.engine); !core.IsLoaded(n.engine, "q") {
+		core.Trim(n.engine)
+		if !core.IsLoaded(n.engine, "q") {
 			t.Error("the source was evicted while dead letters were waiting")
 		}
 		publish(t, n, core.Message{Body: []byte("later"), Delay: time.Minute}) // the waiting receive must not take it
@@ -246,7 +247,8 @@ func TestOperationOnManyQueuesSurvivesEvictions(t *testing.T) {
 					operation(t, n)
 					store.engine.Store(nil)
 
-					if core.Trim(n.engine); core.Loaded(n.engine) != 0 {
+					core.Trim(n.engine)
+					if core.Loaded(n.engine) != 0 {
 						t.Errorf("%d queues cannot be evicted after the operation", core.Loaded(n.engine))
 					}
 					expectOnce(t, n, "x", queues...)

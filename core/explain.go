@@ -125,7 +125,8 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 	}
 	for i := 0; i < len(refs) && err == nil; i++ {
 		g, end := &f.Groups[i], Seq(math.MaxUint64)
-		if refs[i].QID = qid; g.Reason == inspect.GroupInFlight || g.Reason == inspect.GroupBackoff {
+		refs[i].QID = qid
+		if g.Reason == inspect.GroupInFlight || g.Reason == inspect.GroupBackoff {
 			end = refs[i].Seq + 1 // never blame the next message if this one has just been deleted
 		}
 		var id MessageID

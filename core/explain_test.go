@@ -109,11 +109,13 @@ func TestResumeWakesEveryKindOfReceive(t *testing.T) {
 				n.fill(group, 1)
 			}
 			poll(core.ReceiveOptions{})
-			if n.take("", core.ReceiveOptions{Wait: time.Second}, 0); len(done) > 0 {
+			n.take("", core.ReceiveOptions{Wait: time.Second}, 0)
+			if len(done) > 0 {
 				t.Fatal("a receive from a paused queue has returned")
 			}
 			n.setPausedAt(0)
-			if time.Sleep(time.Second); len(done) != 4 {
+			time.Sleep(time.Second)
+			if len(done) != 4 {
 				t.Errorf("%d of 4 receives have returned after the queue was resumed", len(done))
 			}
 		})

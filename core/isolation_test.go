@@ -28,7 +28,8 @@ func withUsers(t *testing.T, tune func(*core.Options), test func(*testing.T, *ac
 		n := newACLNode(t, sharedRules)
 		base := n.tune
 		n.tune = func(o *core.Options) {
-			if base(o); tune != nil {
+			base(o)
+			if tune != nil {
 				tune(o)
 			}
 		}
@@ -161,7 +162,8 @@ func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 			sel, sent := parse(t, likes(20)), 0
 			send := func(value string) {
 				m := withHeader("a", value)
-				if sent++; kind == settings.KindFIFO {
+				sent++
+				if kind == settings.KindFIFO {
 					m.Group, m.DedupID = fmt.Sprint(sent), fmt.Sprint(sent)
 				}
 				m.Body = fmt.Append(nil, sent)
@@ -609,7 +611,8 @@ func TestLargeCopiesStayWithinTheCommitLimit(t *testing.T) {
 		n.restart()
 		for _, name := range names {
 			got, err := n.receive("ann", name, nil)
-			if n.ok(err); len(got) != 1 || string(got[0].Body) != string(body) {
+			n.ok(err)
+			if len(got) != 1 || string(got[0].Body) != string(body) {
 				t.Fatalf("queue %s did not get the message", name)
 			}
 		}
@@ -641,7 +644,8 @@ func TestExpiredMessagesWaitForARefusedDeadLetterQueue(t *testing.T) {
 		n.reload("user ann; queue all a-q")
 		time.Sleep(time.Minute)
 		got, err := n.receive("ann", "a-q", nil)
-		if n.ok(err); len(got) > 0 {
+		n.ok(err)
+		if len(got) > 0 {
 			t.Error("an expired message was delivered")
 		}
 		n.holds("a-q", 1)
@@ -655,7 +659,8 @@ func TestReadersSizeLimitIsNotReportedToThePublisher(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-small", settings.QueueConfig{MaxMessageBytes: 1024}, core.Binding{Filter: "news/x"}))
 		results, err := n.as("bob").PublishTopic(t.Context(), core.TopicPublish{Topic: "news/x", Messages: []core.Message{{Body: make([]byte, 3000)}}}, nil)
-		if n.ok(err); results[0].TooLarge != 0 {
+		n.ok(err)
+		if results[0].TooLarge != 0 {
 			t.Errorf("the publisher got %+v", results[0])
 		}
 	})

@@ -60,7 +60,8 @@ func TestManySmallQueuesShareOneUsersGroups(t *testing.T) {
 				err = n.sendGroups(name, 0, 100)
 			}
 		}
-		if n.expect(err, core.ErrQuota); !strings.Contains(err.Error(), `user "ann"`) || !strings.Contains(err.Error(), "message groups") {
+		n.expect(err, core.ErrQuota)
+		if !strings.Contains(err.Error(), `user "ann"`) || !strings.Contains(err.Error(), "message groups") {
 			t.Errorf("the error %q does not name the user and the resource", err)
 		}
 		n.expect(n.sendGroups("bob1", 0, 128), nil)
@@ -89,7 +90,8 @@ func TestOneUsersLeasesLeaveMemoryForOthers(t *testing.T) {
 			for i := 0; i < 100 && err == nil; i++ {
 				got, err = c.Receive(t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: time.Second}, got)
 			}
-			if n.expect(err, core.ErrOverLimit); len(got) != want {
+			n.expect(err, core.ErrOverLimit)
+			if len(got) != want {
 				t.Fatalf("received %d messages from %s, want %d", len(got), queue, want)
 			}
 		}

@@ -60,7 +60,8 @@ func (r *modelRun) arrived(moved []*mMessage, to *mQueue, now int64) {
 			sentAt: now, expires: was.expires, status: mReady,
 		}
 		if to.fifo() {
-			if m.dedupID = p.ID.String(); m.group == "" {
+			m.dedupID = p.ID.String()
+			if m.group == "" {
 				m.group = to.name
 			}
 		} else if delay := to.cfg().Delay; delay > 0 {

@@ -198,11 +198,13 @@ func (m *orderModel) detach(s *orderSubscriber) {
 // settle deletes or requeues the subscriber's oldest message.
 func (m *orderModel) settle(s *orderSubscriber, requeue bool) {
 	o, action := s.held[0], core.SettleRelease
-	if s.held, o.with = s.held[1:], nil; !requeue {
+	s.held, o.with = s.held[1:], nil
+	if !requeue {
 		action, m.messages = core.SettleDelete, slices.DeleteFunc(m.messages, func(other *orderMessage) bool { return other == o })
 	}
 	errs, err := m.n.client.Settle(m.t.Context(), "q", []core.Settlement{{Receipt: o.receipt, Action: action}}, nil)
-	if m.must(cmp.Or(append(errs, err)...)); s.paused {
+	m.must(cmp.Or(append(errs, err)...))
+	if s.paused {
 		s.wake()
 	}
 }
@@ -305,7 +307,8 @@ func TestNewGroupGoesToSubscriberWithFewestGroups(t *testing.T) {
 			m.messages = append(m.messages, &orderMessage{number: i, group: fmt.Sprint(i)})
 			_, err := g.n.client.Publish(g.t.Context(), "q", []core.Message{{Body: fmt.Append(nil, i), Group: fmt.Sprint(i)}}, nil)
 			m.must(err)
-			if m.settleDown(); i == 3 && len(m.subscribers[2].held) != 1 {
+			m.settleDown()
+			if i == 3 && len(m.subscribers[2].held) != 1 {
 				g.t.Error("the first group after the third subscriber joined went to another subscriber")
 			}
 		}
@@ -352,7 +355,8 @@ func TestConsumerIsWokenWhenItsMessageComesWithinTheLookahead(t *testing.T) {
 		watch := core.NewWatch(func() { woken = true })
 		defer watch.Cancel()
 		g.expect(g.receive(other, "", core.ReceiveOptions{Watch: watch}), "")
-		if g.receive(holder, onlyA, core.ReceiveOptions{Max: 200}); !woken {
+		g.receive(holder, onlyA, core.ReceiveOptions{Max: 200})
+		if !woken {
 			g.t.Fatal("the other consumer was not woken")
 		}
 	})
@@ -407,7 +411,8 @@ func TestWaitingMessageDoesNotStallOtherGroupsOfItsPriority(t *testing.T) {
 		g.send(slices.Repeat([]string{"b 1"}, n)...)
 		for left := n; left > 0; {
 			got := g.take(fast, 100)
-			if left -= len(got); len(got) == 0 || string(got[0].Group) != "b" {
+			left -= len(got)
+			if len(got) == 0 || string(got[0].Group) != "b" {
 				g.t.Fatalf("got %q with %d messages of group b left", bodyList(got), left)
 			}
 			g.settle(got, core.SettleDelete)

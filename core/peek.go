@@ -201,7 +201,8 @@ func (s *search) read() error {
 		}
 		return nil
 	})
-	if s.page.More = len(seqs) > 0; err != nil {
+	s.page.More = len(seqs) > 0
+	if err != nil {
 		return err
 	}
 	if s.task != nil {
@@ -374,7 +375,8 @@ func (s *search) accept(c *candidate) (err error) {
 	if s.task != nil {
 		return nil
 	}
-	if s.page.Matched++; s.Count {
+	s.page.Matched++
+	if s.Count {
 		s.page.Failures.AddMessage(&v.Stored)
 		return nil
 	}

@@ -97,7 +97,8 @@ func (c *queueTable) add(q *queue) {
 func (c *queueTable) remove(q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if delete(c.demanded, q); c.byName[q.name] == q {
+	delete(c.demanded, q)
+	if c.byName[q.name] == q {
 		delete(c.byName, q.name)
 	}
 }
@@ -106,7 +107,8 @@ func (c *queueTable) remove(q *queue) {
 func (c *queueTable) setDemanded(q *queue, demanded bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if delete(c.demanded, q); demanded && c.byName[q.name] == q {
+	delete(c.demanded, q)
+	if demanded && c.byName[q.name] == q {
 		c.demanded[q] = struct{}{}
 	}
 }

@@ -275,7 +275,8 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	for _, f := range publishes {
 		key, by := u.key(f.publish.Topic), &f.publisher(c).principal
 		old, next := u.topics[key], retainedCharge{}
-		if previous = append(previous, old); len(f.msgs) == 0 {
+		previous = append(previous, old)
+		if len(f.msgs) == 0 {
 			continue
 		}
 		if rec := f.retainedRecord(); rec != nil && !by.Broker && policy.Limit(by.Name, quota.RetainedBytes) > 0 {

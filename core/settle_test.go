@@ -377,7 +377,8 @@ func TestAtMostOnceReceiveNeedsNoSettlement(t *testing.T) {
 			}
 			synctest.Wait()
 			stats, err := n.client.Stats(t.Context(), queue)
-			if requireOK(t, err); stats.Messages != left || stats.InFlight != left || left == 0 && stats.Bytes != 0 {
+			requireOK(t, err)
+			if stats.Messages != left || stats.InFlight != left || left == 0 && stats.Bytes != 0 {
 				t.Errorf("%s: got %+v, want %d messages, all in flight", queue, stats, left)
 			}
 		}

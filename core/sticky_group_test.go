@@ -329,11 +329,15 @@ func TestPoisonMessageIsOvertakenOnlyWhereNoOrderIsPromised(t *testing.T) {
 					}
 					action := core.SettleDelete
 					if body := bodyList(got); body != test.sent[0] {
-						if others = append(others, got[0]); (failures < 10) == (strict || body == "a 2") {
+						others = append(others, got[0])
+						if (failures < 10) == (strict || body == "a 2") {
 							g.t.Errorf("%+v, selector %q: got %s after %d failures", test, text, body, failures)
 						}
-					} else if failures++; failures < 10 {
-						action = core.SettleRelease
+					} else {
+						failures++
+						if failures < 10 {
+							action = core.SettleRelease
+						}
 					}
 					g.settle(got, action)
 				}

@@ -111,7 +111,8 @@ type binding struct {
 
 // setUsers sets the users of a stored binding, or of one that is not bound yet.
 func (b *binding) setUsers(users []access.User) *binding {
-	if b.users, b.payer = users, ""; users != nil {
+	b.users, b.payer = users, ""
+	if users != nil {
 		b.payer = users[0].Name
 	}
 	return b
@@ -321,7 +322,8 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 			endTurn = c.engine.budget.Pool.TakeTurn(c.principal.Name, c.Done)
 		}
 		sel, err := selector.Parse(b.Options.Selector)
-		if endTurn(); err != nil {
+		endTurn()
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
@@ -813,7 +815,8 @@ func (e *Engine) limitFanout(bindings []*binding, n int) []*binding {
 		if limit == 0 {
 			return false
 		}
-		if used[b.payer] += b.weight(); used[b.payer]/2 <= limit {
+		used[b.payer] += b.weight()
+		if used[b.payer]/2 <= limit {
 			return false
 		}
 		if refusals[b.payer] == nil {

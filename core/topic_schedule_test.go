@@ -55,7 +55,8 @@ func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 	n.ok(err)
 	var bodies []string
 	for _, d := range got {
-		if bodies = append(bodies, string(d.Body)); len(slices.Collect(d.Attributes)) != 0 {
+		bodies = append(bodies, string(d.Body))
+		if len(slices.Collect(d.Attributes)) != 0 {
 			n.t.Errorf("message %s was published without attributes but was delivered with some", d.Body)
 		}
 	}
@@ -77,10 +78,12 @@ func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
 		n.crash()
 		n.subscribe("late", "t", settings.QueueConfig{}, core.BindingOptions{})
 		n.engine.BlockProducers(core.ErrStoreFull)
-		if n.expect(59*time.Second, "q.fifo", ""); retained() {
+		n.expect(59*time.Second, "q.fifo", "")
+		if retained() {
 			t.Error("the message was retained before it was due")
 		}
-		if n.expect(2*time.Second, "q.fifo", "a"); !retained() {
+		n.expect(2*time.Second, "q.fifo", "a")
+		if !retained() {
 			t.Error("the message was not retained")
 		}
 		n.crash()

@@ -217,7 +217,8 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 		old.next.Store(b)
 		defer old.Close()
 	}
-	if b.subscribed.charge(1); s.Queue != "" || s.Copy == nil {
+	b.subscribed.charge(1)
+	if s.Queue != "" || s.Copy == nil {
 		e.bindings.tree.Insert(s.Topic, b)
 	}
 	return b.subscribed, nil
@@ -246,14 +247,16 @@ func (s *Subscribed) admit(c *Client, old *Subscribed) error {
 func (s *Subscribed) counted() bool { return s.User != nil && s.Copy != nil }
 
 func (s *Subscribed) charge(sign int) {
-	if s.engine.bindings.charge(s.binding, sign); s.counted() {
+	s.engine.bindings.charge(s.binding, sign)
+	if s.counted() {
 		s.engine.quotas.Add(s.User.Name, quota.Subscriptions, int64(sign))
 	}
 }
 
 // Close ends the subscription. It must be called at most once, and not after the subscription has been replaced.
 func (s *Subscribed) Close() {
-	if s.charge(-1); s.Queue != "" || s.Copy == nil {
+	s.charge(-1)
+	if s.Queue != "" || s.Copy == nil {
 		s.engine.bindings.tree.Remove(s.Topic, s.binding)
 	}
 }
@@ -520,8 +523,11 @@ func (c *subscriberCopies) count(b *binding, n int, optional bool) error {
 		share := max(n, c.engine.commitBytes/c.engine.maxCopies) // the number of copies is limited too
 		c.optionalByPayer[b.payer] += share
 		c.optional += share
-	} else if c.required += n; c.required > c.engine.commitBytes+c.list.largest {
-		return fmt.Errorf("%w: the publish has too many copies for subscriptions", ErrTooLarge)
+	} else {
+		c.required += n
+		if c.required > c.engine.commitBytes+c.list.largest {
+			return fmt.Errorf("%w: the publish has too many copies for subscriptions", ErrTooLarge)
+		}
 	}
 	return c.list.spend(int64(n / encodedBytesPerWork))
 }

@@ -50,7 +50,8 @@ func withService(t *testing.T, test func(n *serviceNode)) {
 }
 
 func (n *serviceNode) OpenTopics(c *core.Client) (core.CallHandler, error) {
-	if n.opens++; n.openErr != nil {
+	n.opens++
+	if n.openErr != nil {
 		return nil, n.openErr
 	}
 	for _, s := range n.stored {
@@ -136,7 +137,8 @@ func (n *serviceNode) drain(queue string) (bodies []string) {
 	n.t.Helper()
 	for {
 		got, err := n.client.Receive(n.t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: time.Hour}, nil)
-		if n.ok(err); len(got) == 0 {
+		n.ok(err)
+		if len(got) == 0 {
 			return bodies
 		}
 		var done []core.Settlement
@@ -166,7 +168,8 @@ func TestTopicServiceOpensBeforeItsFirstUse(t *testing.T) {
 		n.fails(err, errNoDisk)
 		n.openErr = nil
 		n.send("a")
-		if n.send("b"); n.opens != 3 {
+		n.send("b")
+		if n.opens != 3 {
 			t.Errorf("OpenTopics was called %d times, want twice with an error and once without", n.opens)
 		}
 		n.crash()
@@ -182,7 +185,8 @@ func TestServiceCallHasTheCallersPermissionsAndTheServicesQueues(t *testing.T) {
 		call := func(service, queue string, want error) {
 			t.Helper()
 			got, err := ann.Call(n.t.Context(), service, [][]byte{[]byte(queue)})
-			if n.fails(err, want); err == nil && string(got[0]) != "ann" {
+			n.fails(err, want)
+			if err == nil && string(got[0]) != "ann" {
 				t.Errorf("the service saw the user %q, want ann", got[0])
 			}
 		}
@@ -339,7 +343,8 @@ func TestSubscriptionFollowsTheACL(t *testing.T) {
 		n.holds("q", "queue deny dead")
 		n.ok(n.client.Delete(n.t.Context(), "q"))
 		n.send("denied")
-		if n.discarded(discard.Denied, 1); n.engine.Refused().Denied != 2 {
+		n.discarded(discard.Denied, 1)
+		if n.engine.Refused().Denied != 2 {
 			t.Errorf("%d copies were refused for lack of permission, want 2", n.engine.Refused().Denied)
 		}
 		n.setACL(full)
@@ -398,14 +403,16 @@ func TestCostlySubscriptionUsesUpOnlyItsUsersSteps(t *testing.T) {
 					o.Shared, given = true, nil
 				}
 				given = append(given, o.Steps)
-				if o.Steps = 0; user == "ann" {
+				o.Steps = 0
+				if user == "ann" {
 					o.Steps = -1
 				}
 				return core.Copy{Message: o.Message}
 			}})
 		}
 		n.send("a")
-		if slices.Sort(given); len(given) != 3 || given[0] != 7 || given[1] <= 7 || given[1] != given[2] {
+		slices.Sort(given)
+		if len(given) != 3 || given[0] != 7 || given[1] <= 7 || given[1] != given[2] {
 			t.Errorf("the subscriptions got %v steps, want their cost and one allowance for each user", given)
 		}
 		n.holds("ann")

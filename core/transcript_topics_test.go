@@ -59,7 +59,8 @@ func bindings(c *call) string {
 				line += fmt.Sprintf(" data=%s", b.Options.Data)
 			}
 			out = append(out, line)
-			if after = b.Filter; queue == "" {
+			after = b.Filter
+			if queue == "" {
 				after = b.After()
 			}
 		}

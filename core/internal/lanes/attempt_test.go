@@ -20,10 +20,12 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 	if cache.Find(&table, "id", 999) == nil || cache.Find(&table, "id", 1000) != nil {
 		t.Error("a receive attempt ID must be remembered until exactly its expiry time")
 	}
-	if table.Schedule(i, 500); cache.Find(&table, "id", 0) != nil {
+	table.Schedule(i, 500)
+	if cache.Find(&table, "id", 0) != nil {
 		t.Error("the receive attempt ID is still remembered after its message's visibility timeout changed")
 	}
-	if add("next", 2); len(cache) != 1 {
+	add("next", 2)
+	if len(cache) != 1 {
 		t.Errorf("the cache holds %d attempts, but only one can be replayed", len(cache))
 	}
 }

@@ -64,7 +64,8 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 	if v := s.cursor; v != nil {
 		if s.fresh = v.skipPoison && !s.strict; s.fresh {
 			c, f := dp.nextOrdered(s)
-			if s.fresh = false; f != FoundNone {
+			s.fresh = false
+			if f != FoundNone {
 				return c, f
 			}
 		}
@@ -190,7 +191,8 @@ func (dp *Dispatcher) Admit(s *Search, c *Candidate) FindResult {
 func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool) {
 	if delivered {
 		left, claims := dp.share(s, c)
-		if s.last, first = c.Lane, claims; left != nil {
+		s.last, first = c.Lane, claims
+		if left != nil {
 			*left--
 		}
 		if s.Holder != nil && c.tag.group != 0 {

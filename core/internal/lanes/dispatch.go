@@ -271,7 +271,8 @@ func (dp *Dispatcher) Schedule(l *Lane) {
 	if dp.order.add(&l.Slot, head) && l.Holder == nil && l.Place.Kind == change.PlaceGroup {
 		dp.Waiters.signalSticky(1)
 	}
-	if dp.Waiters.wakeHolder(l, &dp.Waiters.Sticky); ls.FIFO() {
+	dp.Waiters.wakeHolder(l, &dp.Waiters.Sticky)
+	if ls.FIFO() {
 		dp.Selectors.onNewHead(l)
 	}
 }
@@ -327,7 +328,8 @@ func (dp *Dispatcher) SkipBlocked() {
 // reaches about half of the lanes in it.
 func (dp *Dispatcher) sweepRing() {
 	const minSweep = 64
-	if dp.emptied++; dp.emptied < minSweep+len(dp.lanes.Ring)/2 {
+	dp.emptied++
+	if dp.emptied < minSweep+len(dp.lanes.Ring)/2 {
 		return
 	}
 	dp.emptied = 0

@@ -162,7 +162,8 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	// The test queue has no stored messages, so mark the cursor's initial scan of storage as finished.
 	cursor.Due.Behind, cursor.Lanes[dp.lanes.Tail].Behind = false, false
 	w := parkWaiter(&dp.Waiters, &cursor.Waiters, 1)
-	if addDurable(dp, "a"); w.Woken {
+	addDurable(dp, "a")
+	if w.Woken {
 		t.Fatal("the waiting receive was woken by a message that does not match its selector")
 	}
 	addDurable(dp, "b", "a")
@@ -211,7 +212,8 @@ func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
 	d.add(1, 50)
 	d.add(2, 70)
 	for batch, want := range []uint64{50, 70, 101} {
-		if d.Durable(uint64(batch)); d.End(100) != want {
+		d.Durable(uint64(batch))
+		if d.End(100) != want {
 			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.End(100), want)
 		}
 	}

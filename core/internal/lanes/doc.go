@@ -1,6 +1,6 @@
 // Package lanes decides which message of a queue is delivered next, to whom, and which waiting receive is woken for it.
 // Package core owns the queue around these parts: it takes the lock, calls them, and writes the storage edits. It may
-// read exported fields, but changes them only through methods; e2e/lint checks that.
+// read exported fields, but changes them only through methods.
 //
 // # Parts
 //

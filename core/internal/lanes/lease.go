@@ -331,7 +331,8 @@ func (t *LeaseTable) Held() int64 { return int64(t.InFlight + t.Hidden + t.Dead)
 
 // Hold sets a lease's status to LeaseInFlight or LeaseHidden and increments the matching counter.
 func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
-	if le.Status = status; status == LeaseHidden {
+	le.Status = status
+	if status == LeaseHidden {
 		t.Hidden++
 	} else {
 		t.InFlight++

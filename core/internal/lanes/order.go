@@ -46,7 +46,8 @@ func (ls *Set) keyOf(c *Candidate, f FindResult) (k orderKey) {
 	if c.Lane == nil && f == NeedPage {
 		return k
 	}
-	if k.seq = c.Entry.Seq; f == FoundOne {
+	k.seq = c.Entry.Seq
+	if f == FoundOne {
 		k.seq = ls.Leases.seqOf(c)
 	}
 	if ls.Config.Kind == settings.KindPriority {
@@ -157,7 +158,8 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 		c, f = dp.scanLane(s, l)
 	}
 	if l != nil && l.Place.Kind == change.PlaceGroup {
-		if c.tag.group = l.Place.N; f == FoundOne && s.fresh && ls.isPoison(&c) {
+		c.tag.group = l.Place.N
+		if f == FoundOne && s.fresh && ls.isPoison(&c) {
 			f = foundHeld
 		}
 	} else if l != nil {

@@ -45,7 +45,8 @@ func (r *ranking) Len() int { return r.all.Len() }
 // Attach adds a subscriber.
 func (dp *Dispatcher) Attach(s *Subscriber) {
 	r := &dp.Ranking
-	if s.entry = r.all.PushBack(s); s.preferential() {
+	s.entry = r.all.PushBack(s)
+	if s.preferential() {
 		r.Preferential++
 	}
 	if s.Exclusive && (r.exclusive == nil || s.Priority > r.exclusive.Priority) {
@@ -57,7 +58,8 @@ func (dp *Dispatcher) Attach(s *Subscriber) {
 // Detach removes a subscriber, and reports whether it was the last one.
 func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
 	r := &dp.Ranking
-	if r.all.Remove(s.entry); s.preferential() {
+	r.all.Remove(s.entry)
+	if s.preferential() {
 		r.Preferential--
 	}
 	if r.exclusive == s {
@@ -115,7 +117,8 @@ func (dp *Dispatcher) endYield() {
 func (dp *Dispatcher) Standby(w *Waiter, s *Search) {
 	if s != nil && s.rival != nil {
 		s.rival.blocks = true
-		if dp.wakeSubscriber(s.rival); s.cursor != nil {
+		dp.wakeSubscriber(s.rival)
+		if s.cursor != nil {
 			s.cursor.Waiters.Skipped = true
 		}
 	} else if s != nil && s.poller != nil {
@@ -124,7 +127,8 @@ func (dp *Dispatcher) Standby(w *Waiter, s *Search) {
 	} else if w != nil && w.Woken && w.List != &dp.Waiters.Standby {
 		dp.Forward(w)
 	}
-	if dp.consumeWakeup(w); w != nil && !w.Last {
+	dp.consumeWakeup(w)
+	if w != nil && !w.Last {
 		dp.Waiters.Park(&dp.Waiters.Standby, w)
 	}
 }
@@ -152,7 +156,8 @@ type rivals struct {
 // A subscriber with a negative priority also yields to a waiting receive that is neither sticky nor passive.
 func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	r := &dp.Ranking
-	if s.rival = nil; s.Subscriber != nil && r.exclusive != nil {
+	s.rival = nil
+	if s.Subscriber != nil && r.exclusive != nil {
 		s.rival = r.exclusive // may have attached while this receive was reading from storage
 		return s.rival != s.Subscriber
 	} else if s.Subscriber == nil || !s.Waits {
@@ -199,7 +204,8 @@ func (dp *Dispatcher) findHigher(s *Search) {
 				continue
 			}
 			c, f := dp.nextOrdered(&other)
-			if wants = dp.lanes.keyOf(&c, f); f == FoundNone {
+			wants = dp.lanes.keyOf(&c, f)
+			if f == FoundNone {
 				continue
 			}
 		}

@@ -68,7 +68,8 @@ func (ss *selectorSet) BeginScan() { ss.Scans++ }
 // EndScan returns the messages that the scan may have found although they have been deleted since BeginScan.
 func (ss *selectorSet) EndScan() map[change.Seq]struct{} {
 	deleted := ss.Deleted
-	if ss.Scans--; ss.Scans == 0 {
+	ss.Scans--
+	if ss.Scans == 0 {
 		ss.Deleted = nil
 	}
 	return deleted
@@ -158,7 +159,8 @@ func matchBefore(a, b match) bool { return a.before(b.Position) }
 
 // charge adds n bytes to the cursor's memory. If the payer has no room for them, the next receive fails.
 func (v *SelectorCursor) charge(n int) {
-	if v.bytes += n; n > 0 && !v.full && !v.hasRoom(0) {
+	v.bytes += n
+	if n > 0 && !v.full && !v.hasRoom(0) {
 		v.full = true
 		v.set.waiters.signal(1, &v.Waiters, nil)
 	}
@@ -264,7 +266,8 @@ func (v *SelectorCursor) enqueueHead(top *slot) bool {
 // dequeue removes a lane from v.order. It also frees the cursor's state for that lane if there are no matches, nothing is
 // cached and nothing is left to scan.
 func (v *SelectorCursor) dequeue(cl *cursorLane) {
-	if cl.Slot.remove(); !cl.available() && cl.headSeq == 0 {
+	cl.Slot.remove()
+	if !cl.available() && cl.headSeq == 0 {
 		v.dropLane(cl)
 	}
 }
@@ -364,7 +367,8 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 		ss.start(v)
 	}
 	if v.full || !v.Started {
-		if v.release(); v.Waiters.Len == 0 {
+		v.release()
+		if v.Waiters.Len == 0 {
 			ss.drop(v)
 		}
 		ss.waiters.signal(1, &v.Waiters, nil)
@@ -521,7 +525,8 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 	}
 	now, some := ss.clock.Now(), false
 	for _, v := range ss.Cursors {
-		if v.evaluating = false; !v.Started || v.full {
+		v.evaluating = false
+		if !v.Started || v.full {
 			ss.waiters.signal(1, &v.Waiters, nil)
 			continue
 		}
@@ -663,7 +668,8 @@ func (ss *selectorSet) forgetLane(l *Lane) {
 func (ss *selectorSet) Reset() {
 	ss.Matches = nil
 	for _, v := range ss.Cursors {
-		if v.release(); v.Waiters.Len == 0 {
+		v.release()
+		if v.Waiters.Len == 0 {
 			ss.drop(v)
 		}
 	}

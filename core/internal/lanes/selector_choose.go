@@ -94,7 +94,8 @@ func (ss *selectorSet) entryAt(cl *cursorLane, p Position) *entry {
 // lane.
 func (ss *selectorSet) take(c *Candidate) {
 	cl, p := c.cl, ss.lanes.positionOf(c)
-	switch cl.cursor.skipPoison = ss.lanes.isPoison(c); {
+	cl.cursor.skipPoison = ss.lanes.isPoison(c)
+	switch {
 	case len(cl.Poison) > 0 && cl.Poison[0].Position == p:
 		cl.cursor.pop(&cl.Poison)
 	case cl.Ready[0].Position == p:
@@ -224,7 +225,8 @@ func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) 
 func (pg *Pager) inMemory(cl *cursorLane) []entry {
 	page, unleased := []entry{}, 0
 	pg.Memory.Peek(&cl.Lane.Window, cl.pos.Seq, pg.Lanes.DurableTail, func(s change.Seq, rec []byte) bool {
-		if page = append(page, entry{Seq: s, Record: rec}); !pg.Lanes.Leases.Has(s) {
+		page = append(page, entry{Seq: s, Record: rec})
+		if !pg.Lanes.Leases.Has(s) {
 			unleased++
 		}
 		return unleased < pageEntries
@@ -332,7 +334,8 @@ func (t *selectorTest) match(rec []byte) (matches, known bool, err error) {
 		return false, false, err
 	}
 	t.env.Steps = lockedMessageSteps
-	if matches = t.env.Match(t.sel); t.env.Steps >= 0 {
+	matches = t.env.Match(t.sel)
+	if t.env.Steps >= 0 {
 		return matches, true, nil
 	}
 	if !t.takeTurn() {

@@ -74,7 +74,8 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 	}
 	for k := g.Order.Front(); c.idle > 0; {
 		this := k
-		if k = k.Next(); this.Value.(*idleGroup).by == c {
+		k = k.Next()
+		if this.Value.(*idleGroup).by == c {
 			g.forget(this)
 		}
 	}
@@ -83,7 +84,8 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 	for _, v := range dp.Selectors.Cursors {
 		delete(v.order.held, c)
 	}
-	if dp.offerGroups(n); len(g.Consumers) == 0 {
+	dp.offerGroups(n)
+	if len(g.Consumers) == 0 {
 		dp.Sticky = nil
 	}
 }
@@ -94,7 +96,9 @@ func (dp *Dispatcher) handOver() {
 	g, to := dp.Sticky, dp.Ranking.exclusive
 	if g == nil {
 		return
-	} else if g.unsettled, g.waitsFor = nil, nil; to == nil {
+	}
+	g.unsettled, g.waitsFor = nil, nil
+	if to == nil {
 		return
 	}
 	g.unsettled, g.waitsFor = make(map[change.Seq]uint64), make(map[uint64]int)
@@ -111,7 +115,8 @@ func (dp *Dispatcher) handOver() {
 	}
 	for k := g.Order.Front(); k != nil; {
 		group := k.Value.(*idleGroup)
-		if k = k.Next(); group.by != to.holder && g.waitsFor[group.group] == 0 {
+		k = k.Next()
+		if group.by != to.holder && g.waitsFor[group.group] == 0 {
 			dp.Unassign(group.by, group.group)
 		}
 	}
@@ -138,7 +143,8 @@ func (dp *Dispatcher) settled(s change.Seq) {
 	}
 	group := g.unsettled[s]
 	delete(g.unsettled, s)
-	if g.waitsFor[group]--; g.waitsFor[group] > 0 {
+	g.waitsFor[group]--
+	if g.waitsFor[group] > 0 {
 		return
 	}
 	delete(g.waitsFor, group)
@@ -201,7 +207,8 @@ func (dp *Dispatcher) setHolder(l *Lane, c *GroupHolder) {
 	if l.Holder != nil {
 		delete(l.Holder.Held, l)
 	}
-	if l.Holder = c; c != nil {
+	l.Holder = c
+	if c != nil {
 		c.Held[l] = struct{}{}
 	}
 	if l.Slot.remove() {

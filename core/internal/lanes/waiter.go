@@ -333,7 +333,8 @@ func (dp *Dispatcher) wakeList(list *waiterList, n int) {
 // waiters if messages remain after every previously woken waiter has run.
 func (dp *Dispatcher) WakeSkipped() {
 	if c := &dp.Waiters.Wakeups; c.plainSkipped && c.Waiters == 0 {
-		if c.plainSkipped = false; dp.lanes.Available() {
+		c.plainSkipped = false
+		if dp.lanes.Available() {
 			dp.Waiters.signal(dp.unreserved(), &dp.Waiters.Plain, nil)
 		}
 	}
@@ -436,7 +437,8 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	if x.Demand.Selector == nil {
 		return reserved
 	}
-	if c.WithSelector--; c.WithSelector == 0 {
+	c.WithSelector--
+	if c.WithSelector == 0 {
 		n, turns := c.Deferred, c.DeferredGroups
 		c.Deferred, c.DeferredGroups = 0, 0
 		if n > 0 {
