@@ -55,7 +55,7 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. They import nothing from this module.
 func sharedLeaves() []string {
-	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
+	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/tier", "internal/wait"}
 }
 
 // importRules returns the rules from most to least specific. The first match applies.
@@ -126,6 +126,7 @@ func importRules() []importRule {
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
+		{"internal/tier", nil, nil},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
