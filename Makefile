@@ -15,10 +15,6 @@ BENCH_TIME  ?= 10s
 export CGO_ENABLED := 0
 export GOFLAGS     := $(filter-out -trimpath -buildvcs=false,$(GOFLAGS)) -trimpath -buildvcs=false
 RACE               := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
-# Tests that run without the race detector: long sequential tests, and tests that count allocations exactly.
-UNRACED            := $(shell paste -sd '|' .ci/unraced)
-# Slow end-to-end tests that "make conformance" runs instead of "make test".
-CONFORMANCE_ONLY   := $(shell paste -sd '|' .ci/conformance-only)
 
 .DEFAULT_GOAL := help
 
@@ -45,43 +41,46 @@ lint: build ## go vet, staticcheck, gofumpt
 	@found=$$($(GO) run $(GOFUMPT) -l $(SOURCES)) || exit 1; \
 	if [ -n "$$found" ]; then echo "gofumpt would change:"; echo "$$found"; exit 1; fi
 
+# Each test declares which of the following targets runs it; see package internal/tier.
+test-go integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
+
+.PHONY: test test-go test-race
+test: lint ## run the linters and the tests that need only Go
+	@$(MAKE) --no-print-directory -j 2 test-go test-race
+
+PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
+test-go:
+	LEASEMQ_TIER=basic $(GO) test -count=1 -vet=off -p 4 -parallel 4 -timeout 15m $(PACKAGES) ./e2e/...
+
+# The race detector slows tests about tenfold. "make test" and "make integration" therefore use it only on the packages that
+# carry messages concurrently, and leave out their slowest tests. "make race" covers the rest.
+RACED             := ./core ./frontends/push
+RACED_INTEGRATION := ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
+test-race:
+	@if echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1; then \
+		echo "Running tests with the race detector."; \
+		LEASEMQ_TIER=basic $(RACE) -count=1 -short -timeout 15m $(RACED); \
+	else \
+		echo "Skipping the race detector, which needs a C compiler and the C library's headers."; \
+	fi
+
 .PHONY: deps
-deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, MariaDB, Node.js, Java, Python and Ruby clients
+deps: ## list and install what "make integration" needs (Debian, Ubuntu): databases, a browser, third-party clients
 	.ci/deps
 
-.PHONY: test
-test: ## install test dependencies, then run the linters and all tests
-	@$(MAKE) --no-print-directory -j 2 deps lint
-	@$(MAKE) --no-print-directory -j 2 --output-sync test-e2e test-models test-unit test-race
+.PHONY: integration integration-go integration-race
+integration: deps build ## install other clients, databases and a browser, and run the tests that need them, root or more time
+	@$(MAKE) --no-print-directory -j 2 integration-go integration-race
 
-# The end-to-end tests mostly wait, so they run alongside the CPU-bound targets.
-.PHONY: test-e2e test-models test-race test-unit
-test-e2e:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 30m \
-		-skip '^($(CONFORMANCE_ONLY))$$' ./e2e/...
+integration-go:
+	LEASEMQ_TIER=integration .ci/tier Integration -p 4 -parallel 4
 
-# The cluster packages depend on real time, so they come last, when the heaviest end-to-end tests are over.
-PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
-test-unit:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(GO) test -count=1 -vet=off -p 2 -parallel 4 -skip '^($(MODELS))$$' -timeout 15m $(PACKAGES)
-
-# The race detector slows tests about tenfold. "make test" therefore uses it only on the packages that carry messages
-# concurrently, and leaves out their slowest tests. "make race" covers the rest.
-RACED     := ./core ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/push ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
-SLOW_RACE := TestScripts|Test.*ThroughAnotherShard|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
-test-race:
-	$(RACE) -count=1 -short -skip '^($(UNRACED)|$(SLOW_RACE))$$' -timeout 15m $(RACED)
+integration-race:
+	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 15m $(RACED_INTEGRATION)
 
 .PHONY: race
 race: deps build ## run the tests of every package with the race detector (about 15 minutes)
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -count=1 -skip '^($(UNRACED))$$' -timeout 30m $(PACKAGES)
-
-# Long sequential tests. They use fake time and are fastest on one processor.
-MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
-# Linking a test binary takes seconds, so only the packages that contain these tests are named.
-MODEL_PACKAGES = $(sort $(dir $(shell grep -rlwE --include='*_test.go' --exclude-dir=e2e '^func ($(MODELS))' $(addprefix ./,$(SOURCES)))))
-test-models:
-	GOMAXPROCS=1 GOGC=400 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' $(MODEL_PACKAGES)
+	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 30m $(PACKAGES)
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT
@@ -104,23 +103,18 @@ soak: deps ## run the long crash, fault and fuzz tests (over two hours; select w
 .PHONY: conformance
 conformance: deps build ## test with third-party clients and suites, and compare with other brokers
 	.ci/jars spring-aws
-	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|(AWS|Signed)CommandLine|STOMPClient|MQTTClient'
-	for shard in 0 1; do \
-		LEASEMQ_ENTRY_SHARD=$$shard .ci/with-clients $(GO) test -count=1 -parallel 1 -timeout 30m ./e2e/clients \
-			-run 'Boto3|Celery|SDK|SQSConsumer|(AWS|Signed)CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
-	done
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -p 1 -timeout 30m -run '^($(CONFORMANCE_ONLY))$$' \
-		-skip 'Celery|AWSCommandLine|SNSBoto3|SNSJavaScriptSDK' ./e2e/clients ./e2e/cluster ./e2e/combinations ./e2e/crossprotocol ./e2e/durability
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -timeout 30m \
-		-run '^(TestCLIRedrivesOneOfManyDeadLetters|TestConsoleInABrowser)$$' ./e2e/clients
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/opentofu
+	LEASEMQ_TIER=integration LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients
+	.ci/tier Slow -p 1
+	LEASEMQ_ENTRY_SHARD=0 .ci/tier AcrossShards -parallel 1
+	LEASEMQ_ENTRY_SHARD=1 .ci/tier AcrossShards -parallel 1
+	.ci/opentofu
 	.ci/mysql
 	.ci/stompjs
 	.ci/mqtt
 	.ci/jms
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
-	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
-	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 -run 'SilentRemote|KeepsItsQueues' ./plugins/bridge
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/bridge
+	LEASEMQ_TIER=slow LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
+	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./plugins/bridge
+	.ci/bridge
 	.ci/deploy

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 var (
@@ -88,6 +89,7 @@ func runs(n int) int {
 
 // TestSimulatedHistories checks the safety invariants of three members under random faults.
 func TestSimulatedHistories(t *testing.T) {
+	tier.SlowRace(t)
 	s := clustertest.Sim{Seed: firstSeed(), Tune: mixedCovers, Seen: map[string]int{}}
 	n := runs(3_000)
 	s.Vary = true

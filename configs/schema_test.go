@@ -11,6 +11,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/passwd"
 )
@@ -74,30 +75,30 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 		}
 	}
 	for text, good := range map[string]bool{
-		"listen: 127.0.0.1\nfrontends: [sqs, mqtt]":                    true,
-		"frontends: sqs,mqtt":                                          true,
-		"sqs: {account: 000000000000}":                                 true,
-		"sqs:":                                                         true,
-		"mqtt: {session_expiry: 1d12h}":                                true,
-		"queues: {a: {delay: 0, tags: {x: 1}}, b: , c: {}}":            true,
-		"queues: {a: {delay: 3}}":                                      false,
-		"queues: {a: {dellay: 3s}}":                                    false,
-		"lissten: x":                                                   false,
-		"storage: {sync: always}":                                      false,
-		"mqtt: {max_packet: 1 MiB}":                                    true,
-		"mqtt: {max_packet: large}":                                    false,
-		"mqtt: {max_packet: -1}":                                       false,
-		"topics: {bindings: [{filter: a}]}":                            false,
-		"{topics: {bindings: [{filter: a, queue: b}]}, queues: {b: }}": true,
-		"sqs: {access_keys: [{id: a, sekret: b}]}":                     false,
-		"{queues: , topics: {bindings: }, log: {level: }}":             true,
-		"drain: {timeout: .5s}":                                        true,
-		"drain: {timeout: \"\"}":                                       false,
-		"drain: {timeout: -1}":                                         false,
-		"stomp: {prefetch: 0}":                                         false,
-		"mqtt: {max_packet: 1023}":                                     false,
-		"cluster: {log_size: -1}":                                      false,
-		"cluster: {log_size: 1}":                                       false,
+		"listen: 127.0.0.1\nfrontends: [sqs, mqtt]":         true,
+		"frontends: sqs,mqtt":                               true,
+		"sqs: {account: 000000000000}":                      true,
+		"sqs:":                                              true,
+		"mqtt: {session_expiry: 1d12h}":                     true,
+		"queues: {a: {delay: 0, tags: {x: 1}}, b: , c: {}}": true,
+		"queues: {a: {delay: 3}}":                           false,
+		"queues: {a: {dellay: 3s}}":                         false,
+		"lissten: x":                                        false,
+		"storage: {sync: always}":                           false,
+		"mqtt: {max_packet: 1 MiB}":                         true,
+		"mqtt: {max_packet: large}":                         false,
+		"mqtt: {max_packet: -1}":                            false,
+		"topics: {bindings: [{filter: a}]}":                 false,
+		"{topics: {bindings: [{filter: a, queue: b}]}, queues: {b: }}":      true,
+		"sqs: {access_keys: [{id: a, sekret: b}]}":                          false,
+		"{queues: , topics: {bindings: }, log: {level: }}":                  true,
+		"drain: {timeout: .5s}":                                             true,
+		"drain: {timeout: \"\"}":                                            false,
+		"drain: {timeout: -1}":                                              false,
+		"stomp: {prefetch: 0}":                                              false,
+		"mqtt: {max_packet: 1023}":                                          false,
+		"cluster: {log_size: -1}":                                           false,
+		"cluster: {log_size: 1}":                                            false,
 		"{queues: {a: {dead_letter: {queue: b, max_receives: 1001}}, b: }}": false,
 		"{queues: {a: {dead_letter: {queue: b, max_receives: 1000}}, b: }}": true,
 		"auto_create_queue: {redelivery: {multiplier: 1001}}":               false,
@@ -112,6 +113,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 // The JSON Schema must accept every file that the loader accepts. The only exceptions are some alternative spellings of
 // values, which are listed in docs/configuration.md.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
+	tier.NoRace(t)
 	validate := compileSchema(t, sections()...)
 	values := []string{
 		"", "x", "true", "0", "1", "-1", "5", "1.0", "0.5", ".5s", "1.5h", "+5s", "1h30m", "1d12h", "4KiB", "4 KiB", "[x]", "[1, true]", "{x: 1}", `""`,

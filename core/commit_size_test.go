@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // largestChange is a Committer that records the size of the largest Change.
@@ -32,6 +33,7 @@ func (l *largestChange) Submit(c *change.Change, done func(change.Pos, error)) {
 //
 // In a cluster, one huge Change could take so long to commit that the primary's lease expires.
 func TestConcurrentLargeMessagesAreSplitAcrossChanges(t *testing.T) {
+	tier.NoRace(t)
 	const clients, size, limit = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // limit = target batch size + one message + overhead
 	synctest.Test(t, func(t *testing.T) {
 		largest, held := new(largestChange), newGate()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -18,6 +19,7 @@ import (
 // LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS is either a number of seeds or a duration for which to try random
 // seeds.
 func TestCrashModel(t *testing.T) {
+	tier.SlowRace(t)
 	trace := 60
 	if os.Getenv("LEASEMQ_SEED") != "" {
 		trace = 1 << 20
@@ -33,6 +35,7 @@ func TestCrashModel(t *testing.T) {
 
 // This validates the model itself: it must detect data loss in a store that never calls fsync.
 func TestCrashModelFindsMissingFsyncs(t *testing.T) {
+	tier.NoRace(t)
 	const seeds = 5
 	for seed := range uint64(seeds) {
 		if err := inBubble(t, crashOptions{seed: seed + 1, ops: 450, trace: 1, sync: storage.SyncNever, keep: []int{0}}); err == nil {

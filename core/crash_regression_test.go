@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // This file holds regression tests for bugs found by the crash model.
@@ -146,6 +147,7 @@ func TestWaitingSessionNeedsNoWatermarkCommit(t *testing.T) {
 
 // A waiting session must not make the watermark cover a whole backlog of messages that were never delivered.
 func TestWaitingSessionDoesNotFlagBacklogAsRedelivered(t *testing.T) {
+	tier.NoRace(t)
 	const backlog, maxFlagged = 10_000, 4096 + 1024 // see ADR 8
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner(), Watch: core.NewWatch(func() {})})

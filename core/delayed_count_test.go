@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // watchedStore is a Store that counts the message records read from lanes.
@@ -34,6 +35,7 @@ func (s *watchedStore) Messages(q core.QID, lane core.Place, from, to core.Seq, 
 //   - skip the older messages whose delay has passed, and
 //   - return an exact count, even if messages are sent and dropped meanwhile.
 func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
+	tier.NoRace(t)
 	const lanes, old, young = 3, 1000, 7
 	store := new(watchedStore)
 	n := &node{tune: func(o *core.Options) {

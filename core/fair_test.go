@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -52,6 +53,7 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 // both delayed and ordinary messages. Delayed messages get every other turn, so the quiet tenant's message may then
 // take up to four receives.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
+	tier.NoRace(t)
 	noisy := 100_000
 	if os.Getenv("LEASEMQ_SOAK") != "1" {
 		noisy /= 10

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // survey returns the totals and the activity of each visited queue.
@@ -103,6 +104,7 @@ func TestSurveyIncludesUnloadedQueues(t *testing.T) {
 }
 
 func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
+	tier.NoRace(t)
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		const idle = 10_050
 		for i := range idle {

@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestModel runs random operations on an engine with real storage and fake time, and compares the observable
@@ -20,6 +21,7 @@ import (
 //
 // LEASEMQ_SEEDS sets the number of runs per profile, or a total duration. A run has a few hundred steps.
 func TestModel(t *testing.T) {
+	tier.NoRace(t)
 	profiles := []profile{
 		{name: "small", runs: 110, steps: 700},
 		{name: "no-window", runs: 40, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1 }},

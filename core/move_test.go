@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // declareAll creates standard queues.
@@ -79,6 +80,7 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 // This test crashes the node at different points during a move task, and varies how much unsynced data survives. Each
 // message must end up in exactly one queue. After the restart, the task must finish and report the right count.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
+	tier.NoRace(t)
 	const total = 300
 	for _, rate := range []int{0, core.MaxMoveRate} {
 		for changes := range 10 {
@@ -244,6 +246,7 @@ func TestMoveCancellationSurvivesCrash(t *testing.T) {
 
 // A move task times out once it has run for MaxMoveTime. Restarting the node does not reset that timer.
 func TestMoveTaskTimesOut(t *testing.T) {
+	tier.NoRace(t)
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		publish(t, n, numbered(0, 10)...)

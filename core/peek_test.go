@@ -9,10 +9,12 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Peek limits a page to MaxPeekBytes, for both ready and delayed messages.
 func TestPeekLimitsPageBytes(t *testing.T) {
+	tier.NoRace(t)
 	const each = 1 << 20
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		for i := range 12 {

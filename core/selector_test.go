@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -174,6 +175,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 
 // A queue limits the number of distinct selectors that have waiting receives.
 func TestSelectorsInUseAreBounded(t *testing.T) {
+	tier.NoRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // groupFixture is a node with one standard queue, for testing sticky groups: message groups that stay assigned to one
@@ -346,6 +347,7 @@ func TestPoisonMessageIsOvertakenOnlyWhereNoOrderIsPromised(t *testing.T) {
 // An empty message group stays assigned to its consumer. To bound memory, the queue keeps only the most recent of these
 // assignments.
 func TestGroupsInMemoryAreBounded(t *testing.T) {
+	tier.NoRace(t)
 	withGroups(t, func(g *groupFixture) {
 		one := g.member()
 		g.take(one, 1)

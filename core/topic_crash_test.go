@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -28,6 +29,7 @@ import (
 //   - Queues must keep messages in the order published.
 //   - A topic's retained message must be the latest one that survived the crash.
 func TestFanOutIsAllOrNothing(t *testing.T) {
+	tier.SlowRace(t)
 	for seed := range runBudgetOf(t, 40).seeds() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newFanOutDriver(t, seed).run() })

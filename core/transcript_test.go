@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestCoreTranscripts runs the scripts in testdata/transcripts. Each "run" block in a script is an independent
@@ -21,6 +22,7 @@ import (
 // A block lists one command per line; see transcript_commands_test.go. The expected output follows a "----" line, in
 // the form "command -> result".
 func TestCoreTranscripts(t *testing.T) {
+	tier.NoRace(t)
 	datadriven.Walk(t, "testdata/transcripts", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			if d.Cmd != "run" {

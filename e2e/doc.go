@@ -31,13 +31,13 @@
 //
 // Defaults are in parentheses.
 //
-//   - CI=true: fail, rather than skip, tests that lack root, network namespaces or a browser
+//   - CI=true: fail, rather than skip, tests that lack root, network namespaces or a client
 //   - LEASEMQ_BROKER: binary to test instead of building one
 //   - LEASEMQ_KILLS: kills or faults per crash test (3 to 10, depending on the test)
 //   - LEASEMQ_POLLS: concurrent long polls in the scale test (1,000)
 //   - LEASEMQ_SOAK=1: run more iterations, and enable slow tests such as cluster disk faults
 //   - LEASEMQ_SEED: seed for randomized tests, which log the seed they use
-//   - LEASEMQ_CLIENTS=optional: skip, rather than fail, tests whose client is not installed
+//   - LEASEMQ_TIER: the highest tier to run, which is basic, integration or slow; see package internal/tier
 //   - LEASEMQ_PYTHON_OLD: interpreter with an old boto3 (/usr/bin/python3)
 //   - LEASEMQ_PYTHON_NEW: interpreter with a new boto3 (.cache/venv/bin/python)
 //   - LEASEMQ_PYTHON_STOMP: interpreter with stomp.py (/usr/bin/python3)

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestCallbacksRunInOrder(t *testing.T) {
@@ -268,6 +269,7 @@ func logOrManifest(op errorfs.Op) bool {
 // The first run fails the first operation, the second run fails the second, and so on. This covers create, write,
 // fsync, close and rotate. With -short, only every fifth operation is tested.
 func TestFailedLogNeverReportsACommit(t *testing.T) {
+	tier.NoRace(t)
 	for name, c := range map[string]struct{ together, minFailures int }{
 		"one at a time": {1, 190},
 		"pipelined":     {pipelineDepth, 40},

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 var (
@@ -23,6 +24,7 @@ var (
 // After recovery, the database must hold every acknowledged change. It may also hold later changes, but only complete
 // ones, with no gaps in submission order.
 func TestCommittedChangesSurviveACrash(t *testing.T) {
+	tier.NoRace(t)
 	first, n := uint64(1), *crashSeeds
 	if *crashSeed != 0 {
 		first, n = *crashSeed, 1

@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // fullDisk returns an error injector. After set(true), it fails write operations on files with the given suffix. If
@@ -76,6 +77,7 @@ func TestLogWaitsForSpace(t *testing.T) {
 // Pebble starts a new WAL file with each new memtable. The test therefore also covers switching to a new WAL file while
 // flushes are failing.
 func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
+	tier.NoRace(t)
 	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileSync} {
 		synctest.Test(t, func(t *testing.T) {
 			full := fullDisk(syscall.ENOSPC, ".sst", kind, kind+1)

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // model holds the expected contents of a Store in plain maps.
@@ -442,6 +443,7 @@ func (f *modelLoader) node() {
 const metadataKeys = 2
 
 func TestStoreMatchesModel(t *testing.T) {
+	tier.NoRace(t)
 	rapid.Check(t, func(t *rapid.T) {
 		d, _ := mustOpen(t, small(onMem()))
 		defer func() {

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestOpenCreatesPrivateDirectory(t *testing.T) {
@@ -30,6 +31,7 @@ func TestOpenCreatesPrivateDirectory(t *testing.T) {
 // Each run injects an error into a different write operation of Open. The next Open must succeed and lose no
 // messages. The test covers both a new database and one with a WAL to replay.
 func TestOpenNeverHidesAFailure(t *testing.T) {
+	tier.NoRace(t)
 	used := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: used}))
 	for i := range change.Seq(50) {

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // smallDisk is a file system whose capacity is limited to smallDisk.total bytes.
@@ -165,6 +166,7 @@ func (f *smallDiskFile) WriteAt(p []byte, at int64) (int, error) {
 // The process crashes while the disk is completely full. The database must reopen with all acknowledged messages, and
 // deleting those messages must free disk space.
 func TestFullDiskOpensAgain(t *testing.T) {
+	tier.NoRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const total = 64 << 20
 		killed, acknowledged := fillAndKill(t, newSmallDisk(t, vfs.NewMem(), total))

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/dbtest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Password is the password in the URLs of a Server and its proxies.
@@ -36,7 +37,7 @@ type Server struct {
 // Start creates and starts a server that is removed when the test ends. Each setting is a line of an option file, such as
 // "log_bin=binlog". By default, only MySQL has a binary log.
 //
-// If the server is not installed, Start skips the test. With CI=true, Start fails the test instead.
+// If the server is not installed, Start skips or fails the test; see [tier.Missing].
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, settings)
@@ -55,14 +56,15 @@ func Start(t testing.TB, settings ...string) *Server {
 
 func newServer(t testing.TB, settings []string) *Server {
 	t.Helper()
+	tier.External(t)
 	installed, _ := exec.LookPath("mariadbd")
 	program := cmp.Or(os.Getenv("LEASEMQ_MYSQL_SERVER"), installed, "/usr/sbin/mariadbd")
 	version, err := exec.Command(program, "--no-defaults", "--version").Output()
 	if err != nil {
-		if os.Getenv("CI") == "true" || os.Getenv("LEASEMQ_MYSQL_SERVER") != "" {
+		if os.Getenv("LEASEMQ_MYSQL_SERVER") != "" {
 			t.Fail()
 		}
-		t.Skipf("cannot run the database server; run make deps: %v", err)
+		tier.Missing(t, "cannot run the database server: %v", err)
 	}
 	t.Logf("%s", version)
 	s := &Server{

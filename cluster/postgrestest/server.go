@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/dbtest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Password is the password in the URLs of a Server and its proxies.
@@ -30,7 +31,7 @@ type Server struct {
 
 // Start creates and starts a server that is removed when the test ends. Each setting is a line of postgresql.conf.
 //
-// If PostgreSQL is not installed, Start skips the test. With CI=true, Start fails the test instead.
+// If PostgreSQL is not installed, Start skips or fails the test; see [tier.Missing].
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t)
@@ -103,15 +104,13 @@ func (s *Server) createDir() {
 }
 
 func findBinaries(t testing.TB) string {
+	tier.External(t)
 	if found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb"); len(found) > 0 {
 		return filepath.Dir(found[len(found)-1])
 	}
 	path, err := exec.LookPath("initdb")
 	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fail()
-		}
-		t.Skip("PostgreSQL is not installed; run make deps")
+		tier.Missing(t, "PostgreSQL is not installed")
 	}
 	return filepath.Dir(path)
 }

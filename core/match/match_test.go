@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestMatches(t *testing.T) {
@@ -103,6 +104,7 @@ func TestChecks(t *testing.T) {
 
 // The tree must agree with a linear scan after random insertions and removals.
 func TestTreeAgreesWithLinearScan(t *testing.T) {
+	tier.NoRace(t)
 	type pair struct {
 		filter string
 		v      int

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func startAMQPBroker(t *testing.T, args ...string) *harness.Node {
@@ -25,6 +26,7 @@ func startAMQPBroker(t *testing.T, args ...string) *harness.Node {
 
 // TestAMQPProton runs Qpid Proton for Python.
 func TestAMQPProton(t *testing.T) {
+	tier.Slow(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_AMQP", "/usr/bin/python3")
 	harness.NeedModule(t, python, "proton")
 	n := startAMQPBroker(t)
@@ -33,6 +35,7 @@ func TestAMQPProton(t *testing.T) {
 
 // TestAMQPRhea runs rhea for JavaScript.
 func TestAMQPRhea(t *testing.T) {
+	tier.Slow(t)
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "rhea")
 	n := startAMQPBroker(t)
@@ -107,6 +110,7 @@ func TestAMQPSmoke(t *testing.T) {
 
 // TestAMQPGoClient runs go-amqp over TLS, with a password.
 func TestAMQPGoClient(t *testing.T) {
+	tier.Slow(t)
 	dir := filepath.Join(t.TempDir(), "leasemq")
 	if out, err := exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), "init", dir).CombinedOutput(); err != nil {
 		t.Fatalf("broker init: %v\n%s", err, out)

@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Declared queues and anonymous listeners work through standbys and across shards.
 func TestConfigurationAcrossShards(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	browse := consoleScript(t)
 	const declared = `users: [{name: ann, password: p}]

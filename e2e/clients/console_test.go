@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestConsoleInABrowser drives the web console in a browser. It enters names and message bodies that contain HTML, to
@@ -13,6 +14,7 @@ import (
 //
 // To review the design, set LEASEMQ_SCREENSHOTS to a directory. The test then saves screenshots of every page there.
 func TestConsoleInABrowser(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel() // This test spends most of its time waiting.
 	browse := consoleScript(t)
 	const settings = `admin:
@@ -44,6 +46,7 @@ sns: { enabled: false }
 }
 
 func TestConsoleShowsShards(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	browse := consoleScript(t)
 	c := harness.StartShards(t, 1)
@@ -60,7 +63,7 @@ func consoleScript(t *testing.T) func(n *harness.Node, args ...string) {
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	chromium := os.Getenv("LEASEMQ_CHROMIUM")
 	if chromium == "" {
-		harness.Unavailable(t, "no browser found; set LEASEMQ_CHROMIUM")
+		tier.Missing(t, "no browser found; set LEASEMQ_CHROMIUM")
 	}
 	harness.NeedPackage(t, "playwright-core")
 	harness.NeedPackage(t, "axe-core")

@@ -11,6 +11,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // elasticMQFile returns the path of a sample ElasticMQ configuration file.
@@ -113,6 +114,7 @@ func TestElasticMQImport(t *testing.T) {
 
 // TestElasticMQFileWithBoto3 follows the boto3 example in ElasticMQ's documentation.
 func TestElasticMQFileWithBoto3(t *testing.T) {
+	tier.Integration(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
 	data := t.TempDir()

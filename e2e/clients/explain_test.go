@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // backlogs fills queues whose messages do not move for different reasons. The flags apply to each queue. The result is
@@ -135,6 +136,7 @@ func TestCommandLineExplainsBacklogs(t *testing.T) {
 
 // The clients use a standby of shard 0, and the queues are on shard 1.
 func TestCommandLineExplainsBacklogsAcrossShards(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := harness.StartShards(t, 2)
 	n := c.Shards[0].Standby().Node
@@ -151,6 +153,7 @@ func TestCommandLineExplainsBacklogsAcrossShards(t *testing.T) {
 }
 
 func TestConsoleExplainsBacklogs(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	browse := consoleScript(t)
 	n := harness.StartNode(t, "--memory")

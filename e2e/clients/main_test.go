@@ -1,7 +1,8 @@
 // Package clients tests the broker with unmodified third-party clients and a browser.
 //
 // If LEASEMQ_ENTRY_SHARD is 0 or 1, the SQS, STOMP and MQTT tests use a cluster of two shards. Their clients connect to
-// that shard, and a policy places all queues on the other one.
+// that shard, and a policy places all queues on the other one. "make conformance" does so for the tests that call
+// tier.AcrossShards.
 package clients
 
 import (

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func mqttEndpoints() endpoints {
@@ -21,6 +22,7 @@ func mqttEndpoints() endpoints {
 
 // TestMQTTClientPython drives the broker with paho-mqtt in each version of MQTT.
 func TestMQTTClientPython(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel() // This test spends most of its time waiting.
 	python := harness.Program(t, "LEASEMQ_PYTHON_MQTT", "/usr/bin/python3")
 	harness.NeedModule(t, python, "paho.mqtt.client")
@@ -34,6 +36,7 @@ func TestMQTTClientPython(t *testing.T) {
 
 // TestMQTTClientMQTTJS runs MQTT.js over TCP and WebSocket.
 func TestMQTTClientMQTTJS(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "mqtt")
@@ -111,6 +114,7 @@ func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput
 
 // TestMQTTClientMosquitto runs mosquitto_pub and mosquitto_sub.
 func TestMQTTClientMosquitto(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	pub, sub := harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub"), harness.Program(t, "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub")
 	n := harness.StartNode(t, "--memory")
@@ -153,6 +157,7 @@ func TestMQTTClientMosquitto(t *testing.T) {
 
 // TestMQTTClientMosquittoRequestResponse sends a request with mosquitto_rr and responds with mosquitto_pub.
 func TestMQTTClientMosquittoRequestResponse(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	m := &mosquitto{
 		t: t, n: harness.StartNode(t, "--memory"), version: "mqttv5",

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // allowLoopback lets HTTP subscriptions call the tests' endpoints.
@@ -31,6 +32,8 @@ func withAndWithoutAccessKey(t *testing.T, test func(*testing.T, *harness.Node))
 
 // TestSNSBoto3 tests SNS and STS with boto3, which also repeats the requests of MassTransit and NServiceBus.
 func TestSNSBoto3(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
 	withAndWithoutAccessKey(t, func(t *testing.T, n *harness.Node) {
@@ -40,6 +43,8 @@ func TestSNSBoto3(t *testing.T) {
 
 // TestSNSJavaScriptSDK tests SNS with @aws-sdk/client-sns, and verifies the signatures that an HTTP endpoint receives.
 func TestSNSJavaScriptSDK(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sns")
 	withAndWithoutAccessKey(t, func(t *testing.T, n *harness.Node) {
@@ -49,9 +54,10 @@ func TestSNSJavaScriptSDK(t *testing.T) {
 
 // TestSpringCloudAWS runs a Spring Boot application that publishes to a topic, and receives from a queue and over HTTP.
 func TestSpringCloudAWS(t *testing.T) {
+	tier.Slow(t)
 	jars := filepath.Join("..", "..", ".cache", "jars", "spring-aws")
 	if _, err := os.Stat(filepath.Join(jars, "stamp")); err != nil {
-		harness.Missing(t, "Java libraries are missing (.ci/jars spring-aws downloads them): %v", err)
+		tier.Missing(t, "Java libraries are missing (.ci/jars spring-aws downloads them): %v", err)
 	}
 	classes := t.TempDir()
 	classpath := classes + string(os.PathListSeparator) + filepath.Join(jars, "*")

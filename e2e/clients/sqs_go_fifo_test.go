@@ -11,6 +11,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // sendTo sends a message with a group ID to a FIFO queue.
@@ -36,6 +37,7 @@ func bodiesOf(messages []types.Message) []string {
 }
 
 func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true", "ContentBasedDeduplication": "true"})
 	last := ""
@@ -77,6 +79,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 }
 
 func TestGoSDKFIFODeduplicates(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	first := s.sendTo(queue, "g", "d", "one")
@@ -102,6 +105,7 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 }
 
 func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	var want []string
@@ -136,6 +140,7 @@ func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
 }
 
 func TestGoSDKDeadLetters(t *testing.T) {
+	tier.AcrossShards(t)
 	for _, suffix := range []string{"", ".fifo"} {
 		t.Run("q"+suffix, func(t *testing.T) {
 			s := newSDK(t, startBroker(t))
@@ -185,6 +190,7 @@ func TestGoSDKDeadLetters(t *testing.T) {
 }
 
 func TestGoSDKErrorsAreExact(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue, fifo := s.create("q", nil), s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	entry := func(id string) types.SendMessageBatchRequestEntry {

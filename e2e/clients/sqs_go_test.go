@@ -24,6 +24,7 @@ import (
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // sdk wraps an aws-sdk-go-v2 client whose endpoint points to the broker.
@@ -176,6 +177,7 @@ func md5OfAttributes(attributes map[string]types.MessageAttributeValue) string {
 }
 
 func TestGoSDKQueues(t *testing.T) {
+	tier.AcrossShards(t)
 	n := startBroker(t)
 	s := newSDK(t, n)
 	url := s.create("jobs", map[string]string{"DelaySeconds": "0", "VisibilityTimeout": "7"})
@@ -228,6 +230,7 @@ func TestGoSDKQueues(t *testing.T) {
 }
 
 func TestGoSDKListsQueuesInPages(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	var want []string
 	for i := range 25 {
@@ -254,6 +257,7 @@ func TestGoSDKListsQueuesInPages(t *testing.T) {
 }
 
 func TestGoSDKMessageRoundTrip(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	body := "äöü€😀 <a href=\"x\">&amp;</a> \\ \t\r\n \u2028 end"
@@ -309,6 +313,7 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 }
 
 func TestGoSDKFiltersAttributes(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "0"})
 	value := func(v string) types.MessageAttributeValue {
@@ -344,6 +349,7 @@ func TestGoSDKFiltersAttributes(t *testing.T) {
 }
 
 func TestGoSDKBatches(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	var entries []types.SendMessageBatchRequestEntry
@@ -388,6 +394,7 @@ func TestGoSDKBatches(t *testing.T) {
 }
 
 func TestGoSDKDelaysAndLongPolls(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	began := time.Now()
@@ -422,6 +429,7 @@ func TestGoSDKDelaysAndLongPolls(t *testing.T) {
 }
 
 func TestGoSDKVisibility(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "1"})
 	s.sendText(queue, "x")
@@ -450,6 +458,7 @@ func TestGoSDKVisibility(t *testing.T) {
 }
 
 func TestGoSDKPurges(t *testing.T) {
+	tier.AcrossShards(t)
 	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	for range 5 {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // startWithAccessKey starts a node that accepts only the test clients' access key.
@@ -21,6 +22,8 @@ func startWithAccessKey(t *testing.T, args ...string) *harness.Node {
 
 // TestSignedOldBoto3 tests signature verification for requests in the SQS Query protocol.
 func TestSignedOldBoto3(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, startWithAccessKey(t), python, filepath.Join("testdata", "python", "signed.py"))
@@ -28,6 +31,8 @@ func TestSignedOldBoto3(t *testing.T) {
 
 // TestSignedNewBoto3 tests signature verification of JSON requests.
 func TestSignedNewBoto3(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, startWithAccessKey(t), python, filepath.Join("testdata", "python", "signed.py"))
@@ -36,18 +41,24 @@ func TestSignedNewBoto3(t *testing.T) {
 // TestSignedOldCelery tests signature verification with Celery. Some of its requests are signed by boto3, and others by
 // kombu, Celery's messaging library.
 func TestSignedOldCelery(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	t.Parallel()
 	runCelery(t, startWithAccessKey(t), oldCelery(t), "predefined")
 }
 
 // TestSignedNewCelery repeats TestSignedOldCelery with a Celery version that uses the JSON protocol.
 func TestSignedNewCelery(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	t.Parallel()
 	runCelery(t, startWithAccessKey(t), newCelery(t), "predefined")
 }
 
 // TestSignedJavaScriptSDK tests signature verification with @aws-sdk/client-sqs.
 func TestSignedJavaScriptSDK(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	javascript := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
 	harness.RunScript(t, startWithAccessKey(t), javascript, filepath.Join("testdata", "js", "client_sqs.mjs"))
@@ -55,6 +66,8 @@ func TestSignedJavaScriptSDK(t *testing.T) {
 
 // TestSignedCommandLine tests signature verification with the AWS CLI.
 func TestSignedCommandLine(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	binary := harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws"))
 	c := &awsCLI{t: t, binary: binary, n: startWithAccessKey(t)}
 	c.run(nil, "create-queue", "--queue-name", "orders")

@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestOldBoto3 tests the broker with an old boto3 version, which uses the SQS Query protocol and its XML responses.
 func TestOldBoto3(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "client.py"), "query")
@@ -22,6 +25,8 @@ func TestOldBoto3(t *testing.T) {
 
 // TestNewBoto3 tests the broker with a recent boto3 version, which uses the SQS JSON protocol.
 func TestNewBoto3(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "client.py"), "json")
@@ -30,12 +35,16 @@ func TestNewBoto3(t *testing.T) {
 // TestOldCelery runs an old version of Celery, which creates its own queue. That version speaks AWS Query, the older
 // SQS protocol, and uses pycurl for HTTP.
 func TestOldCelery(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	t.Parallel() // This test spends most of its time waiting.
 	runCelery(t, startBroker(t), oldCelery(t), "auto")
 }
 
 // TestNewCelery runs a Celery version that uses the JSON protocol.
 func TestNewCelery(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	t.Parallel()
 	runCelery(t, startBroker(t), newCelery(t), "auto")
 }
@@ -66,6 +75,8 @@ func runCelery(t *testing.T, n *harness.Node, python, queue string) {
 
 // TestJavaScriptSDK drives the broker with @aws-sdk/client-sqs.
 func TestJavaScriptSDK(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
 	harness.RunScript(t, startBroker(t), node, filepath.Join("testdata", "js", "client_sqs.mjs"))
@@ -73,6 +84,8 @@ func TestJavaScriptSDK(t *testing.T) {
 
 // TestSQSConsumer tests the broker with the npm package sqs-consumer.
 func TestSQSConsumer(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
 	harness.NeedPackage(t, "sqs-consumer")
@@ -115,6 +128,8 @@ func (c *awsCLI) try(args ...string) (stdout, stderr []byte, err error) {
 
 // TestAWSCommandLine drives the broker with the AWS CLI.
 func TestAWSCommandLine(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Slow(t)
 	c := &awsCLI{t: t, binary: harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws")), n: startBroker(t)}
 	var queue struct{ QueueUrl string }
 	c.run(&queue, "create-queue", "--queue-name", "orders", "--attributes", "VisibilityTimeout=60,DelaySeconds=0")

@@ -15,10 +15,13 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestSTOMPClientPython drives the broker with stomp.py in each version of STOMP.
 func TestSTOMPClientPython(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	t.Parallel() // This test spends most of its time waiting.
 	python := harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3")
 	harness.NeedModule(t, python, "stomp")
@@ -32,10 +35,12 @@ func TestSTOMPClientPython(t *testing.T) {
 
 // TestSTOMPClientRuby runs the Ruby stomp gem.
 func TestSTOMPClientRuby(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	t.Parallel()
 	ruby := harness.Program(t, "LEASEMQ_RUBY", "/usr/bin/ruby")
 	if out, err := exec.CommandContext(t.Context(), ruby, "-e", "require 'stomp'").CombinedOutput(); err != nil {
-		harness.Missing(t, "%s cannot load the stomp gem: %v\n%s", ruby, err, out)
+		tier.Missing(t, "%s cannot load the stomp gem: %v\n%s", ruby, err, out)
 	}
 	for _, version := range []string{"1.0", "1.1", "1.2"} {
 		t.Run(version, func(t *testing.T) {
@@ -47,6 +52,8 @@ func TestSTOMPClientRuby(t *testing.T) {
 
 // TestSTOMPClientStompJS runs @stomp/stompjs over WebSocket with text and binary frames.
 func TestSTOMPClientStompJS(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@stomp/stompjs")
@@ -61,6 +68,8 @@ func TestSTOMPClientStompJS(t *testing.T) {
 
 // TestSTOMPClientStompit runs stompit over TCP.
 func TestSTOMPClientStompit(t *testing.T) {
+	tier.AcrossShards(t)
+	tier.Integration(t)
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "stompit")

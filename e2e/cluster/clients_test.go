@@ -20,6 +20,7 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // clientFailoverTimeout bounds a client's whole workload, including the failover.
@@ -49,6 +50,7 @@ func (tc *testCluster) awaitStable() (primary, standby *member) {
 // TestStompJSSurvivesFailover kills the primary while @stomp/stompjs clients are connected. The library must reconnect
 // by itself. Sends confirmed by a RECEIPT must survive, and acknowledged messages must not be redelivered.
 func TestStompJSSurvivesFailover(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@stomp/stompjs")

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Ways to shut down the node whose files are damaged.
@@ -101,8 +102,9 @@ func envInt(t *testing.T, name string, fallback int) int {
 // It runs a random sample of the subtests that -run selects. LEASEMQ_COMBINATIONS sets the size of the sample, and
 // LEASEMQ_CLUSTERS sets how many run at once. Subtests are named role/file/damage/shutdown/peers, for example:
 //
-//	go test ./e2e/cluster -artifacts -run TestDamageMatrixCluster/witness/raft-log/flip/killed/behind
+//	LEASEMQ_TIER=slow go test ./e2e/cluster -artifacts -run TestDamageMatrixCluster/witness/raft-log/flip/killed/behind
 func TestDamageMatrixCluster(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var all []combination
 	for _, peers := range []string{peersCurrent, peerBehind, peerDown} {

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // salvageRemedy is the command that a standalone broker must suggest when it finds that its store is damaged.
@@ -31,6 +32,7 @@ const maxMessagesPerBlock = 32<<10/ledgerBodyBytes + 2*ledgerBatch
 //
 // Subtests are named file/damage/shutdown.
 func TestDamageMatrixStandalone(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	all := combinations("", "", storeFiles)
 	runMatrix(t, all, harness.SoakOr(6, len(all)), 3, runStandaloneDamage)
@@ -138,6 +140,7 @@ func readTree(t *testing.T, dir string) map[string][]byte {
 // TestDamageFoundAtStartupNamesTheRemedy damages a table file so that the store still opens, but a later read during
 // startup fails. The broker must exit with an error that tells the operator to run "broker store salvage".
 func TestDamageFoundAtStartupNamesTheRemedy(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	m := &member{t: t, name: "standalone", dir: t.TempDir()}
 	for range 2 { // On the second start, Pebble flushes the messages of the first run to a table file.

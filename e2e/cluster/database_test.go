@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/cluster/mysqltest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -65,12 +66,20 @@ func mysql() database {
 	}
 }
 
-func TestPostgresPairKeepsMessages(t *testing.T)       { postgres().testPairKeepsMessages(t) }
+func TestPostgresPairKeepsMessages(t *testing.T) {
+	tier.Integration(t)
+	postgres().testPairKeepsMessages(t)
+}
+
 func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) { postgres().testFaultsUnderLoad(t) }
 func TestPostgresRecovery(t *testing.T)                { postgres().testRecovery(t) }
-func TestMySQLPairKeepsMessages(t *testing.T)          { mysql().testPairKeepsMessages(t) }
-func TestMySQLSurvivesFaultsUnderLoad(t *testing.T)    { mysql().testFaultsUnderLoad(t) }
-func TestMySQLRecovery(t *testing.T)                   { mysql().testRecovery(t) }
+func TestMySQLPairKeepsMessages(t *testing.T) {
+	tier.Slow(t)
+	mysql().testPairKeepsMessages(t)
+}
+
+func TestMySQLSurvivesFaultsUnderLoad(t *testing.T) { mysql().testFaultsUnderLoad(t) }
+func TestMySQLRecovery(t *testing.T)                { mysql().testRecovery(t) }
 
 // databasePair is a cluster of two brokers whose log is in a real database server.
 type databasePair struct {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Timeouts and message count for the demo tests.
@@ -159,6 +160,7 @@ func drainThrough(t *testing.T, addr, queue string, wanted map[string]bool) {
 }
 
 func TestDemoSurvivesFailover(t *testing.T) {
+	tier.Integration(t)
 	dir := filepath.Join(t.TempDir(), "demo")
 	d := startDemo(t, dir)
 	primary, standby, witness := d.nodes["primary"], d.nodes["standby"], d.nodes["witness"]
@@ -260,6 +262,7 @@ func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 }
 
 func TestDemoMessagesCrossShards(t *testing.T) {
+	tier.Integration(t)
 	d := startDemo(t, filepath.Join(t.TempDir(), "demo"), "--shards", "2")
 	home, other := d.nodes["standby"], d.nodes["standby1"]
 
@@ -289,6 +292,7 @@ func TestDemoMessagesCrossShards(t *testing.T) {
 }
 
 func TestDemoNodesExitWithParent(t *testing.T) {
+	tier.Integration(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux kills the children of a process that is killed")
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // clusterDiskBytes is the size of a node's dedicated disk.
@@ -38,7 +39,7 @@ func mountDisks(t *testing.T, names ...string) map[string]string {
 		}
 		for _, command := range [][]string{{"mkfs.ext4", "-q", image}, {"mount", "-o", "loop", image, dir}} {
 			if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-				harness.Unavailable(t, "mounting a loop device requires root and %s: %v: %s", command[0], err, out)
+				tier.Unavailable(t, "mounting a loop device requires root and %s: %v: %s", command[0], err, out)
 			}
 		}
 		t.Cleanup(func() {

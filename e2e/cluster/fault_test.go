@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // loadStep is the number of sends, and also the number of deletes, that a test waits for before and after each fault.
@@ -45,6 +46,7 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 // The primary renews its lease by writing to the log, which is impossible until the log has a new leader. The lease
 // would expire before Raft's normal election timeout, so the surviving nodes must start an election early.
 func TestClusterSurvivesLogLeaderKill(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t, "--cluster-lease", "6s")
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -71,6 +73,7 @@ func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 // TestClusterSurvivesPrimaryPause suspends the primary's process until the primary lease has long expired and the
 // standby has been promoted. When resumed, the old primary must rejoin as the standby.
 func TestClusterSurvivesPrimaryPause(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -91,6 +94,7 @@ func TestClusterSurvivesPrimaryPause(t *testing.T) {
 // TestClusterSurvivesStandbyKill kills and restarts the standby, then forces a failover. The promoted standby
 // must have caught up on the changes that it missed while it was down.
 func TestClusterSurvivesStandbyKill(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -162,6 +166,7 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 
 // TestClusterRollingRestart restarts each node in turn under load.
 func TestClusterRollingRestart(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -184,6 +189,7 @@ func TestClusterRollingRestart(t *testing.T) {
 // TestStandbyServesClients connects clients only to the standby, which proxies their connections to the primary. After
 // the primary is killed, the standby is promoted and must serve the clients directly.
 func TestStandbyServesClients(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t)
 	primary, standby := tc.awaitPrimary("")
@@ -202,6 +208,7 @@ func TestStandbyServesClients(t *testing.T) {
 // TestStandbyWithoutQuorumIsNotReady kills the primary and the witness. The standby's /readyz endpoint must fail until
 // a majority of the nodes is running again.
 func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	tc := startCluster(t)
 	primary, standby := tc.awaitPrimary("")
@@ -230,6 +237,7 @@ func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
 // TestClusterSurvivesRandomFaults repeatedly kills, stops or suspends a random node. LEASEMQ_KILLS sets the
 // number of faults.
 func TestClusterSurvivesRandomFaults(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	faults := faultCount(t, defaultFaults)
 	r := harness.NewRand(t)
@@ -285,6 +293,7 @@ func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
 // TestClusterChecksFindLoss shows that the history checks of this package can detect data loss. To lose acknowledged
 // writes on purpose, it kills a broker that runs without fsync. The checks must then report violations.
 func TestClusterChecksFindLoss(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	j := history.NewRecorder()
 	args := []string{"--data", t.TempDir(), "--sync", "never", "--frontends", "sqs", "--log-level", "warn"}

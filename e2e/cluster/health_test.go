@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // adminText returns the status line and body of an admin response, or the text of the error.
@@ -58,6 +59,7 @@ func (tc *testCluster) awaitFullRedundancy() {
 //   - Both brokers are running.
 //   - Only one broker is running, and it has just restarted.
 func TestWitnessUnderNewNameIsRefused(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	tc := startCluster(t)
 	tc.awaitFullRedundancy()

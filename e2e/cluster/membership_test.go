@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // newBroker prepares another broker with the settings of node a. It does not start the broker.
@@ -77,6 +78,7 @@ func (m *member) awaitExit() {
 // TestMembershipOfAddedBroker adds a broker to a running cluster. The added broker must restore a snapshot and serve as
 // the primary while a log member is down. The test then removes the broker again.
 func TestMembershipOfAddedBroker(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	tc := launchCluster(t, func(string) placement { return placement{} })
 	d := tc.newBroker("d")

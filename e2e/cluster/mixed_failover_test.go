@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // defaultFailovers is the number of failovers unless LEASEMQ_KILLS is set.
@@ -17,6 +18,7 @@ const defaultFailovers = 3
 // Clients may connect to the primary or the standby. They must get the same guarantees as when a standalone broker is
 // killed.
 func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	failovers := defaultFailovers
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the mixed-protocol workload.
@@ -58,6 +59,7 @@ type mixedTest struct {
 //
 // Reusing LEASEMQ_SEED repeats each client's random choices, but the clients may interleave differently.
 func TestProtocolsShareQueues(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := harness.NewRand(t)
 	for round := range harness.SoakOr(mixedRounds, mixedRoundsSoak) {
@@ -75,6 +77,7 @@ func TestProtocolsShareQueues(t *testing.T) {
 
 // TestKillWhileProtocolsShareQueues runs the mixed-protocol workload while repeatedly killing the broker.
 func TestKillWhileProtocolsShareQueues(t *testing.T) {
+	tier.Integration(t)
 	kills := harness.DefaultKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
@@ -90,6 +93,7 @@ func TestKillWhileProtocolsShareQueues(t *testing.T) {
 // TestKillWhileProtocolsShareQueuesFindsLoss tests mixedChecker itself. To lose acknowledged writes on purpose, the
 // test kills a broker that runs without fsync. The checker must then report violations.
 func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
+	tier.Slow(t)
 	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))
 	if len(m.checker.violations) == 0 {

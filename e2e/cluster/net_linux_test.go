@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // lanPrefix is the start of every IP address in the test network. It lies in the range reserved for network benchmarks
@@ -19,6 +20,7 @@ const lanPrefix = "198.18.77."
 // With LEASEMQ_SOAK, the test runs more cases. Two of them block the traffic between the primary and its peers in only
 // one direction. Another cuts the primary off from its clients, but not from its peers.
 func TestClusterSurvivesPartitions(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	l := harness.NewLAN(t, lanPrefix, 3)
 	tc := startClusterOn(t, l)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // writeSecrets creates two cluster secret files and returns their paths.
@@ -24,6 +25,7 @@ func writeSecrets(t *testing.T) (old, next string) {
 // rotation. Each also accepts the other's secret. The cluster becomes healthy only if gossip, the replication log and
 // the relay all accept both secrets.
 func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	old, next := writeSecrets(t)
 	tc := launchCluster(t, func(name string) placement {

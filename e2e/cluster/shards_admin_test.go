@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // awaitOutput repeats a broker command on a node until its output matches the pattern, whatever the exit code.
@@ -34,6 +35,7 @@ func metricsOf(t *testing.T, m *harness.Member) string {
 }
 
 func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := harness.StartShards(t, 1)
 	home := c.Shards[0].Standby()
@@ -83,6 +85,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 }
 
 func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := harness.StartShards(t, 2)
 	home, s := c.Shards[0].Primary(), c.Shards[1]

@@ -11,6 +11,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // runOn retries a broker command against the node's admin API until it succeeds, and returns the output.
@@ -32,6 +33,7 @@ func requireContains(t *testing.T, text, want string) {
 
 // Shard 1 starts from restored data, gains and loses a fourth node, and hands over. None of this may affect shard 0.
 func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := harness.StartShards(t, 1)
 	home, s := c.Shards[0].Primary(), c.NewShard()
@@ -72,6 +74,7 @@ func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
 }
 
 func TestMQTTIsRelayedToShardZero(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := harness.StartShards(t, 2)
 	home, s := c.Shards[0], c.Shards[1]
@@ -116,8 +119,15 @@ func TestMQTTIsRelayedToShardZero(t *testing.T) {
 	}
 }
 
-func TestShardsShareADatabase(t *testing.T)  { postgres().testShards(t) }
-func TestMySQLIsSharedByShards(t *testing.T) { mysql().testShards(t) }
+func TestShardsShareADatabase(t *testing.T) {
+	tier.Slow(t)
+	postgres().testShards(t)
+}
+
+func TestMySQLIsSharedByShards(t *testing.T) {
+	tier.Slow(t)
+	mysql().testShards(t)
+}
 
 func (d database) testShards(t *testing.T) {
 	t.Parallel()

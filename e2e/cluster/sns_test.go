@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // snsArgs returns the arguments of a broker that may call endpoints on loopback, with additional configuration.
@@ -119,6 +120,7 @@ func (p *snsPublisher) check(t *testing.T, queue string, all []harness.SNSMessag
 
 // Publishers use both brokers, so half of the requests pass through the standby.
 func TestSNSFanOutSurvivesKills(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	kills, err := strconv.Atoi(cmp.Or(os.Getenv("LEASEMQ_KILLS"), strconv.Itoa(defaultFailovers)))
 	must(t, err)
@@ -187,6 +189,7 @@ func certificate(t *testing.T, n *harness.Node, m harness.SNSMessage) string {
 }
 
 func TestSNSStateSurvivesFailoverAndRestore(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	args := snsArgs(t, "")
 	tc := startCluster(t, args...)
@@ -277,6 +280,7 @@ func listeningPorts(pid int) (ports []uint64) {
 }
 
 func TestSNSCallsNoPortOfTheCluster(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tc := startCluster(t, append(snsArgs(t, ""), "--metrics-listen", "127.0.0.1:0")...)
 	tc.awaitStandby()
@@ -306,6 +310,7 @@ func TestSNSCallsNoPortOfTheCluster(t *testing.T) {
 
 // The policy spreads every queue over both shards, but must leave the internal queues of SNS on shard 0.
 func TestSNSThroughAnotherShard(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	cluster := harness.StartShards(t, 2, snsArgs(t, `policies: [{match: ">", shards: all, dedup_scope: group}]`)...)
 	node := cluster.Shards[1].Standby()

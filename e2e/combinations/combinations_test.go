@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 var update = flag.Bool("update", false, "regenerate the table of refused combinations in "+page)
@@ -54,10 +56,16 @@ func expressible(f features, sender, receiver *driver) bool {
 }
 
 // TestCombinations runs each combination with every protocol at least once as the sender and once as the receiver.
-func TestCombinations(t *testing.T) { testCombinations(t, false) }
+func TestCombinations(t *testing.T) {
+	tier.Integration(t)
+	testCombinations(t, false)
+}
 
 // TestEveryProtocolPair runs each combination with every pair of protocols.
-func TestEveryProtocolPair(t *testing.T) { testCombinations(t, true) }
+func TestEveryProtocolPair(t *testing.T) {
+	tier.Slow(t)
+	testCombinations(t, true)
+}
 
 func testCombinations(t *testing.T, everyPair bool) {
 	startServerDate()

@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	jmswire "github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Positions in the properties section of an AMQP message.
@@ -375,6 +376,7 @@ func amqpExportAndImport(t *testing.T, n *harness.Node) {
 
 // TestAMQPThroughStandbysOfTwoShards connects to standbys, which relay to the primaries. The queue is on the producer's shard.
 func TestAMQPThroughStandbysOfTwoShards(t *testing.T) {
+	tier.Slow(t)
 	cluster := harness.StartShards(t, 2)
 	home, other := cluster.Shards[0].Standby().Node, cluster.Shards[1].Standby().Node
 	harness.CLI(t, home, "queue", "create", "requests", "--shards", "1")

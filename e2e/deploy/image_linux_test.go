@@ -15,6 +15,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // containerPrefix is the start of every container's IP address. It lies in the range reserved by RFC 2544.
@@ -71,7 +72,7 @@ type imageConfig struct {
 func buildImage(t *testing.T) *image {
 	t.Helper()
 	if os.Getuid() != 0 {
-		harness.Unavailable(t, "containers need root")
+		tier.Unavailable(t, "containers need root")
 	}
 	stage, dir := t.TempDir(), t.TempDir()
 	noError(t, os.MkdirAll(stage+"/out/data", 0o755))

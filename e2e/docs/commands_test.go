@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // prelude is the shell code that runs before the examples of each page. It turns every "make" command into a dry run.
@@ -30,6 +31,7 @@ echo
 
 // TestCommandsRun runs the shell and Python blocks of each page, in order, against a new broker.
 func TestCommandsRun(t *testing.T) {
+	tier.Integration(t)
 	for page, wants := range map[string][]string{
 		"README.md":                       {"\nhello\n"},
 		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
@@ -55,6 +57,7 @@ func TestCommandsRun(t *testing.T) {
 
 // TestSecurityGuideRuns runs the security guide's examples against a broker that "broker init" has configured.
 func TestSecurityGuideRuns(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub")
 	_, script, _ := strings.Cut(pageScript(t, "docs/security.md"), "broker serve --config leasemq/broker.yaml\n")
@@ -83,6 +86,7 @@ func TestSecurityGuideRuns(t *testing.T) {
 
 // TestBridgeGuideRuns runs the bridge guide's first example, in which a shop forwards a message to an office.
 func TestBridgeGuideRuns(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	const page = "docs/bridges.md"
 	dir := t.TempDir()

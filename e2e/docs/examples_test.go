@@ -10,10 +10,12 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestGoExamplesCompile requires each Go code block to be a complete source file.
 func TestGoExamplesCompile(t *testing.T) {
+	tier.Integration(t)
 	for _, b := range findBlocks(t, "go") {
 		if b.page == "docs/plugins.md" {
 			continue // this page has incomplete excerpts, which e2e/plugins compares with their source files

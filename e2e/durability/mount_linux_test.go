@@ -4,14 +4,15 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // mountDisk mounts a tmpfs of the given size at dir until the test ends.
 func mountDisk(t *testing.T, dir, size string) {
 	t.Helper()
+	tier.External(t)
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
-		harness.Unavailable(t, "mounting a small file system needs root: %v", err)
+		tier.Unavailable(t, "mounting a small file system needs root: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // These constants set how many times the MQTT crash test kills the broker.
@@ -121,11 +122,13 @@ func crashMQTT(t *testing.T, kills int, h host) []string {
 // TestMQTTKillRightAfterAcks kills the broker right after a PUBACK or PUBREC. No acknowledged message may be
 // lost, and no QoS 2 message duplicated.
 func TestMQTTKillRightAfterAcks(t *testing.T) {
+	tier.Integration(t)
 	reportViolations(t, crashMQTT(t, crashCount(t, harness.SoakOr(defaultMQTTKills, mqttKillsSoak)), killingHost(t)))
 }
 
 // TestMQTTKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestMQTTKillFindsLossWithoutSync(t *testing.T) {
+	tier.Slow(t)
 	violations := strings.Join(crashMQTT(t, harness.UnsyncedKills, killingHost(t, "--sync", "never")), "\n")
 	if !strings.Contains(violations, "lost") && !strings.Contains(violations, "gone") {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checks found no data loss; violations: %q", harness.UnsyncedKills, violations)
@@ -135,6 +138,7 @@ func TestMQTTKillFindsLossWithoutSync(t *testing.T) {
 // TestMQTTRandomAcksAndDisconnects runs a subscriber that acknowledges in random order and keeps
 // reconnecting.
 func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
+	tier.Integration(t)
 	r := harness.NewRand(t)
 	last := 1500
 	if os.Getenv("LEASEMQ_SOAK") != "" {

@@ -9,6 +9,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // mqttDiskBody is the body size in bytes, chosen to fill a small disk quickly.
@@ -20,6 +21,7 @@ const mqttDiskBody = 50_000
 // The test then restarts the broker on the full disk. The session must resume and receive all acknowledged messages in
 // order, which frees space for publishers.
 func TestMQTTFullDisk(t *testing.T) {
+	tier.Integration(t)
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
 	offline := harness.MQTTSession{ID: "offline", Expiry: 3600, ReceiveMax: 20}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // The shutdown request of ext4, from the kernel's include/uapi/linux/ext4.h.
@@ -93,13 +94,13 @@ func newLoopDisk(t *testing.T) *loopDisk {
 	}
 	d := &loopDisk{t: t, image: filepath.Join(t.TempDir(), "ext4.img"), dir: t.TempDir()}
 	if out, err := exec.Command("mkfs.ext4", "-q", d.image, "4G").CombinedOutput(); err != nil {
-		harness.Unavailable(t, "mkfs.ext4: %v\n%s", err, out)
+		tier.Unavailable(t, "mkfs.ext4: %v\n%s", err, out)
 	}
 	if err := isolateMounts(); err != nil {
-		harness.Unavailable(t, "a mount namespace needs root: %v", err)
+		tier.Unavailable(t, "a mount namespace needs root: %v", err)
 	}
 	if out, err := d.mount(); err != nil {
-		harness.Unavailable(t, "mounting an image needs root and a loop device: %v\n%s", err, out)
+		tier.Unavailable(t, "mounting an image needs root and a loop device: %v\n%s", err, out)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(d.dir, unix.MNT_DETACH); err != nil {

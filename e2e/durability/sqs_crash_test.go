@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Workload parameters for the SQS crash test.
@@ -295,11 +296,13 @@ func (c *crashLoad) drain(client *harness.SQSClient) {
 // TestKillLosesAndRepeatsNothing repeatedly kills the broker under SQS load and checks that every
 // acknowledged operation survives.
 func TestKillLosesAndRepeatsNothing(t *testing.T) {
+	tier.Integration(t)
 	reportViolations(t, crashSQS(t, crashCount(t, harness.DefaultKills), killingHost(t)))
 }
 
 // TestKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestKillFindsLossWithoutSync(t *testing.T) {
+	tier.Integration(t)
 	violations := crashSQS(t, harness.UnsyncedKills, killingHost(t, "--sync", "never"))
 	if len(violations) == 0 {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message",

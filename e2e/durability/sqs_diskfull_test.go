@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters for the full-disk tests.
@@ -28,6 +29,7 @@ const (
 // TestFullDiskRefusesProducersOnly fills a small disk. Producers must get 503 with a reason until consumers
 // free space. No acknowledged message may be lost, even across a restart on the full disk.
 func TestFullDiskRefusesProducersOnly(t *testing.T) {
+	tier.Integration(t)
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
 	client := harness.DialSQS(t, n)
@@ -127,6 +129,7 @@ func smallDisk(t *testing.T, size string) string {
 // TestDiskFilledByAnotherProcess fills the disk under load, so that even the write-ahead log cannot be
 // written. Every acknowledged message must be kept, and the broker must recover once space is freed.
 func TestDiskFilledByAnotherProcess(t *testing.T) {
+	tier.Integration(t)
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
 	client := harness.DialSQS(t, n)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Workload parameters for the STOMP crash test.
@@ -390,11 +391,13 @@ func crashSTOMP(t *testing.T, kills int, h host) []string {
 
 // TestSTOMPKillLosesAndRepeatsNothing repeatedly kills the broker during STOMP sends, ACKs and transactions.
 func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
+	tier.Integration(t)
 	reportViolations(t, crashSTOMP(t, crashCount(t, defaultSTOMPKills), killingHost(t)))
 }
 
 // TestSTOMPKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestSTOMPKillFindsLossWithoutSync(t *testing.T) {
+	tier.Integration(t)
 	violations := crashSTOMP(t, harness.UnsyncedKills, killingHost(t, "--sync", "never"))
 	if !slices.ContainsFunc(violations, func(v string) bool { return strings.Contains(v, "is not in") }) {
 		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message; violations: %q", harness.UnsyncedKills, violations)

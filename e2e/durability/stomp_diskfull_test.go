@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // diskWindow is the number of SEND frames pipelined while filling the disk.
@@ -31,6 +32,7 @@ type stompDisk struct {
 //   - Consumers keep working, even after a restart.
 //   - Producers can send again once space is freed.
 func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
+	tier.Integration(t)
 	data := smallDisk(t, diskSize)
 	d := &stompDisk{t: t, n: harness.StartNode(t, "--data", data), padding: harness.RandomText(harness.NewRand(t), diskBodyBytes), stored: make(map[string]bool)}
 	for d.sendWindow() {

@@ -3,7 +3,6 @@ package harness
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -11,31 +10,34 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
-// NeedModule fails the test if the Python interpreter cannot import the module. With LEASEMQ_CLIENTS=optional, it skips
-// the test instead.
+// NeedModule calls [tier.Missing] if the Python interpreter cannot import the module.
 func NeedModule(t *testing.T, python, module string) {
 	t.Helper()
+	tier.External(t)
 	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
-		Missing(t, "%s cannot import %s: %v\n%s", python, module, err, out)
+		tier.Missing(t, "%s cannot import %s: %v\n%s", python, module, err, out)
 	}
 }
 
-// NeedPackage fails the test if the npm package is not installed in e2e/node_modules. With LEASEMQ_CLIENTS=optional, it
-// skips the test instead.
+// NeedPackage calls [tier.Missing] if the npm package is not installed in e2e/node_modules.
 func NeedPackage(t *testing.T, name string) {
 	t.Helper()
+	tier.External(t)
 	file := filepath.Join("..", "node_modules", filepath.FromSlash(name), "package.json")
 	if _, err := os.Stat(file); err != nil {
-		Missing(t, "npm package %s is not installed: %v", name, err)
+		tier.Missing(t, "npm package %s is not installed: %v", name, err)
 	}
 }
 
 // Program returns the absolute path of an external client program. The named environment variable overrides the path
-// argument. If the program is not found, Program fails or skips the test (see Missing).
+// argument. If the program is not found, Program calls [tier.Missing].
 func Program(t *testing.T, variable, path string) string {
 	t.Helper()
+	tier.External(t)
 	if p := os.Getenv(variable); p != "" {
 		path = p
 	}
@@ -44,19 +46,9 @@ func Program(t *testing.T, variable, path string) string {
 		found, err = filepath.Abs(found)
 	}
 	if err != nil {
-		Missing(t, "%s not found (%v); set %s to its path", path, err, variable)
+		tier.Missing(t, "%s not found (%v); set %s to its path", path, err, variable)
 	}
 	return found
-}
-
-// Missing fails a test whose client is not installed. With LEASEMQ_CLIENTS=optional it skips instead.
-func Missing(t *testing.T, format string, args ...any) {
-	t.Helper()
-	text := fmt.Sprintf(format, args...)
-	if os.Getenv("LEASEMQ_CLIENTS") == "optional" {
-		t.Skip(text)
-	}
-	t.Fatalf("%s\nRun 'make test', which installs the test dependencies, or set LEASEMQ_CLIENTS=optional.", text)
 }
 
 // ClientEnv returns the environment variables for a client program that connects to the given node. It replaces the
@@ -91,14 +83,4 @@ func RunScript(t *testing.T, n *Node, name string, args ...string) {
 		t.Errorf("%s: %v\nbroker: %s", name, err, n.Log)
 	}
 	n.RequireAlive()
-}
-
-// Unavailable skips the test. Call it when the machine lacks something that the test needs, such as root access,
-// network namespaces or a browser. With CI=true, it fails the test instead.
-func Unavailable(t *testing.T, format string, args ...any) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatalf(format, args...)
-	}
-	t.Skipf(format, args...)
 }

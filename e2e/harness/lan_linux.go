@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // LAN is a bridged virtual network with one namespace per node. The test process and its clients stay in the
@@ -24,11 +26,12 @@ type LAN struct {
 // at the same time need prefixes that differ in the third number.
 func NewLAN(t *testing.T, prefix string, n int) *LAN {
 	t.Helper()
+	tier.External(t)
 	if os.Getuid() != 0 {
-		Unavailable(t, "network namespaces need root")
+		tier.Unavailable(t, "network namespaces need root")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
+		tier.Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
 	}
 	l := &LAN{t: t, prefix: prefix}
 	l.removeStale()
@@ -36,7 +39,7 @@ func NewLAN(t *testing.T, prefix string, n int) *LAN {
 	base := fmt.Sprintf("lq%dx%x", os.Getpid(), net.ParseIP(prefix + "0").To4()[2])
 	bridge := base + "b"
 	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
-		Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
+		tier.Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
 	}
 	t.Cleanup(func() { l.IP("link del " + bridge) })
 	l.IP("addr add " + l.prefix + "254/24 dev " + bridge)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // results runs a Java test program. It returns the result of each test by name: "ok" or a description of the failure.
@@ -79,6 +80,7 @@ func startReference(t *testing.T) string {
 }
 
 func TestSmoke(t *testing.T) {
+	tier.Integration(t)
 	compile(t, "client5", "Suite.java", "Smoke.java").runSuite(t, "Suite", "Smoke", brokerURL(startBroker(t)))
 }
 

@@ -1,6 +1,6 @@
 // Package jms tests the OpenWire frontend with ActiveMQ's unmodified Java clients, and the AMQP frontend with Qpid JMS.
-// The Java programs are in testdata. "make test" runs a smoke test, and "make conformance" runs all tests through
-// .ci/jms.
+// The Java programs are in testdata. "make integration" runs a smoke test, and "make conformance" runs all tests
+// through .ci/jms.
 package jms
 
 import (
@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
@@ -48,7 +49,7 @@ func compile(t *testing.T, set string, sources ...string) javaProgram {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(jars, "stamp")); err != nil {
-		harness.Missing(t, "Java libraries are missing (.ci/jars %s downloads them): %v", set, err)
+		tier.Missing(t, "Java libraries are missing (.ci/jars %s downloads them): %v", set, err)
 	}
 	jms3, _ := filepath.Glob(filepath.Join(jars, "jakarta.jms-api-3*"))
 	dir := t.TempDir()

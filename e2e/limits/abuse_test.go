@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 const (
@@ -88,6 +89,7 @@ func shortCells() []string {
 //
 //	LEASEMQ_SOAK=1 go test -v -timeout 1h -run 'TestAbuse$/256MiB/groups/writer' ./e2e/limits
 func TestAbuse(t *testing.T) {
+	tier.Integration(t)
 	in, soak := install(t), harness.SoakOr(0, 1) == 1
 	for _, memory := range []int{256, 1024}[:harness.SoakOr(1, 2)] {
 		t.Run(fmt.Sprint(memory, "MiB"), func(t *testing.T) {
@@ -538,6 +540,7 @@ func (v *bystander) checkHealth(l listener) error {
 // user who stores something without permission, or who takes a name or a topic away from the victim. It also checks
 // that the broker accepts the writer's steps, because an attack that is refused for a mistake of its own tests nothing.
 func TestEveryAttackOnce(t *testing.T) {
+	tier.Integration(t)
 	b := install(t).start(t, brokerOptions{memory: 1024, quotas: true, setup: withPlugins})
 	bob := newBystander(b)
 	defer bob.hangUp()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of TestLongPollDisconnectRacesWithSend.
@@ -43,6 +44,7 @@ func disconnectModes() []disconnectMode {
 //
 // The test logs how often each outcome occurs.
 func TestLongPollDisconnectRacesWithSend(t *testing.T) {
+	tier.Integration(t)
 	tries := raceTries
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		tries = raceTriesSoak

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the long-poll tests.
@@ -23,6 +24,7 @@ const (
 // TestDisconnectedPollsLeaseNoMessages disconnects long-polling clients and then sends a message. Another
 // client must receive it immediately, with a receive count of 1.
 func TestDisconnectedPollsLeaseNoMessages(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", nil)
@@ -90,6 +92,7 @@ func awaitWaiters(t *testing.T, n *harness.Node, queue string, count int) error 
 // TestIdleLongPollResourceUsage measures the broker's CPU and memory use with 1,000 pending long polls. It then sends
 // one message for each poll.
 func TestIdleLongPollResourceUsage(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", nil)

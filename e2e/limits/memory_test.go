@@ -13,6 +13,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // memoryMetric returns the value of the metric broker_memory_NAME.
@@ -41,6 +42,7 @@ func awaitClientMemory(t *testing.T, n *harness.Node, limit int64) {
 }
 
 func TestTemporaryQueuesShareConnectionBudget(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory", "--memory-limit", "1GiB")
 	c, body := harness.DialSTOMP(t, n.STOMP), strings.Repeat("x", 1<<20)
 	var err error
@@ -55,6 +57,7 @@ func TestTemporaryQueuesShareConnectionBudget(t *testing.T) {
 }
 
 func TestDeliveredMessagesReleaseClientMemory(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory")
 	stomp, mqtt := harness.DialSTOMP(t, n.STOMP), harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "c"})
 	sqs, body := harness.DialSQS(t, n), strings.Repeat("x", 512<<10)
@@ -129,6 +132,7 @@ func soakOnly(t *testing.T) {
 }
 
 func TestLargeStoredBindingsLeaveRoomForOrdinaryOnes(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory", "--memory-limit", "128MiB")
 	c, selector := harness.DialSTOMP(t, n.STOMP), strings.Repeat("a=1 OR ", 1000)+"a=2"
 	var err error

@@ -10,6 +10,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the MQTT scale tests. The Soak values apply when LEASEMQ_SOAK=1.
@@ -45,6 +46,7 @@ func checkRSS(t *testing.T, n *harness.Node, what string, limit int64) {
 
 // TestMQTTIdleConnections connects many devices that subscribe and stay silent.
 func TestMQTTIdleConnections(t *testing.T) {
+	tier.Integration(t)
 	count := harness.SoakOr(mqttIdle, mqttIdleSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())
 	checkRSS(t, n, "no connections", mqttIdleRSS)
@@ -88,6 +90,7 @@ func createOfflineSessions(t *testing.T, n *harness.Node, count, group int) {
 // TestMQTTBroadcastToOfflineSessions publishes one message to a whole fleet. In a soak run, the fleet has more queues
 // than the broker keeps in memory.
 func TestMQTTBroadcastToOfflineSessions(t *testing.T) {
+	tier.Integration(t)
 	count := harness.SoakOr(mqttOffline, mqttBroadcastSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())
 	createOfflineSessions(t, n, count, count)
@@ -106,6 +109,7 @@ func TestMQTTBroadcastToOfflineSessions(t *testing.T) {
 // TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. The broker must restart quickly
 // with the sessions intact.
 func TestMQTTManyOfflineSessions(t *testing.T) {
+	tier.Integration(t)
 	count, group := harness.SoakOr(mqttOffline, mqttOfflineSoak), harness.SoakOr(mqttOffline, mqttGroupSoak)
 	data := t.TempDir()
 	n := harness.StartNode(t, "--data", data)
@@ -182,6 +186,7 @@ func publishRetained(t *testing.T, n *harness.Node, count int) {
 //
 // After each restart, the client resumes its session. It must eventually receive every retained message.
 func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
+	tier.Integration(t)
 	const count = 3 * mqttRetained
 	args := []string{"--data", t.TempDir()}
 	n := harness.StartNode(t, args...)
@@ -221,6 +226,7 @@ func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
 // TestMQTTLargeRetainedReplay stores many retained messages, then subscribes with a wildcard. The subscriber must
 // receive each message once.
 func TestMQTTLargeRetainedReplay(t *testing.T) {
+	tier.Integration(t)
 	count := harness.SoakOr(mqttRetained, mqttRetainedSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())
 	publishRetained(t, n, count)

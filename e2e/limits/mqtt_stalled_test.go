@@ -12,6 +12,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the stalled-client test.
@@ -28,6 +29,7 @@ const (
 // TestMQTTStalledClientDoesNotBlockOthers makes one subscriber stop reading from its socket. Other subscribers must
 // still receive messages promptly. A new connection with the stalled client's ID must also succeed promptly.
 func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory")
 	stuck := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
 	if err := stuck.Conn.(*net.TCPConn).SetReadBuffer(4096); err != nil {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of TestMQTTTakeoverStorm.
@@ -26,6 +27,7 @@ const (
 //   - A subscriber with a unique client ID receives every message in order.
 //   - The sessions of the shared client IDs still work afterward.
 func TestMQTTTakeoverStorm(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--data", t.TempDir())
 	witness := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "witness", Expiry: 60})
 	witness.Subscribe(t, "storm/#", 1)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the SQS abuse tests.
@@ -155,6 +156,7 @@ func TestGarbageIsRefused(t *testing.T) {
 // TestTruncatedRequestsAreClosed sends a valid request cut off at various lengths. A truncated request must never
 // enqueue a message.
 func TestTruncatedRequestsAreClosed(t *testing.T) {
+	tier.Integration(t)
 	a := newAbuseFixture(t)
 	whole := a.post("SendMessage", `{"QueueUrl":"`+a.queue+`","MessageBody":"cut"}`)
 	for cut := 1; cut < len(whole); cut += 7 {
@@ -171,6 +173,7 @@ func TestTruncatedRequestsAreClosed(t *testing.T) {
 // TestSlowHeadersDoNotBlockOthers runs a Slowloris attack. The broker must keep serving other clients
 // and close the connections that never finish their headers.
 func TestSlowHeadersDoNotBlockOthers(t *testing.T) {
+	tier.Integration(t)
 	a := newAbuseFixture(t)
 	var slow []net.Conn
 	for range abuseConns {
@@ -192,6 +195,7 @@ func TestSlowHeadersDoNotBlockOthers(t *testing.T) {
 // TestSlowBodiesDoNotReserveMemory opens many connections. Each announces a large request body in its Content-Length
 // header, but sends only the first byte. The broker must not allocate memory for data that has not arrived.
 func TestSlowBodiesDoNotReserveMemory(t *testing.T) {
+	tier.Integration(t)
 	a := newAbuseFixture(t)
 	for range abuseConns {
 		conn := a.dial()
@@ -207,6 +211,7 @@ func TestSlowBodiesDoNotReserveMemory(t *testing.T) {
 // TestSurvivesMutatedRequests randomly mutates valid requests. Any response is acceptable as long as the
 // broker neither hangs nor crashes.
 func TestSurvivesMutatedRequests(t *testing.T) {
+	tier.Integration(t)
 	a, r := newAbuseFixture(t), harness.NewRand(t)
 	form := "Action=SendMessage&Version=2012-11-05&QueueUrl=" + a.queue + "&MessageBody=abc" +
 		"&MessageAttribute.1.Name=n&MessageAttribute.1.Value.StringValue=v&MessageAttribute.1.Value.DataType=String"

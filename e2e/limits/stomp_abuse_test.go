@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Parameters of the STOMP abuse tests.
@@ -158,6 +159,7 @@ func numbered(n int, frame string) string {
 // TestSTOMPSurvivesMutatedFrames randomly mutates valid frames. Any response is acceptable as long as the
 // broker neither hangs nor crashes.
 func TestSTOMPSurvivesMutatedFrames(t *testing.T) {
+	tier.Integration(t)
 	a, r := newSTOMPAbuseFixture(t), harness.NewRand(t)
 	seed := bytes.Join([][]byte{
 		harness.EncodeSTOMP("CONNECT", "", "accept-version", "1.0,1.1,1.2", "host", "x", "heart-beat", "0,0"),
@@ -181,6 +183,7 @@ func TestSTOMPSurvivesMutatedFrames(t *testing.T) {
 //   - limit its memory use
 //   - close the connections that never finish their CONNECT
 func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	a := newSTOMPAbuseFixture(t)
 	var slow []*net.TCPConn
@@ -248,6 +251,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 // TestSTOMPIdleConnectionsAreCheap opens many idle subscriber connections with heartbeats enabled, and checks how much
 // memory and how many goroutines each one uses.
 func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory", "--dev")
 	before, err := harness.ProcessMemory(n.PID())
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // wsFrame encodes a WebSocket frame, masked as the protocol requires for a client. The caller supplies the frame's
@@ -56,6 +57,7 @@ func upgradeRaw(t *testing.T, addr string) net.Conn {
 // TestSTOMPOverOddWebSocketFrames splits a STOMP session into one-byte WebSocket fragments, with pings between them. It
 // also sends invalid WebSocket frames.
 func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
+	tier.Integration(t)
 	n := harness.StartNode(t, "--memory")
 	session := "CONNECT\naccept-version:1.2\nhost:x\n\n\x00SEND\ndestination:/queue/q\nreceipt:r\n\nhi\x00DISCONNECT\nreceipt:end\n\n\x00"
 	var pieces []byte

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 const (
@@ -161,6 +162,7 @@ func shell(t *testing.T, dir, script string) (string, error) {
 
 // TestFirstProgramOfTheGuideRuns replays the guide's first two terminal sessions and compares their output.
 func TestFirstProgramOfTheGuideRuns(t *testing.T) {
+	tier.Integration(t)
 	dir := buildFirstProgram(t)
 	t.Setenv(harness.BrokerVariable, filepath.Join(dir, "mybroker"))
 	sessions := strings.Join(snippets(t, "console")[:2], "")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -46,6 +47,7 @@ func goInModule(t *testing.T, module, command string, args ...string) {
 }
 
 func TestExamplePassesConformanceSuite(t *testing.T) {
+	tier.Integration(t)
 	goInModule(t, exampleDir, "test", "-count=1", "-vet=off")
 }
 
@@ -127,6 +129,7 @@ func dialLine(t *testing.T, m member) func(command, want string) []string {
 }
 
 func TestExampleSurvivesFailover(t *testing.T) {
+	tier.Integration(t)
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "linefrontend")
 	goInModule(t, exampleDir, "build", "-o", binary)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // ledger maps the body of each message that a queue must still deliver to true.
@@ -78,6 +79,7 @@ func shardOf(m harness.SQSMessage) int {
 }
 
 func TestSendsSucceedWhileAShardIsDown(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 3)
 	home := c.Shards[0]
 	awaitReachable(t, home, 0, 1, 2)
@@ -115,6 +117,7 @@ func TestSendsSucceedWhileAShardIsDown(t *testing.T) {
 
 // None of the clients in this test reconnects or retries, so any interruption fails the test.
 func TestClusterGainsASecondShardWithoutDowntime(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 1, "--set", onAllShards)
 	home := c.Shards[0].Primary()
 	backlog, pushed, steady := ledger{}, ledger{}, ledger{}
@@ -197,6 +200,7 @@ func sendSteadily(t *testing.T, m *harness.Member, queue string, l ledger) (stop
 }
 
 func TestHandoverFailsNoRequestOfOtherShards(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 2)
 	home, other := c.Shards[0], c.Shards[1]
 	awaitReachable(t, home, 0, 1)

@@ -24,6 +24,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -242,6 +243,7 @@ func TestPeekPaginatesAndReportsStates(t *testing.T) {
 
 // A request with a forged pagination cursor must succeed or get status 400. It must never cause an internal error.
 func TestForgedCursors(t *testing.T) {
+	tier.NoRace(t)
 	n := start(t)
 	var cursors []string // peek cursors with a valid encoding but arbitrary field values
 	for _, kind := range []byte{0, 1, 2, 3, 4, 255} {
@@ -704,6 +706,7 @@ func TestBlockedProducersGetRetryAfter(t *testing.T) {
 }
 
 func TestLargeBodiesFit(t *testing.T) {
+	tier.NoRace(t)
 	n := start(t)
 	n.create("q", "")
 	body := bytes.Repeat([]byte{0xff}, 1<<20)

@@ -13,6 +13,7 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func loadDocument(t *testing.T, build func() ([]byte, error)) *openapi3.T {
@@ -29,6 +30,7 @@ func loadDocument(t *testing.T, build func() ([]byte, error)) *openapi3.T {
 }
 
 func TestOpenAPIIsValidInBothFormats(t *testing.T) {
+	tier.NoRace(t)
 	fromJSON, fromYAML := loadDocument(t, OpenAPI), loadDocument(t, openAPIYAML)
 	if err := fromJSON.Validate(t.Context()); err != nil {
 		t.Error(err)

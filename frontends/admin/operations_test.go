@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/openapitest"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -48,6 +49,7 @@ func TestNullIsNotAMessage(t *testing.T) {
 }
 
 func TestValidatorDetectsViolations(t *testing.T) {
+	tier.NoRace(t)
 	const moves = "/api/v1/queues/q/moves"
 	const move = `{"id":"1","source":"q","state":"running","started_at":"2026-01-01T00:00:00Z","to_move":1,"moved":0`
 	for _, c := range []struct {

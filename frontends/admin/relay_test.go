@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // follows makes a node treat the server at the given base URL as its primary.
@@ -111,6 +112,7 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 }
 
 func TestLargeRequestsAreRelayedToThePrimary(t *testing.T) {
+	tier.NoRace(t)
 	n := serve(t, nil, follows(start(t).base))
 	n.create("large", "")
 	n.wantError(413, "too_large", "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 const (
@@ -112,6 +113,7 @@ func TestRetainedValues(t *testing.T) {
 }
 
 func TestRetainedPageHasByteLimit(t *testing.T) {
+	tier.NoRace(t)
 	n := start(t)
 	body := strings.Repeat("x", 9<<20)
 	for _, topic := range []string{"a", "b"} {

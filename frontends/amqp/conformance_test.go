@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestConformance(t *testing.T) {
@@ -22,6 +23,7 @@ func TestConformance(t *testing.T) {
 // This test does not run in parallel. With the race detector on a busy machine, the package's CPU-bound tests can delay
 // the shards' pings until their links time out.
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.SlowRace(t)
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner
 	suite.Run(t)

@@ -11,6 +11,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // An idle connection with subscriptions has one goroutine: its reader.
@@ -53,6 +54,7 @@ func connectSubscribers(t *testing.T, address string, connections int) (peers []
 // Handling a large message enlarges a connection's buffers. The broker must free those buffers afterward, on the
 // connections of both publishers and subscribers.
 func TestLargeMessageBuffersAreFreed(t *testing.T) {
+	tier.NoRace(t)
 	const connections, maxGrowth = 40, 10 << 20
 	address, _ := listenAndServe(t, "mqtt")
 	peers := connectSubscribers(t, address, connections)

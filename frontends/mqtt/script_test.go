@@ -29,6 +29,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
@@ -62,6 +63,7 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 //	disk full        refuse publishes until "disk free"
 //	declare QUEUE [TOPIC]  create a queue, optionally forwarding its messages to a topic
 func TestScripts(t *testing.T) {
+	tier.SlowRace(t)
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no scripts: %v", err)

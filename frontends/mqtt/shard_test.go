@@ -12,10 +12,12 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.SlowRace(t)
 	t.Parallel()
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner

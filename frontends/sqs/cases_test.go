@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // protocol is one of the two SQS protocols: AWS JSON or Query.
@@ -126,6 +127,7 @@ func (rc *rawCase) protocols() []protocol {
 }
 
 func TestRequestCases(t *testing.T) {
+	tier.NoRace(t)
 	startServerDate()
 	for _, rc := range rawCases() {
 		ranCases.run(t, rc.name, rc.name, func(t *testing.T) { rc.run(t) })

@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -291,6 +292,7 @@ func TestContentLengthIsNotPreallocated(t *testing.T) {
 }
 
 func TestLargestBatchFits(t *testing.T) {
+	tier.NoRace(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{AutoCreate: "messages"}))
 	send := func(size int) (int, string) {
 		var entries []string

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // waitUnbuffered waits until the server no longer holds any large response in memory.
@@ -103,6 +104,7 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 // Clients request large responses and never read them. When those clients disconnect, the server must free the buffered
 // responses.
 func TestUnreadResponsesAreFreed(t *testing.T) {
+	tier.NoRace(t)
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
 	// The test needs responses that contain all ten messages. The first receive may return fewer, because the core
 	// limits how many bytes of new messages it reads from the store at once. That limit does not apply to messages that

@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -185,6 +186,7 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 
 // A FIFO message group has a large backlog. Receiving from it must not scan all of the group's messages.
 func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
+	tier.NoRace(t)
 	defer ranCases.note(t)
 	const backlog, batch = 20_000, 100
 	engine := frontendtest.NewEngine(t)
@@ -378,6 +380,7 @@ func TestHandlesSurviveRestart(t *testing.T) {
 // Once a standard queue has the maximum number of messages in flight, short polls fail with OverLimit and long polls
 // return no messages.
 func TestInFlightLimit(t *testing.T) {
+	tier.NoRace(t)
 	defer ranCases.note(t)
 	const batch = 1000
 	engine := frontendtest.NewEngine(t)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 var update = flag.Bool("update", false, "write docs/sqs-reference.md and the list in docs/migrating-from-sqs.md")
@@ -70,6 +72,7 @@ func docTests() map[string]func(*testing.T) {
 // TestReferencePage regenerates docs/sqs-reference.md from the test results, and fails if the checked-in file differs.
 // It does the same for the list of differences in the migration guide.
 func TestReferencePage(t *testing.T) {
+	tier.NoRace(t)
 	startServerDate()
 	d := &docWriter{t: t, tests: docTests(), cases: rawCases()}
 	checkGenerated(t, "../../docs/sqs-reference.md", d.page())

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -165,6 +166,7 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 // The broker must not keep leasing messages to a subscriber that has stopped reading, even if the prefetch limit is
 // very high. Leasing must stop soon after the socket buffers fill.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
+	tier.NoRace(t)
 	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
 	if _, _, err := client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
 		t.Fatal(err)
@@ -227,6 +229,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 
 // When a high-priority consumer stops reading and its write buffer fills, messages go to lower-priority consumers.
 func TestAFullConnectionYieldsItsPriority(t *testing.T) {
+	tier.NoRace(t)
 	address, client := listenAndServe(t)
 	subscriber := func(subscriptions ...[]frame.Header) *peer {
 		p, err := dialPeer(address)
@@ -270,6 +273,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 
 // The write buffer limit applies to all subscriptions of a connection together.
 func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
+	tier.NoRace(t)
 	address, client := listenAndServe(t)
 	p, err := dialPeer(address)
 	if err != nil {
@@ -321,6 +325,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 // A client subscribes with browser:true and then reads nothing. The broker must pause when the write buffer is full,
 // instead of copying the whole queue into memory.
 func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
+	tier.NoRace(t)
 	e := newEngine(t)
 	plugin := newPlugin(t)
 	p, err := dialPeer(serveTCP(t, plugin, e))

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // eventually polls ok for up to a minute and reports whether it returned true.
@@ -68,6 +69,7 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 // Hundreds of subscriptions consume one queue, each with a different selector. Every subscription must receive its
 // matching message once. Exceeding the limit on distinct selectors per queue must produce an ERROR.
 func TestHundredsOfSelectors(t *testing.T) {
+	tier.NoRace(t)
 	address, _ := listenAndServe(t)
 	const each = 400
 	p, err := dialPeer(address)

@@ -11,9 +11,11 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.SlowRace(t)
 	t.Parallel()
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner
@@ -21,6 +23,7 @@ func TestConformanceThroughAnotherShard(t *testing.T) {
 }
 
 func TestTranscriptsThroughAnotherShard(t *testing.T) {
+	tier.SlowRace(t)
 	runTranscripts(t, func(t *testing.T, tune func(*core.Options)) (engine, home *core.Engine) {
 		c := routertest.New(t, 2, frontendtest.WithPlugins(New()), tune)
 		return c.Shard(1).Engine, c.Shard(0).Engine
@@ -142,6 +145,7 @@ func TestPartitionedQueueRefusesExclusiveSubscription(t *testing.T) {
 }
 
 func TestAutoDeleteThroughAnotherShard(t *testing.T) {
+	tier.SlowRace(t)
 	p := newShardedPeer(t)
 	p.want(p.subscribe("auto-delete", "true"), "")
 	p.want(p.do(&frame.Frame{Command: frame.Unsubscribe, Headers: headers("id", "q")}), "")

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -90,6 +91,7 @@ func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 // A standalone broker can start from a backup of either the primary or the standby. Receipt handles that the cluster
 // issued before the backup remain valid on that broker.
 func TestClusterBackupRunsStandalone(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	c.awaitStandby()
@@ -227,6 +229,7 @@ func TestNestedStoreWarns(t *testing.T) {
 // The disk fills up, so a publish cannot be written to the write-ahead log. The node must report that it is not ready,
 // shut down promptly when asked, and never acknowledge that publish.
 func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	skipIfShort(t)
 	var full atomic.Bool

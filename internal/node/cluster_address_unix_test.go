@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // All nodes restart at new addresses. Two nodes learn the third one's address while their embedded NATS servers are
@@ -19,6 +20,7 @@ import (
 // To pause a server during startup, the test replaces the server's index file with a named pipe. The server then blocks
 // when it reads the file.
 func TestAddressesChangeDuringLogStartup(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")

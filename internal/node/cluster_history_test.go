@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // quarantinedStores returns the number of stores in node i's quarantine directory.
@@ -34,6 +35,7 @@ func (c *testCluster) verifyStatus() int {
 //  3. Node a now looks like a lagging standby, but it must not replace its store with a snapshot from node b.
 //  4. The cluster is reseeded from node a. Node b's store must be kept, because it has writes that node a lacks.
 func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")

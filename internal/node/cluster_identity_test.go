@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // disguiseCopy makes a copied data directory look like a snapshot of the whole disk, which a node cannot recognize. It
@@ -83,6 +84,7 @@ func (c *testCluster) replace(i int, name, confirm string) (code int, body strin
 
 // Two processes that vote under one name could each form a majority with another node.
 func TestOnlyOneNodeHoldsAName(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startSteadyCluster(t)
 	c.send(c.primary(), "one")
@@ -117,6 +119,7 @@ func TestOnlyOneNodeHoldsAName(t *testing.T) {
 
 // With two data directories gone, writes that only those two nodes had are lost. Each replacement needs a confirmation.
 func TestReplacingTwoNodesNeedsConfirmation(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startSteadyCluster(t)
 	c.send(c.primary(), "one")
@@ -148,6 +151,7 @@ func TestReplacingTwoNodesNeedsConfirmation(t *testing.T) {
 // One node has lost its log, and another its whole directory. Only the latter may still have the latest writes, so an
 // empty node must not displace it without a confirmation.
 func TestReplacementWaitsWhileAnotherLogIsLost(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startSteadyCluster(t)
 	c.send(c.primary(), "one")
@@ -183,6 +187,7 @@ func stopOnlyCurrentBroker(t *testing.T) (c *testCluster, newest int) {
 
 // An empty node must not displace the only current store without a confirmation.
 func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c, newest := stopOnlyCurrentBroker(t)
 	unmounted := filepath.Join(t.TempDir(), "data")
@@ -200,6 +205,7 @@ func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
 // After a power failure, the log can need a third node. That is no reason to give up the only current store without a
 // confirmation. Once the operator has accepted the loss, a reseed resumes service from the outdated broker.
 func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c, newest := stopOnlyCurrentBroker(t)
 	outdated, names := 1-newest, []string{"a", "b"}
@@ -239,6 +245,7 @@ func appendIncompleteRecord(t *testing.T, dir string) {
 // The witness returns with an older copy of its directory while the only other node with the latest write is down. It
 // must not form a majority with the outdated broker.
 func TestOlderCopyOfANodeDoesNotVote(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startSteadyCluster(t)
 	newest := c.primary()
@@ -264,6 +271,7 @@ func TestOlderCopyOfANodeDoesNotVote(t *testing.T) {
 
 // Copying all three directories, as when a cluster moves to other disks, needs no confirmation.
 func TestWholeClusterCanBeCopied(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startSteadyCluster(t)
 	c.send(c.primary(), "one")

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // startNATS starts an external three-server NATS cluster and returns its URLs.
@@ -79,6 +80,7 @@ func userFile(t *testing.T, user string) string {
 }
 
 func TestFailoverWithExternalNATS(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := &testCluster{
 		t: t, dir: t.TempDir(), gossip: clustertest.FreeAddresses(t, 2), log: clustertest.FreeAddresses(t, 2), nodes: make([]*broker.Node, 2),
@@ -104,6 +106,7 @@ func TestFailoverWithExternalNATS(t *testing.T) {
 }
 
 func TestShardsShareExternalNATS(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	urls, user, gossip := startNATS(t, true), userFile(t, "broker"), clustertest.FreeAddresses(t, 2)
 	var shards []*testCluster
@@ -129,6 +132,7 @@ func TestShardsShareExternalNATS(t *testing.T) {
 // The external NATS servers are configured to acknowledge writes before fsync. That could lose messages, so the node
 // must stop with an error.
 func TestUnsyncedLogIsRefused(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	at, urls, user, system := clustertest.FreeAddresses(t, 2), startNATS(t, false), userFile(t, "broker"), userFile(t, "system")
 	node, err := broker.Run(context.Background(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),

@@ -33,6 +33,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -207,6 +208,7 @@ func (c *testCluster) expectMessages(i int, want ...string) {
 // The primary shuts down cleanly and the standby takes over. The test then repeats this in the other direction.
 // Messages sent through either node must survive.
 func TestClusterHandsOver(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	withACL := func(rules string) broker.Option {
 		file := filepath.Join(t.TempDir(), "acl")
@@ -289,6 +291,7 @@ func (c *testCluster) await(what string, is func(status.Cluster) bool) {
 //
 // On a busy machine, the lease may expire anyway. The test therefore fails only if the lease is lost on every attempt.
 func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	primary := c.primary()
@@ -344,6 +347,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 // While the standby is offline, the primary trims log records that the standby has not applied. After restarting, the
 // standby must catch up from a snapshot. No message may be missing when it later becomes the primary.
 func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
@@ -413,6 +417,7 @@ func (c *testCluster) awaitStandby() {
 // The replication log is lost, and one broker also loses its store. That broker now sees no sign of an existing
 // cluster. It must not become the primary with an empty store, because the other broker still has data.
 func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
@@ -441,6 +446,7 @@ func (c *testCluster) reseed(i int, confirm string) int {
 // When every copy of the replication log is lost, no node may serve clients. Service resumes once an operator reseeds
 // the cluster, which starts a new log from the chosen broker's store.
 func TestReseedRecoversFromLogLoss(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
@@ -482,6 +488,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 // Nodes b and c lose their copies of the log and restart while node a is down. The cluster status must say that node a
 // is unreachable, and a reseed must be refused.
 func TestStatusNamesMissingLogMembers(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
@@ -509,6 +516,7 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 //
 // The outdated broker must not become the primary. An attempt to reseed the cluster from its store must fail.
 func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	newest := c.primary()
@@ -540,6 +548,7 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 // After the restart, the old log still exists and may have reserved all the disk space that replication logs may use.
 // That must not keep the node from creating the new log and finishing the reseed.
 func TestReseedResumesAfterCrash(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
@@ -576,6 +585,7 @@ func (c *testCluster) interruptReseed(i int) {
 // After an interrupted reseed, the other broker accepts a message on the old log and then stops. The first broker must
 // not take its silence as permission to finish the reseed. Only an operator may discard that message.
 func TestInterruptedReseedWaitsForEveryBroker(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/jsonschema"
 )
@@ -432,6 +433,7 @@ func TestDrainTimeoutClosesTheEngine(t *testing.T) {
 }
 
 func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	fakes := []*fake{newFake("a"), newFake("a"), newFake("a")}
 	c := startSteadyCluster(t, broker.WithPlugins(fakes[0]), broker.WithPlugins(fakes[1]), broker.WithPlugins(fakes[2]))
@@ -477,6 +479,7 @@ func TestWitnessAsksForARestartOnlyToEnableAnAuthenticator(t *testing.T) {
 }
 
 func TestBlockedPluginDoesNotPreventShutdown(t *testing.T) {
+	tier.Integration(t)
 	if testing.Short() {
 		t.Skip("waits for a ten-second timeout")
 	}

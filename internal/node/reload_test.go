@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // awaitHealth waits until the node is ready and its health details contain the text.
@@ -223,6 +224,7 @@ func TestAllowAnonymousIsValidated(t *testing.T) {
 // During a rolling update, a failover to a node that still has the old file must not bring back the old settings,
 // even if that node is restarted or reloaded. A rollback must apply.
 func TestDeclaredQueuesInACluster(t *testing.T) {
+	tier.Integration(t)
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "ann", "p")
 	option := func(o *internal.Options) {

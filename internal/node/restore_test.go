@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/internal/archive"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -252,6 +253,7 @@ func TestAbandonedDownloadLeavesNoCheckpoint(t *testing.T) {
 // A standalone broker becomes a cluster, which is then restored from a backup of its standby. Neither step needs
 // anything but starting the nodes.
 func TestRestoreStartsACluster(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	old, dir := t.TempDir(), t.TempDir()
 	n := run(t, broker.Data(old))

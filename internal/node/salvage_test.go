@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func noError(t *testing.T, err error) {
@@ -232,6 +233,7 @@ func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 }
 
 func TestSalvageReplaysTheReplicationLog(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	dir := t.TempDir()
 	c := startClusterIn(t, dir)

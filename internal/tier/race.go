@@ -2,5 +2,5 @@
 
 package tier
 
-// Race reports whether the race detector is on, which slows tests about tenfold.
-const Race = true
+// raceEnabled reports whether the race detector is on, which slows tests about tenfold.
+const raceEnabled = true

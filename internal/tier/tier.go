@@ -9,8 +9,8 @@
 //
 // Without the variable, the integration tier runs, but a test whose client is not installed is skipped (see [Missing]).
 //
-// Call Integration and Slow directly from the test function, not from a helper or a subtest. The script .ci/tier selects
-// the tests of a tier by searching for these calls.
+// Call Integration, Slow and AcrossShards directly from the test function, not from a helper or a subtest. The script
+// .ci/tier selects tests by searching for these calls.
 package tier
 
 import (
@@ -55,10 +55,14 @@ func Slow(t testing.TB) {
 	}
 }
 
+// AcrossShards marks a test of e2e/clients that "make conformance" repeats through a shard that holds none of its queues.
+// The call has no effect on the test itself.
+func AcrossShards(testing.TB) {}
+
 // NoRace skips a test under the race detector. Use it for a long sequential test, or one that counts allocations.
 func NoRace(t testing.TB) {
 	t.Helper()
-	if Race {
+	if raceEnabled {
 		t.Skipf("does not run with the race detector")
 	}
 }
@@ -66,7 +70,7 @@ func NoRace(t testing.TB) {
 // SlowRace skips a test if the race detector is combined with -short, as in "make test". "make race" runs it.
 func SlowRace(t testing.TB) {
 	t.Helper()
-	if Race && testing.Short() {
+	if raceEnabled && testing.Short() {
 		t.Skipf("slow with the race detector: run make race, or omit -short")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // probe is a tracer that calls a function when a publish ends, and panics on every delivery.
@@ -34,8 +35,9 @@ func TestAsynchronousPublishEndsAfterItsCommit(t *testing.T) {
 
 // Publishing to a missing queue passes through the tracing code, but returns before the publish itself allocates.
 //
-// The test is listed in .ci/unraced. Under the race detector, sync.Pool drops items at random, so allocation counts vary.
+// Under the race detector, sync.Pool drops items at random, so allocation counts vary.
 func TestPublishDoesNotAllocateForTracingWhenDisabled(t *testing.T) {
+	tier.NoRace(t)
 	allocations := func(client *core.Client) float64 {
 		lookup := testing.AllocsPerRun(100, func() { _, _ = client.Queue(t.Context(), "missing") })
 		msgs := messages(sampled, 10)

@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/natstest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestMain(m *testing.M) { natstest.Main(m) }
@@ -151,6 +152,7 @@ func startExternalServers(t *testing.T, unsynced int) (connect func(i int, user 
 //
 // The test provokes the same error by filling the servers' storage quota with another stream.
 func TestOpenWaitsForSpace(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	s := startServers(t)
@@ -187,6 +189,7 @@ func TestOpenWaitsForSpace(t *testing.T) {
 // Each generation of the log has its own stream. Once generation 2 exists, an outdated node that opens generation 1
 // must get an error instead of creating that stream again.
 func TestEarlierGenerationIsNotRecreated(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	s := startServers(t)
@@ -209,6 +212,7 @@ func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 // Open checks that every server fsyncs its writes, but it cannot check a server that is offline. That server must be
 // checked when it comes back.
 func TestReturningServerIsVerified(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	s := startServers(t)
@@ -231,6 +235,7 @@ func TestReturningServerIsVerified(t *testing.T) {
 //
 // In production, an old stream exists if a reseed was interrupted or a node without data recreated the stream.
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	s := startServers(t)
@@ -281,6 +286,7 @@ func TestLogConforms(t *testing.T) {
 
 // The new leader must accept an append as soon as MoveLeader returns.
 func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	s := startServers(t)
 	var logs []*Log
@@ -310,6 +316,7 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 // The stream's Raft leader steps down repeatedly while appends are in flight. Each record must be stored exactly once,
 // at its expected sequence number.
 func TestAppendsSurviveLeaderChanges(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	const records, window = 600, 8
 	s := startServers(t)
@@ -376,6 +383,7 @@ func (js *outdatedLookup) Stream(ctx context.Context, name string) (jetstream.St
 // All nodes of a new cluster open the log at once, so the stream can appear just after a node has failed to find it. That
 // node must not take it for an earlier generation and delete it.
 func TestOpenKeepsStreamThatWasJustCreated(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	first := startServers(t).open(0)

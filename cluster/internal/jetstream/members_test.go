@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -199,6 +200,7 @@ func awaitConvergence(t *testing.T, brokers []*broker) {
 //  2. Restarts the primary's own NATS server.
 //  3. Moves the log leader several times.
 func TestMembersSurviveServerRestarts(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	s := startServers(t)
 	led := newHistory()
@@ -282,6 +284,7 @@ func leaderOf(ctx context.Context, l *Log) string {
 // The members connect to NATS over TCP, as they would to external servers. When the primary's connection closes,
 // another member must take over without losing acknowledged writes.
 func TestMembersOnExternalServers(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	connect := startExternalServers(t, -1)
 	led := newHistory()
@@ -320,6 +323,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 }
 
 func TestUnsafeServerSettingsAreRejected(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	connect := startExternalServers(t, 1)

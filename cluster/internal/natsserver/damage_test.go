@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/natstest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 const (
@@ -173,6 +174,7 @@ func dropLastRecord(b []byte) []byte {
 }
 
 func TestInspectTellsDamageFromCrashes(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	// The Raft log must end with a record. An election adds another kind of entry, so start over after one.
 	var stopped, killed string
@@ -253,6 +255,7 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 // If a snapshot covers only part of a block, NATS leaves the covered entries in the block and appends tombstones. Those
 // entries cannot replace a lost snapshot: NATS would ignore them, and then discard the rest of the Raft log.
 func TestInspectDetectsLostSnapshotOfPartlyCompactedLog(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	groups := []string{metaGroup, c.group(0)}
 	for _, group := range groups {
@@ -291,6 +294,7 @@ func TestInspectDetectsLostSnapshotOfPartlyCompactedLog(t *testing.T) {
 //
 // Servers 1 and 2 form a majority. They must not elect a leader, or the records would be lost permanently.
 func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "untested version") {
 		t.Run(name, func(t *testing.T) {
@@ -360,6 +364,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 }
 
 func TestSeveralFencedReplicasRecover(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	for _, faults := range soakCases("torn torn torn", "intact wiped wiped", "torn intact torn", "torn wiped wiped") {
 		t.Run(faults, func(t *testing.T) {
@@ -388,6 +393,7 @@ func TestSeveralFencedReplicasRecover(t *testing.T) {
 // Two servers crash and restart, each with a partly written last record. The third server was already down when that
 // record was written, so it cannot have a copy. The two servers must therefore recover without waiting for the third.
 func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	c.stop(1)
 	c.append(3)
@@ -401,6 +407,7 @@ func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
 }
 
 func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	c.stop(0)
 	c.options[0].stuckWait = 3 * time.Second
@@ -448,6 +455,7 @@ func FuzzLogFiles(f *testing.F) {
 // Every new server starts fenced, which blocks its vote requests. Once the fences are lifted, vote requests must pass
 // between every pair of servers. Even one blocked connection can prevent elections.
 func TestLiftedFenceBlocksNoVoteRequests(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	for to := range replicas {
 		_, receiver := c.connect(to)

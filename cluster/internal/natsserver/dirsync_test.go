@@ -6,9 +6,12 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
+	tier.Integration(t)
 	c := startDamageCluster(t)
 	s := c.running[0]
 	stores := s.fileStores(s.groups())

@@ -10,11 +10,13 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // SetRoutes must not make NATS reload all of its options. A full reload rebuilds the NATS accounts, which races with
 // JetStream API requests in progress. The test relies on the race detector to find that race.
 func TestSetRoutesDuringAPIRequests(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	s := startServers(t, nil)

@@ -9,11 +9,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // The time spent reading the log at startup must not count toward the startup timeout. To simulate a slow disk, the
 // test replaces the stream's index file with a named pipe.
 func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	const limit = time.Second
 	s := startServers(t, nil)

@@ -13,13 +13,15 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // mountDisk mounts a small file system at dir until the test ends. The returned function fills or frees it.
 func mountDisk(t *testing.T, dir string) (setFull func(bool)) {
+	tier.External(t)
 	noError(t, os.MkdirAll(dir, 0o700))
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m,nr_inodes=100"); err != nil {
-		t.Skipf("mounting a small file system needs root: %v", err)
+		tier.Unavailable(t, "mounting a small file system needs root: %v", err)
 	}
 	t.Cleanup(func() { noError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
 	filler, err := os.Create(filepath.Join(dir, "filler"))
@@ -48,6 +50,7 @@ func (c *damageCluster) appendLarge(n int) {
 // which decides whether that write goes to the stream or to the Raft log. The server has no Quarantine function, so it
 // would never start again if it found damage.
 func TestFailedWriteLeavesLogIntact(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	for name, dir := range map[string]string{"stream": filepath.Dir(streamsDir), "Raft log": groupsDir} {
@@ -95,6 +98,7 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 
 // The disk runs out of inodes just as the server starts, so NATS cannot open the stream. Its error does not say why.
 func TestFailedStreamOpenLeavesLogIntact(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	var full atomic.Bool
@@ -119,6 +123,7 @@ func TestFailedStreamOpenLeavesLogIntact(t *testing.T) {
 }
 
 func TestLogIsSuspendedWhileThereIsNoRoom(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	var full atomic.Bool
@@ -199,6 +204,7 @@ func startWithoutRoomToCompact(t *testing.T, hasRoom func(bool) bool) (c *damage
 }
 
 func TestSuspensionNeedsNoRoomToCompact(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	var full atomic.Bool
@@ -213,6 +219,7 @@ func TestSuspensionNeedsNoRoomToCompact(t *testing.T) {
 // The test runs itself in a child process. If it fails after an upgrade of NATS because the compaction returns, remove
 // watchForDeadlock and stopRaft.
 func TestDeadlockedCompactionEndsTheProcess(t *testing.T) {
+	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	const child = "LEASEMQ_DEADLOCK_CHILD"

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/storage"
 )
@@ -171,6 +172,7 @@ func (b *broker) verify(what string) {
 //   - It was offline until records that it needs were trimmed from the log.
 //   - The log was lost, and a new one was started from the other node's data (a reseed).
 func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
+	tier.Integration(t)
 	if testing.Short() {
 		t.Skip("waits for NATS elections in real time")
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/mysql"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/cluster/mysqltest"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -58,6 +59,7 @@ func requireConformance(t *testing.T) {
 func BenchmarkMySQL(b *testing.B) { mysqlDatabase(mysqltest.Start(b)).benchmarkAppend(b) }
 
 func TestMySQLSmoke(t *testing.T) {
+	tier.Integration(t)
 	mysqlDatabase(mysqltest.Start(t)).run(t, []testCase{
 		{"conformance", conforms},
 		{"a new generation fences the old one", generations},

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/postgres"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
@@ -34,6 +35,7 @@ func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
 func BenchmarkPostgres(b *testing.B) { postgresDatabase(b, postgrestest.Start(b)).benchmarkAppend(b) }
 
 func TestPostgres(t *testing.T) {
+	tier.Integration(t)
 	postgresDatabase(t, postgrestest.Start(t, "shared_buffers=8MB")).run(t, append(sharedCases(), []testCase{
 		{"polling wakes a tail", pollingTail},
 		{"settings in the URL are checked", postgresURLSettings},
@@ -45,6 +47,7 @@ func TestPostgres(t *testing.T) {
 
 // TestPostgresReplica uses a role that has no privileges except on its own schema, and by default receives no warnings.
 func TestPostgresReplica(t *testing.T) {
+	tier.Integration(t)
 	primary := postgrestest.Start(t, "shared_buffers=8MB", "wal_retrieve_retry_interval=20ms", "wal_keep_size=64MB")
 	primary.Exec("CREATE USER app PASSWORD 'app'; CREATE SCHEMA AUTHORIZATION app; ALTER USER app SET client_min_messages = error")
 	replica, link := primary.StartReplica()

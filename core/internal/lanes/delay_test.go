@@ -6,11 +6,13 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // The delays of many message groups can end at once, in any order. The queue holds its lock while it wakes these
 // groups, and must finish quickly. Otherwise, commits would block on the lock and stall all other queues.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
+	tier.NoRace(t)
 	const groups = 300_000
 	dp := newTestDispatcher(settings.KindFIFO)
 	awake := make(chan struct{})

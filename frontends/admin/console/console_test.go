@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin/console"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func get(t *testing.T, name string, header ...string) *httptest.ResponseRecorder {
@@ -160,8 +161,9 @@ func TestCommandsMatchCLIReference(t *testing.T) {
 }
 
 func TestExamplesEscapeQueueNames(t *testing.T) {
+	tier.Integration(t)
 	if _, err := exec.LookPath("node"); err != nil {
-		t.Skip("node is not installed")
+		tier.Missing(t, "node is not installed")
 	}
 	dir := t.TempDir()
 	if err := errors.Join(os.CopyFS(dir, os.DirFS("static")), os.WriteFile(dir+"/package.json", []byte(`{"type": "module"}`), 0o600)); err != nil {
