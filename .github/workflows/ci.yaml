@@ -1,6 +1,12 @@
-# Tests every push and pull request, and publishes a release for a version tag. See "Releasing" in CONTRIBUTING.md.
+# Tests every push and pull request, runs the longer tests every night, and publishes a release for a version tag.
+# See "Releasing" in CONTRIBUTING.md.
 name: ci
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions: {}
 
@@ -26,10 +32,31 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || startsWith(github.ref, 'refs/tags/v')
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [conformance, race]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    permissions:
+      contents: read
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --shm-size 1g
+      volumes: ["/dev:/dev"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make ${{ matrix.target }}
+
   # This job runs third-party build tools, so it has no write access.
   build:
     if: github.event_name == 'push' && startsWith(github.ref, 'refs/tags/v')
-    needs: test
+    needs: [test, long]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
