@@ -4,9 +4,12 @@ import (
 	"math"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
+	tier.Integration(t)
 	err := withShards(t.Context(), testBroker, 2, 0, func(c *shardCluster) error {
 		const load = standardLoad + " --count 640"
 		for _, k := range []struct {

@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // TestDamageScenarios reproduces faults that caused data loss or an outage in the past. The scenarios spend most of
 // their time waiting, so they all run concurrently.
 func TestDamageScenarios(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	var wg sync.WaitGroup
 	defer wg.Wait()

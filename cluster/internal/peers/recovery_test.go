@@ -200,7 +200,6 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	start(b, 1)
 	eventually(t, "the log is trimmed", func() bool { return a.first() > 100 })
 	a.verify("while the log is written")
-
 	away := b.db.Applied().Seq
 	if err := b.shutdown(); err != nil {
 		t.Fatal(err)
