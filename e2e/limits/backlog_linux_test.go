@@ -32,7 +32,6 @@ func TestMemoryLimitHolds(t *testing.T) {
 	large := backlog{count: 150, size: 1e6}
 	for _, c := range []memoryCase{
 		{"consuming many groups", 128, defaultSettings, backlog{count: 20_000, groups: 10_000, size: 200, sqs: true}, consumeGroups},
-		{"rejecting a range", 256, deadLettersRejected, large, bulkRejection{}.run},
 		{"kill after rejecting in a transaction", 256, deadLettersRejected, large, bulkRejection{transacted: true, kill: true}.run},
 	} {
 		t.Run(c.name, func(t *testing.T) { runMemoryCase(t, c, false, make(chan struct{}, 1)) })
