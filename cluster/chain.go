@@ -183,11 +183,13 @@ func (c *Chain) addPart(body []byte) ([]byte, error) {
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
 		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double the buffer; append would add only 25%
 	}
-	if c.parts = append(c.parts, body...); !last {
+	c.parts = append(c.parts, body...)
+	if !last {
 		return nil, nil
 	}
 	whole := c.parts
-	if c.parts = whole[:0]; cap(whole) > maxReusedBytes {
+	c.parts = whole[:0]
+	if cap(whole) > maxReusedBytes {
 		c.parts = nil
 	}
 	return whole, nil

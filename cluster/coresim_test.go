@@ -366,7 +366,8 @@ func (w *coreSim) shutdown() {
 		}
 		at, state := n.db.Applied().Seq, dump(w.t, n.db)
 		if other, ok := byPosition[at]; ok {
-			if equal++; other != state {
+			equal++
+			if other != state {
 				w.t.Errorf("two nodes have different data after applying log record %d:\n%s\n%s", at, other, state)
 			}
 		}

@@ -107,7 +107,8 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	if next = sentAt + every - now; next > 0 && !awaited {
 		return next, nil
 	}
-	if l.heartbeat(); awaited && l.idle() {
+	l.heartbeat()
+	if awaited && l.idle() {
 		return heartbeatRetry, nil
 	}
 	return every, nil

@@ -133,7 +133,8 @@ func (w *chainWriter) skip(data []byte) {
 	w.t.Helper()
 	before := w.chain.At()
 	s, err := w.chain.Step(before.Seq+1, data)
-	if before.Seq++; err != nil || s.Valid || s.Batch != nil || w.chain.At() != before {
+	before.Seq++
+	if err != nil || s.Valid || s.Batch != nil || w.chain.At() != before {
 		w.t.Fatalf("record was not skipped: step %+v, error %v, chain position %+v", s, err, w.chain.At())
 	}
 }

@@ -54,7 +54,8 @@ func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured
 // add updates the estimate of the log's size after the primary has sent a record.
 func (r *logUsage) add(seq uint64, size int) {
 	if n := len(r.samples); n == 0 || r.sent-r.samples[n-1].sent >= r.capacity/maxSamples {
-		if r.samples = append(r.samples, offsetSample{seq - 1, r.sent}); n >= 2*maxSamples {
+		r.samples = append(r.samples, offsetSample{seq - 1, r.sent})
+		if n >= 2*maxSamples {
 			r.samples = r.samples[1:]
 		}
 	}

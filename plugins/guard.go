@@ -106,7 +106,8 @@ func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
 	leave := func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if q.logins--; q.logins == 0 {
+		q.logins--
+		if q.logins == 0 {
 			delete(g.addresses, source)
 		}
 	}

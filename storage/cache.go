@@ -35,7 +35,8 @@ func (d *DB) HoldCache() (release func()) {
 	c := &d.cache
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.holders++; c.holders == 1 {
+	c.holders++
+	if c.holders == 1 {
 		if time.Since(c.measuredAt) > holdMemory {
 			c.bytes, c.measuredAt = max(c.Size(), minHeldCacheBytes), time.Now()
 		}
@@ -45,7 +46,8 @@ func (d *DB) HoldCache() (release func()) {
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.holders--; c.holders == 0 {
+		c.holders--
+		if c.holders == 0 {
 			c.release()
 		}
 	}

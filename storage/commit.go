@@ -73,7 +73,8 @@ func (d *DB) AwaitCompaction(valueBytes int) {
 	}
 	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); time.Sleep(compactionPollInterval) {
 		sublevels := int(d.pebble.Metrics().Levels[0].Sublevels)
-		if d.endRead(); sublevels <= limit {
+		d.endRead()
+		if sublevels <= limit {
 			return
 		}
 	}

@@ -252,7 +252,8 @@ func (f *failNth) MaybeError(op errorfs.Op) error {
 	if !f.on {
 		return nil
 	}
-	if f.seen++; f.seen >= f.n {
+	f.seen++
+	if f.seen >= f.n {
 		return f.err
 	}
 	return nil

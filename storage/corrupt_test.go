@@ -65,7 +65,8 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		v, err := d.Message(ref(1, i))
 		switch {
 		case errors.Is(err, change.ErrCorrupt):
-			if lost++; strings.ContainsAny(err.Error(), "\n<") {
+			lost++
+			if strings.ContainsAny(err.Error(), "\n<") {
 				t.Errorf("error %q has a line break or Pebble's internal marker", err)
 			}
 		case err != nil || len(v) != 1000:

@@ -77,7 +77,8 @@ func (d *DB) scrub() {
 	unpaced := 0
 	pace := func(n int) error {
 		d.damage.scrubbedBytes.Add(uint64(n))
-		if unpaced += n; unpaced < scrubSliceBytes {
+		unpaced += n
+		if unpaced < scrubSliceBytes {
 			return nil
 		}
 		pause := time.Duration(unpaced) * time.Second / scrubBytesPerSecond

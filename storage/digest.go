@@ -195,7 +195,8 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 		h.Write(binary.AppendUvarint(binary.AppendUvarint(lengths[:0], uint64(len(k))), uint64(len(v))))
 		h.Write(k)
 		h.Write(v)
-		if left -= len(k) + len(v); left > 0 {
+		left -= len(k) + len(v)
+		if left > 0 {
 			continue
 		}
 		if err := d.pause(ctx, min(time.Since(start), maxDigestPause), nil); err != nil {

@@ -32,7 +32,8 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 		c := w.change(10)
 		mustApply(t, one, at(seq), c)
 		mustApply(t, other, at(seq), c)
-		if held = append(held, c); seq%30 == 0 {
+		held = append(held, c)
+		if seq%30 == 0 {
 			mustApply(t, many, at(seq), held...)
 			held = nil
 			pa, a := mustDigest(t, one)

@@ -53,7 +53,8 @@ func imageOf(t testing.TB, fs vfs.FS, dir string) storeImage {
 // with returns a copy of the image with one file replaced, or deleted if contents is nil.
 func (m storeImage) with(name string, contents []byte) storeImage {
 	m = maps.Clone(m)
-	if m[name] = contents; contents == nil {
+	m[name] = contents
+	if contents == nil {
 		delete(m, name)
 	}
 	return m
@@ -380,7 +381,8 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 		}))}))
 		for i := range 6 {
 			addMessages(t, d, 1, 100+i%2*20_000)
-			if committed.Add(1); i == 1 || i == 3 {
+			committed.Add(1)
+			if i == 1 || i == 3 {
 				flush(t, d)
 			}
 		}

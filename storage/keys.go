@@ -140,7 +140,8 @@ func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
 // modifies its argument in place. A result always exists, because no key starts with 0xff.
 func successor(prefix []byte) []byte {
 	for i := len(prefix) - 1; ; i-- {
-		if prefix[i]++; prefix[i] != 0 {
+		prefix[i]++
+		if prefix[i] != 0 {
 			return prefix[:i+1]
 		}
 	}

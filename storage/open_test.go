@@ -245,7 +245,8 @@ func TestCloseWaitsForActiveReads(t *testing.T) {
 	closed := make(chan error, 1)
 	var n int
 	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, record []byte) bool {
-		if n++; n == 1 {
+		n++
+		if n == 1 {
 			go func() { closed <- d.Close() }()
 			// Poll until new reads fail, which shows that Close is waiting for the current read.
 			for {

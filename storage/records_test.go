@@ -65,7 +65,8 @@ func FuzzReadVersionEdit(f *testing.F) {
 	f.Add([]byte{1, 1, 'x', 2, 5, 3, 6, 105, 1, 1, 4, 20})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		in := inspection{nextSeq: firstPebbleSeq}
-		if in.readVersionEdit(b); in.nextSeq < firstPebbleSeq {
+		in.readVersionEdit(b)
+		if in.nextSeq < firstPebbleSeq {
 			t.Errorf("the sequence number decreased to %d", in.nextSeq)
 		}
 	})

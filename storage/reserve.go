@@ -116,7 +116,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 			r.mu.Unlock()
 			err := r.allocate(name, size)
 			r.mu.Lock()
-			if r.allocating = false; err != nil {
+			r.allocating = false
+			if err != nil {
 				r.held[name], r.retryAt = false, time.Now().Add(reserveRetryDelay)
 				r.o.Logger.Warn("failed to reserve disk space", "error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
 				return true
@@ -135,7 +136,8 @@ func (r *Reserve) path(name string) string { return r.o.FS.PathJoin(r.o.Dir, nam
 
 // release deletes a file of the reserve. A failure leaves the disk full, which the writers report.
 func (r *Reserve) release(name string) {
-	if r.held[name] = false; r.o.FS.Remove(r.path(name)) == nil {
+	r.held[name] = false
+	if r.o.FS.Remove(r.path(name)) == nil {
 		r.o.Logger.Warn("disk is full; releasing reserved space", "file", r.path(name))
 	}
 }

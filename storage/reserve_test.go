@@ -339,7 +339,8 @@ func TestReserveHasNoRoomWhileAllocationsFail(t *testing.T) {
 	noError(t, fs.MkdirAll("data", 0o700))
 	r := withReserve(faulty(fs, quota)).Reserve
 	for _, exceeded := range []bool{true, false} {
-		if quota.set(exceeded); r.HasRoom(true) == exceeded {
+		quota.set(exceeded)
+		if r.HasRoom(true) == exceeded {
 			t.Errorf("quota exceeded: %v, but HasRoom = %[1]v", exceeded)
 		}
 	}
@@ -356,7 +357,10 @@ func TestHasRoomDoesNotWaitForAnotherCallersAllocation(t *testing.T) {
 		if op.Kind == errorfs.OpFileSync && !once.Swap(true) {
 			if !r.mu.TryLock() {
 				t.Error("the reserve is locked during the allocation")
-			} else if r.mu.Unlock(); !r.HasRoom(false) {
+				return nil
+			}
+			r.mu.Unlock()
+			if !r.HasRoom(false) {
 				t.Error("no room during the allocation")
 			}
 		}

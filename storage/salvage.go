@@ -241,7 +241,8 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 		if (r.afterGap || next != 0) && header.SeqNum != next {
 			s.skipped(path, fmt.Errorf("unreadable records before offset %d", r.offset))
 		}
-		if next = header.SeqNum + pebble.SeqNum(header.Count); header.Count > 0 && err == nil {
+		next = header.SeqNum + pebble.SeqNum(header.Count)
+		if header.Count > 0 && err == nil {
 			err = s.mergeBatch(batchrepr.Read(r.data), rank+header.SeqNum, 1)
 		}
 	})

@@ -91,7 +91,8 @@ func TestSalvageSkipsRecordsThatCannotBeDecoded(t *testing.T) {
 		noError(t, s.Read(t.Context(), d.opts.Dir))
 		found := 0
 		noError(t, s.Scan(change.EditPutMessage, func(r change.Ref, value []byte) error {
-			if found++; !bytes.Equal(value, text(r.Seq)) {
+			found++
+			if !bytes.Equal(value, text(r.Seq)) {
 				t.Errorf("%s: message %d has the wrong contents", name, r.Seq)
 			}
 			return nil

@@ -144,8 +144,11 @@ func (t *syncTracker) record(kind fileKind, l syncedLength) {
 	defer t.mu.Unlock()
 	if kind == fileLog {
 		t.lengths.setWAL(l)
-	} else if t.lastManifest = l; l.num == t.lengths[0].num {
-		t.lengths[0] = l
+	} else {
+		t.lastManifest = l
+		if l.num == t.lengths[0].num {
+			t.lengths[0] = l
+		}
 	}
 	t.writeLocked()
 }

@@ -73,7 +73,8 @@ func TestScrubAndCheckpointFindDamageBehindTheCache(t *testing.T) {
 						t.Fatal(err)
 					}
 					if finder == "scrub" {
-						if time.Sleep(minScrubInterval); d.Damage() == nil {
+						time.Sleep(minScrubInterval)
+						if d.Damage() == nil {
 							t.Error("the scrub missed the damage")
 						}
 					}
@@ -107,7 +108,8 @@ func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
 		d, table := openWithTable(t, 100)
 		_, err := d.Message(ref(1, 1)) // make Pebble open the table now, before the test damages it
 		noError(t, err)
-		if flipByte(t, table, 50_000); truncate {
+		flipByte(t, table, 50_000)
+		if truncate {
 			noError(t, os.Truncate(table, 50_000))
 		}
 		for i := range change.Seq(100) {

@@ -209,7 +209,8 @@ func (c *conformance) tail() {
 			if err := c.checkEntry(e); err != nil {
 				return err
 			}
-			if next++; e.Seq == end {
+			next++
+			if e.Seq == end {
 				return done
 			}
 			return nil

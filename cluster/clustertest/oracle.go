@@ -124,7 +124,8 @@ func (w *simulation) check() {
 		w.count("epochs")
 	}
 	for _, seq := range o.stale {
-		if w.count("stale records stored"); !w.forged[seq] {
+		w.count("stale records stored")
+		if !w.forged[seq] {
 			w.report("fencing: record %d of a deposed primary was stored", seq)
 		}
 	}

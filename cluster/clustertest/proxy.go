@@ -76,7 +76,8 @@ func (p *Proxy) Heal() { p.set(healthy) }
 func (p *Proxy) set(f fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.fault = f; f == cut || f == healthy {
+	p.fault = f
+	if f == cut || f == healthy {
 		for conn := range p.conns {
 			_ = conn.Close()
 		}

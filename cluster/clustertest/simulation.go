@@ -239,7 +239,8 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 		Logger:    w.log.With("node", n.name),
 		Broadcast: w.broadcast(i, n.gate, n.conn), Pinned: n.pinned.Load,
 		OnFull: func(reason error) {
-			if n.full.Store(reason != nil); reason != nil {
+			n.full.Store(reason != nil)
+			if reason != nil {
 				w.count("backpressure")
 			}
 		},

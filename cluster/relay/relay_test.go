@@ -294,7 +294,8 @@ func TestBackpressureReachesSender(t *testing.T) {
 					t.Fatal(err)
 				}
 				n, err := from.Write(piece)
-				if sent += n; err != nil {
+				sent += n
+				if err != nil {
 					break
 				}
 			}

@@ -130,7 +130,8 @@ func (a *admission) merge(entries []logMember) error {
 	defer a.members.notify()
 	return a.meta.update(func(md *metadata) {
 		recorded := md.recorded()
-		if md.Log = mergeMembers(md.Log, entries); recorded && !md.recorded() {
+		md.Log = mergeMembers(md.Log, entries)
+		if recorded && !md.recorded() {
 			md.Refused = fmt.Sprintf("node %s has been replaced by the node at %s", md.Node, findMember(md.Log, md.Node).Address)
 		}
 	})
@@ -292,7 +293,8 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 	}
 
 	claim := self.Self
-	if claim.Version, claim.Moves = held.Version, held.Moves; held.ID != md.ID {
+	claim.Version, claim.Moves = held.Version, held.Moves
+	if held.ID != md.ID {
 		claim.Version, claim.Moves = held.Version+1, 0
 	} else if held.Address != claim.Address && known {
 		claim.Moves++
@@ -439,7 +441,8 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 		if report.Self.Node == name && !report.recordedIn(report.Log) {
 			waiting = append(waiting, report.Self)
 		} else if !report.Rebuilding {
-			if kept = append(kept, report.Self.Node); !report.Self.Witness {
+			kept = append(kept, report.Self.Node)
+			if !report.Self.Witness {
 				stores = "if no running broker has applied the older ones, they are lost too"
 			}
 		}
@@ -449,7 +452,8 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 	} else if len(waiting) > 1 {
 		return fmt.Errorf("%w: several nodes are waiting to replace %s; stop all but one", ErrState, name)
 	}
-	if slices.Sort(kept); confirm != name {
+	slices.Sort(kept)
+	if confirm != name {
 		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. Any write that had not reached a "+
 			"running node with its log (%s) is lost, and deleted messages can return. The log holds only recent writes: %s. "+
 			"If the previous directory still exists, start %[2]s with it instead. Otherwise, make sure that the previous "+

@@ -80,7 +80,8 @@ func (b *databaseBackend) open(ctx context.Context, generation uint32, replaceEa
 		return nil, err
 	}
 	o := b.options()
-	if o.Generation, o.ReplaceEarlier = generation, replaceEarlier; !replaceEarlier {
+	o.Generation, o.ReplaceEarlier = generation, replaceEarlier
+	if !replaceEarlier {
 		o.Generation = slices.Min(append(found, generation))
 	}
 	opened, err := sqllog.Open(ctx, o)

@@ -65,7 +65,8 @@ func quorumFull(nodes []status.Node) bool {
 	reachable, full := 0, 0
 	for _, n := range nodes {
 		if n.LogMember && n.Reachable {
-			if reachable++; n.DiskFull {
+			reachable++
+			if n.DiskFull {
 				full++
 			}
 		}

@@ -59,8 +59,11 @@ func (l *logClient) startServer(ctx context.Context, id *identity.Identity) erro
 	}
 	if l.database != nil {
 		o.NoLog, o.TLS = true, id.Peers()
-	} else if o.ID = l.meta.get().ID; l.opts.Secret != nil {
-		o.TLS = id.Peers()
+	} else {
+		o.ID = l.meta.get().ID
+		if l.opts.Secret != nil {
+			o.TLS = id.Peers()
+		}
 	}
 	server, err := natsserver.Start(o)
 	if err != nil {

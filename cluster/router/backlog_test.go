@@ -61,7 +61,8 @@ func (f *fixture) peekAll(shards int, queue string, limit int) (all []core.Peeke
 	f.t.Helper()
 	for pos := (core.PeekPos{}); ; pages++ {
 		page, next, err := f.Client(pages%shards).Peek(f.t.Context(), queue, pos, limit)
-		if f.must(err); next == pos {
+		f.must(err)
+		if next == pos {
 			return all, pages
 		}
 		all, pos = append(all, page...), next
@@ -126,7 +127,8 @@ func TestPurgeFailsIfAShardIsLostHalfway(t *testing.T) {
 	})
 	f.declare("q", standard())
 	err := f.Shard(0).Engine.Client(core.Principal{Name: "ann"}).Purge(t.Context(), "q")
-	if f.wantError(err, core.ErrOutcomeUnknown); errors.Is(err, core.ErrShardUnavailable) || !strings.Contains(err.Error(), "shards [1]") {
+	f.wantError(err, core.ErrOutcomeUnknown)
+	if errors.Is(err, core.ErrShardUnavailable) || !strings.Contains(err.Error(), "shards [1]") {
 		t.Errorf("got %v, want an unknown outcome on shard 1", err)
 	}
 }

@@ -128,7 +128,8 @@ func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error))
 			done(zero, fmt.Errorf("%w: the connection to shard %d was lost", core.ErrOutcomeUnknown, k.shard))
 			return
 		}
-		if err = out.Err.decode(); out.Stopping {
+		err = out.Err.decode()
+		if out.Stopping {
 			k.link.Drain()
 			k.peer.usable.CompareAndSwap(k, nil)
 			err = &stoppingError{err, out.Request}

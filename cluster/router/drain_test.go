@@ -200,7 +200,8 @@ func TestDrainAndDependentQueueNeverBothSucceed(t *testing.T) {
 			})
 		}
 		err := f.tryDrain(0, shard)
-		if running.Wait(); err == nil && created.Load() > 0 {
+		running.Wait()
+		if err == nil && created.Load() > 0 {
 			t.Fatalf("shard %d is draining, but has %d FIFO queues", shard, created.Load())
 		}
 	}

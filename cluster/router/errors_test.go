@@ -43,7 +43,8 @@ func TestErrorsOfAStoppingShardAreReplaced(t *testing.T) {
 // Another release may have reworded an error, or added one that wraps a known error.
 func TestErrorOfAnotherReleaseIsRecognizedByNumber(t *testing.T) {
 	w := encodeError(1, core.ErrQueueFull, nil)
-	if w.Text = "reworded"; w.decode() != core.ErrQueueFull {
+	w.Text = "reworded"
+	if w.decode() != core.ErrQueueFull {
 		t.Errorf("a reworded sentinel arrived as %q", w.decode())
 	}
 	w.Matches, w.Equals = append(w.Matches, 1000), 1000

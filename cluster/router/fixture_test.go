@@ -178,7 +178,8 @@ func (f *fixture) restart(shard int) {
 func (f *fixture) awaitLinks(shard int, reachable bool) {
 	for other := 0; f.Shard(other) != nil; other++ {
 		if other != shard && f.Shard(other).Router != nil {
-			if f.AwaitLink(other, shard, reachable); reachable {
+			f.AwaitLink(other, shard, reachable)
+			if reachable {
 				f.AwaitLink(shard, other, true)
 			}
 		}

@@ -73,7 +73,8 @@ func TestSendIsAcknowledgedOnlyAfterTheOwningShardCommits(t *testing.T) {
 		s.declare("q", standard(1))
 		s.holdCommits(1)
 		result := s.startSend(0, "q", core.Message{})
-		if time.Sleep(10 * time.Second); len(result) > 0 {
+		time.Sleep(10 * time.Second)
+		if len(result) > 0 {
 			s.t.Fatalf("the send ended before its commit, with the error %v", <-result)
 		}
 		s.releaseCommits(1)
@@ -168,7 +169,8 @@ func TestSequenceNumbersRiseWithinAGroup(t *testing.T) {
 				s.restart(2)
 			}
 			out, err := s.Client(i%3).Publish(s.t.Context(), "q", []core.Message{{Body: []byte(body), Group: group}}, nil)
-			if s.must(err); out[0].Seq <= last {
+			s.must(err)
+			if out[0].Seq <= last {
 				s.t.Fatalf("message %d has the sequence number %d, after %d", i, out[0].Seq, last)
 			}
 			last = out[0].Seq
@@ -207,7 +209,8 @@ func TestMessageWakesOneRemoteWaiterAtATime(t *testing.T) {
 			watch := core.NewWatch(func() { woken <- i })
 			defer watch.Cancel()
 			_, err := s.Client(0).Receive(s.t.Context(), "q", core.ReceiveOptions{Max: 1, Watch: watch}, nil)
-			if s.must(err); i == 0 {
+			s.must(err)
+			if i == 0 {
 				watch.Cancel() // this waiter has left, and must not get the wakeup
 			}
 		}

@@ -111,7 +111,8 @@ func (v homeRouter) walk(ctx context.Context, m method[pageCall, page], c *core.
 	for {
 		p, err := m.query(ctx, v.router, core.HomeShard, c, in)
 		for _, e := range p.Entries {
-			if in.After = e.Name; !visit(e.Name, e.Value) {
+			in.After = e.Name
+			if !visit(e.Name, e.Value) {
 				return nil
 			}
 		}

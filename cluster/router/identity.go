@@ -144,7 +144,8 @@ func (id *identity) edit(f func()) {
 	if reason := id.reasonLocked(); reason != "" {
 		err = fmt.Errorf("%w: %s", core.ErrShardUnavailable, reason)
 	}
-	if id.refusal.Store(&err); id.suspended == (err != nil) {
+	id.refusal.Store(&err)
+	if id.suspended == (err != nil) {
 		return
 	}
 	if id.suspended = err != nil; id.suspended {
@@ -228,7 +229,8 @@ func (id *identity) check(shard int, seen stamp) {
 		// The other shard may have been restored too. An older stamp from it does not disprove a loss.
 		old := s.Missing[shard]
 		later := cmp.Or(cmp.Compare(seen.Confirmed, old.Confirmed), cmp.Compare(seen.Time, old.Time)) >= 0
-		if id.checked = true; later && !s.History.succeeds(seen) {
+		id.checked = true
+		if later && !s.History.succeeds(seen) {
 			s.Missing[shard] = seen
 		}
 	})
@@ -294,7 +296,8 @@ func (id *identity) save(confirm bool) error {
 		err = r.definitions.Sync(r.ctx) // an asynchronous commit returns before it is durable
 	}
 	id.mu.Lock()
-	if id.unsaved = id.unsaved || err != nil; err == nil {
+	id.unsaved = id.unsaved || err != nil
+	if err == nil {
 		id.state.History = s.History
 	}
 	id.mu.Unlock()

@@ -394,7 +394,8 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	share, task := m.Shares[i], m.task()
 	task.Rate = m.rateOf(i)
 	if task.Limit > 0 && !share.Started {
-		if task.Limit -= task.Moved + task.Expired; task.Limit <= 0 {
+		task.Limit -= task.Moved + task.Expired
+		if task.Limit <= 0 {
 			share.State = core.MoveCompleted
 			return share, nil
 		}

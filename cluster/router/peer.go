@@ -161,7 +161,8 @@ func (ps *peerSet) withConn(ctx context.Context, shard int, write func(*conn) er
 			defer cancel()
 			limited = true
 		}
-		if _ = k.link.AwaitCredit(ctx); ctx.Err() != nil {
+		_ = k.link.AwaitCredit(ctx)
+		if ctx.Err() != nil {
 			return err
 		}
 	}

@@ -96,7 +96,8 @@ func (c *catalog) checkTargetsIntact(q *core.Queue, seen map[string]bool) error 
 
 // withChangedAt returns p, which replaces the earlier placement, with its ChangedAt field set.
 func withChangedAt(earlier, p settings.Placement) settings.Placement {
-	if p.ChangedAt = earlier.ChangedAt; !slices.Equal(p.Sends, earlier.Sends) {
+	p.ChangedAt = earlier.ChangedAt
+	if !slices.Equal(p.Sends, earlier.Sends) {
 		p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
 	}
 	return p

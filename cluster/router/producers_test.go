@@ -48,7 +48,8 @@ func TestProducerStaysOnOneShard(t *testing.T) {
 	for _, producer := range numbered("producer", 40) {
 		before := f.local(2, "q").Messages
 		_, err := f.produce(0, "q", producer, 2)
-		if f.must(err); f.local(2, "q").Messages > before {
+		f.must(err)
+		if f.local(2, "q").Messages > before {
 			onLast = producer
 		} else {
 			elsewhere = producer

@@ -164,7 +164,8 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotati
 				t.recent.Store(int64(shard))
 			}
 		case r.Suspended() != nil:
-			if err = errSkipped; slices.Contains(route.Partitions, shard) {
+			err = errSkipped
+			if slices.Contains(route.Partitions, shard) {
 				refusal = r.Suspended()
 			}
 		case route.Config != r.homeRoute.Config:
@@ -204,7 +205,8 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		return nil, errSkipped
 	}
 	if o.Owner != nil && o.Grant != nil && !p.granted {
-		if p.granted = true; !o.Grant(0) {
+		p.granted = true
+		if !o.Grant(0) {
 			return nil, context.Canceled
 		}
 	}

@@ -66,7 +66,8 @@ func (s *simulation) wantSuspended(shard int, queue string) {
 			s.t.Fatalf("through shard %d: got %+v with the problems %q, want a suspended shard", via, got, status.Problems)
 		}
 		err := s.trySend(via, queue, "", "refused")
-		if s.wantError(err, core.ErrShardUnavailable); !strings.Contains(err.Error(), "broker shard confirm") {
+		s.wantError(err, core.ErrShardUnavailable)
+		if !strings.Contains(err.Error(), "broker shard confirm") {
 			s.t.Fatalf("send through shard %d: got %q, want the reason for the suspension", via, err)
 		}
 		_, err = s.Client(via).Stats(s.t.Context(), queue)
@@ -298,7 +299,8 @@ func TestRestartsNeedNoConfirmationAndIdleShardsWriteNothing(t *testing.T) {
 		s.settle()
 		s.wantHealthy()
 		before := commits.Load()
-		if time.Sleep(15 * time.Second); commits.Load() != before {
+		time.Sleep(15 * time.Second)
+		if commits.Load() != before {
 			s.t.Errorf("the idle shards made %d commits", commits.Load()-before)
 		}
 	}, func(o *core.Options) { o.Committer = countingCommitter{o.Committer, &commits} })

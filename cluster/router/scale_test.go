@@ -52,7 +52,8 @@ func runWorkload(t *testing.T, shards int, cfg settings.QueueConfig, producer fu
 	for batch := range workloadMessages / 10 {
 		msgs := make([]core.Message, 10)
 		for i := range msgs {
-			if msgs[i].Body = make([]byte, 200); cfg.Kind == settings.KindFIFO {
+			msgs[i].Body = make([]byte, 200)
+			if cfg.Kind == settings.KindFIFO {
 				msgs[i].Group = fmt.Sprintf("group-%04d", 10*batch+i)
 			}
 		}
@@ -148,7 +149,8 @@ func TestMemoryIsBoundedWhileShardsStall(t *testing.T) {
 					accepted.Add(bodyBytes)
 					continue
 				}
-				if pending.Done(); !errors.Is(err, core.ErrShardUnavailable) {
+				pending.Done()
+				if !errors.Is(err, core.ErrShardUnavailable) {
 					t.Errorf("a send was refused with %v, want %v", err, core.ErrShardUnavailable)
 					return
 				}

@@ -29,7 +29,8 @@ func TestSearchCoversAllPartitionsOrFails(t *testing.T) {
 	}
 	f.stop(2)
 	found, _, err := search(false)
-	if f.wantError(err, core.ErrShardUnavailable); found != 2 || !strings.Contains(err.Error(), "shard 2") {
+	f.wantError(err, core.ErrShardUnavailable)
+	if found != 2 || !strings.Contains(err.Error(), "shard 2") {
 		t.Errorf("found %d messages before the error %q, want 2 and the name of the shard", found, err)
 	}
 }

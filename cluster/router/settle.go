@@ -146,7 +146,8 @@ type joinedSettlement struct {
 func (j *joinedSettlement) add(positions []int, errs []error, err error) {
 	j.mu.Lock()
 	for n, i := range positions {
-		if j.errs[i] = err; err == nil {
+		j.errs[i] = err
+		if err == nil {
 			j.errs[i] = errs[n]
 		}
 	}

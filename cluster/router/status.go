@@ -255,7 +255,8 @@ func (c *catalog) problems() []string {
 
 // abridge sorts a list, and replaces the entries after the first few with their number.
 func abridge(list []string, noun string) []string {
-	if slices.Sort(list); len(list) <= problemsPerKind {
+	slices.Sort(list)
+	if len(list) <= problemsPerKind {
 		return list
 	}
 	return append(list[:problemsPerKind], fmt.Sprintf("%d more %s", len(list)-problemsPerKind, noun))

@@ -80,7 +80,8 @@ func TestCountsAreSumsAndNeverSilentlyPartial(t *testing.T) {
 	}
 	f.stop(2)
 	got, err := f.Client(0).Stats(t.Context(), "q")
-	if f.wantError(err, core.ErrShardUnavailable); got.Messages != 1 {
+	f.wantError(err, core.ErrShardUnavailable)
+	if got.Messages != 1 {
 		t.Errorf("partial sums: %+v", got)
 	}
 }

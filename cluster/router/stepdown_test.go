@@ -197,7 +197,8 @@ func TestSlowCallDoesNotDelayTheNextLinkForever(t *testing.T) {
 		l.lost.Store(true)
 		refused := s.startSend(0, "q", core.Message{})
 		l.lost.Store(false) // the same primary renews its lease, so it keeps the link open
-		if time.Sleep(2 * routertest.Patience); len(slow) == 0 {
+		time.Sleep(2 * routertest.Patience)
+		if len(slow) == 0 {
 			s.t.Fatal("the old link is still waiting for the slow send")
 		}
 		s.wantError(<-slow, core.ErrOutcomeUnknown)

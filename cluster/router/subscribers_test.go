@@ -252,7 +252,8 @@ func TestOneOfConcurrentSubscribersIsLastOnPartitionedQueue(t *testing.T) {
 		for _, s := range []*subscriber{f.subscribe(1, "q", core.AttachOptions{}), f.subscribe(2, "q", core.AttachOptions{})} {
 			leaving.Go(func() { last.CompareAndSwap(false, s.Close()) })
 		}
-		if leaving.Wait(); !last.Load() {
+		leaving.Wait()
+		if !last.Load() {
 			t.Fatal("no subscriber was reported as the last")
 		}
 	}

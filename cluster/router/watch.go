@@ -68,7 +68,8 @@ func (k *conn) wake(id uint64) {
 	k.mu.Lock()
 	rw := k.watchByID[id]
 	if rw != nil {
-		if rw.woken = true; rw.state != watchReceiving {
+		rw.woken = true
+		if rw.state != watchReceiving {
 			rw.state = watchReady
 		}
 	}
@@ -192,7 +193,8 @@ func (w *servedWatch) close() {
 }
 
 func (w *servedWatch) unlock() {
-	if w.mu.Unlock(); w.closed.Load() {
+	w.mu.Unlock()
+	if w.closed.Load() {
 		w.close()
 	}
 }

@@ -137,7 +137,8 @@ func (s *reconnectStorm) connect(ctx context.Context, device int) bool {
 		return false
 	}
 	s.connected.Add(1)
-	if _, _ = io.Copy(io.Discard, c.conn); ctx.Err() == nil {
+	_, _ = io.Copy(io.Discard, c.conn)
+	if ctx.Err() == nil {
 		s.displaced.Add(1)
 	}
 	return true

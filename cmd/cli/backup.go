@@ -123,9 +123,11 @@ func newProgress(out io.Writer, verb string, total int64) *progress {
 }
 
 func (p *progress) Write(b []byte) (int, error) {
-	if p.done += int64(len(b)); time.Since(p.printed) >= progressInterval {
+	p.done += int64(len(b))
+	if time.Since(p.printed) >= progressInterval {
 		text := bytesText(p.done)
-		if p.printed = time.Now(); p.total > 0 {
+		p.printed = time.Now()
+		if p.total > 0 {
 			text += " of " + bytesText(p.total)
 		}
 		printEscaped(p.out, "%s %s\n", p.verb, text)

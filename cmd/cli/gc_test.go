@@ -35,7 +35,8 @@ func TestBurstEndsOnceAfterQuietPeriod(t *testing.T) {
 		var got []int
 		total := uint64(0)
 		for i, n := range c.mib {
-			if total += n << 20; d.ended(total) {
+			total += n << 20
+			if d.ended(total) {
 				got = append(got, i)
 			}
 		}

@@ -215,7 +215,8 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 	}
 	m := addMover(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if m.req.Destination = args[1]; args[1] == "" {
+		m.req.Destination = args[1]
+		if args[1] == "" {
 			return failf(exitUsage, "the destination must not be empty")
 		}
 		return m.run(cmd, args[0])
@@ -233,7 +234,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	}
 	m := addMover(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if m.req.Delete, m.filter.IDs = true, append(m.filter.IDs, args[1:]...); m.filter.IsZero() {
+		m.req.Delete, m.filter.IDs = true, append(m.filter.IDs, args[1:]...)
+		if m.filter.IsZero() {
 			return failf(exitUsage, "give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
 		}
 		return m.run(cmd, args[0])

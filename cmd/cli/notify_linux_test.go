@@ -67,7 +67,8 @@ func serveInBackground(t *testing.T, args ...string) (stop func()) {
 		_ = w.Close()
 	}()
 	t.Cleanup(func() {
-		if <-ended; code != 0 {
+		<-ended
+		if code != 0 {
 			t.Errorf("broker exited with code %d:\n%s", code, &log)
 		}
 	})

@@ -48,7 +48,8 @@ func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.Top
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
 			return nil, failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
 		}
-		if all = append(all, page.Topics...); err != nil || page.Next == "" {
+		all = append(all, page.Topics...)
+		if err != nil || page.Next == "" {
 			return all, err
 		}
 		query.Set("after", page.Next)

@@ -257,7 +257,8 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	sub, err := conn.Subscribe(s.destination, stomp.AckClientIndividual,
 		stomp.SubscribeOpt.Header("prefetch-count", strconv.Itoa(s.prefetch)),
 		stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(1<<30)))
-	if s.conn = conn; err != nil {
+	s.conn = conn
+	if err != nil {
 		return conn.withExitCode(err)
 	}
 	// go-stomp delivers messages on the channel sub.C. When that channel is full, go-stomp stops reading from the

@@ -214,7 +214,8 @@ func (c *client) deleteRetained(ctx context.Context, filter string, dryRun bool)
 	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
 		var res admin.RetainedDeleted
 		err := c.do(ctx, http.MethodDelete, retainedPath+"?"+query.Encode(), nil, &res)
-		if n += res.Deleted; err != nil || res.Next == "" {
+		n += res.Deleted
+		if err != nil || res.Next == "" {
 			return n, err
 		}
 		query.Set("after", res.Next)

@@ -51,7 +51,8 @@ func (p *parser) includeInto(o *object, path []string) error {
 		return err
 	}
 	for range closing {
-		if p.skip(false); p.peek() != ')' {
+		p.skip(false)
+		if p.peek() != ')' {
 			return p.unexpected(")")
 		}
 		p.next()
@@ -65,7 +66,8 @@ func (s *session) include(inc Include, o *object, path []string, depth int) erro
 	if s.options.Include == nil {
 		return fail("include is not supported here")
 	}
-	if s.includes++; s.includes > maxIncludes {
+	s.includes++
+	if s.includes > maxIncludes {
 		return fail("too many includes, or an include cycle")
 	}
 	text, name, err := s.options.Include(inc)

@@ -61,7 +61,8 @@ type session struct {
 // a.b { include "x.conf" } gives the base [a b].
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
-	if s.bytes += len(text); s.bytes > MaxTextBytes {
+	s.bytes += len(text)
+	if s.bytes > MaxTextBytes {
 		return nil, p.fail(p.here(), "the input and its includes total more than %d bytes", MaxTextBytes)
 	}
 	if !utf8.ValidString(p.text) {
@@ -82,7 +83,8 @@ func (s *session) read(text []byte, name string, base []string, depth int) (*obj
 	if err != nil {
 		return nil, err
 	}
-	if p.skip(true); p.at < len(p.text) {
+	p.skip(true)
+	if p.at < len(p.text) {
 		return nil, p.unexpected("end of input")
 	}
 	return root, nil
@@ -179,7 +181,8 @@ func spaceAt(s string) int {
 //   - end is the closing byte, such as '}', which is also consumed. If it is 0, parsing runs to the end of the input.
 //   - path is the object's key path, or nil if the object is inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
-	if p.depth++; p.depth > maxDepth {
+	p.depth++
+	if p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
 	}
 	defer func() { p.depth-- }()
@@ -377,7 +380,8 @@ func (o *object) unresolved() bool {
 // array reads a list; its items are separated by commas or line ends.
 func (p *parser) array() (*node, error) {
 	list := &node{kind: nodeArray, pos: p.here()}
-	if p.depth++; p.depth > maxDepth {
+	p.depth++
+	if p.depth > maxDepth {
 		return nil, p.fail(list.pos, "nested more than %d levels deep", maxDepth)
 	}
 	defer func() { p.depth-- }()

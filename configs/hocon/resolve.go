@@ -29,7 +29,8 @@ type resolver struct {
 }
 
 func (r *resolver) spend(n int, at Pos) error {
-	if r.budget -= n; r.budget < 0 {
+	r.budget -= n
+	if r.budget < 0 {
 		return &Error{Pos: at, Message: "substitutions exceed the size limit"}
 	}
 	return nil
@@ -85,7 +86,8 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 		return nil, nil
 	}
 	n := f.history[i]
-	if r.depth++; r.depth > maxResolveDepth {
+	r.depth++
+	if r.depth > maxResolveDepth {
 		return nil, &Error{Pos: n.pos, Message: "substitutions are nested too deeply"}
 	}
 	outer, nested := r.active[f]

@@ -197,7 +197,8 @@ func parseRule(kind, rest string) (rule, error) {
 	case two && !known:
 		return u, fmt.Errorf("%q is not a valid permission for a %s", word, kind)
 	}
-	if u.set(u.pattern); u.queue {
+	u.set(u.pattern)
+	if u.queue {
 		return u, match.CheckGlobSyntax(u.pattern)
 	}
 	return u, match.CheckFilterSyntax(u.pattern)

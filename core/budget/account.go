@@ -111,7 +111,8 @@ func (a *Account) leaveLocked() bool {
 		return true
 	}
 	a.pool.add(-a.reported.Load())
-	if delete(u.accounts, a); len(u.accounts) == 0 {
+	delete(u.accounts, a)
+	if len(u.accounts) == 0 {
 		delete(a.pool.users, u.name)
 	}
 	return true
@@ -124,7 +125,8 @@ func (a *Account) Add(n int) {
 		return
 	}
 	if change := a.used.Add(int64(n)) - a.reported.Load(); max(change, -change) >= reportBytes {
-		if a.report(); n > 0 && a.Pending() {
+		a.report()
+		if n > 0 && a.Pending() {
 			a.pool.trimPending()
 		}
 	}

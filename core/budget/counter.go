@@ -88,7 +88,8 @@ func (c *Counter) Add(p Payer, n int) {
 	}
 	used, largest := c.payers[p], c.Capacity-c.Capacity/4
 	c.total += min(used+n, largest) - min(used, largest)
-	if c.payers[p] = used + n; used+n == 0 {
+	c.payers[p] = used + n
+	if used+n == 0 {
 		delete(c.payers, p)
 	}
 }

@@ -105,7 +105,8 @@ func (l *Limit) leaveIfEmpty(s *Share) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if s.user.shares--; s.user.shares == 0 {
+	s.user.shares--
+	if s.user.shares == 0 {
 		delete(l.users, s.user.name)
 	}
 	s.user = nil

@@ -31,7 +31,8 @@ func TestPendingAccountsEvictOnlyTheHeaviestAddress(t *testing.T) {
 			if !user.TryReserve(1<<20) || user.OverShare() {
 				t.Error("pending accounts hold up a logged-in client")
 			}
-			if p.trimPending(); p.Stats().Used > capacity {
+			p.trimPending()
+			if p.Stats().Used > capacity {
 				t.Error("pending accounts did not make room for a logged-in client")
 			}
 		})
@@ -49,7 +50,8 @@ func TestLoginsFitDuringAShortage(t *testing.T) {
 	}
 	a.SetUser("ann")
 	a.Close()
-	if hog.Close(); p.Stats().Used != 0 {
+	hog.Close()
+	if p.Stats().Used != 0 {
 		t.Errorf("%d bytes remain in use", p.Stats().Used)
 	}
 }

@@ -130,7 +130,8 @@ func (p *Pool) Run(ctx context.Context) {
 		}
 		p.trimPending()
 		used := p.used.Load()
-		if poll = nil; used > p.capacity {
+		poll = nil
+		if used > p.capacity {
 			poll = time.After(pollInterval)
 		}
 		p.mu.Lock()

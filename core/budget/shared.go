@@ -21,7 +21,8 @@ func (s *sharedBuffers) add(b []byte, n int) int {
 		s.holders = make(map[*byte]int)
 	}
 	n += s.holders[&b[0]]
-	if s.holders[&b[0]] = n; n == 0 {
+	s.holders[&b[0]] = n
+	if n == 0 {
 		delete(s.holders, &b[0])
 	}
 	return n

@@ -32,7 +32,8 @@ func (t *Turns) Take(user string, cancel <-chan struct{}) (end func()) {
 	leave := func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if u.callers--; u.callers == 0 {
+		u.callers--
+		if u.callers == 0 {
 			delete(t.users, user)
 		}
 	}

@@ -210,7 +210,8 @@ func DecodeChange(b []byte) (*Change, error) {
 	for i := range n {
 		c.Edits = append(c.Edits, Edit{})
 		e := &c.Edits[i]
-		if e.decodeBinary(&r, &last, c.Time); r.Failed {
+		e.decodeBinary(&r, &last, c.Time)
+		if r.Failed {
 			return nil, fmt.Errorf("decode edit %d (kind %d): %w", i, e.Kind, ErrCorrupt)
 		}
 	}

@@ -211,7 +211,8 @@ type session struct {
 
 func (s *session) removeLocked(key Key) {
 	holders := s.table.holders
-	if delete(holders[key.Space], key.Name); len(holders[key.Space]) == 0 {
+	delete(holders[key.Space], key.Name)
+	if len(holders[key.Space]) == 0 {
 		delete(holders, key.Space)
 	}
 	if s.released != nil {

@@ -98,7 +98,8 @@ func (all *reservations) hold(ctx context.Context, id, user string, committed ch
 			r = all.addLocked(id, user)
 		}
 	}
-	if r.holders++; r.idle != nil {
+	r.holders++
+	if r.idle != nil {
 		all.idle.Remove(r.idle)
 		r.idle = nil
 	}
@@ -112,7 +113,8 @@ func (all *reservations) release(r *reservation) {
 	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if r.holders--; r.holders == 0 {
+	r.holders--
+	if r.holders == 0 {
 		r.idle, r.idleSince = all.idle.PushBack(r), time.Now()
 	}
 }
@@ -181,7 +183,8 @@ func (all *reservations) commitLocked(put map[string][]byte, drop []*reservation
 	for _, r := range drop {
 		all.idle.Remove(r.idle)
 		delete(all.byID, r.id)
-		if all.perUser[r.user]--; all.perUser[r.user] == 0 {
+		all.perUser[r.user]--
+		if all.perUser[r.user] == 0 {
 			delete(all.perUser, r.user)
 		}
 	}

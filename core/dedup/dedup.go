@@ -191,12 +191,14 @@ func (s *Store) insertLocked(p *producer) {
 // unpinLocked undoes pinLocked, and removes the producers that have no stored record.
 func (s *Store) unpinLocked(pinned ...*producer) {
 	for _, p := range pinned {
-		if p.pins--; p.pins > 0 || len(p.accepted) > 0 {
+		p.pins--
+		if p.pins > 0 || len(p.accepted) > 0 {
 			continue
 		}
 		delete(s.producers, p.key)
 		recent := s.users[p.key.user()]
-		if recent.Remove(p.element); recent.Len() == 0 {
+		recent.Remove(p.element)
+		if recent.Len() == 0 {
 			delete(s.users, p.key.user())
 		}
 	}

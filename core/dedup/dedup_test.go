@@ -254,7 +254,8 @@ func BenchmarkCommit(b *testing.B) {
 			for b.Loop() {
 				inFlight <- struct{}{}
 				tx := n.client.Begin()
-				if seq++; deduplicate {
+				seq++
+				if deduplicate {
 					tx.Deduplicate("ID:host-40001-1700000000000-1:1:1:1", seq)
 				}
 				if err := errors.Join(tx.Publish("q", m), tx.CommitAsync(done)); err != nil {

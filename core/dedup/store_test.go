@@ -12,7 +12,8 @@ type records map[string][]byte
 
 func (all records) write(changes []Record) error {
 	for _, r := range changes {
-		if all[r.Name] = r.Value; r.Value == nil {
+		all[r.Name] = r.Value
+		if r.Value == nil {
 			delete(all, r.Name)
 		}
 	}

@@ -75,7 +75,8 @@ func checkRoundTrips(t *testing.T, text string) {
 func TestShortNamesRoundTrip(t *testing.T) {
 	var extend func(text string, more int)
 	extend = func(text string, more int) {
-		if checkRoundTrips(t, text); more > 0 {
+		checkRoundTrips(t, text)
+		if more > 0 {
 			for _, piece := range []string{"%", "25", "2", "2F", "2E", "2A", "24", "23", ".", "/", "*", ">", "#", ",", "$", "SYS"} {
 				extend(text+piece, more-1)
 			}

@@ -106,7 +106,8 @@ func (n *node[V]) remove(filter string, more bool, v V) bool {
 	case level == "+":
 		n.plus = nil
 	case n.many != nil:
-		if delete(n.many, level); len(n.many) == 0 {
+		delete(n.many, level)
+		if len(n.many) == 0 {
 			n.many = nil
 		}
 	default:
@@ -195,7 +196,8 @@ func (s *set[V]) remove(x V) bool {
 		delete(v.index, x)
 	}
 	clear(v.list[last:])
-	if v.list = v.list[:last]; last == 0 {
+	v.list = v.list[:last]
+	if last == 0 {
 		s.items = nil
 	}
 	return true

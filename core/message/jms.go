@@ -139,7 +139,8 @@ func (s *Stored) Envelope() (Envelope, bool) {
 		r := change.Reader{Rest: a.Value}
 		id := r.Take(envelopeIDBytes)
 		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes(), Transaction: int64(r.Uvarint()), Text: a.Type == textEnvelopeType}
-		if e.Private = r.Rest; len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
+		e.Private = r.Rest
+		if len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
 			e.MessageID = nil
 		}
 		if !r.Failed {

@@ -127,7 +127,8 @@ func parseTopicDestination(destination string) (topic string, ok bool) {
 // once, the last value wins.
 func (s *Stored) property(name string) (value []byte) {
 	s.Attributes(func(a Attribute) bool {
-		if s.Normalize(&a); a.Kind == AttributeProperty && a.Name == name {
+		s.Normalize(&a)
+		if a.Kind == AttributeProperty && a.Name == name {
 			value = a.Value
 		}
 		return true

@@ -194,7 +194,8 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 		if role == JMSProperty && a.Name != name {
 			continue
 		}
-		if x.Steps -= len(a.Name) / 64; x.s.JMSRole(&a) == role {
+		x.Steps -= len(a.Name) / 64
+		if x.s.JMSRole(&a) == role {
 			return typedValue(&a, role)
 		}
 	}

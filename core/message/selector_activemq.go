@@ -64,7 +64,8 @@ const maxReplyToBytes = 1 << 10
 // replyTo returns the URI of the message's reply destination, such as "queue://replies".
 func (x *SelectorEnv) replyTo() selector.Value {
 	for a := range x.s.AttributeViews {
-		if x.Steps -= len(a.Name) / 64; x.s.JMSRole(&a) != JMSReplyTo || len(a.Value) > maxReplyToBytes {
+		x.Steps -= len(a.Name) / 64
+		if x.s.JMSRole(&a) != JMSReplyTo || len(a.Value) > maxReplyToBytes {
 			continue
 		}
 		if a.Kind == AttributeProperty {

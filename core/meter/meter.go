@@ -59,7 +59,8 @@ type Totals struct {
 
 // addQueue adds a stored queue to the totals if sign is 1, and subtracts the queue if sign is -1. It ignores Counters.
 func (t *Totals) addQueue(sign int, internal bool, messages int64, arrived uint64) {
-	if t.Queues += sign; internal {
+	t.Queues += sign
+	if internal {
 		t.Internal += sign
 	}
 	t.Messages += int64(sign) * messages
@@ -257,11 +258,13 @@ func (t *Table) Scan(next func(after string) (more bool, err error)) error {
 func (t *Table) Scanned(name string, b *Backlog) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.scannedTo = name; b == nil {
+	t.scannedTo = name
+	if b == nil {
 		return
 	}
 	m := new(Meter)
-	if m.SetBacklog(*b); t.unloaded < m.limit() {
+	m.SetBacklog(*b)
+	if t.unloaded < m.limit() {
 		t.byName[name] = m
 		t.unloaded++
 	} else {

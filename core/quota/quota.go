@@ -134,7 +134,8 @@ func (l *Ledger) addLocked(user string, r Resource, n int64) {
 	if l.used[r] == nil {
 		l.used[r] = make(map[string]int64)
 	}
-	if l.used[r][user] += n; l.used[r][user] == 0 {
+	l.used[r][user] += n
+	if l.used[r][user] == 0 {
 		delete(l.used[r], user)
 	}
 }

@@ -220,7 +220,8 @@ func (q *queueRepair) add(r change.Ref, received bool) {
 // writeQueue writes the record, indexes, lanes and counts of a queue.
 func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	if q.name == "" {
-		if q.name = fmt.Sprintf("salvaged-%x", uint64(qid)); q.kind == settings.KindFIFO {
+		q.name = fmt.Sprintf("salvaged-%x", uint64(qid))
+		if q.kind == settings.KindFIFO {
 			q.name += ".fifo" // SQS requires this suffix
 		}
 	}

@@ -59,7 +59,8 @@ func (s *Selector) measure(n *node) {
 func (p *pattern) steps(n int) int {
 	fixed, search := 0, 0
 	for i, one := range p.segments {
-		switch fixed += len(one.parts); {
+		fixed += len(one.parts)
+		switch {
 		case i == 0 || i == len(p.segments)-1:
 		case one.finder != nil:
 			search = max(search, n*(1+one.finder.last/128))

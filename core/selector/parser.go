@@ -155,7 +155,8 @@ func (p *parser) wantNumber(n *node, at int) error {
 
 // nest increments the nesting depth and enforces maxDepth.
 func (p *parser) nest() error {
-	if p.depth++; p.depth > maxDepth {
+	p.depth++
+	if p.depth > maxDepth {
 		return syntaxError(p.token.at, "nested deeper than %d", maxDepth)
 	}
 	return nil

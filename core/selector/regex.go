@@ -31,7 +31,8 @@ func (p *parser) call(name token) (_ *node, err error) {
 	if p.token.kind != tokenString {
 		return nil, p.unexpected("a pattern in quotes")
 	}
-	if p.classes += strings.Count(strings.ToLower(p.token.text), `\p`); p.classes > maxUnicodeClasses {
+	p.classes += strings.Count(strings.ToLower(p.token.text), `\p`)
+	if p.classes > maxUnicodeClasses {
 		return nil, syntaxError(p.token.at, "too many Unicode classes, limit %d", maxUnicodeClasses)
 	}
 	if n.regex, err = newRegex(p.token); err == nil {

@@ -109,7 +109,8 @@ func Parse(text string) (*Selector, error) {
 		n.name = name
 	}
 	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
-	if s.measure(root); s.cost > MaxCost {
+	s.measure(root)
+	if s.cost > MaxCost {
 		return nil, fmt.Errorf("%w: too costly: it counts %d toward quotas.fanout, limit %d; use IN, or fewer LIKE conditions",
 			ErrSyntax, (s.cost+fanoutSteps-1)/fanoutSteps, MaxCost/fanoutSteps)
 	}

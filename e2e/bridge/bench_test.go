@@ -63,7 +63,8 @@ func produce(b *testing.B, addr, queue string, n, window int) time.Duration {
 		case *wire.Flow:
 			granted = max(granted, int(body.DeliveryCount.N+body.Credit.N))
 		case *wire.Disposition:
-			if confirmed += int(body.Last.Or(body.First)-body.First) + 1; body.State.Outcome != wire.TypeAccepted {
+			confirmed += int(body.Last.Or(body.First)-body.First) + 1
+			if body.State.Outcome != wire.TypeAccepted {
 				b.Fatalf("the broker refused a message: %+v", body.State)
 			}
 		}

@@ -42,7 +42,8 @@ func jmsConsumer(t *testing.T, addr, queue string, info wire.ConsumerInfo) consu
 	must(t, err)
 	return consumer{close: c.Close, poll: func() []string {
 		d, err := c.Receive(waitTimeout)
-		if must(t, err); d == nil {
+		must(t, err)
+		if d == nil {
 			return nil
 		}
 		must(t, c.Ack(d))
@@ -60,7 +61,8 @@ func sqsConsumer(t *testing.T, addr, queue string, waitSeconds int) consumer {
 	url := "http://" + addr + "/000000000000/" + queue
 	return consumer{close: c.Conn.Close, poll: func() []string {
 		got, err := c.Receive(url, 1, waitSeconds)
-		if must(t, err); len(got) == 0 {
+		must(t, err)
+		if len(got) == 0 {
 			time.Sleep(pollInterval)
 			return nil
 		}

@@ -196,7 +196,8 @@ func (f *faultFixture) check(r *route, fault string, remoteCrashed bool) (repeat
 			last[n%faultGroups] = n
 		}
 	}
-	if f.t.Logf("%s: %s repeated %d messages", fault, r.queue(), repeats); repeats > limit {
+	f.t.Logf("%s: %s repeated %d messages", fault, r.queue(), repeats)
+	if repeats > limit {
 		f.t.Errorf("%s: %s may repeat at most %d messages", fault, r.queue(), limit)
 	}
 	return repeats

@@ -131,7 +131,8 @@ func (a api) call(request string, in, out any) error {
 	if err != nil {
 		return err
 	}
-	if req.Header.Set("Content-Type", "application/json"); a.token != "" {
+	req.Header.Set("Content-Type", "application/json")
+	if a.token != "" {
 		req.Header.Set("Authorization", "Bearer "+a.token)
 	}
 	res, err := (&http.Client{Timeout: waitTimeout}).Do(req)

@@ -202,7 +202,8 @@ func (r amqpRemote) testChangingDemand(t *testing.T) {
 	client := r.dial(t)
 	client.send(r.prefix+"demand", amqpNumbers(0, n))
 	local := r.bridge(t, r.addr, "in", "demand", "on_demand: true, window: 10")
-	if local.awaitLinks(bridge.StateIdle); local.stats("demand").Enqueued != 0 {
+	local.awaitLinks(bridge.StateIdle)
+	if local.stats("demand").Enqueued != 0 {
 		t.Fatal("messages moved without a consumer")
 	}
 	var bodies []string
@@ -220,7 +221,8 @@ func (r amqpRemote) testChangingDemand(t *testing.T) {
 			t.Errorf("message %s has %d failed deliveries", m.GetData(), m.Header.DeliveryCount)
 		}
 	}
-	if must(t, coversNumbers(append(bodies, amqpBodies(left)...), n, 0)); len(left) == 0 {
+	must(t, coversNumbers(append(bodies, amqpBodies(left)...), n, 0))
+	if len(left) == 0 {
 		t.Error("the bridge took all messages, although the consumer did not want them")
 	}
 }

@@ -147,7 +147,8 @@ func startCutter(t *testing.T, target string) string {
 	})
 	t.Cleanup(func() { // runs after the site, which is started later, has been killed
 		listener.Close()
-		if running.Wait(); c.bytes.Load() < remoteCuts*remoteCutBytes {
+		running.Wait()
+		if c.bytes.Load() < remoteCuts*remoteCutBytes {
 			t.Errorf("only %d bytes were sent, which is too few for %d cuts", c.bytes.Load(), remoteCuts)
 		}
 	})

@@ -154,7 +154,8 @@ func sqsTake(t *testing.T, c *harness.SQSClient, url string, n int) (all []harne
 	await(t, fmt.Sprintf("%d messages from %s", n, url), func() error {
 		for len(all) < n {
 			batch, err := c.Receive(url, min(n-len(all), sqsBatch), 1)
-			if must(t, err); len(batch) == 0 {
+			must(t, err)
+			if len(batch) == 0 {
 				return fmt.Errorf("got %d", len(all))
 			}
 			var entries []map[string]string

@@ -70,7 +70,8 @@ func TestStompJSSurvivesFailover(t *testing.T) {
 	}
 	killed := false
 	for lines := bufio.NewScanner(stdout); lines.Scan(); {
-		if killed = killed || lines.Text() == "KILL"; lines.Text() == "KILL" {
+		killed = killed || lines.Text() == "KILL"
+		if lines.Text() == "KILL" {
 			primary.kill()
 			tc.logEvent("killed the primary, " + primary.name)
 			continue
@@ -188,7 +189,8 @@ func TestAWSSDKSurvivesFailover(t *testing.T) {
 	primary.kill()
 	tc.logEvent("killed the primary, " + primary.name)
 	load.Wait()
-	if taken.check(t, groups, messages); taken.count() != groups*messages {
+	taken.check(t, groups, messages)
+	if taken.count() != groups*messages {
 		t.Errorf("deleted %d messages, want %d", taken.count(), groups*messages)
 	}
 	if first.failed > 0 {

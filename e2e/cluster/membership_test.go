@@ -60,7 +60,8 @@ func (m *member) remove(target *member) {
 		_, err := runBroker(m.t, "cluster", "remove", target.name, "--admin", m.admin)
 		return err
 	})
-	if target.awaitExit(); running && target.process.Err != nil {
+	target.awaitExit()
+	if running && target.process.Err != nil {
 		m.t.Errorf("removed node %s exited with %v:\n%s", target.name, target.process.Err, target.outputTail())
 	}
 }

@@ -308,7 +308,8 @@ func (b *mixedChecker) mayRedrive(queue string) bool {
 }
 
 func (b *mixedChecker) fail(e *mixedEntry, limit int, limited bool) {
-	if e.failures++; limited && e.failures > limit && !b.inFailover {
+	e.failures++
+	if limited && e.failures > limit && !b.inFailover {
 		b.violateLocked("delivery of %s failed %d times without dead-lettering; the limit is %d", e.key, e.failures, limit)
 	}
 }

@@ -163,7 +163,8 @@ func (s *mixedSTOMP) recordDeliveries() error {
 		if !sub.browseStart.IsZero() {
 			// The broker ends a browse with a marker frame that has a "browser" header. The marker is not a real
 			// message, so do not pass it to the checker.
-			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" {
+			a.requestedAt = sub.browseStart
+			if f.Headers["browser"] == "" {
 				s.checker.browsed(a)
 			}
 			continue

@@ -337,7 +337,8 @@ func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
 	if err != nil {
 		tc.t.Fatalf("no broker became the primary: %v\nlast status: %v", err, last)
 	}
-	if standby = tc.a; primary == tc.a {
+	standby = tc.a
+	if primary == tc.a {
 		standby = tc.b
 	}
 	tc.logEvent("the primary is " + primary.name)

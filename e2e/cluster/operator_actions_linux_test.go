@@ -131,7 +131,8 @@ func (s *soak) replace(sh *soakShard, old *member) *member {
 // keepReplaced kills a replaced node and keeps its data for startReplacedNode.
 func (s *soak) keepReplaced(sh *soakShard, old *member) {
 	old.kill()
-	if sh.replacedName = old.name; sh.replacedDir == "" {
+	sh.replacedName = old.name
+	if sh.replacedDir == "" {
 		sh.replacedDir = filepath.Join(s.t.TempDir(), "replaced")
 	}
 	s.copyDir(old.dataDir(), sh.replacedDir)

@@ -226,7 +226,8 @@ func TestOperatorChecks(t *testing.T) {
 	fifo := func(time int64, id string, sequence uint64) []history.Op {
 		ops := slices.Concat(send(time, id), consume(time+2, id, "handle of "+id))
 		for i := range ops {
-			if ops[i].Queue, ops[i].Group = loadFIFO, id; ops[i].Kind != history.Delete {
+			ops[i].Queue, ops[i].Group = loadFIFO, id
+			if ops[i].Kind != history.Delete {
 				ops[i].Sequence = sequence
 			}
 		}

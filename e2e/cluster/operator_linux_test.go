@@ -248,7 +248,8 @@ func (sh *soakShard) report(violations []string) {
 	counts := map[string]int{}
 	for _, v := range violations {
 		kind, _, _ := strings.Cut(v, ":")
-		if counts[kind]++; counts[kind] <= 3 && len(counts) <= harness.MaxViolations {
+		counts[kind]++
+		if counts[kind] <= 3 && len(counts) <= harness.MaxViolations {
 			sh.t.Errorf("shard %d: %s", sh.number, v)
 		}
 	}

@@ -44,7 +44,8 @@ func takeAll(t *testing.T, c *harness.SQSClient, queue string) (all []harness.SN
 	t.Helper()
 	for url := "http://localhost/000000000000/" + queue; ; {
 		got, err := c.Receive(url, 10, 0)
-		if must(t, err); len(got) == 0 {
+		must(t, err)
+		if len(got) == 0 {
 			return all
 		}
 		var entries []map[string]string
@@ -76,7 +77,8 @@ func (p *snsPublisher) run(t *testing.T, addrs []string, stop *atomic.Bool) {
 			var out harness.XML
 			if out, err = c.SNS().Publish(p.topic, text, params...); err == nil {
 				p.sequences = append(p.sequences, out.Text("SequenceNumber"))
-				if p.acknowledged.Add(1); stop.Load() {
+				p.acknowledged.Add(1)
+				if stop.Load() {
 					_ = c.Conn.Close()
 					return
 				}
@@ -105,9 +107,11 @@ func (p *snsPublisher) check(t *testing.T, queue string, all []harness.SNSMessag
 		}
 	}
 	have := slices.Clone(got)
-	if slices.Sort(got); !strings.HasSuffix(queue, ".fifo") {
+	slices.Sort(got)
+	if !strings.HasSuffix(queue, ".fifo") {
 		slices.Sort(want)
-		if have = got; !strings.HasSuffix(p.topic, ".fifo") {
+		have = got
+		if !strings.HasSuffix(p.topic, ".fifo") {
 			have = slices.Compact(slices.Clone(got))
 		}
 	}
@@ -282,7 +286,8 @@ func TestSNSCallsNoPortOfTheCluster(t *testing.T) {
 	tc.awaitStandby()
 	primary, standby := tc.awaitPrimary("")
 	c, ports := harness.DialSQS(t, primary.process).SNS(), listeningPorts(primary.process.PID())
-	if must(t, c.CreateTopic("news")); ports == nil {
+	must(t, c.CreateTopic("news"))
+	if ports == nil {
 		t.Skip("the test needs /proc")
 	}
 	for _, port := range ports {

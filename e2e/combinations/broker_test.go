@@ -161,7 +161,8 @@ func startBroker(t *testing.T, sharded bool) *broker {
 }
 
 func (b *broker) check(err error) {
-	if b.t.Helper(); err != nil {
+	b.t.Helper()
+	if err != nil {
 		b.t.Fatal(err)
 	}
 }

@@ -303,7 +303,8 @@ func (q *model) settle(m *stored, ack bool) {
 	if ack {
 		return
 	}
-	switch m.failed++; {
+	m.failed++
+	switch {
 	case q.has(deadLetters) && m.failed == maxReceives, q.has(temporary) && q.protocol.noTemporaryRetries:
 		m.dead = true
 	case q.has(redelivery):
@@ -317,7 +318,8 @@ func (q *model) settle(m *stored, ack bool) {
 func (q *model) leave(c *consumer) {
 	q.consumers = slices.DeleteFunc(q.consumers, func(other *consumer) bool { return other == c })
 	for _, m := range c.held {
-		if m.holder = nil; q.protocol.leavesUncounted {
+		m.holder = nil
+		if q.protocol.leavesUncounted {
 			m.deliveries--
 		}
 		if q.protocol.resends && q.has(durable) {

@@ -68,7 +68,8 @@ func (c *mqttClient) read(deliver func(delivery)) error {
 			return cmp.Or(err, readErr)
 		}
 		err = pk.FixedHeader.Decode(head)
-		switch pk.FixedHeader.Remaining = n; pk.FixedHeader.Type {
+		pk.FixedHeader.Remaining = n
+		switch pk.FixedHeader.Type {
 		case packets.Publish:
 			if err = pk.PublishDecode(body); err == nil {
 				deliver(delivery{id: string(pk.Payload), settle: func(ack bool) error {

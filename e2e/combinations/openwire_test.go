@@ -141,7 +141,8 @@ func (c *openWireClient) begin() error {
 
 func (c *openWireClient) end(commit bool) error {
 	cmd := &wire.TransactionInfo{TransactionID: c.transaction, Operation: wire.TxRollback}
-	if c.transaction = (wire.TransactionID{}); commit {
+	c.transaction = (wire.TransactionID{})
+	if commit {
 		cmd.Operation = wire.TxCommitOnePhase
 	}
 	return c.do(cmd)

@@ -161,7 +161,8 @@ func (s *scenario) prepare() {
 		})
 	}
 	if s.has(durable) {
-		if s.join(s.consumers()[0]); s.err == nil {
+		s.join(s.consumers()[0])
+		if s.err == nil {
 			s.leave(s.sessions[0])
 		}
 	}
@@ -289,7 +290,10 @@ func (s *scenario) work(seconds, n int) {
 			for _, m := range slices.Clone(c.held[:min(n, len(c.held))]) {
 				if m.failed < m.failures {
 					s.settle(c, false, m)
-				} else if accepted = append(accepted, m); !s.transacted() {
+					continue
+				}
+				accepted = append(accepted, m)
+				if !s.transacted() {
 					s.settle(c, true, m)
 				}
 			}
@@ -360,7 +364,8 @@ func (s *scenario) rollBack(c *session, m *stored) (rejected bool) {
 	}
 	s.stage(c, true, m)
 	s.asReceiver(c.name+" rolls back", func() error {
-		if m.credited = s.model.protocol.keepsCredit; rejected {
+		m.credited = s.model.protocol.keepsCredit
+		if rejected {
 			s.model.settle(m, false)
 		}
 		return c.client.(transactor).end(false)
@@ -386,7 +391,8 @@ func (s *scenario) checkDeadLetters() {
 		for _, m := range page {
 			got = append(got, string(m.Body))
 		}
-		if slices.Sort(got); !slices.Equal(got, s.model.deadLetters()) {
+		slices.Sort(got)
+		if !slices.Equal(got, s.model.deadLetters()) {
 			return fmt.Errorf("the dead letters are %v, want %v", got, s.model.deadLetters())
 		}
 		return nil

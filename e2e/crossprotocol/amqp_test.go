@@ -73,7 +73,8 @@ func (c amqpClient) trySend(address string, m amqpMessage) error {
 	}
 	fields := make([]wire.Value, amqpGroupID+1)
 	for i, text := range m.fields {
-		if fields[i] = amqptest.String(text); i == amqpContentType {
+		fields[i] = amqptest.String(text)
+		if i == amqpContentType {
 			fields[i] = wire.Symbol(text)
 		}
 	}

@@ -33,7 +33,8 @@ func topicsKeepTheirNames(t *testing.T, n *harness.Node) {
 		sender.Must(t, "SEND", name, "destination", "/topic/"+name, "reply-to", "/topic/"+name)
 		for range 2 {
 			d, h := jms.dispatch(), stomp.Next(t).Headers
-			if jms.must(jms.Ack(d)); d.Message.Destination.Name != name || d.Message.ReplyTo.Name != name || h["destination"] != "/topic/"+name || h["reply-to"] != "/topic/"+name {
+			jms.must(jms.Ack(d))
+			if d.Message.Destination.Name != name || d.Message.ReplyTo.Name != name || h["destination"] != "/topic/"+name || h["reply-to"] != "/topic/"+name {
 				t.Errorf("a message to %s reached JMS as %v with the reply topic %v, and STOMP as %v", name, d.Message.Destination, d.Message.ReplyTo, h)
 			}
 		}

@@ -146,7 +146,8 @@ func snsToSubscribers(t *testing.T, n *harness.Node) {
 			t.Errorf("MQTT got %v, want the message with the user properties %v", got, want)
 		}
 		frame := stomp.Next(t)
-		if wantHeaders(t, frame, headers{"destination": "/topic/" + dotted, "total": "5", snsSubject: "New", "JMSXGroupID": "g"}); frame.Body != body {
+		wantHeaders(t, frame, headers{"destination": "/topic/" + dotted, "total": "5", snsSubject: "New", "JMSXGroupID": "g"})
+		if frame.Body != body {
 			t.Errorf("STOMP got the body %q, want %q", frame.Body, body)
 		}
 		jms.expect(jmswire.TypeTextMessage, body, map[string]any{"total": int32(5), snsSubject: "New"})
@@ -244,7 +245,8 @@ func fifoTopicFromOtherProtocols(t *testing.T, n *harness.Node) {
 	last := ""
 	for _, e := range sns.envelopes(ordered, len(bodies)) {
 		if e.Message != "mqtt" { // MQTT has no groups, so the message is in another one
-			if got = append(got, e.Message); e.SequenceNumber <= last {
+			got = append(got, e.Message)
+			if e.SequenceNumber <= last {
 				t.Errorf("the sequence number of %+v does not exceed %s", e, last)
 			}
 			last = e.SequenceNumber

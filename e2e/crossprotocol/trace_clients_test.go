@@ -282,7 +282,8 @@ func postREST(t *testing.T, n *harness.Node, path string, in, out any) {
 	t.Helper()
 	body, err := json.Marshal(in)
 	must(t, err)
-	if body = post(t, "http://"+n.Admin+"/api/v1/"+path, "application/json", body); out != nil {
+	body = post(t, "http://"+n.Admin+"/api/v1/"+path, "application/json", body)
+	if out != nil {
 		must(t, json.Unmarshal(body, out))
 	}
 }

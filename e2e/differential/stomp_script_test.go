@@ -144,7 +144,8 @@ func (c *stompClient) read(n int, headers []string) string {
 			}
 		}
 	}
-	if c.reported = len(c.messages); failure != "timeout" {
+	c.reported = len(c.messages)
+	if failure != "timeout" {
 		words = append(words, failure)
 	}
 	return cmp.Or(strings.Join(words, " "), "nothing")

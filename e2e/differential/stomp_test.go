@@ -36,7 +36,8 @@ func TestSTOMP(t *testing.T) {
 			if i == 0 || cmp.Or(dialect, b.name) == b.name {
 				group.Go(func() error {
 					result, err := runSTOMP(b.address, name, lines[1:])
-					if cells[i] = "`" + result + "`"; err != nil {
+					cells[i] = "`" + result + "`"
+					if err != nil {
 						t.Errorf("%s on %s: %v", name, b.name, err)
 					}
 					return nil

@@ -165,7 +165,8 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 		if len(k.counts) >= last {
 			break
 		}
-		if reconnects++; r.IntN(2) == 0 {
+		reconnects++
+		if r.IntN(2) == 0 {
 			if err := p.Write(packets.NewControlPacket(packets.DISCONNECT)); err != nil {
 				t.Fatal(err)
 			}

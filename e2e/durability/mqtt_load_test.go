@@ -146,7 +146,8 @@ func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 		}
 		k.unreleased[m.PacketID] = body
 	}
-	if k.counts[body]++; k.counts[body] > 1 {
+	k.counts[body]++
+	if k.counts[body] > 1 {
 		if m.QoS == 2 {
 			k.violate("QoS 2 message %d was duplicated: packet ID %d, DUP %v, original packet ID %d", body, m.PacketID, m.Duplicate, k.firstIDs[body])
 		}

@@ -132,7 +132,8 @@ func (p *MQTTClient) Await(kind byte) (*packets.ControlPacket, error) {
 
 // NextPacketID allocates a nonzero packet ID.
 func (p *MQTTClient) NextPacketID() uint16 {
-	if p.lastID++; p.lastID == 0 {
+	p.lastID++
+	if p.lastID == 0 {
 		p.lastID = 1
 	}
 	return p.lastID

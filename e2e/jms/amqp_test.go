@@ -62,7 +62,8 @@ func TestAMQPSurvivesFailovers(t *testing.T) {
 	var duplicates int
 	for body := range app.bodies["sent"] {
 		copies := ledger[body] + app.bodies["received"][body]
-		if duplicates += max(copies-1, 0); copies == 0 {
+		duplicates += max(copies-1, 0)
+		if copies == 0 {
 			lost = append(lost, body)
 		}
 	}

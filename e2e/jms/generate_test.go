@@ -280,7 +280,8 @@ func (g *generator) close(c *consumer) {
 		g.endTransaction(c.session, pick(g, "commit", "rollback"))
 	}
 	g.add("close", c.name)
-	if c.closing = true; c.session.mode != "transacted" {
+	c.closing = true
+	if c.session.mode != "transacted" {
 		g.consumers = slices.DeleteFunc(g.consumers, func(o *consumer) bool { return o == c })
 	}
 }

@@ -56,7 +56,8 @@ func (c *amqpClient) read() {
 	switch body := f.Body.(type) {
 	case *wire.Transfer:
 		d := cmp.Or(c.partial, &amqptest.Delivery{ID: body.ID.N})
-		if d.Payload, c.partial = append(d.Payload, f.Payload...), d; !body.More {
+		d.Payload, c.partial = append(d.Payload, f.Payload...), d
+		if !body.More {
 			c.received, c.partial = append(c.received, d), nil
 		}
 	case *wire.Attach:
@@ -67,7 +68,8 @@ func (c *amqpClient) read() {
 			c.pending--
 		}
 	case *wire.Detach:
-		if c.pending--; !c.ignoresRefusals {
+		c.pending--
+		if !c.ignoresRefusals {
 			failure = body.Error
 		}
 	case *wire.Disposition:
@@ -115,7 +117,8 @@ func (c *amqpClient) coordinate(request wire.Descriptor, fields ...wire.Value) {
 func (c *amqpClient) create(d destination) {
 	if d.kind != queueKind && c.temporaries[d] == 0 {
 		a := amqptest.Sender("")
-		if a.Target.Dynamic = true; d.kind == tempTopicKind {
+		a.Target.Dynamic = true
+		if d.kind == tempTopicKind {
 			a.Target.Capabilities = []string{"temporary-topic"}
 		}
 		c.temporaries[d] = c.attach(a)
@@ -141,7 +144,8 @@ func (c *amqpClient) address(d destination) string {
 func (c *amqpClient) send(m message) {
 	const to, groupID = 2, 10 // positions in the properties section
 	fields := make([]wire.Value, groupID+1)
-	if fields[to] = amqptest.String(c.address(m.to)); m.group != "" {
+	fields[to] = amqptest.String(c.address(m.to))
+	if m.group != "" {
 		fields[groupID] = amqptest.String(m.group)
 	}
 	var properties []wire.Value

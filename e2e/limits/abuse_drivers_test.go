@@ -346,7 +346,8 @@ func (c *stompClient) send(m message) {
 			c.write("BEGIN", "", "transaction", strconv.Itoa(m.transaction))
 		}
 	}
-	if c.write("SEND", m.body, headers...); m.commit {
+	c.write("SEND", m.body, headers...)
+	if m.commit {
 		c.write("COMMIT", "", "transaction", strconv.Itoa(m.transaction))
 	}
 }
@@ -440,7 +441,8 @@ func (c *mqttClient) read() {
 	case *packets.Suback:
 		code = p.Reasons[0]
 	}
-	if c.pending--; code >= 0x80 {
+	c.pending--
+	if code >= 0x80 {
 		c.err = fmt.Errorf("%s with reason code 0x%02x", p.PacketType(), code)
 	}
 }
@@ -582,7 +584,8 @@ func (c *openWireClient) create(d destination) { c.resolve(d) }
 
 func (c *openWireClient) send(m message) {
 	out := c.conn.Text(c.resolve(m.to), m.body)
-	if out.GroupID, out.Compressed = m.group, m.compressed; m.compressed {
+	out.GroupID, out.Compressed = m.group, m.compressed
+	if m.compressed {
 		out.Content = []byte(m.body)
 	}
 	var properties wire.Map
@@ -609,7 +612,8 @@ func (c *openWireClient) send(m message) {
 			c.write(&wire.TransactionInfo{ConnectionID: c.id(), TransactionID: out.TransactionID})
 		}
 	}
-	if c.write(out); m.commit {
+	c.write(out)
+	if m.commit {
 		c.write(&wire.TransactionInfo{ConnectionID: c.id(), TransactionID: out.TransactionID, Operation: wire.TxCommitOnePhase})
 	}
 }
@@ -630,7 +634,8 @@ func (c *openWireClient) subscribe(s subscription) {
 	if s.poll {
 		info.PrefetchSize = 0
 	}
-	if c.write(info); s.poll {
+	c.write(info)
+	if s.poll {
 		c.write(&wire.MessagePull{ConsumerID: info.ConsumerID, Destination: info.Destination})
 	}
 }

@@ -88,7 +88,8 @@ func measureUnder(b *testing.B, in installation, options brokerOptions, l load) 
 	must(b, generator.Start())
 	defer func() { _, _ = generator.Process.Kill(), generator.Wait() }()
 	lines := bufio.NewScanner(stdout)
-	if lines.Scan(); lines.Text() != "started" {
+	lines.Scan()
+	if lines.Text() != "started" {
 		rest, _ := io.ReadAll(stdout)
 		b.Fatalf("the load generator failed: %s\n%s", lines.Text(), rest)
 	}
@@ -111,7 +112,8 @@ func measureSends(ctx context.Context, c client, d driver) (latencies []time.Dur
 	messages := victimMessages(d, 1000)
 	for i := 0; ctx.Err() == nil; i++ {
 		began := time.Now()
-		if c.send(messages[i%len(messages)]); c.sync() != nil {
+		c.send(messages[i%len(messages)])
+		if c.sync() != nil {
 			return nil, fmt.Errorf("the victim cannot send on %s: %w", d.name, c.sync())
 		}
 		took := time.Since(began)

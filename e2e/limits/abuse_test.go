@@ -143,7 +143,8 @@ func (r *runner) runCell(t *testing.T, c cell) {
 
 func (r *runner) broker(options brokerOptions, unused bool) *target {
 	b := r.idle
-	if r.idle = nil; b != nil && b.brokerOptions == options && !unused {
+	r.idle = nil
+	if b != nil && b.brokerOptions == options && !unused {
 		return b
 	} else if b != nil {
 		b.stop()
@@ -504,7 +505,8 @@ func (v *bystander) consume(l listener) (string, error) {
 		{"unsubscribe", topics, func() { c.unsubscribe(durable) }},
 	} {
 		if d.has&action.needs == action.needs {
-			if action.do(); c.sync() != nil {
+			action.do()
+			if c.sync() != nil {
 				return action.name, c.sync()
 			}
 		}

@@ -47,7 +47,8 @@ func BenchmarkSNSFanOut(b *testing.B) {
 			}
 		}
 		must(b, c.Conn.Close())
-		if b.ReportMetric(cpu[way]/float64(b.N*messages), way+"-cpu-µs/msg"); way != "binding" {
+		b.ReportMetric(cpu[way]/float64(b.N*messages), way+"-cpu-µs/msg")
+		if way != "binding" {
 			b.ReportMetric(cpu[way]/cpu["binding"], way+"/binding")
 		}
 	}

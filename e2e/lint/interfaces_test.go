@@ -21,7 +21,8 @@ func TestConfigurationKeys(t *testing.T) {
 	var lines []string
 	for prefix, table := range map[string]string{"": node, "queues.NAME.": queue} {
 		for _, m := range row.FindAllStringSubmatch(table, -1) {
-			if lines = append(lines, prefix+m[1]); m[2] != "" {
+			lines = append(lines, prefix+m[1])
+			if m[2] != "" {
 				lines = append(lines, m[1]+" "+m[2])
 			}
 		}

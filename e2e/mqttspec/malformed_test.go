@@ -71,7 +71,8 @@ func (s *spec) refused(packets []string, reasons ...byte) {
 		c := s.connect(specConnect{})
 		c.send(p)
 		before := s.Failed()
-		if c.expectClosed(reasons...); s.Failed() && !before {
+		c.expectClosed(reasons...)
+		if s.Failed() && !before {
 			s.Logf("the packet was %q", p)
 		}
 	}

@@ -340,7 +340,8 @@ func (s *spec) retained() {
 		m := all.receive()
 		got = append(got, fmt.Sprint(m.topic[len(m.topic)-1:], m.qos))
 	}
-	if slices.Sort(got); strings.Join(got, " ") != "00 11 21" {
+	slices.Sort(got)
+	if strings.Join(got, " ") != "00 11 21" {
 		s.Errorf("got %q, want 00, 11 and 21 (the first digit identifies the topic, and the second is the QoS)", got)
 	}
 	all.expectSilence()

@@ -228,7 +228,8 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 		}
 		size++
 		n |= int(b&0x7f) << shift
-		if shift += 7; b < 0x80 {
+		shift += 7
+		if b < 0x80 {
 			break
 		}
 		if shift > 21 {
@@ -237,7 +238,8 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 	}
 	body := make([]byte, n)
 	_, err = io.ReadFull(c.r, body)
-	if size += n; c.max > 0 && size > c.max {
+	size += n
+	if c.max > 0 && size > c.max {
 		c.s.Errorf("packet %#x is %d bytes, want at most %d", head, size, c.max)
 	}
 	return mqPacket{head, body, size}, err

@@ -62,7 +62,8 @@ func TestGuideMatchesTheExamples(t *testing.T) {
 	source, lines := "", 0
 	for _, file := range append(files, "../../plugins/example_test.go") {
 		text := readFile(t, file)
-		if source += text; !strings.HasSuffix(file, "_test.go") {
+		source += text
+		if !strings.HasSuffix(file, "_test.go") {
 			lines += strings.Count(text, "\n")
 		}
 	}

@@ -74,7 +74,8 @@ func startLoad(t *testing.T, r *rand.Rand, brokers []*harness.Member) *load {
 				defer c.disconnect()
 				for steps := 1; !l.stopped.Load(); steps++ {
 					step(c)
-					if time.Sleep(stepPause); steps%connectionUses == 0 {
+					time.Sleep(stepPause)
+					if steps%connectionUses == 0 {
 						c.disconnect()
 					}
 				}

@@ -72,7 +72,8 @@ func (c *client) sendSTOMP(queue string) {
 	}
 	sends := c.trySends(c.newSends(queue, pipelinedSends))
 	for deadline := time.Now().Add(waitTimeout); queue == fifoQueue && len(sends) > 0 && time.Now().Before(deadline); {
-		if time.Sleep(stepPause); c.connect() {
+		time.Sleep(stepPause)
+		if c.connect() {
 			sends = c.trySends(sends)
 		}
 	}
@@ -96,7 +97,8 @@ func (c *client) trySends(sends []history.Op) (unconfirmed []history.Op) {
 		if !ok {
 			return sends[i:]
 		}
-		if o.Outcome = history.OK; f.Headers["receipt-id"] != o.ID {
+		o.Outcome = history.OK
+		if f.Headers["receipt-id"] != o.ID {
 			o.Rejection = fmt.Sprintf("unexpected frame %+v", f)
 		}
 		c.record(o)
@@ -136,7 +138,8 @@ func (c *client) subscribe(queue string) {
 			o.Call, credits = credits[0], credits[1:]
 		}
 		d, poison := c.delivered(o, f.Body)
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			continue
 		}
 		d.Call = recorder.Now()

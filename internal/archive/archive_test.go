@@ -109,7 +109,8 @@ func FuzzRead(f *testing.F) {
 		left := int64(len(b))
 		err := read(bytes.NewReader(b), func(name string, contents io.Reader) error {
 			n, err := io.Copy(io.Discard, io.LimitReader(contents, left+1))
-			if left -= n; left < 0 || !filepath.IsLocal(name) || filepath.Base(name) != name {
+			left -= n
+			if left < 0 || !filepath.IsLocal(name) || filepath.Base(name) != name {
 				t.Fatalf("entry %q has %d bytes in an archive of %d", name, n, len(b))
 			}
 			return err

@@ -39,7 +39,8 @@ func (s *Shares) Release(user string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.total--
-	if s.users[user]--; s.users[user] == 0 {
+	s.users[user]--
+	if s.users[user] == 0 {
 		delete(s.users, user)
 	}
 }

@@ -174,7 +174,8 @@ func (t *Table) releaseLocked(s *Slot) {
 	t.setEvictableLocked(s, false)
 	s.address = nil
 	t.open--
-	if a.open--; a.open == 0 {
+	a.open--
+	if a.open == 0 {
 		delete(t.addresses, a.ip)
 	}
 }

@@ -175,7 +175,8 @@ func (x *explainer) fullConsumers() {
 		if x.Now-s.AckedAt < recent {
 			advice = "Messages move only as fast as it acknowledges them, so more consumers may help. " + advice
 		}
-		switch command = fmt.Sprint("broker connection ", command, " ", s.Receiver.Connection); {
+		command = fmt.Sprint("broker connection ", command, " ", s.Receiver.Connection)
+		switch {
 		case s.Stalled:
 			x.add("consumer_not_reading", advice, command, "The consumer on %v is not reading what the broker has sent to it.", &s.Receiver)
 		case s.Prefetch == 0:

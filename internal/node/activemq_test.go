@@ -130,7 +130,8 @@ func TestActiveMQExampleRedeliversSixTimes(t *testing.T) {
 			start := time.Now()
 			c.Must(t, "NACK", "", "id", m.Headers["ack"])
 			time.Sleep(delay - time.Second)
-			if m = c.Next(t); time.Since(start).Round(time.Second) != delay {
+			m = c.Next(t)
+			if time.Since(start).Round(time.Second) != delay {
 				t.Errorf("redelivered after %v, want %v", time.Since(start), delay)
 			}
 		}
@@ -145,7 +146,8 @@ func (n *exampleNode) consumeOverJMS(consumers ...wire.ConsumerInfo) *openwirete
 	n.t.Helper()
 	c, err := openwiretest.Connect(n.jms.Dial(n.t), wire.ConnectionInfo{UserName: "app", Password: "p", ClientID: "app"})
 	for _, info := range consumers {
-		if info.PrefetchSize = 10; err == nil {
+		info.PrefetchSize = 10
+		if err == nil {
 			_, err = c.Subscribe(info)
 		}
 	}

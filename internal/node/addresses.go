@@ -48,7 +48,8 @@ func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	if o.RelayAddr, err = resolve(o.GossipAddr.Addr().String(), c.RelayListen); err != nil {
 		return fmt.Errorf("cluster.relay_listen: %w", err)
 	}
-	if o.HostAddr = o.GossipAddr.Addr(); c.Advertise != "" {
+	o.HostAddr = o.GossipAddr.Addr()
+	if c.Advertise != "" {
 		o.Advertise, err = finder.Advertise(ctx, c.Advertise, o.GossipAddr)
 	} else if o.HostAddr.IsUnspecified() {
 		o.HostAddr, err = finder.Detect(ctx, replica.SeedHosts(c.Join))

@@ -39,7 +39,8 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.start(i)
-		if pipes = append(pipes, found[0]); i == 0 {
+		pipes = append(pipes, found[0])
+		if i == 0 {
 			continue // a node starts its server only once another node has responded
 		}
 		for _, pipe := range pipes[len(disks):] {

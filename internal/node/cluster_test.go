@@ -462,7 +462,8 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	// out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {
-		if kept = 1 - kept; tries == 120 {
+		kept = 1 - kept
+		if tries == 120 {
 			t.Fatal("no node accepted the reseed")
 		}
 		time.Sleep(500 * time.Millisecond)

@@ -183,7 +183,8 @@ func (e *connEntry) remove() {
 	r.shares.Release(cmp.Or(e.user, r.anonymousShare))
 	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
-	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {
+	r.counts[e.plugin.name]--
+	if r.counts[e.plugin.name] == 0 {
 		delete(r.counts, e.plugin.name)
 	}
 	if e.expiry != nil {

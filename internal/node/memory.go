@@ -124,7 +124,8 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		if full() {
 			runtime.GC() // measure again: the live heap size is updated only by a garbage collection
 		}
-		if streak++; !full() {
+		streak++
+		if !full() {
 			streak = 0
 		}
 		switch alarm := streak >= heapAlarmChecks; {

@@ -43,7 +43,8 @@ func ValidatePlugins(list []plugins.Plugin) error {
 		if seen[name] {
 			err = errors.New("duplicate name")
 		}
-		if seen[name] = true; err != nil {
+		seen[name] = true
+		if err != nil {
 			errs = append(errs, fmt.Errorf("plugin %q (%T): %w", name, p, err))
 		}
 	}

@@ -261,7 +261,8 @@ func TestOnlySelectedFrontendsStart(t *testing.T) {
 	for _, byEnabler := range []bool{false, true} {
 		a, b := newFake("a"), newFake("b")
 		selected := []string{"a"}
-		if b.disabled = byEnabler; byEnabler {
+		b.disabled = byEnabler
+		if byEnabler {
 			selected = nil
 			wantError(t, startError(t, broker.WithPlugins(b), broker.WithFrontends("b")), "disabled")
 		}

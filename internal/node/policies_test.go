@@ -328,7 +328,8 @@ func TestForeignWildcardsAreRefused(t *testing.T) {
 		{"acl_file", acl, "as in secret.*"},
 	} {
 		n, err := broker.Run(t.Context(), broker.WithFrontends("mqtt"), broker.Set("queues", "{q: {}}"), broker.Set(c[0], c[1]))
-		if wantError(t, err, c[2]); err == nil {
+		wantError(t, err, c[2])
+		if err == nil {
 			noError(t, n.Close())
 		}
 	}

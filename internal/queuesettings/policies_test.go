@@ -66,7 +66,8 @@ func TestPolicyForStandardQueuesSkipsFIFOQueues(t *testing.T) {
 	}
 	for kind, want := range map[settings.QueueKind]bool{settings.KindStandard: true, settings.KindPriority: true, settings.KindFIFO: false} {
 		c := settings.DefaultQueueConfig(kind)
-		if policies.Apply(settings.PolicyTarget{Name: "q"}, &c); (c.Retention == time.Hour) != want {
+		policies.Apply(settings.PolicyTarget{Name: "q"}, &c)
+		if (c.Retention == time.Hour) != want {
 			t.Errorf("a queue of kind %v has the retention %v; the policy should apply: %t", kind, c.Retention, want)
 		}
 	}

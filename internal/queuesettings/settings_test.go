@@ -23,7 +23,8 @@ func TestEverySettingIsMapped(t *testing.T) {
 		if err != nil {
 			t.Fatalf("decode a sample value for %s: %v", f.Key, err)
 		}
-		if want[f.Key] = value; f.OneOf != nil {
+		want[f.Key] = value
+		if f.OneOf != nil {
 			want[f.Key] = f.OneOf[len(f.OneOf)-1]
 		}
 	}

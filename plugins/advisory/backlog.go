@@ -125,7 +125,8 @@ func (b *backlog) take() (e *event.Event) {
 	}
 	who := ownerOf(e)
 	n := b.waiting[who]
-	if b.waiting[who] = (counts{n.prompt - taken.prompt, n.bulk - taken.bulk}); n == taken {
+	b.waiting[who] = (counts{n.prompt - taken.prompt, n.bulk - taken.bulk})
+	if n == taken {
 		delete(b.waiting, who)
 	}
 	return e

@@ -140,7 +140,8 @@ func TestTLSVerifiesBothSides(t *testing.T) {
 
 		p.settings.CertFile, p.settings.KeyFile = certFile, keyFile
 		state := bridge.StateBlocked
-		if p.settings.URLs[0] = "sqs://us-east-1?endpoint=https://" + ln.Addr().String(); r.protocol != "sqs" {
+		p.settings.URLs[0] = "sqs://us-east-1?endpoint=https://" + ln.Addr().String()
+		if r.protocol != "sqs" {
 			state, p.settings.URLs[0], p.settings.User, p.settings.Password = bridge.StateDisconnected, r.protocol+"s://"+ln.Addr().String(), "", ""
 		}
 		p.start()

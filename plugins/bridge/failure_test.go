@@ -191,7 +191,8 @@ func TestWrongPasswordDeadLettersNothing(t *testing.T) {
 		p.deadLetterAtOnce()
 		p.source.send(p.from, texts("m")...)
 		p.settings.Password = "hunter2"
-		if p.start(); r.protocol == "sqs" { // it has no connection
+		p.start()
+		if r.protocol == "sqs" { // it has no connection
 			p.reports(bridge.StateBlocked, "Signature")
 		} else {
 			p.reports(bridge.StateDisconnected, `refused the login of user "ann"`)
@@ -252,7 +253,8 @@ func TestSilentRemoteDeadLettersNothing(t *testing.T) {
 		p.source.send(p.from, texts("1")...)
 		p.recovers(1)
 		network.silent.Store(true)
-		if p.source.send(p.from, texts("2")...); r.direction == "out" {
+		p.source.send(p.from, texts("2")...)
+		if r.direction == "out" {
 			p.reports(bridge.StateBlocked, "has not confirmed")
 		}
 		if r.protocol == "sqs" {

@@ -72,7 +72,8 @@ func newSite(t *testing.T, name string, tune ...func(*core.Options)) *site {
 
 // BeforePublish rejects the messages whose body is "not for" followed by the site's name.
 func (s *site) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
-	if s.offered.Add(1); string(m.Body) == "not for "+s.name {
+	s.offered.Add(1)
+	if string(m.Body) == "not for "+s.name {
 		return errors.New("censored")
 	}
 	if f := s.accepting.Load(); f != nil {
@@ -109,7 +110,8 @@ func (s *site) frontend(protocol string) (f frontendtest.Plugin) {
 	case "mqtt":
 		f = mqtt.New()
 	default:
-		if f = sqs.New(); s.host.AuthRequired {
+		f = sqs.New()
+		if s.host.AuthRequired {
 			f.Config().(*sqs.Config).AccessKeys = []sqs.AccessKey{{ID: "ann", Secret: "secret"}}
 		}
 	}
@@ -307,7 +309,8 @@ func (s *site) peek(queue string) (all []core.Peeked) {
 			return nil
 		}
 		check(s.t, err)
-		if all, after = append(all, page...), next; len(page) == 0 || next == (core.PeekPos{}) {
+		all, after = append(all, page...), next
+		if len(page) == 0 || next == (core.PeekPos{}) {
 			return all
 		}
 	}
@@ -383,7 +386,8 @@ type pair struct {
 // newPair returns a pair whose link has not started. The options apply to the target's engine.
 func newPair(t *testing.T, r route, tune ...func(*core.Options)) *pair {
 	p := &pair{route: r, source: newSite(t, "source"), target: newSite(t, "target", tune...), from: "q"}
-	if p.local, p.far = p.source, p.target; r.direction == "in" {
+	p.local, p.far = p.source, p.target
+	if r.direction == "in" {
 		p.local, p.far = p.target, p.source
 	}
 	link := bridge.Link{Direction: r.direction, Queue: "q"}
@@ -403,7 +407,8 @@ func newPair(t *testing.T, r route, tune ...func(*core.Options)) *pair {
 // start starts the link, and waits until it takes the messages that the source sends.
 func (p *pair) start() {
 	p.local.t.Helper()
-	if p.local.connect(p.settings); p.topic {
+	p.local.connect(p.settings)
+	if p.topic {
 		p.source.awaitBindings(1)
 	}
 }

@@ -74,7 +74,8 @@ func TestMoreMessagesThanTheWindowCrossAndFreeTheirMemory(t *testing.T) {
 			bodies = append(bodies, fmt.Sprintf("%02d%*s", i, size, ""))
 		}
 		p.source.send(p.from, texts(bodies...)...)
-		if p.local.awaitCounts(bridge.Counts{Forwarded: n}); r.protocol == "sqs" { // its standard queues have no order
+		p.local.awaitCounts(bridge.Counts{Forwarded: n})
+		if r.protocol == "sqs" { // its standard queues have no order
 			p.target.holds("q", n)
 		} else {
 			p.target.expect("q", bodies...)
@@ -84,7 +85,8 @@ func TestMoreMessagesThanTheWindowCrossAndFreeTheirMemory(t *testing.T) {
 			t.Errorf("the link had an error: %s", status.LastError)
 		}
 		p.local.await("free memory", func() bool { used := p.local.host.Memory.Stats().Used; return max(used, -used) < 3*size })
-		if p.local.stop(); p.local.host.Memory.Stats().Used != 0 {
+		p.local.stop()
+		if p.local.host.Memory.Stats().Used != 0 {
 			t.Errorf("memory after the end = %+v", p.local.host.Memory.Stats())
 		}
 	})
@@ -134,7 +136,8 @@ func TestFIFOTargetDropsARepeatedMessage(t *testing.T) {
 		p.local.await("an error", func() bool { links := p.local.links(); return len(links) > 0 && links[0].LastError != "" })
 		network.down.Store(false)
 		p.source.expect("q.fifo")
-		if p.target.expect("q.fifo", "once"); p.target.offered.Load() < 2 {
+		p.target.expect("q.fifo", "once")
+		if p.target.offered.Load() < 2 {
 			t.Error("the message was not repeated")
 		}
 	})
@@ -255,7 +258,8 @@ func TestDeposedPrimaryForwardsNothing(t *testing.T) {
 		p.source.deposed.Store(true)
 		p.source.send(p.from, texts("m")...)
 		p.local.awaitState(bridge.StateBlocked, "")
-		if p.source.expect(p.waiting(), "m"); p.target.offered.Load() != 0 {
+		p.source.expect(p.waiting(), "m")
+		if p.target.offered.Load() != 0 {
 			t.Error("the message was forwarded")
 		}
 	})
@@ -268,7 +272,8 @@ func TestOnlyShardZeroRunsLinks(t *testing.T) {
 	p.start()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	if check(t, p.local.plugin.Run(ctx, p.local.engine)); ctx.Err() != nil || len(p.local.links()) != 0 || p.target.offered.Load() != 0 {
+	check(t, p.local.plugin.Run(ctx, p.local.engine))
+	if ctx.Err() != nil || len(p.local.links()) != 0 || p.target.offered.Load() != 0 {
 		t.Errorf("shard 1 ran the links %+v", p.local.links())
 	}
 }

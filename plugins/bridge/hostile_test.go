@@ -162,7 +162,8 @@ func TestHostileInputEndsTheConnection(t *testing.T) {
 		if text := s.awaitState(bridge.StateDisconnected, h.want).LastError; strings.Contains(text, "\x1b") {
 			t.Errorf("the error %q is not escaped", text)
 		}
-		if s.stop(); s.host.Memory.Stats().Used != 0 {
+		s.stop()
+		if s.host.Memory.Stats().Used != 0 {
 			t.Errorf("memory = %+v", s.host.Memory.Stats())
 		}
 	})
@@ -231,7 +232,8 @@ func TestHostileSQSResponseBlocksTheLinkUntilAPollSucceeds(t *testing.T) {
 		var polls atomic.Int32
 		proceed := make(chan struct{})
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if _, _ = io.Copy(io.Discard, r.Body); polls.Add(1) == 1 {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if polls.Add(1) == 1 {
 				fmt.Fprint(w, responses[want])
 				return
 			}
@@ -308,7 +310,8 @@ func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
 			}}})
 		}
 		close(sent)
-		if <-ctx.Done(); ctx.Err() == context.DeadlineExceeded {
+		<-ctx.Done()
+		if ctx.Err() == context.DeadlineExceeded {
 			t.Error("the driver has not noticed the end of the connection")
 		}
 	})

@@ -123,10 +123,12 @@ func (in *inbox) step(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if credit -= int(min(stats.Ready, int64(credit))); in.unwanted.Load() {
+		credit -= int(min(stats.Ready, int64(credit)))
+		if in.unwanted.Load() {
 			credit = 0
 		}
-		if tick = time.After(demandInterval); credit < window {
+		tick = time.After(demandInterval)
+		if credit < window {
 			tick = time.After(grantInterval)
 		}
 	}
@@ -220,7 +222,8 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 			batch[0].Err = err
 		default:
 			_ = in.receiver.Grant(0) // a failure ends the context
-			if in.status.block(in.queue, fmt.Errorf("store a message: %w", err)); !in.retry.wait(ctx) {
+			in.status.block(in.queue, fmt.Errorf("store a message: %w", err))
+			if !in.retry.wait(ctx) {
 				return context.Cause(ctx)
 			}
 		}

@@ -194,7 +194,8 @@ func (l *link) run(ctx context.Context, c *connection) {
 			}
 		}
 		for name, f := range flows {
-			if f.unwanted.Store(f.wantedAt != now); now.Sub(f.wantedAt) >= linger {
+			f.unwanted.Store(f.wantedAt != now)
+			if now.Sub(f.wantedAt) >= linger {
 				f.stop()
 				delete(flows, name)
 			}
@@ -213,10 +214,12 @@ func (f *flow) run(ctx context.Context) {
 		} else if err == nil {
 			err = f.send(attempt, fail)
 		}
-		if fail(err); ctx.Err() != nil {
+		fail(err)
+		if ctx.Err() != nil {
 			return
 		}
-		if f.status.block(f.queue, context.Cause(attempt)); !f.retry.wait(ctx) {
+		f.status.block(f.queue, context.Cause(attempt))
+		if !f.retry.wait(ctx) {
 			return
 		}
 	}

@@ -71,7 +71,8 @@ func TestStarOfTwoWayLinksDeliversOnce(t *testing.T) {
 	hub := newSite(t, "hub")
 	address, sites := hub.listen("mqtt"), []*site{hub, newSite(t, "a"), newSite(t, "b")}
 	for _, s := range sites {
-		if s.subscribe("q", "t/#"); s != hub {
+		s.subscribe("q", "t/#")
+		if s != hub {
 			s.connect(remoteAt("hub", "mqtt", address, bridge.Link{Direction: "out", Topic: "t/#"}, bridge.Link{Direction: "in", Topic: "t/#"}))
 			s.awaitBindings(2)
 		}
@@ -173,7 +174,8 @@ func TestOnDemandMessagesFollowTheConsumer(t *testing.T) {
 	for range 2 {
 		got = append(got, a.take(t.Context(), "q", core.ReceiveOptions{Wait: patience}))
 	}
-	if slices.Sort(got); !slices.Equal(got, []string{"1", "2", "3"}) {
+	slices.Sort(got)
+	if !slices.Equal(got, []string{"1", "2", "3"}) {
 		t.Errorf("got %q", got)
 	}
 }

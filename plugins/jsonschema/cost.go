@@ -99,7 +99,8 @@ func (s *schema) sameValue(sub *jsonschema.Schema) []*jsonschema.Schema {
 		recursive = s.root
 	}
 	if ref := sub.DynamicRef; ref != nil {
-		if dynamic = ref.Ref; ref.Anchor != "" && ref.Anchor == s.root.DynamicAnchor {
+		dynamic = ref.Ref
+		if ref.Anchor != "" && ref.Anchor == s.root.DynamicAnchor {
 			dynamic = s.root
 		}
 	}
@@ -170,7 +171,8 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 			evaluated := property != nil
 			c.add(property, member, 0)
 			for pattern, next := range sub.PatternProperties {
-				if c.left -= 1 + len(name)*c.patterns[pattern]/64; c.left >= 0 && pattern.MatchString(name) {
+				c.left -= 1 + len(name)*c.patterns[pattern]/64
+				if c.left >= 0 && pattern.MatchString(name) {
 					evaluated = c.add(next, member, 0)
 				}
 			}
@@ -178,7 +180,8 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 				c.add(asSchema(sub.AdditionalProperties), member, 0)
 				c.add(sub.UnevaluatedProperties, member, 0)
 			}
-			if c.left -= len(name) / 256; sub.PropertyNames != nil {
+			c.left -= len(name) / 256
+			if sub.PropertyNames != nil {
 				c.add(sub.PropertyNames, name, 0)
 			}
 		}
@@ -186,13 +189,15 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 		if !allows(sub, "array") {
 			return false
 		}
-		if c.left -= choices + len(v)/4; len(sub.Extensions) > 0 {
+		c.left -= choices + len(v)/4
+		if len(sub.Extensions) > 0 {
 			c.left -= deepSteps(v)
 		}
 		tuple, _ := sub.Items.([]*jsonschema.Schema)
 		tuple = slices.Concat(tuple, sub.PrefixItems)
 		for i, item := range v {
-			if c.add(sub.Contains, item, 0); i < len(tuple) {
+			c.add(sub.Contains, item, 0)
+			if i < len(tuple) {
 				c.add(tuple[i], item, 0)
 				continue
 			}

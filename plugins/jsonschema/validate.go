@@ -107,7 +107,8 @@ type decoder struct {
 }
 
 func (d *decoder) value(depth int) (any, error) {
-	if d.values++; d.values > maxValues || depth > maxDepth {
+	d.values++
+	if d.values > maxValues || depth > maxDepth {
 		return nil, fmt.Errorf("body exceeds %d JSON values or %d levels of nesting", maxValues, maxDepth)
 	}
 	token, err := d.Token()

@@ -289,7 +289,8 @@ func TestSettingsTakePrecedenceOverTheEnvironment(t *testing.T) {
 	if New().Enabled() {
 		t.Error("the environment alone enabled the plugin")
 	}
-	if t.Setenv("OTEL_SDK_DISABLED", "true"); (&Plugin{config: Config{Enabled: true}}).Enabled() {
+	t.Setenv("OTEL_SDK_DISABLED", "true")
+	if (&Plugin{config: Config{Enabled: true}}).Enabled() {
 		t.Error("OTEL_SDK_DISABLED did not disable the plugin")
 	}
 }

@@ -172,7 +172,8 @@ func publishedLogMembers(members []Member) (names []string) {
 	votes, most := map[string]int{}, 0
 	for _, m := range members {
 		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
-			if votes[key]++; votes[key] > most {
+			votes[key]++
+			if votes[key] > most {
 				names, most = m.Node.LogMembers, votes[key]
 			}
 		}

@@ -43,7 +43,8 @@ func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
 			if len(found) >= 3 && found[0].Node.Name == self.Name {
 				preferred = sortedNames(found[:3])
 			}
-			if self.vote(found, preferred); decided == nil {
+			self.vote(found, preferred)
+			if decided == nil {
 				decided = self.LogMembers
 			} else if self.LogMembers != nil && !slices.Equal(decided, self.LogMembers) {
 				t.Fatalf("seed %d: nodes decided on both %v and %v", seed, decided, self.LogMembers)
@@ -76,12 +77,14 @@ func TestNewClusterWaitsForEverySeed(t *testing.T) {
 	all := []*Gossip{a, start(t, options("b", address(a))), start(t, options("c", address(a)))}
 	await(t, a, "three members alive", func(ms []Member) bool { return alive(ms) == 3 })
 	found, err := candidates(a.Members(), a.Self(), len(all))
-	if _, _ = a.negotiate(found, len(all), time.Hour); err != nil || a.Self().Node.Proposal != nil {
+	_, _ = a.negotiate(found, len(all), time.Hour)
+	if err != nil || a.Self().Node.Proposal != nil {
 		t.Fatalf("proposed %v (error %v) although a seed is missing", a.Self().Node.Proposal, err)
 	}
 	start(t, late)
 	await(t, a, "the seed", func(ms []Member) bool { return alive(ms) == 4 })
-	if _, _ = a.negotiate(found, len(all), time.Hour); a.Self().Node.Proposal == nil {
+	_, _ = a.negotiate(found, len(all), time.Hour)
+	if a.Self().Node.Proposal == nil {
 		t.Errorf("no proposal after the seed has started; missing seeds: %v", a.MissingSeeds())
 	}
 }

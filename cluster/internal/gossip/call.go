@@ -35,7 +35,8 @@ func (g *Gossip) Call(ctx context.Context, to netip.AddrPort, request []byte) ([
 	m := callMessage{ID: rand.Text(), ReplyTo: g.Self().Address, Body: request}
 	response, failed := make(chan []byte, 1), make(chan error, 1)
 	g.mu.Lock()
-	if g.calls[m.ID] = response; g.ctx.Err() == nil {
+	g.calls[m.ID] = response
+	if g.ctx.Err() == nil {
 		g.senders.Go(func() {
 			if err := g.send(to, m); err != nil {
 				failed <- err

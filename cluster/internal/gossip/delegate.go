@@ -117,7 +117,8 @@ func (g *Gossip) pruneLocked() {
 		if m.State == Alive {
 			continue
 		}
-		if gone++; gone == 1 || m.Since.Before(oldest.Since) {
+		gone++
+		if gone == 1 || m.Since.Before(oldest.Since) {
 			oldest = m
 		}
 	}

@@ -346,7 +346,8 @@ func (g *Gossip) joinOnce() (reached int, err error) {
 				return reached, g.ctx.Err()
 			}
 			n, err := g.list.Join([]string{a.String()})
-			if reached += n; n > 0 {
+			reached += n
+			if n > 0 {
 				g.mu.Lock()
 				g.reached[seed] = true
 				g.mu.Unlock()

@@ -131,7 +131,8 @@ func startExternalServers(t *testing.T, unsynced int) (connect func(i int, user 
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { ns.Shutdown(); ns.WaitForShutdown() })
-		if ns.Start(); !ns.ReadyForConnections(time.Minute) {
+		ns.Start()
+		if !ns.ReadyForConnections(time.Minute) {
 			t.Fatal("server did not start")
 		}
 		urls = append(urls, ns.ClientURL())

@@ -97,7 +97,8 @@ func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
 	gate := &clustertest.Gate{}
-	if b.store = clustertest.NewStore(gate, func(change.LogPosition, uint64) {}); before != nil {
+	b.store = clustertest.NewStore(gate, func(change.LogPosition, uint64) {})
+	if before != nil {
 		b.store = before.store.Crash(gate, func(n int) int { return n / 2 })
 	}
 	var err error

@@ -126,7 +126,8 @@ func FuzzFrames(f *testing.F) {
 			}
 			p.release(errStopped)
 			l.Close()
-			if <-l.Done(); callbacks != 2 {
+			<-l.Done()
+			if callbacks != 2 {
 				t.Errorf("%d callbacks ran for 2 calls", callbacks)
 			}
 		})

@@ -99,7 +99,8 @@ func TestLinkWithAnotherVersionIsRefused(t *testing.T) {
 		if want := "shard 2 uses link protocol v2, but the calling shard uses v1"; !strings.HasPrefix(w.Error, want) {
 			t.Errorf("the handshake's error is %q, want %q", w.Error, want)
 		}
-		if synctest.Wait(); len(f.handlers) > 0 {
+		synctest.Wait()
+		if len(f.handlers) > 0 {
 			t.Error("the refused link has a handler")
 		}
 	})
@@ -210,7 +211,8 @@ func TestNATSServerStartsWithTheFirstConnection(t *testing.T) {
 		if natsRuns() {
 			t.Error("NATS runs before the first connection")
 		}
-		if f.open(nil); !natsRuns() {
+		f.open(nil)
+		if !natsRuns() {
 			t.Error("NATS does not run after the first connection")
 		}
 	})

@@ -41,7 +41,8 @@ func (a *acceptor) start(ns *server.Server) error {
 	mu := field[sync.RWMutex](ns, "mu")
 	mu.RLock()
 	theirs, ok := (*field[net.Listener](ns, "routeListener")).(*net.TCPListener)
-	if mu.RUnlock(); !ok {
+	mu.RUnlock()
+	if !ok {
 		return server.ErrServerNotRunning
 	}
 	file, err := theirs.File()

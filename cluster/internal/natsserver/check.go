@@ -145,7 +145,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	intact := in.scan(dir, func(index uint64, entry []byte) {
 		if index&tombstone != 0 {
 			// NATS deletes entries once a snapshot covers them. It never reads them again, even if they remain in the block.
-			if index &^= tombstone; snapshotIndex < index && index <= log.PIndex {
+			index &^= tombstone
+			if snapshotIndex < index && index <= log.PIndex {
 				in.damaged(dir, "the snapshot that replaced Raft entry %d is missing", index)
 			}
 			return
@@ -212,7 +213,8 @@ func (log *raftLog) addItems(entry []byte) {
 			return
 		}
 		item := rest[4 : 4+le.Uint32(rest)]
-		if rest = rest[4+len(item):]; len(item) < 2 || server.EntryType(item[0]) != server.EntryNormal {
+		rest = rest[4+len(item):]
+		if len(item) < 2 || server.EntryType(item[0]) != server.EntryNormal {
 			continue
 		}
 		switch item[1] {
@@ -256,7 +258,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 		if seq&tombstone != 0 {
 			return
 		}
-		if last = max(last, seq); seq == next {
+		last = max(last, seq)
+		if seq == next {
 			next++
 		}
 	})

@@ -21,7 +21,8 @@ import (
 func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err error) {
 	open, added := map[server.StreamStore]bool{}, false
 	for _, store := range v.s.fileStores(groups) {
-		if open[store] = true; !v.stores[store] {
+		open[store] = true
+		if !v.stores[store] {
 			added = true
 			log := loglimit.New(v.s.o.Logger)
 			syncNewBlocks(store, func(dir string) error {
@@ -33,7 +34,8 @@ func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err e
 			})
 		}
 	}
-	if v.stores = open; !added {
+	v.stores = open
+	if !added {
 		return nil
 	}
 	return filepath.WalkDir(v.s.o.Dir, func(path string, entry fs.DirEntry, err error) error {

@@ -111,7 +111,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	for _, p := range peers {
 		maps.Copy(groups, p.groups)
 	}
-	if delete(groups, metaGroup); len(groups) == 0 {
+	delete(groups, metaGroup)
+	if len(groups) == 0 {
 		// No server has reported a Raft group for a stream. There are two possible reasons. If the cluster is new, this
 		// replica has nothing to catch up on. If a peer is still loading its streams, the replica must keep waiting.
 		// The metadata group tells the cases apart: in a new cluster, no peer is ahead of this replica, and any peer

@@ -25,7 +25,8 @@ func StartLocal(maxPayload int32) (*Local, error) {
 		return nil, fmt.Errorf("create NATS server: %w", err)
 	}
 	l := &Local{ns}
-	if ns.Start(); !ns.ReadyForConnections(startWait) {
+	ns.Start()
+	if !ns.ReadyForConnections(startWait) {
 		l.Close()
 		return nil, errors.New("NATS server did not start")
 	}

@@ -77,7 +77,8 @@ func readProgress(dir string) (progress, error) {
 		p.Fence = "has a damaged progress file"
 		return p, nil
 	}
-	if err = json.Unmarshal(b[4:], &p); p.Created.Differs(birthtime.Of(filepath.Join(dir, progressName))) {
+	err = json.Unmarshal(b[4:], &p)
+	if p.Created.Differs(birthtime.Of(filepath.Join(dir, progressName))) {
 		p.Fence, p.OnlyPeer = cmp.Or(p.Fence, "is a copy and may be outdated"), ""
 	}
 	return p, cmp.Or(cluster.CheckFormat("the log in "+dir, p.Format, dirFormat), err)

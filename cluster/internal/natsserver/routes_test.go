@@ -42,7 +42,8 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 			o.Cluster, o.Dir, o.Secret, o.NoLog, o.Listen = "test", t.TempDir(), "secret", true, address[i]
 			o.Logger = slog.New(logCounter{slog.DiscardHandler, "authentication error", &refused[i]})
 			id, err := identity.New([]byte("a secret of the test"), o.Cluster, o.Name)
-			if noError(t, err); secure {
+			noError(t, err)
+			if secure {
 				o.TLS = id.Peers()
 			}
 			running[i], err = Start(o)

@@ -123,7 +123,8 @@ func (v *supervisor) followSpace(ctx context.Context) (running bool) {
 		v.s.ranOut.Store(true) // suspend the log even if its shutdown frees some space
 		v.relaunch(ctx, "")
 	case time.Since(v.suspendedAt) >= resumeDelay:
-		if v.s.ranOut.Store(false); !v.s.outOfSpace(true) {
+		v.s.ranOut.Store(false)
+		if !v.s.outOfSpace(true) {
 			v.s.o.Logger.Info("disk has room again; starting the log replica")
 			v.relaunch(ctx, "")
 		}

@@ -265,7 +265,8 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		return "", nil // after a failed write, the positions in memory can be ahead of the files
 	}
 	next := v.progress
-	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
+	next.Groups = maps.Clone(next.Groups)
+	if next.Fence == "" {
 		next.OnlyPeer = ""
 		// OnlyPeer is valid only if all saved positions are current. The position of a Raft group that is not running
 		// may be outdated, so set OnlyPeer only if every group is running.
@@ -388,7 +389,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	for _, g := range groups {
 		activity += g.Applied
 	}
-	if v.failures++; activity != v.activity || !stopped && !v.peersHaveLog(1) {
+	v.failures++
+	if activity != v.activity || !stopped && !v.peersHaveLog(1) {
 		v.activity, v.failures = activity, 0
 	}
 	// If restarts have not helped, the disk may just be slow. From the second restart on, double the wait each time, up
@@ -416,7 +418,8 @@ func (v *supervisor) peersHaveLog(n int) bool {
 //   - Both peers have a copy of the log.
 //   - JetStream is still enabled. NATS disables JetStream if it may not write, and a rebuild would not help then.
 func (v *supervisor) restart(ctx context.Context, damage string) {
-	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
+	v.restarts++
+	if v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")
 	}
 	v.s.problem.Store("this node's log server has stopped replicating and is being restarted")

@@ -334,7 +334,8 @@ func hashFile(ctx context.Context, f io.Reader, size int64, h hash.Hash) error {
 		if _, err := io.CopyN(h, f, n); err != nil {
 			return err
 		}
-		if size -= n; ctx.Err() != nil {
+		size -= n
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}

@@ -88,7 +88,8 @@ type response struct {
 }
 
 func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
-	if at, err = f.begin(ctx); f.id != "" {
+	at, err = f.begin(ctx)
+	if f.id != "" {
 		defer f.release()
 	}
 	if err != nil {

@@ -188,7 +188,8 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 		ctx, cancel := context.WithCancel(testContext(t))
 		chunks := 0
 		_, err := w.peers.Fetch(ctx, "n1", dir, func(done, total int64) {
-			if chunks++; chunks == n || done == total {
+			chunks++
+			if chunks == n || done == total {
 				cancel()
 			}
 		})

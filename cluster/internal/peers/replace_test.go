@@ -61,7 +61,8 @@ func TestReplaceSurvivesCrashAtEachStep(t *testing.T) {
 				endAt := func(last int) func(string) error {
 					n = 0
 					return func(name string) error {
-						if n++; n > last {
+						n++
+						if n > last {
 							if !slices.Contains(steps, name) {
 								steps = append(steps, name)
 							}

@@ -152,7 +152,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return err
 		})
 		if err == nil {
-			if l.confirmed = last; last == prev {
+			l.confirmed = last
+			if last == prev {
 				l.confirmed += uint64(len(records))
 			}
 			l.problem.Store("")

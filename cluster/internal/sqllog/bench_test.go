@@ -33,7 +33,8 @@ func (d database) benchmarkAppend(b *testing.B) {
 				for prev := range uint64(b.N) {
 					window <- struct{}{}
 					l.Append(prev, data, func(_ uint64, err error) {
-						if <-window; err != nil {
+						<-window
+						if err != nil {
 							fail(err)
 						}
 					})

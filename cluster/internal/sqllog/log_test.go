@@ -201,7 +201,8 @@ func generations(f *fixture) {
 	wantGenerations()
 	old := f.open()
 	f.want(<-send(old, 0, "old"), nil)
-	if f.o.Generation = 3; f.tryOpen() == nil {
+	f.o.Generation = 3
+	if f.tryOpen() == nil {
 		f.Fatal("a log with records was replaced without ReplaceEarlier")
 	}
 	f.o.ReplaceEarlier = true
@@ -297,7 +298,8 @@ func unsafeSettings(f *fixture) {
 		f.want(openErr, sqllog.ErrUnsynced)
 		f.want(appendErr, sqllog.ErrUnsynced)
 		f.want(<-send(l, last, "safe"), nil)
-		if last++; !strings.Contains(problem, setting) || l.Problem() != "" {
+		last++
+		if !strings.Contains(problem, setting) || l.Problem() != "" {
 			f.Fatalf("Problem() = %q with %s, and %q afterward; want the setting's name, and then no problem", problem, setting, l.Problem())
 		}
 	}

@@ -185,7 +185,8 @@ func refusedLogin(f *fixture) {
 		p, err := f.driver.NewPool(f.o, 1)
 		f.want(err, nil)
 		err = p.Try(f.ctx, func(context.Context, sqllog.Conn) error { return nil })
-		if p.Close(); err == nil || f.driver.Permanent(err) != final {
+		p.Close()
+		if err == nil || f.driver.Permanent(err) != final {
 			f.Errorf("hosts %s: got error %v, want one whose permanence is %v", hosts, err, final)
 		}
 	}

@@ -83,7 +83,8 @@ func (l *Log) follow(ctx context.Context, conn Conn, from uint64, visit func(clu
 		}
 		if len(p.Records) > 0 {
 			l.problem.Store("")
-			if delay = confirmDelay; l.o.Eager {
+			delay = confirmDelay
+			if l.o.Eager {
 				delay = 0
 			}
 		}

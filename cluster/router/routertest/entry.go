@@ -37,7 +37,8 @@ func (c *Cluster) AwaitRequeued(shard int, queue string) (failures int) {
 	local := c.Client(shard).Local()
 	for began := time.Now(); ; time.Sleep(2 * time.Millisecond) {
 		stats, err := local.Stats(c.t.Context(), queue)
-		if c.check(err); stats.InFlight == 0 {
+		c.check(err)
+		if stats.InFlight == 0 {
 			break
 		}
 		if time.Since(began) > time.Minute {

@@ -78,7 +78,8 @@ func (s *Server) Stop() error {
 		case <-time.After(stopTimeout):
 		}
 	}
-	if s.Kill(); s.err != nil {
+	s.Kill()
+	if s.err != nil {
 		return fmt.Errorf("broker failed: %w: %s", s.err, s.log.bytes())
 	}
 	return nil

@@ -77,7 +77,8 @@ func (r *Queue) WithoutPolicies() *Queue { return cmp.Or(r.Own, r) }
 
 // SetPlacement records p. Nothing is stored for a queue that is only on the home shard.
 func (r *Queue) SetPlacement(p settings.Placement) {
-	if r.Placement = nil; !p.HomeOnly() {
+	r.Placement = nil
+	if !p.HomeOnly() {
 		r.Placement = &p
 	}
 }

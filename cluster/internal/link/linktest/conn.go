@@ -55,7 +55,8 @@ func nextCommand(b []byte) (size int, isData bool) {
 	switch string(fields[0]) {
 	case "PUB", "HPUB", "MSG", "HMSG":
 		payloadSize, _ := strconv.ParseUint(string(fields[len(fields)-1]), 10, 30) // NATS rejects an invalid size
-		if size += int(payloadSize) + len("\r\n"); size > len(b) {
+		size += int(payloadSize) + len("\r\n")
+		if size > len(b) {
 			return 0, false
 		}
 		return size, bytes.HasSuffix(fields[1], []byte(".data"))
@@ -74,7 +75,8 @@ func (p *pipe) setDeadline(deadline time.Time) {
 	if p.timer != nil {
 		p.timer.Stop()
 	}
-	if p.deadline = deadline; !deadline.IsZero() {
+	p.deadline = deadline
+	if !deadline.IsZero() {
 		p.timer = time.AfterFunc(time.Until(deadline), func() {
 			p.changed.L.Lock()
 			defer p.changed.L.Unlock()

@@ -109,7 +109,8 @@ func (l *link) handle(f wire.Frame) error {
 		l.nextIncoming, l.window = body.NextOutgoingID, body.Incoming
 	case *wire.Attach:
 		// A remote refuses a link with a null terminus, and then sends the reason in a detach frame.
-		if l.maxMessageBytes = body.MaxMessageSize; sends {
+		l.maxMessageBytes = body.MaxMessageSize
+		if sends {
 			l.attached = body.Target.Type != 0
 		} else {
 			l.attached, l.deliveryCount = body.Source.Type != 0, body.InitialDeliveryCount.N
@@ -125,7 +126,8 @@ func (l *link) handle(f wire.Frame) error {
 	case *wire.End:
 		l.fail(ended("ended the session", &body.Error))
 		delete(c.remote, f.Channel)
-		if l.endedByRemote = true; l.ended {
+		l.endedByRemote = true
+		if l.ended {
 			delete(c.links, l.channel)
 		}
 	default:
@@ -141,7 +143,8 @@ func (l *link) handle(f wire.Frame) error {
 // Close detaches the link and ends its session. It does not wait for the remote.
 func (l *link) Close() {
 	_ = l.conn.write(func(b []byte) []byte { // write reports its failure
-		if l.ended = true; l.endedByRemote {
+		l.ended = true
+		if l.endedByRemote {
 			delete(l.conn.links, l.channel)
 		} else {
 			b = l.append(b, &wire.Detach{Closed: true})

@@ -81,7 +81,8 @@ func (r *receiver) Grant(n int) error {
 func (r *receiver) transfer(t *wire.Transfer, payload []byte) error {
 	c := r.conn
 	if !r.receiving {
-		if r.id, r.tooLarge = t.ID.N, false; !t.ID.Set {
+		r.id, r.tooLarge = t.ID.N, false
+		if !t.ID.Set {
 			return fmt.Errorf("%w: a delivery has no ID", wire.ErrMalformed)
 		}
 	}

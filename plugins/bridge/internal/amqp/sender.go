@@ -60,7 +60,8 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 					t, rest = wire.Transfer{ID: wire.Some(id), Tag: binary.BigEndian.AppendUint32(nil, id), Format: wire.Some(0)}, message
 				}
 				b, rest = c.encoder.AppendTransfer(b, s.channel, &t, rest, c.frameLimit)
-				if s.window, s.nextOutgoing = s.window-1, s.nextOutgoing+1; !t.More {
+				s.window, s.nextOutgoing = s.window-1, s.nextOutgoing+1
+				if !t.More {
 					batch = batch[1:]
 				}
 			}

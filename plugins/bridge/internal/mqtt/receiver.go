@@ -132,7 +132,8 @@ func (r *receiver) Close() {
 	r.subscribing.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if delete(c.receivers, r.o.Address); r.unsettled > 0 {
+	delete(c.receivers, r.o.Address)
+	if r.unsettled > 0 {
 		c.fail(errors.New("reconnecting, because the remote repeats unacknowledged messages only on a new connection"))
 	}
 }

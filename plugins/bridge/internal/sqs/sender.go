@@ -55,7 +55,8 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 		var entries []entry
 		for size := 0; len(batch) > 0 && len(entries) < maxBatch; batch = batch[1:] {
 			m := batch[0]
-			if size += m.SizeBytes() + len(m.Path); size > maxBatchBytes && entries != nil {
+			size += m.SizeBytes() + len(m.Path)
+			if size > maxBatchBytes && entries != nil {
 				break
 			}
 			if e, err := s.convert(m); err != nil {
@@ -112,7 +113,8 @@ func (s *sender) send(entries []entry) {
 	}
 	out, err := s.conn.client.SendMessageBatch(s.ctx, in)
 	if refusal, ok := errors.AsType[smithy.APIError](err); ok && invalid(refusal.ErrorCode()) {
-		if err = driver.Poison("%s: %.500s", refusal.ErrorCode(), refusal.ErrorMessage()); len(entries) > 1 {
+		err = driver.Poison("%s: %.500s", refusal.ErrorCode(), refusal.ErrorMessage())
+		if len(entries) > 1 {
 			for i := range entries { // find out which one is invalid
 				s.send(entries[i : i+1])
 			}
