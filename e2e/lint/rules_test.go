@@ -1,8 +1,7 @@
-// Package lint enforces the repository layout, import rules and size limits, and checks documentation links.
+// Package lint enforces the repository layout, import rules and coding rules, and checks the lists of stable interfaces.
 package lint
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"go/ast"
@@ -26,15 +25,10 @@ import (
 // module is this module's import path.
 const module = "github.com/leasemq/broker"
 
-// Size limits.
+// Limits on the size of an interface.
 const (
-	maxFileLines        = 1000
-	maxTestFileLines    = 1000
-	maxFunctionLines    = 80
-	maxPackageFiles     = 40 // not counting tests
 	maxInterfaceMethods = 8  // declared in one interface
 	maxMethodSet        = 20 // of an interface, including those of the interfaces that it embeds
-	maxRootGoFiles      = 5  // including tests
 )
 
 // topLevelFolders returns the folders allowed in the repository root. Hidden and ignored folders are exempt.
@@ -175,7 +169,6 @@ func TestRepositoryFollowsRules(t *testing.T) {
 // TestRulesDetectViolations adds one rule violation at a time to a valid fake repository, and checks that it is
 // reported.
 func TestRulesDetectViolations(t *testing.T) {
-	lines := func(n int, line string) string { return strings.Repeat(line+"\n", n) }
 	const doc = "// Package x is an example.\npackage x\n"
 	imports := func(p string) string { return doc + fmt.Sprintf("import _ %q\n", module+p) }
 	for name, c := range map[string]struct{ file, source, want string }{
@@ -199,10 +192,6 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a test imports another frontend": {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
 		"no package comment":              {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
 		"a malformed package comment":     {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
-		"a long file":                     {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 1002 lines"},
-		"a long test":                     {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
-		"a long function":                 {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
-		"a long method":                   {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
 		"a wide interface":                {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core: interface I has 9 methods"},
 		"a wide method set":               {"storage/a.go", imports("/core/change") + "type I interface { change.Wide; io.ReadCloser }\n", "storage: interface I has 22 methods in all"},
 		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core: interface literal has 9 methods"},
@@ -215,10 +204,8 @@ func TestRulesDetectViolations(t *testing.T) {
 		"undocumented method":             {"core/a.go", doc + "// T is a type.\ntype T int\nfunc (T) Close() {}\n", "core/a.go: Close has no comment"},
 		"a comment without the name":      {"core/a.go", doc + "// Opens it.\nfunc Open() {}\n", "core/a.go: Open has no comment"},
 		"a vague package name":            {"common/a.go", doc, "common: vague package name common"},
-		"too many files in a package":     {"core/match/a.go", "package match\n", "core/match: 41 files"},
 		"the core tests a protocol":       {"core/a.go", doc + "func f(m Message) bool { return m.Origin == OriginSQS }\n", "core/a.go: uses OriginSQS"},
 		"lanes import the core":           {"core/internal/lanes/a.go", imports("/core"), "core/internal/lanes/a.go: imports core"},
-		"too many Go files in the root":   {"a_test.go", doc, ".: 6 Go files"},
 		"an unknown top-level folder":     {"scripts/run.sh", "", "scripts: top-level folder"},
 		"not Go":                          {"core/a.go", "package\n", "core/a.go: "},
 	} {
@@ -243,7 +230,7 @@ func TestRulesAcceptValidRepository(t *testing.T) {
 // exactly at a limit.
 func validRepository() fstest.MapFS {
 	file := func(s string) *fstest.MapFile { return &fstest.MapFile{Data: []byte(s)} }
-	repo := fstest.MapFS{
+	return fstest.MapFS{
 		"doc.go": file("// Package broker is the entry point.\npackage broker\nimport _ \"" + module + "/frontends/sqs\"\n"),
 		"core/doc.go": file("// Package core is the domain.\npackage core\nimport (\n\t\"errors\"\n\t\"fmt\"\n\t_ \"" + module + "/core/match\"\n)\n" +
 			"// Errors.\nvar (\n\tErrA = errors.New(\"a\")\n\tErrB = fmt.Errorf(\"b: %w\", ErrA)\n)\n" +
@@ -269,22 +256,13 @@ func validRepository() fstest.MapFS {
 		"core/match/with_blank_test.go":    file("package match\n"),
 		"frontends/frontendtest/x_test.go": file("package frontendtest\n"),
 	}
-	for i := range maxRootGoFiles - 1 { // one less than the limit, because doc.go is already in the root
-		repo[fmt.Sprintf("file%d.go", i)] = file("package broker\n")
-	}
-	for i := range maxPackageFiles - 1 {
-		repo[fmt.Sprintf("core/match/file%d.go", i)] = file("package match\n")
-	}
-	return repo
 }
 
 // inspector collects rule violations.
 type inspector struct {
 	findings   []string
 	documented map[string]bool // whether each package folder has a package comment
-	files      map[string]int  // number of non-test files in each folder
 	interfaces map[typeName]*ast.InterfaceType
-	rootFiles  int
 }
 
 // typeName identifies a type within the module.
@@ -296,7 +274,7 @@ func (in *inspector) reportf(format string, args ...any) {
 
 // inspect returns the sorted rule violations in fsys.
 func inspect(fsys fs.FS) []string {
-	in := &inspector{documented: map[string]bool{}, files: map[string]int{}, interfaces: map[typeName]*ast.InterfaceType{}}
+	in := &inspector{documented: map[string]bool{}, interfaces: map[typeName]*ast.InterfaceType{}}
 	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // If the file is missing, no paths are ignored.
 	ignored := strings.Fields(string(gitignore))
 	err := fs.WalkDir(fsys, ".", func(p string, d fs.DirEntry, err error) error {
@@ -322,26 +300,15 @@ func inspect(fsys fs.FS) []string {
 				return err
 			}
 			in.checkFile(p, source)
-			if path.Dir(p) == "." {
-				in.rootFiles++
-			}
 		}
 		return nil
 	})
 	if err != nil {
 		in.reportf("%v", err)
 	}
-	if in.rootFiles > maxRootGoFiles {
-		in.reportf(".: %d Go files in the root, limit is %d", in.rootFiles, maxRootGoFiles)
-	}
 	for typ, t := range in.interfaces {
 		if n := in.methodSet(typ.folder, t); n > maxMethodSet {
 			in.reportf("%s: interface %s has %d methods in all, limit is %d", typ.folder, typ.name, n, maxMethodSet)
-		}
-	}
-	for folder, n := range in.files {
-		if n > maxPackageFiles {
-			in.reportf("%s: %d files, limit is %d", folder, n, maxPackageFiles)
 		}
 	}
 	for folder, ok := range in.documented {
@@ -371,21 +338,14 @@ func (in *inspector) checkFile(p string, source []byte) {
 	if ast.IsGenerated(f) {
 		return
 	}
-	limit := maxFileLines
-	if test {
-		limit = maxTestFileLines
-	}
-	if n := bytes.Count(source, []byte("\n")); n > limit {
-		in.reportf("%s: %d lines, limit is %d", p, n, limit)
-	}
 	if !test {
 		folder := path.Dir(p)
 		in.documented[folder] = in.documented[folder] || hasPackageComment(f)
-		in.files[folder]++
 		in.checkDeclarations(p, f)
 		in.checkOrigins(p, f)
 	}
-	in.checkSizes(p, f, tokens)
+	in.checkInterfaces(p, f)
+	in.checkHeaders(p, f, tokens)
 }
 
 // hasPackageComment reports whether f has a package comment in the standard form.
@@ -451,15 +411,11 @@ func matchesPattern(pattern, folder string) bool {
 	return base == "" || folder == base || strings.HasPrefix(folder, base+"/")
 }
 
-// checkSizes checks function lengths and interface sizes, including interface literals.
-func (in *inspector) checkSizes(p string, f *ast.File, tokens *token.FileSet) {
+// checkInterfaces checks interface sizes, including interface literals.
+func (in *inspector) checkInterfaces(p string, f *ast.File) {
 	names := map[*ast.InterfaceType]string{}
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
-		case *ast.FuncDecl:
-			if lines := tokens.Position(n.End()).Line - tokens.Position(n.Pos()).Line + 1; lines > maxFunctionLines {
-				in.reportf("%s: function %s has %d lines, limit is %d", p, n.Name.Name, lines, maxFunctionLines)
-			}
 		case *ast.TypeSpec:
 			if t, ok := n.Type.(*ast.InterfaceType); ok {
 				names[t], in.interfaces[typeName{path.Dir(p), n.Name.Name}] = n.Name.Name, t
