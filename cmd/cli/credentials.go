@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/leasemq/broker/configs"
+)
+
+// These environment variables hold secrets. No flag accepts the secrets directly, because other users of the machine
+// can see a process's command line.
+const (
+	passwordVariable = "BROKER_ADMIN_PASSWORD"
+	tokenVariable    = "BROKER_ADMIN_TOKEN"
+)
+
+const maxSecretBytes = 32 << 10
+
+// credentialsHint tells the user how to authenticate.
+const credentialsHint = "use --admin-user with --password-file, --token-file, or --cert with --key" +
+	"; after 'broker init DIR', run '. DIR/admin.env'"
+
+// credentials holds the options that authenticate the CLI and the broker to each other.
+type credentials struct {
+	user, passwordFile, tokenFile, cert, key, ca string
+}
+
+// credentialOption is a flag whose default comes from an environment variable.
+type credentialOption struct {
+	value                *string
+	flag, variable, help string
+}
+
+func (c *credentials) options() []credentialOption {
+	return []credentialOption{
+		{&c.user, "admin-user", "BROKER_ADMIN_USER", "log in as `NAME`"},
+		{&c.passwordFile, "password-file", passwordVariable + "_FILE", "`FILE` with the password"},
+		{&c.tokenFile, "token-file", tokenVariable + "_FILE", "`FILE` with a bearer token"},
+		{&c.cert, "cert", "BROKER_ADMIN_CERT", "PEM `FILE` with a client certificate"},
+		{&c.key, "key", "BROKER_ADMIN_KEY", "PEM `FILE` with its private key"},
+		{&c.ca, "ca", "BROKER_ADMIN_CA", "PEM `FILE` with the CAs to trust"},
+	}
+}
+
+// credentialVariables lists the environment variables that hold credentials.
+func credentialVariables() []string {
+	names := []string{passwordVariable, tokenVariable}
+	for _, o := range new(credentials).options() {
+		names = append(names, o.variable)
+	}
+	return names
+}
+
+func (c *credentials) addFlags(flags *pflag.FlagSet) {
+	for _, o := range c.options() {
+		flags.StringVar(o.value, o.flag, "", o.help+" (environment: "+o.variable+")")
+	}
+}
+
+// withEnvironment returns a copy of c in which environment variables fill the options that no flag has set.
+func (c credentials) withEnvironment() credentials {
+	for _, o := range c.options() {
+		*o.value = cmp.Or(*o.value, os.Getenv(o.variable))
+	}
+	return c
+}
+
+// load reads the credentials. It returns an HTTP client and the headers for its requests.
+func (c credentials) load() (*http.Client, http.Header, error) {
+	// Choose between a token login and a password login. If the user gave any login flag, the flags decide, and the
+	// environment does not. For example, with --token-file, a password in the environment is ignored.
+	flagged := c.user+c.passwordFile+c.tokenFile+c.cert != ""
+	useToken, usePassword := !flagged || c.tokenFile != "", !flagged || c.user+c.passwordFile != ""
+	c = c.withEnvironment()
+	req := http.Request{Header: http.Header{}}
+	switch {
+	case useToken && c.tokenFile+os.Getenv(tokenVariable) != "":
+		token, err := readCredential(c.tokenFile, tokenVariable)
+		if err != nil {
+			return nil, nil, fmt.Errorf("--token-file: %w", err)
+		}
+		req.Header.Set("Authorization", "Bearer "+token)
+	case usePassword && c.user+c.passwordFile != "":
+		password, err := readCredential(c.passwordFile, passwordVariable)
+		if err != nil {
+			return nil, nil, fmt.Errorf("--password-file: %w", err)
+		}
+		if c.user == "" || password == "" {
+			return nil, nil, errors.New("a password login needs --admin-user, and either --password-file or " + passwordVariable)
+		}
+		req.SetBasicAuth(c.user, password)
+	}
+	config, err := c.tlsConfig()
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	transport.TLSClientConfig = config
+	return &http.Client{Transport: transport}, req.Header, err
+}
+
+// readCredential returns the contents of a file or, if the path is empty, the value of an environment variable.
+func readCredential(path, variable string) (string, error) {
+	if path == "" {
+		return os.Getenv(variable), nil
+	}
+	b, err := configs.ReadFile(path, maxSecretBytes)
+	return strings.TrimRight(string(b), "\r\n"), err
+}
+
+func (c credentials) tlsConfig() (*tls.Config, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if c.cert != "" || c.key != "" {
+		pair, err := tls.LoadX509KeyPair(c.cert, cmp.Or(c.key, c.cert))
+		if err != nil {
+			return nil, fmt.Errorf("--cert and --key: %w", err)
+		}
+		config.Certificates = []tls.Certificate{pair}
+	}
+	if c.ca != "" {
+		pem, err := os.ReadFile(c.ca)
+		if err != nil {
+			return nil, fmt.Errorf("--ca: %w", err)
+		}
+		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("--ca: no certificates found in %s", c.ca)
+		}
+	}
+	return config, nil
+}
