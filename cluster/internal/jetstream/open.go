@@ -54,7 +54,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		subject: fmt.Sprintf("lease.log.%s.g%d", o.Name, o.Generation),
 		tail:    fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
 	}
-	if err := l.checkServer(); err != nil {
+	if err := l.whileConnected(ctx, l.nc, l.checkServer); err != nil {
 		return nil, err
 	}
 	if l.js, err = jetstream.New(o.Conn); err != nil {
@@ -127,6 +127,26 @@ func tryGenerations(ctx context.Context, js jetstream.JetStream, prefix string) 
 	}
 	slices.Sort(found)
 	return found, names.Err()
+}
+
+// whileConnected repeats f until nc has stayed connected during a whole call, and returns that call's result. A
+// connection that is down reports empty server settings and loses responses, which says nothing about the servers.
+func (l *Log) whileConnected(ctx context.Context, nc *nats.Conn, f func() error) error {
+	for first := true; !nc.IsClosed(); first = false {
+		if reconnects := nc.Stats().Reconnects; nc.IsConnected() {
+			err := f()
+			if nc.IsConnected() && nc.Stats().Reconnects == reconnects {
+				return err
+			}
+		}
+		if first {
+			l.o.Logger.Warn("waiting for the log servers", "reason", nats.ErrDisconnected)
+		}
+		if wait.Sleep(ctx, readRetry) != nil {
+			return errors.Join(nats.ErrDisconnected, ctx.Err())
+		}
+	}
+	return nats.ErrConnectionClosed
 }
 
 // checkServer checks the version and settings of the connected server.
@@ -324,7 +344,11 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
 		return nil
 	}
-	servers, err := l.queryServers(ctx, online)
+	var servers map[string]serverInfo
+	err := l.whileConnected(ctx, l.o.System, func() (err error) {
+		servers, err = l.queryServers(ctx, online)
+		return err
+	})
 	if err != nil {
 		return fmt.Errorf("query server settings: %w", err)
 	}
