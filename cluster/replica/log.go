@@ -130,9 +130,7 @@ func (l *logClient) updateRoutes() {
 	if server == nil || slices.Equal(routes, l.routes) {
 		return
 	}
-	if err := server.SetRoutes(routes); err != nil {
-		l.opts.Logger.Error("updating log server routes failed", "error", err)
-	}
+	server.SetRoutes(routes)
 	l.routes = routes
 }
 

@@ -35,8 +35,8 @@ type handshake struct {
 // Evict implements connlimit.Evicter.
 func (h *handshake) Evict() { _ = h.Close() }
 
-// start takes over the route listener of ns, which must be ready and of testedVersion. NATS keeps its own descriptor of
-// the socket, but a deadline in the past makes each of its calls to Accept fail, after which it sleeps for a second.
+// start takes over the route listener of ns, which must be ready. NATS keeps its own descriptor of the socket, but
+// a deadline in the past makes each of its calls to Accept fail, after which it sleeps for a second.
 func (a *acceptor) start(ns *server.Server) error {
 	mu := field[sync.RWMutex](ns, "mu")
 	mu.RLock()

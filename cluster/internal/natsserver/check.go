@@ -23,10 +23,9 @@ import (
 
 // The file formats of NATS; see its filestore.go and raft.go. Integers are little-endian.
 const (
-	formatVersion = "2.15." // version prefix of the NATS releases that use these formats
-	groupsDir     = "jetstream/$SYS/_js_"
-	streamsDir    = "jetstream/$G/streams"
-	termFile      = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
+	groupsDir  = "jetstream/$SYS/_js_"
+	streamsDir = "jetstream/$G/streams"
+	termFile   = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
 
 	checksumSize   = 8
 	recordHeader   = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)

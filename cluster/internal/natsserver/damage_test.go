@@ -8,9 +8,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -292,7 +292,7 @@ func TestInspectDetectsLostSnapshotOfPartlyCompactedLog(t *testing.T) {
 // Servers 1 and 2 form a majority. They must not elect a leader, or the records would be lost permanently.
 func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 	t.Parallel()
-	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "untested version") {
+	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "without observer mode") {
 		t.Run(name, func(t *testing.T) {
 			c := startDamageCluster(t)
 			c.stop(1)
@@ -313,12 +313,10 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 					editFile(t, dir, raftBlock, tornAppend)
 				}
 			}
-			if name == "untested version" {
-				// Make server 2 believe that it runs an untested NATS version. Normally, two mechanisms keep a fenced
-				// server out of elections: calls to unexported NATS functions, and the permissions from denyVotes. With
-				// an untested version, the server makes no such calls. This case therefore checks that the permissions
-				// alone are enough.
-				c.options[2].version = formatVersion + "999"
+			if name == "without observer mode" {
+				// Two mechanisms keep a fenced server out of elections: observer mode, and the permissions from denyVotes.
+				// The supervisor sets the mode only after a Raft group has started, so the permissions must be enough.
+				c.options[2].skipObserver = true
 			}
 			c.start(1)
 			c.start(2)
@@ -419,19 +417,27 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	noError(t, l.Read(testContext(t), 1, c.last, func(cluster.Entry) error { return nil }))
 }
 
-func TestUntestedVersionDisablesLinknames(t *testing.T) {
-	var out bytes.Buffer
-	s, err := Start(Options{
-		Name: "a", Cluster: "test", Dir: t.TempDir(), Listen: "127.0.0.1:0", Routes: []string{"127.0.0.1:1"}, Secret: "secret",
-		MaxBytes: 16 << 20, Logger: slog.New(slog.NewTextHandler(&out, nil)), version: "2.99.0",
-	})
-	noError(t, err)
-	if s.raftNode(metaGroup) != nil {
-		t.Error("an unexported NATS function was called")
-	}
-	s.Close()
-	if !strings.Contains(out.String(), "early log elections are disabled") {
-		t.Errorf("log output = %q, want a warning that early log elections are disabled", &out)
+func TestUntestedVersionIsRefused(t *testing.T) {
+	for _, noLog := range []bool{false, true} {
+		dir := t.TempDir()
+		s, err := Start(Options{
+			Name: "a", Cluster: "test", Dir: dir, Listen: "127.0.0.1:0", Routes: []string{"127.0.0.1:1"}, Secret: "secret",
+			MaxBytes: 16 << 20, NoLog: noLog, version: testedVersion + "0",
+		})
+		if err == nil {
+			s.Close()
+			t.Errorf("NoLog %t: the server started", noLog)
+			continue
+		}
+		if files, _ := os.ReadDir(dir); len(files) > 0 {
+			t.Errorf("NoLog %t: the server wrote %v", noLog, files)
+		}
+		guide, readErr := os.ReadFile("../../../docs/embedding.md")
+		noError(t, readErr)
+		remedy := regexp.MustCompile(`go mod edit -replace \S+nats-server\S+`).Find(guide)
+		if !bytes.HasSuffix(remedy, []byte("@v"+testedVersion)) || !strings.Contains(err.Error(), string(remedy)) {
+			t.Errorf("the error %q and the guide's command %q must both pin v%s", err, remedy, testedVersion)
+		}
 	}
 }
 

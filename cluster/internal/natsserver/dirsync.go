@@ -49,12 +49,8 @@ func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err e
 	})
 }
 
-// fileStores returns the NATS objects that write the given Raft groups' logs and the streams. It returns none if the
-// NATS version is not testedVersion.
+// fileStores returns the NATS objects that write the given Raft groups' logs and the streams.
 func (s *Server) fileStores(groups map[string]server.RaftzGroup) (stores []server.StreamStore) {
-	if s.o.version != testedVersion {
-		return nil
-	}
 	for name := range groups {
 		if node := s.raftNode(name); node != nil {
 			stores = append(stores, (*field[server.WAL](node, "wal")).(server.StreamStore))

@@ -14,11 +14,12 @@ import (
 // testedVersion is the only NATS release in which the unexported functions below may be called.
 //
 // Their signatures were copied from that release, and go:linkname does not check them. A program that embeds the broker
-// may link another release, in which the signatures differ.
+// may link another release, in which the signatures differ, so Start refuses any other. ADR 10 lists the changes
+// to NATS that would remove this restriction.
 const testedVersion = "2.15.3"
 
 // The figures below were measured on a busy two-core machine. To repeat a measurement, run the named benchmark as in
-// "go test -run XXX -bench Election -benchtime 10x". Its "public" case uses none of these functions.
+// "go test -run XXX -bench Election -benchtime 10x". Its "public" case uses the public API instead.
 
 // lookupRaftNode is the only way to start an election on a follower. The public API can only make a running leader step
 // down.
@@ -88,17 +89,13 @@ type routesOption struct{ add, remove []*url.URL }
 
 // applyOptions updates the routes and route permissions of the running server. The old and next options must be
 // identical in every other respect.
-func (s *Server) applyOptions(old, next *server.Options) error {
+func (s *Server) applyOptions(old, next *server.Options) {
 	ns := s.nats()
-	if s.o.version != testedVersion {
-		return ns.ReloadOptions(next)
-	}
 	setOpts(ns, next)
 	applyRoutes(&routesOption{add: without(next.Routes, old.Routes), remove: without(old.Routes, next.Routes)}, ns)
 	if old.Cluster.Permissions != next.Cluster.Permissions {
 		reloadClusterPermissions(ns, old.Cluster.Permissions)
 	}
-	return nil
 }
 
 // without returns the routes that are not among the excluded ones.
@@ -109,12 +106,7 @@ func without(routes, excluded []*url.URL) []*url.URL {
 }
 
 // raftNode returns the NATS object that runs the given Raft group on this server. It returns nil if the group is not
-// running here, or if the NATS version is not testedVersion.
-//
-// Use the object only to speed up elections. Callers must still work correctly when the result is nil.
+// running here.
 func (s *Server) raftNode(group string) server.RaftNode {
-	if s.o.version != testedVersion {
-		return nil
-	}
 	return lookupRaftNode(s.nats(), group)
 }

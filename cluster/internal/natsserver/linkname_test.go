@@ -30,15 +30,15 @@ func TestNATSVersionIsTheTestedOne(t *testing.T) {
   - server.go: the log messages that serverLog filters.
   - dirsync.go: the types of the fields that it reads, and when the file store calls its update handler.
   - space.go: every path from a failed write to RaftNode.Delete, and the locks held where the listed messages are logged.
-Then update testedVersion and formatVersion, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
+Then update testedVersion and docs/embedding.md, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
 followed by "make soak PARTS='damage kills-cluster upgrade'".`, lines, server.VERSION, testedVersion)
 	}
 }
 
-// withAndWithoutLinknames runs a benchmark twice. An untested version makes the servers use only the public API.
-func withAndWithoutLinknames(b *testing.B, run func(b *testing.B, tune func(int, *Options))) {
-	b.Run("linkname", func(b *testing.B) { run(b, nil) })
-	b.Run("public", func(b *testing.B) { run(b, func(_ int, o *Options) { o.version = formatVersion + "999" }) })
+// withAndWithoutLinknames runs a benchmark twice: as the broker works, and with the public API of NATS.
+func withAndWithoutLinknames(b *testing.B, run func(b *testing.B, public bool)) {
+	b.Run("linkname", func(b *testing.B) { run(b, false) })
+	b.Run("public", func(b *testing.B) { run(b, true) })
 }
 
 // BenchmarkElection measures how long the log has no leader after its leader crashes. Run it with -benchtime 10x.
@@ -46,10 +46,10 @@ func BenchmarkElection(b *testing.B) {
 	low, high, heartbeat := &natstest.MinElectionTimeout, &natstest.MaxElectionTimeout, &natstest.HeartbeatInterval
 	defer func(a, b, c time.Duration) { *low, *high, *heartbeat = a, b, c }(*low, *high, *heartbeat)
 	*low, *high, *heartbeat = 4*time.Second, 9*time.Second, time.Second // the defaults of NATS
-	withAndWithoutLinknames(b, func(b *testing.B, tune func(int, *Options)) {
+	withAndWithoutLinknames(b, func(b *testing.B, public bool) {
 		var gaps []time.Duration
 		for b.Loop() {
-			gaps = append(gaps, measureElection(startServers(b, tune)))
+			gaps = append(gaps, measureElection(startServers(b, nil), public))
 		}
 		slices.Sort(gaps)
 		b.ReportMetric(0, "ns/op") // would include the time to start the servers
@@ -59,10 +59,14 @@ func BenchmarkElection(b *testing.B) {
 }
 
 // measureElection crashes the log's leader, and returns the time until another server leads. It stops the servers.
-func measureElection(s *servers) time.Duration {
+func measureElection(s *servers, public bool) time.Duration {
 	for i := range replicas {
 		defer s.stop(i)
-		defer s.open(i).Close()
+		if log := s.open(i); public {
+			_ = log.Close() // ends Elect
+		} else {
+			defer log.Close()
+		}
 		s.await("the replica to vote", func() bool { return s.group(i) != "" && s.running[i].Problem() == "" })
 	}
 	group, leader := s.group(0), -1
@@ -84,8 +88,8 @@ func measureElection(s *servers) time.Duration {
 // BenchmarkReload counts the JetStream API requests that fail while a server's routes are reloaded. Run it with
 // -benchtime 200x. Each iteration reloads three servers, and then pauses for 10 ms.
 func BenchmarkReload(b *testing.B) {
-	withAndWithoutLinknames(b, func(b *testing.B, tune func(int, *Options)) {
-		s := startServers(b, tune)
+	withAndWithoutLinknames(b, func(b *testing.B, public bool) {
+		s := startServers(b, nil)
 		log := s.open(0)
 		var sent, failed atomic.Int64
 		var clients sync.WaitGroup
@@ -104,7 +108,14 @@ func BenchmarkReload(b *testing.B) {
 		}
 		for b.Loop() {
 			for _, one := range s.running {
-				noError(b, one.SetRoutes(s.options[0].Routes))
+				if !public {
+					one.SetRoutes(s.options[0].Routes)
+					continue
+				}
+				one.mu.Lock()
+				err := one.nats().ReloadOptions(one.options.Clone())
+				one.mu.Unlock()
+				noError(b, err)
 			}
 			time.Sleep(10 * time.Millisecond)
 		}

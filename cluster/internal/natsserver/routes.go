@@ -90,12 +90,11 @@ func (s *Server) routeUser() string {
 }
 
 // SetRoutes replaces Options.Routes. It does not change Raft membership.
-func (s *Server) SetRoutes(routes []string) error {
-	err := s.reload(func(o *server.Options) { s.o.Routes, o.Routes = routes, s.routeURLs(routes) })
+func (s *Server) SetRoutes(routes []string) {
+	s.reload(func(o *server.Options) { s.o.Routes, o.Routes = routes, s.routeURLs(routes) })
 	if ids := routeIDs(routes); !slices.Equal(ids, s.accepted.Load().ids) {
 		s.accepted.Store(&acceptedIDs{ids, time.Now()})
 	}
-	return err
 }
 
 // Connected reports whether the server has a connection to a server with the given name. A connection that

@@ -64,7 +64,7 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 		if a.Awaits("c", "OLD") {
 			t.Errorf("TLS %t: server a waits for the old c", secure)
 		}
-		noError(t, a.SetRoutes(routes("OLD")))
+		a.SetRoutes(routes("OLD"))
 		await("a connection once the lists agree", func() bool { return a.Connected("c") })
 		if a.Awaits("c", "OLD") {
 			t.Errorf("TLS %t: Awaits ignores an open connection", secure)

@@ -58,9 +58,10 @@ type Options struct {
 	NoLog bool
 
 	// The remaining fields are for tests only.
-	startWait time.Duration // overrides the constant startWait
-	stuckWait time.Duration // overrides the constant stuckWait
-	version   string        // overrides the NATS version
+	startWait    time.Duration // overrides the constant startWait
+	stuckWait    time.Duration // overrides the constant stuckWait
+	version      string        // overrides the NATS version
+	skipObserver bool          // fences the replica with route permissions alone
 }
 
 // Server is an embedded NATS server that stores only the log and fsyncs every write.
@@ -97,15 +98,19 @@ const (
 //
 // It first checks the whole log for damage, with no time limit. A damaged log is moved aside and rebuilt from the other
 // servers.
+//
+// Start fails if the program links another NATS release than the tested one. That applies with Options.NoLog too,
+// because the limit on handshakes and the changes of routes also call unexported functions.
 func Start(o Options) (*Server, error) {
 	if o.Name == "" || o.Cluster == "" || o.Dir == "" || o.Secret == "" {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
-	o.Logger = cmp.Or(o.Logger, slog.Default())
-	o.stuckWait, o.version = cmp.Or(o.stuckWait, stuckWait), cmp.Or(o.version, server.VERSION)
-	if o.version != testedVersion && !o.NoLog {
-		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
+	if version := cmp.Or(o.version, server.VERSION); version != testedVersion {
+		return nil, fmt.Errorf("this program was built with nats-server v%s, but a cluster node is safe only with v%s; "+
+			"run 'go mod edit -replace %[3]s=%[3]s@v%[2]s' and 'go mod tidy' in the program's module, and build it again",
+			version, testedVersion, "github.com/nats-io/nats-server/v2")
 	}
+	o.Logger, o.stuckWait = cmp.Or(o.Logger, slog.Default()), cmp.Or(o.stuckWait, stuckWait)
 	s := &Server{o: o, secret: rand.Text()}
 	s.acceptor.slots.Max = maxHandshakes
 	s.accepted.Store(&acceptedIDs{ids: routeIDs(o.Routes)})
@@ -211,10 +216,8 @@ func (s *Server) start(fenced bool) error {
 	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
 		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}
-	if o.version == testedVersion {
-		if err := s.acceptor.start(ns); err != nil {
-			o.Logger.Warn("cannot limit handshakes on the replication port", "error", err)
-		}
+	if err := s.acceptor.start(ns); err != nil {
+		o.Logger.Warn("cannot limit handshakes on the replication port", "error", err)
 	}
 	return nil
 }
@@ -235,16 +238,13 @@ func (s *Server) shutDown() {
 func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 
 // reload changes the running server's routes (its connections to the other NATS servers) or their permissions.
-func (s *Server) reload(edit func(*server.Options)) error {
+func (s *Server) reload(edit func(*server.Options)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	o := s.options.Clone()
 	edit(o)
-	if err := s.applyOptions(s.options, o); err != nil {
-		return fmt.Errorf("reconfigure log server: %w", err)
-	}
+	s.applyOptions(s.options, o)
 	s.options = o
-	return nil
 }
 
 // Name returns the server name.

@@ -38,9 +38,7 @@ func TestSetRoutesDuringAPIRequests(t *testing.T) {
 		}
 	})
 	for range 500 {
-		if err := s.running[0].SetRoutes(s.options[0].Routes); err != nil {
-			t.Fatal(err)
-		}
+		s.running[0].SetRoutes(s.options[0].Routes)
 	}
 }
 
@@ -72,6 +70,6 @@ func TestSetRoutesConnectsToAMovedServer(t *testing.T) {
 	moved := clustertest.FreeAddresses(t, 1)
 	s.options[2].Listen, s.options[2].Routes = moved[0], moved
 	s.start(2)
-	noError(t, s.running[0].SetRoutes([]string{s.options[0].Listen, s.options[1].Listen, moved[0]}))
+	s.running[0].SetRoutes([]string{s.options[0].Listen, s.options[1].Listen, moved[0]})
 	s.await("a connection to the moved server", func() bool { return s.running[2].Reaches("s0") })
 }

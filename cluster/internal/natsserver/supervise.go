@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -103,12 +102,7 @@ func (v *supervisor) stop() {
 func (v *supervisor) prepare(damage string) error {
 	o := &v.s.o
 	p, err := readProgress(o.Dir)
-	in := &inspection{empty: len(p.Groups) == 0}
-	if strings.HasPrefix(o.version, formatVersion) {
-		in = inspect(o.Dir, p)
-	} else {
-		o.Logger.Warn("untested NATS version: the log files are not checked for damage", "version", o.version, "tested", testedVersion)
-	}
+	in := inspect(o.Dir, p)
 	switch damage = cmp.Or(in.damage, damage); {
 	case err != nil || in.err != nil:
 		return fmt.Errorf("%w; check the disk, or move the directory aside to rebuild the log from the other nodes", errors.Join(err, in.err))
@@ -320,14 +314,15 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {
-			return errors.Join(v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() }), v.openRoutes())
+			v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() })
+			v.openRoutes()
 		}
 		return nil
 	}
 	own := map[string]groupState{}
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
-		if node := v.s.raftNode(name); node != nil {
+		if node := v.s.raftNode(name); node != nil && !v.s.o.skipObserver {
 			// Use NATS's observer mode to stop the fenced replica from running for leader. The replica would lose every
 			// election, but each attempt would raise its Raft term. The higher term would later force the real leader
 			// to step down.
@@ -339,7 +334,9 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if !caughtUp {
 		return v.fence.admitVotes(v.system, vote...)
 	}
-	if err := errors.Join(v.fence.admitVotes(v.system, "*"), v.openRoutes(), progress{Groups: v.progress.Groups}.write(v.s.o.Dir, true)); err != nil {
+	admitErr := v.fence.admitVotes(v.system, "*")
+	v.openRoutes()
+	if err := errors.Join(admitErr, progress{Groups: v.progress.Groups}.write(v.s.o.Dir, true)); err != nil {
 		return err
 	}
 	for name := range groups {
@@ -355,13 +352,12 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	return nil
 }
 
-func (v *supervisor) openRoutes() error {
+func (v *supervisor) openRoutes() {
 	v.liftedRoutes = v.s.systemRoutes()
 	// Replace the denyVotes permissions with empty ones, not with nil. With nil, NATS would keep withholding vote
 	// requests from wildcard subscriptions.
-	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = &server.RoutePermissions{} })
+	v.s.reload(func(o *server.Options) { o.Cluster.Permissions = &server.RoutePermissions{} })
 	v.liftedAt = time.Now()
-	return err
 }
 
 func hasLeader(peers []peerState, group string) bool {
