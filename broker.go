@@ -86,6 +86,8 @@ func (n *Node) Wait() error { return (*node.Node)(n).Wait() }
 func (n *Node) Close() error { return (*node.Node)(n).Close() }
 
 // An Option configures [Run]. Options that change settings apply in order.
+//
+// Stable: only the name. Create options with the functions of this package.
 type Option func(*node.Options)
 
 // Memory keeps all state in memory, which is the default.

@@ -45,6 +45,8 @@ type Principal struct {
 // Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors.
 type Client struct {
 	// Chain is optional. A frontend sets it before using the client if a refused publish ends the client's connection.
+	//
+	// Unstable: for use by the broker's own packages.
 	Chain *PublishChain
 	// Done is optional. A frontend sets it before using the client to a channel that is closed when the connection ends.
 	// Costly publishes then stop with context.Canceled.
@@ -69,6 +71,8 @@ type Client struct {
 func (c *Client) Principal() Principal { return c.principal }
 
 // SetConnection records the ID under which operators see the client's connection. Call it before the first receive.
+//
+// Unstable: for use by the broker's own packages.
 func (c *Client) SetConnection(id uint64) {
 	c.connection.Store(id)
 	if local := c.local.Load(); local != nil {
@@ -77,6 +81,8 @@ func (c *Client) SetConnection(id uint64) {
 }
 
 // Connection returns the ID that was given to SetConnection, or 0.
+//
+// Unstable: for use by the broker's own packages.
 func (c *Client) Connection() uint64 { return c.connection.Load() }
 
 // receiver returns the description that all of the client's leases share. A lease can outlast the client, so the

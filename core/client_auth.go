@@ -388,6 +388,8 @@ func (e *Engine) acl() *access.Policy {
 
 // Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
 // zero Account, which has no limits.
+//
+// Unstable: for use by the broker's own packages.
 func (c *Client) Account() quota.Account {
 	if c.principal.Broker {
 		return quota.Account{}
@@ -399,6 +401,8 @@ func (c *Client) Account() quota.Account {
 // back, the frontend uses [Client.Account].
 //
 // The core itself counts the other resources: stored queues, retained messages and publishes.
+//
+// Unstable: for use by the broker's own packages.
 func (c *Client) TakeQuota(r quota.Resource) error {
 	if c.principal.Broker {
 		return nil
@@ -472,6 +476,8 @@ func (d *denial) action() string {
 //
 // Audit does nothing for a client that acts as the broker itself (Principal.Broker). The admin API uses such a client,
 // and writes its audit log entries without this method.
+//
+// Unstable: for use by the broker's own packages.
 func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	if p := &c.principal; !p.Broker {
 		c.engine.audit.Record(audit.Entry{

@@ -67,6 +67,8 @@ type Interceptor interface {
 }
 
 // HookStats counts the failures of interceptors and observers since the engine was opened.
+//
+// Unstable: for use by the broker's own packages.
 type HookStats struct{ InterceptorPanics, ObserverPanics, DroppedEvents int64 }
 
 // HookStats returns the current counts.

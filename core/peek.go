@@ -22,7 +22,8 @@ type PeekPos struct {
 // Peeked is a message returned by Peek or Search. Its byte slices must not be modified.
 type Peeked struct {
 	Stored
-	State    MessageState // zero if never received
+	State MessageState // zero if never received
+	// Unstable: for use by the broker's own packages.
 	Status   inspect.Status
 	Place    Place
 	InFlight bool // leased, or released with a delay that has not elapsed
@@ -45,6 +46,8 @@ func (p *Peeked) Next() PeekPos {
 const MaxPeekBytes = 4 << 20
 
 // SearchOptions describes one step of a search; see [Client.Search].
+//
+// Unstable: for use by the broker's own packages.
 type SearchOptions struct {
 	Filter inspect.Filter
 	After  PeekPos
@@ -57,6 +60,8 @@ type SearchOptions struct {
 }
 
 // SearchPage is the result of one step of a search.
+//
+// Unstable: for use by the broker's own packages.
 type SearchPage struct {
 	Messages []Peeked
 	Examined int              // messages that were tested, whether or not they match

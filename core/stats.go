@@ -67,6 +67,8 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 }
 
 // Refused counts, by reason, the messages that a topic or forwarding rule could not copy to a queue.
+//
+// Unstable: for use by the broker's own packages.
 type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded settings.QueueConfig.MaxMessageBytes
@@ -281,10 +283,16 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 // Monitoring types, documented in package meter.
 type (
 	// Counters counts operations on messages since the engine was opened.
+	//
+	// Unstable: for use by the broker's own packages.
 	Counters = meter.Counters
 	// Activity describes the backlog and traffic of one queue.
+	//
+	// Unstable: for use by the broker's own packages.
 	Activity = meter.Activity
 	// Totals summarizes all queues.
+	//
+	// Unstable: for use by the broker's own packages.
 	Totals = meter.Totals
 )
 

@@ -63,6 +63,8 @@ type Host struct {
 	// after Init.
 	Addrs func() map[string]string
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
+	//
+	// Unstable: for use by the broker's own packages.
 	Audit *audit.Log
 	// Track registers a connection after login, so that operators can list and close it. The node also closes it when
 	// its credentials are revoked or expire. Call the returned function when the connection ends.

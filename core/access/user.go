@@ -22,6 +22,8 @@ func (u User) Equal(o User) bool {
 }
 
 // Append encodes Listed as a byte, the length-prefixed name and client ID, the number of groups and the groups.
+//
+// Unstable: for use by the broker's own packages.
 func (u User) Append(b []byte) []byte {
 	b = change.AppendString(change.AppendString(change.AppendBool(b, u.Listed), u.Name), u.ClientID)
 	b = binary.AppendUvarint(b, uint64(len(u.Groups)))
@@ -32,6 +34,8 @@ func (u User) Append(b []byte) []byte {
 }
 
 // ReadUser decodes the result of [User.Append]. The caller checks r.Failed.
+//
+// Unstable: for use by the broker's own packages.
 func ReadUser(r *change.Reader) User {
 	u := User{Listed: r.Byte() == 1, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
 	for n := r.Uvarint(); n > 0 && !r.Failed; n-- {

@@ -37,6 +37,8 @@ const (
 var ErrExhausted = errors.New("the broker's memory limit for this client is reached")
 
 // Pool is the memory that all connections of a node share. It is safe for concurrent use.
+//
+// Stable: only the name, and the members that say so.
 type Pool struct {
 	capacity, ceiling int64
 	log               *slog.Logger

@@ -12,6 +12,8 @@ const bodyVersion = 1
 
 // BodyRef locates a shared body, which is a message body stored once for several queues. It holds the segment ID (8
 // bytes), sequence number (8) and body length (4), all big-endian.
+//
+// Unstable: for use by the broker's own packages.
 type BodyRef [BodyRefBytes]byte
 
 // BodyRefBytes is the size of a BodyRef.
@@ -40,4 +42,6 @@ func (r *BodyRef) Body(value []byte) ([]byte, error) {
 }
 
 // BodyRef returns the reference to the message's shared body, or nil if the body is stored inline.
+//
+// Unstable: for use by the broker's own packages.
 func (s *Stored) BodyRef() *BodyRef { return s.ref }

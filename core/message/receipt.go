@@ -58,6 +58,8 @@ const ReceiptHandleBytes = (receiptBytes*8 + 5) / 6
 const shardedHandleBytes = (shardedReceiptBytes*8 + 5) / 6
 
 // ReceiptKey is the MAC key for receipt handles. All nodes of a shard share it.
+//
+// Unstable: for use by the broker's own packages.
 type ReceiptKey struct{ K0, K1 uint64 }
 
 // AppendHandle appends the text form of r: URL-safe base64 without padding.
@@ -99,6 +101,8 @@ func decodeHandle(s string, b *[shardedReceiptBytes + 2]byte) (signed int, shard
 
 // HandleShard returns the shard that a receipt handle names, or ErrBadReceipt if the handle is malformed. Only that
 // shard can tell whether the handle is genuine.
+//
+// Unstable: for use by the broker's own packages.
 func HandleShard(s string) (int, error) {
 	var b [shardedReceiptBytes + 2]byte
 	_, shard, ok := decodeHandle(s, &b)

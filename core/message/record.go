@@ -141,6 +141,8 @@ func (h *recordHead) append(b []byte) []byte {
 }
 
 // AppendRecord encodes m and appends the result to b.
+//
+// Unstable: for use by the broker's own packages.
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
 		priority: m.Priority.Level(), origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
@@ -189,6 +191,8 @@ func appendAttribute(b []byte, a *Attribute) []byte {
 //   - the body, in its stored form
 //
 // The caller must fill in the body's location with BodyRef.Set.
+//
+// Unstable: for use by the broker's own packages.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
@@ -206,6 +210,8 @@ func SharedRecord(rec []byte, length int) []byte {
 }
 
 // RecordRef returns a pointer to the BodyRef within rec, or nil if the body is inline.
+//
+// Unstable: for use by the broker's own packages.
 func RecordRef(rec []byte) *BodyRef {
 	if rec[1]&recordShared == 0 {
 		return nil
@@ -219,6 +225,8 @@ func RecordRef(rec []byte) *BodyRef {
 
 // Reencode encodes a decoded message again, so that it can be moved to another queue. If the body is shared, the new
 // record refers to the same body instead of copying it.
+//
+// Unstable: for use by the broker's own packages.
 func Reencode(s *Stored, counted int) []byte {
 	names := len(s.Group) + len(s.DedupID) + len(s.ContentType)
 	h := recordHead{
@@ -259,6 +267,8 @@ func Reencode(s *Stored, counted int) []byte {
 
 // EncodeWithBody returns s as a record that contains its body, even if the body is stored once for several queues.
 // [Decode] reads the record.
+//
+// Unstable: for use by the broker's own packages.
 func EncodeWithBody(s Stored) []byte {
 	s.ref = nil
 	return Reencode(&s, len(s.Body)+len(s.attributes))
@@ -269,6 +279,8 @@ const maxHeaderBytes = 1 << 10
 
 // RecordHeaders returns a small copy of a record, without the body, the topic and the attributes that do not fit into 1
 // KiB. It returns nil if rec is not a valid record.
+//
+// Unstable: for use by the broker's own packages.
 func RecordHeaders(rec []byte) []byte {
 	var s Stored
 	if rec == nil || Decode(rec, &s) != nil {
@@ -297,6 +309,8 @@ func recordTime(b []byte) int64 {
 }
 
 // EnqueuedAt returns the enqueue time of a record that has passed CheckRecord.
+//
+// Unstable: for use by the broker's own packages.
 func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
 
 // CountedBytes returns how many bytes the message in rec counts toward its queue's size limit. This is the size of the
@@ -312,6 +326,8 @@ func CountedBytes(rec []byte) int64 {
 }
 
 // ExpiresAt returns the expiry time of a valid record, or 0 if the message has no TTL.
+//
+// Unstable: for use by the broker's own packages.
 func ExpiresAt(rec []byte) int64 {
 	if rec[1]&recordExpires == 0 {
 		return 0
@@ -320,6 +336,8 @@ func ExpiresAt(rec []byte) int64 {
 }
 
 // CheckRecord validates the version and fixed-size fields of a record.
+//
+// Unstable: for use by the broker's own packages.
 func CheckRecord(rec []byte) error {
 	least := recordHeaderBytes
 	if len(rec) >= least {
@@ -341,6 +359,8 @@ func CheckRecord(rec []byte) error {
 }
 
 // RecordID returns the ID of the message in a valid record, or zero if rec is nil.
+//
+// Unstable: for use by the broker's own packages.
 func RecordID(rec []byte) ID {
 	if rec == nil {
 		return ID{}
@@ -349,9 +369,13 @@ func RecordID(rec []byte) ID {
 }
 
 // RecordPriority returns the priority, 0 to 9, of a record that has passed CheckRecord.
+//
+// Unstable: for use by the broker's own packages.
 func RecordPriority(rec []byte) uint8 { return min(rec[2]>>4, MaxPriority) }
 
 // RecordGroup returns the message group of a record that has passed CheckRecord. The result points into rec.
+//
+// Unstable: for use by the broker's own packages.
 func RecordGroup(rec []byte) []byte {
 	if rec[1]&recordNames == 0 {
 		return nil

@@ -18,15 +18,6 @@ import (
 
 var update = flag.Bool("update", false, "add new entries to the lists in testdata")
 
-// stablePackages returns the packages that docs/compatibility.md declares stable.
-func stablePackages() []string {
-	return []string{
-		".", "cmd/cli", "configs", "configs/elasticmq",
-		"core", "core/access", "core/claim", "core/event", "core/message", "core/settings",
-		"frontends", "frontends/frontendtest", "frontends/push", "plugins", "plugins/plugintest",
-	}
-}
-
 // checkList compares lines with a list in testdata. With -update, it rewrites the list, unless that would remove a line
 // from a stable list.
 func checkList(t *testing.T, name string, stable bool, lines []string) {
@@ -87,16 +78,18 @@ func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
 
 func TestExportedNames(t *testing.T) {
 	var stable, other []string
+	api := newGoAPI(t, os.DirFS("../.."))
 	eachSource(t, func(folder string, f *ast.File) {
 		if f.Name.Name == "main" || strings.Contains("/"+folder+"/", "/internal/") {
 			return
 		}
-		list := &other
-		if slices.Contains(stablePackages(), folder) {
-			list = &stable
-		}
-		for _, name := range exportedNames(f) {
-			*list = append(*list, path.Join("broker", folder)+" "+name)
+		for _, line := range exportedNames(f) {
+			name, member, _ := strings.Cut(strings.Fields(line)[0], ".")
+			list := &other
+			if api.stable(symbol{folder, name, member}) {
+				list = &stable
+			}
+			*list = append(*list, path.Join("broker", folder)+" "+line)
 		}
 	})
 	checkList(t, "go-stable.txt", true, stable)

@@ -22,4 +22,6 @@
 //   - Do not hold it when calling any other method that blocks.
 //   - Never hold it when calling the core. The core runs callbacks under its own locks, and those callbacks take the
 //     mutex, so this could deadlock.
+//
+// Unstable: any release can change this package. A plugin that imports it should pin the broker's version.
 package push
