@@ -323,6 +323,14 @@ func (s *soak) loseHistory(sh *soakShard, l loss, prepare func()) {
 	l.resumed = sh.recorder.Now()
 	sh.losses = append(sh.losses, l)
 	sh.awaitPrimary("")
+	// An empty shard learns of its loss from another shard. Until then, a confirmation succeeds but has no effect.
+	retry(s.t, "wait for the suspension", func() error {
+		out, err := runBroker(s.t, "shard", "confirm", strconv.Itoa(sh.number), "--admin", sh.a.admin)
+		if !strings.Contains(out, "are lost") {
+			return fmt.Errorf("the shard reports no loss: %v: %s", err, out)
+		}
+		return nil
+	})
 	time.Sleep(time.Second) // lets the producers try
 	old := sh.recorder.All()
 	if i := slices.IndexFunc(old, func(o history.Op) bool {
