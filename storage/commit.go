@@ -74,7 +74,8 @@ func (d *DB) AwaitCompaction(cancel <-chan struct{}, valueBytes int) {
 	}
 	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); {
 		sublevels := int(d.pebble.Metrics().Levels[0].Sublevels)
-		if d.endRead(); sublevels <= limit || !wait.For(cancel, compactionPollInterval) {
+		d.endRead()
+		if sublevels <= limit || !wait.For(cancel, compactionPollInterval) {
 			return
 		}
 	}

@@ -37,6 +37,8 @@ const (
 var ErrExhausted = errors.New("the broker's memory limit for this client is reached")
 
 // Pool is the memory that all connections of a node share. It is safe for concurrent use.
+//
+// Stable: only the name, and the members that say so.
 type Pool struct {
 	capacity, ceiling int64
 	log               *slog.Logger
@@ -130,7 +132,8 @@ func (p *Pool) Run(ctx context.Context) {
 		}
 		p.trimPending()
 		used := p.used.Load()
-		if poll = nil; used > p.capacity {
+		poll = nil
+		if used > p.capacity {
 			poll = time.After(pollInterval)
 		}
 		p.mu.Lock()

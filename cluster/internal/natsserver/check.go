@@ -23,10 +23,9 @@ import (
 
 // The file formats of NATS; see its filestore.go and raft.go. Integers are little-endian.
 const (
-	formatVersion = "2.15." // version prefix of the NATS releases that use these formats
-	groupsDir     = "jetstream/$SYS/_js_"
-	streamsDir    = "jetstream/$G/streams"
-	termFile      = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
+	groupsDir  = "jetstream/$SYS/_js_"
+	streamsDir = "jetstream/$G/streams"
+	termFile   = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
 
 	checksumSize   = 8
 	recordHeader   = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)
@@ -145,7 +144,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	intact := in.scan(dir, func(index uint64, entry []byte) {
 		if index&tombstone != 0 {
 			// NATS deletes entries once a snapshot covers them. It never reads them again, even if they remain in the block.
-			if index &^= tombstone; snapshotIndex < index && index <= log.PIndex {
+			index &^= tombstone
+			if snapshotIndex < index && index <= log.PIndex {
 				in.damaged(dir, "the snapshot that replaced Raft entry %d is missing", index)
 			}
 			return
@@ -212,7 +212,8 @@ func (log *raftLog) addItems(entry []byte) {
 			return
 		}
 		item := rest[4 : 4+le.Uint32(rest)]
-		if rest = rest[4+len(item):]; len(item) < 2 || server.EntryType(item[0]) != server.EntryNormal {
+		rest = rest[4+len(item):]
+		if len(item) < 2 || server.EntryType(item[0]) != server.EntryNormal {
 			continue
 		}
 		switch item[1] {
@@ -256,7 +257,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 		if seq&tombstone != 0 {
 			return
 		}
-		if last = max(last, seq); seq == next {
+		last = max(last, seq)
+		if seq == next {
 			next++
 		}
 	})

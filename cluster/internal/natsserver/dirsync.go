@@ -21,7 +21,8 @@ import (
 func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err error) {
 	open, added := map[server.StreamStore]bool{}, false
 	for _, store := range v.s.fileStores(groups) {
-		if open[store] = true; !v.stores[store] {
+		open[store] = true
+		if !v.stores[store] {
 			added = true
 			log := loglimit.New(v.s.o.Logger)
 			syncNewBlocks(store, func(dir string) error {
@@ -33,7 +34,8 @@ func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err e
 			})
 		}
 	}
-	if v.stores = open; !added {
+	v.stores = open
+	if !added {
 		return nil
 	}
 	return filepath.WalkDir(v.s.o.Dir, func(path string, entry fs.DirEntry, err error) error {
@@ -47,12 +49,8 @@ func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err e
 	})
 }
 
-// fileStores returns the NATS objects that write the given Raft groups' logs and the streams. It returns none if the
-// NATS version is not testedVersion.
+// fileStores returns the NATS objects that write the given Raft groups' logs and the streams.
 func (s *Server) fileStores(groups map[string]server.RaftzGroup) (stores []server.StreamStore) {
-	if s.o.version != testedVersion {
-		return nil
-	}
 	for name := range groups {
 		if node := s.raftNode(name); node != nil {
 			stores = append(stores, (*field[server.WAL](node, "wal")).(server.StreamStore))

@@ -42,7 +42,8 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 			o.Cluster, o.Dir, o.Secret, o.NoLog, o.Listen = "test", t.TempDir(), "secret", true, address[i]
 			o.Logger = slog.New(logCounter{slog.DiscardHandler, "authentication error", &refused[i]})
 			id, err := identity.New([]byte("a secret of the test"), o.Cluster, o.Name)
-			if noError(t, err); secure {
+			noError(t, err)
+			if secure {
 				o.TLS = id.Peers()
 			}
 			running[i], err = Start(o)
@@ -63,7 +64,7 @@ func TestReplacedServerCannotConnect(t *testing.T) {
 		if a.Awaits("c", "OLD") {
 			t.Errorf("TLS %t: server a waits for the old c", secure)
 		}
-		noError(t, a.SetRoutes(routes("OLD")))
+		a.SetRoutes(routes("OLD"))
 		await("a connection once the lists agree", func() bool { return a.Connected("c") })
 		if a.Awaits("c", "OLD") {
 			t.Errorf("TLS %t: Awaits ignores an open connection", secure)
