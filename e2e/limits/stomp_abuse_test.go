@@ -130,9 +130,9 @@ func (a *stompAbuseFixture) checkRejections(t *testing.T) {
 		"ACK with negative ID":      {login + subscribed + "ACK\nid:-1--1\n\n\x00", "Message not found"},
 		"ACK with empty ID":         {login + subscribed + "ACK\nid:\n\n\x00", "Message not found"},
 		"1001 subscriptions":        {login + numbered(1001, "SUBSCRIBE\nid:%d\ndestination:/topic/t\n\n\x00"), "Too many subscriptions"},
-		"65 transactions":           {login + numbered(65, "BEGIN\ntransaction:%d\n\n\x00"), "Too many transactions"},
-		"a large transaction":       {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\n"+long+"\x00", 17), "too large"},
-		"a long transaction":        {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\nx\x00", 10_001), "Transaction too large"},
+		"1001 transactions":         {login + numbered(1001, "BEGIN\ntransaction:%d\n\n\x00"), "Too many transactions"},
+		"a large transaction":       {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\n"+long+"\x00", 33), "too large"},
+		"a long transaction":        {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\nx\x00", 120_001), "Transaction too large"},
 		"COMMIT without BEGIN":      {login + "COMMIT\ntransaction:t\n\n\x00", "ERROR"},
 	} {
 		t.Run(name, func(t *testing.T) {

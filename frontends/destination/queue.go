@@ -23,6 +23,11 @@ type Target struct {
 	// Temporary marks a temporary destination. Set core.TopicPublish.Reply to this value. If a publish to a temporary
 	// queue fails, see [Conn.DropReply].
 	Temporary bool
+
+	// The remaining fields are for a frontend that has its own syntax and fills in a Target itself.
+	MustExist bool            // never create Queue
+	Label     string          // the destination as the client named it, for error messages
+	Attribute *core.Attribute // if set, added to the copy of the message that Topic gets
 }
 
 // Targets returns the queues and topics that a message sent to n must reach. There are several only if n is a composite
@@ -74,15 +79,16 @@ func (c *Conn) AuthorizeSend(t Target) error {
 	return c.client.AuthorizeQueue(access.Write, t.Queue)
 }
 
-// CheckSend returns [ErrUnsupported] if the message m, or its retention, asks for something that the targets cannot do.
+// CheckSend returns [ErrUnsupported] if the message, or its retention, asks for something that the targets cannot do.
 // The core checks what depends on a queue's settings, such as a delay in a FIFO queue.
 //
-// If m has a deduplication ID, CheckSend may call ensure(i) to create the missing queue of targets[i]. A policy can make
-// the new queue a FIFO queue, so its kind is not known before.
-func (c *Conn) CheckSend(targets []Target, m *core.Message, retain bool, ensure func(i int) error) error {
-	for _, t := range targets {
+// If the message has a deduplication ID, CheckSend may create missing queues. A policy can make a new queue a FIFO
+// queue, so its kind is not known before.
+func (c *Conn) CheckSend(o *Outgoing) error {
+	m := &o.Message
+	for _, t := range o.Targets {
 		switch {
-		case retain && (t.Topic == "" || t.Temporary):
+		case o.Retain && (t.Topic == "" || t.Temporary):
 			return fmt.Errorf("%w: only topics that are not temporary retain messages", ErrUnsupported)
 		case m.Delay > 0 && t.Temporary && t.Queue != "":
 			return fmt.Errorf("%w: a message to a temporary queue cannot be delayed", ErrUnsupported)
@@ -92,12 +98,12 @@ func (c *Conn) CheckSend(targets []Target, m *core.Message, retain bool, ensure 
 		return nil
 	}
 	var refusal error // stays nil for a topic, which may be bound to a FIFO queue
-	for i, t := range targets {
+	for _, t := range o.Targets {
 		if strings.HasSuffix(t.Queue, ".fifo") {
 			return nil
 		}
 		if t.Queue != "" && !t.Temporary {
-			if err := ensure(i); err != nil {
+			if err := c.ensureTarget(t, o.Configure); err != nil {
 				return err
 			}
 			if q, err := c.client.Queue(c.conn.Context(), t.Queue); err != nil || q.Config.Kind == settings.KindFIFO {
@@ -144,11 +150,17 @@ func (c *Conn) DropReply(queue string, err error) bool {
 type ConfigureFunc func(queue string, cfg *settings.QueueConfig) error
 
 // EnsureQueue calls [Conn.CreateQueue] if an ordinary queue does not exist.
-func (c *Conn) EnsureQueue(name string) error {
-	if _, err := c.client.Touch(c.conn.Context(), name); !isNoQueue(err) {
+func (c *Conn) EnsureQueue(name string) error { return c.ensureTarget(Target{Queue: name}, nil) }
+
+// ensureTarget creates the queue of t, if that is an ordinary queue and is missing.
+func (c *Conn) ensureTarget(t Target, configure ConfigureFunc) error {
+	if t.Topic != "" || t.Temporary {
+		return nil
+	}
+	if _, err := c.client.Touch(c.conn.Context(), t.Queue); !isNoQueue(err) || t.MustExist {
 		return err
 	}
-	return c.CreateQueue(name, nil)
+	return c.CreateQueue(t.Queue, configure)
 }
 
 // CreateQueue creates an ordinary queue that was found missing. The configure function is optional. CreateQueue returns

@@ -25,11 +25,11 @@ type Outgoing struct {
 	Targets    []Target
 	Message    core.Message
 	Persistent bool
+	Retain     bool          // store as the topic's retained message
+	Configure  ConfigureFunc // if set, adds the client's settings to the queues that the send creates
 	// Producer and Sequence optionally identify a send that the client may repeat; see core.Tx.Deduplicate.
 	Producer string
 	Sequence int64
-
-	retain bool // store as the topic's retained message
 }
 
 // PrepareTarget checks that the client may send to t, and creates a missing queue.
@@ -37,16 +37,14 @@ func (c *Conn) PrepareTarget(t Target) error {
 	if err := c.AuthorizeSend(t); err != nil {
 		return err
 	}
-	return c.EnsureQueues([]Target{t})
+	return c.ensureTarget(t, nil)
 }
 
-// EnsureQueues creates the missing ordinary queues among the targets.
-func (c *Conn) EnsureQueues(targets []Target) error {
+// EnsureQueues creates the missing ordinary queues among the targets. The configure function is optional.
+func (c *Conn) EnsureQueues(targets []Target, configure ConfigureFunc) error {
 	for _, t := range targets {
-		if t.Queue != "" && !t.Temporary {
-			if err := c.EnsureQueue(t.Queue); err != nil {
-				return err
-			}
+		if err := c.ensureTarget(t, configure); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -59,7 +57,7 @@ func (c *Conn) Prepare(o *Outgoing, to Name, messageID func() string) error {
 	if err := o.takeRetain(); err != nil {
 		return err
 	}
-	if err := c.CheckSend(o.Targets, m, o.retain, func(i int) error { return c.EnsureQueue(o.Targets[i].Queue) }); err != nil {
+	if err := c.CheckSend(o); err != nil {
 		return err
 	}
 	if m.DedupID == "" && (m.Group != "" && to.Kind == Queue || strings.Contains(to.Text, ".fifo")) {
@@ -82,7 +80,7 @@ func (o *Outgoing) takeRetain() error {
 		return nil
 	}
 	value := o.Message.Attributes[i].Value
-	if o.retain = bytes.EqualFold(value, []byte("true")); !o.retain && !bytes.EqualFold(value, []byte("false")) {
+	if o.Retain = bytes.EqualFold(value, []byte("true")); !o.Retain && !bytes.EqualFold(value, []byte("false")) {
 		return fmt.Errorf("%w: the property ActiveMQ.Retain must be true or false", ErrUnsupported)
 	}
 	o.Message.Attributes = slices.Delete(o.Message.Attributes, i, i+1)
@@ -103,7 +101,7 @@ func (c *Conn) Publish(o *Outgoing, done func(duplicate bool, err error)) {
 	}
 	err := c.tryPublish(o, done)
 	if isNoQueue(err) {
-		if err = c.EnsureQueues(o.Targets); err == nil {
+		if err = c.EnsureQueues(o.Targets, o.Configure); err == nil {
 			err = c.tryPublish(o, done)
 		}
 	}
@@ -118,7 +116,12 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	deduplicate := o.Producer != "" && slices.ContainsFunc(o.Targets, func(t Target) bool { return !t.Temporary })
 	if t := o.Targets[0]; !deduplicate && len(o.Targets) == 1 {
 		if t.Topic != "" {
-			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(false, err) })
+			err := c.client.PublishTopicAsync(c.topicPublish(t, o), func(results []core.TopicResult, err error) {
+				c.server.countRefusedCopies(results, err)
+				done(false, err)
+			})
+			c.server.countRefusedCopies(nil, err)
+			return err
 		}
 		return c.client.PublishAsync(t.Queue, []core.Message{o.Message}, func(_ []core.Published, err error) { done(false, err) })
 	}
@@ -130,7 +133,32 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	if deduplicate {
 		tx.Deduplicate(o.Producer, o.Sequence)
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) { done(tx.Duplicate(), err) })
+	return c.commit(tx, done)
+}
+
+// commit starts committing a core transaction. If it returns nil, done is called later.
+func (c *Conn) commit(tx *core.Tx, done func(duplicate bool, err error)) error {
+	err := tx.CommitAsync(func(_ []core.Published, err error) {
+		c.server.countRefusedCopies(tx.Topics(), err)
+		done(tx.Duplicate(), err)
+	})
+	c.server.countRefusedCopies(nil, err)
+	return err
+}
+
+// RefusedCopies returns how many copies of the clients' topic messages were refused by full queues. A publish can succeed
+// although some queues refuse their copies, and those refusals count too.
+func (s *Server) RefusedCopies() int64 { return s.refusedCopies.Load() }
+
+func (s *Server) countRefusedCopies(results []core.TopicResult, err error) {
+	if errors.Is(err, core.ErrCopyRefused) {
+		s.refusedCopies.Add(1)
+	}
+	for _, r := range results {
+		if r.Full > 0 {
+			s.refusedCopies.Add(int64(r.Full))
+		}
+	}
 }
 
 // stage adds one copy of the message per destination to a core transaction.
@@ -155,9 +183,13 @@ func (c *Conn) replyQueueGone(queue string) bool {
 }
 
 func (c *Conn) topicPublish(t Target, o *Outgoing) core.TopicPublish {
+	m := o.Message
+	if t.Attribute != nil {
+		m.Attributes = append([]core.Attribute{*t.Attribute}, m.Attributes...)
+	}
 	return core.TopicPublish{
-		Topic: t.Topic, Messages: []core.Message{o.Message}, From: c.publisher, Unreliable: !o.Persistent, Reply: t.Temporary,
-		Retain: o.retain,
+		Topic: t.Topic, Messages: []core.Message{m}, From: c.publisher, Unreliable: !o.Persistent, Reply: t.Temporary,
+		Retain: o.Retain,
 	}
 }
 

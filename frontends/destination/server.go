@@ -1,6 +1,7 @@
 package destination
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -39,6 +40,9 @@ type Options struct {
 	// Sweep enforces one connection's timeouts, such as Settings.AckTimeout. It is called once per second without the
 	// connection's lock. The time is in Unix milliseconds.
 	Sweep func(h push.Handler, now int64)
+	// MaxTxMemory, if not 0, lets a test replace the node's limit on the memory of open transactions, in bytes. Only the
+	// value of the node's first server counts.
+	MaxTxMemory int64
 }
 
 // registry lists the node's running servers.
@@ -51,8 +55,8 @@ type registry struct {
 	servers map[string]*Server
 }
 
-func newRegistry(memory *budget.Pool) *registry {
-	r, shares := &registry{servers: map[string]*Server{}, txMemory: budget.NewLimit(maxTxMemory)}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
+func newRegistry(memory *budget.Pool, txMemory int64) *registry {
+	r, shares := &registry{servers: map[string]*Server{}, txMemory: budget.NewLimit(txMemory)}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
 	if memory != nil {
 		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
 	}
@@ -68,6 +72,8 @@ type Server struct {
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
+
+	refusedCopies atomic.Int64
 }
 
 // NewServer returns a server that shares client IDs and temporary destinations with the broker's other servers.
@@ -75,7 +81,7 @@ func NewServer(o Options) *Server {
 	return &Server{
 		Server: push.NewServer(o.Options), options: o,
 		client: o.Broker.Client(core.Principal{Broker: true}),
-		shared: plugins.Share(o.Host, func() *registry { return newRegistry(o.Host.Memory) }),
+		shared: plugins.Share(o.Host, func() *registry { return newRegistry(o.Host.Memory, cmp.Or(o.MaxTxMemory, maxTxMemory)) }),
 	}
 }
 

@@ -19,6 +19,9 @@ const (
 	txAckBytes  = 400       // estimated memory of one acknowledged message during the commit
 )
 
+// ErrTxTooLarge means that one transaction has too many operations or bytes. It wraps [ErrLimit].
+var ErrTxTooLarge = fmt.Errorf("%w: a transaction is limited to %d operations and %d bytes", ErrLimit, core.MaxTxOps, maxTxBytes)
+
 // Tx buffers a local transaction's sends until its commit, and enforces the limits on transactions. The frontend keeps
 // the acknowledgements. A Tx is not safe for concurrent use.
 type Tx struct {
@@ -41,7 +44,7 @@ func (c *Conn) Begin() (*Tx, error) {
 	return &Tx{conn: c}, nil
 }
 
-// End frees the transaction's memory, whether or not it was committed.
+// End frees the transaction's memory, whether or not it was committed. The caller may hold the connection's lock.
 func (t *Tx) End() {
 	c := t.conn
 	c.openTxs.Add(-1)
@@ -65,7 +68,7 @@ func (t *Tx) Charge(bytes int) {
 // grow counts more operations, and fails if the transaction would become too large.
 func (t *Tx) grow(ops, bytes, memory int) error {
 	if t.ops+ops > core.MaxTxOps || t.bytes+bytes > maxTxBytes {
-		return fmt.Errorf("%w: a transaction is limited to %d operations and %d bytes", ErrLimit, core.MaxTxOps, maxTxBytes)
+		return ErrTxTooLarge
 	}
 	t.ops += ops
 	t.bytes += bytes
@@ -79,8 +82,14 @@ func (t *Tx) CountAcks(n int) error { return t.grow(n, 0, n*txAckBytes) }
 // Send adds a message, or returns [ErrLimit]. The message must not point into a buffer that is reused. The size covers all
 // its copies. The encoded size counts as memory too, because the message may hold both its original and its converted form.
 func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
+	attributes := cap(o.Message.Attributes)
+	for _, target := range o.Targets {
+		if target.Attribute != nil { // the commit makes a separate list for this target
+			attributes += 1 + len(o.Message.Attributes)
+		}
+	}
 	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +
-		cap(o.Message.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
+		attributes*int(unsafe.Sizeof(core.Attribute{}))
 	if account := t.conn.conn.Account; !t.conn.server.shared.txMemory.TryResize(&t.share, account, int64(t.memory+memory)) {
 		account.CountRefusal()
 		return fmt.Errorf("%w: open transactions have reached the memory limit of this user or node", ErrLimit)
@@ -105,12 +114,30 @@ func (t *Tx) Commit(settlements Settlements, done func(error)) error {
 	if !isNoQueue(err) {
 		return err
 	}
-	for i := range t.sends {
-		if err := t.conn.EnsureQueues(t.sends[i].Targets); err != nil {
-			return err
-		}
+	if _, err := t.EnsureQueues(); err != nil {
+		return err
 	}
 	return t.tryCommit(settlements, done)
+}
+
+// EnsureQueues creates the missing queues of the transaction's sends. With an error, it returns the target that caused it.
+//
+// Commit does this too, but only after a failed attempt, which interceptors see and which counts toward the user's publish
+// rate. Call EnsureQueues first if the protocol has no earlier step that creates a producer's queue.
+func (t *Tx) EnsureQueues() (failed Target, err error) {
+	seen := map[string]bool{}
+	for i := range t.sends {
+		for _, target := range t.sends[i].Targets {
+			if seen[target.Queue] {
+				continue
+			}
+			seen[target.Queue] = true
+			if err := t.conn.ensureTarget(target, t.sends[i].Configure); err != nil {
+				return target, err
+			}
+		}
+	}
+	return Target{}, nil
 }
 
 // tryCommit commits t even if an operator has removed one of its messages. An OpenWire client would otherwise redeliver
@@ -134,5 +161,5 @@ func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, se
 		tx.Rollback()
 		return err
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
+	return t.conn.commit(tx, func(_ bool, err error) { done(err) })
 }

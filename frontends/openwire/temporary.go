@@ -26,7 +26,7 @@ func (c *conn) changeDestination(cmd *wire.DestinationInfo) error {
 		return err
 	}
 	if add {
-		return c.destinations.EnsureQueues(targets)
+		return c.destinations.EnsureQueues(targets, nil)
 	}
 	for _, t := range targets {
 		if err := c.destinations.Destroy(t); err != nil {

@@ -4,12 +4,11 @@ import (
 	"cmp"
 	"encoding/hex"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/push"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -281,20 +280,15 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 }
 
 // settleFor passes the messages of one ACK or NACK frame to the core, to be deleted, rejected or dead-lettered.
-// Messages that were purged or have expired since their delivery are ignored.
+// Messages that were purged or have expired since their delivery are ignored. Any other refusal closes the connection,
+// which requeues the message.
 //
 // When the core has finished, settleFor calls the settled callback and completes the frame's reply. It does both even
 // if the core failed. The argument n is the reply's position in the reply queue. For lazy, see push.Conn.SettleAsync.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, lazy bool, settled func()) {
 	done := func(errs []error, err error) {
 		settled()
-		if isNoQueue(err) {
-			err = nil // the messages were deleted with the queue
-		}
-		if i := slices.IndexFunc(errs, push.ShardLost); i >= 0 {
-			err = cmp.Or(err, errs[i])
-		}
-		c.completeReply(n, coreFault(err, ""))
+		c.completeReply(n, coreFault(dest.SettleError(errs, err), ""))
 	}
 	if err := c.SettleAsync(queue, batch, lazy, done); err != nil {
 		done(nil, err)

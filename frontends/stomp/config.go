@@ -21,7 +21,7 @@ type Config struct {
 	PrefetchSize int64         `yaml:"prefetch_size" unit:"bytes" min:"1" max:"1TiB" doc:"Default limit on the total size of unacknowledged messages per subscription. At least one message is always delivered."`
 	Nack         string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"Effect of a NACK without a requeue header: requeue redelivers the message according to the queue's policy; dead-letter rejects it permanently."`
 
-	maxTxMemory int64 // overrides defaultMaxTxMemory in tests
+	maxTxMemory int64 // for tests; see dest.Options.MaxTxMemory
 }
 
 func defaultConfig() Config {

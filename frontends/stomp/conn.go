@@ -50,11 +50,13 @@ type conn struct {
 
 	// Used only by the goroutine that reads the client's frames.
 	reader       *frame.Reader
+	txs          map[string]*transaction
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
 	temps        map[string]string      // maps temporary destination names to random IDs; see conn.token
 	cacheBytes   int                    // memory of the destinations cache
 	attrs        []core.Attribute       // scratch space for SEND
+	target       [1]dest.Target         // scratch space for a SEND with one destination
 
 	// Guarded by the connection's lock.
 	replies   replyQueue
@@ -68,7 +70,6 @@ type conn struct {
 	byNumber    map[uint64]*subscription
 	subCount    uint64 // number assigned to the newest subscription
 	autoPending int    // ack:auto messages not yet written to the socket
-	txs         map[string]*transaction
 }
 
 func (s *server) newHandler(base *push.Conn) push.Handler {
@@ -187,7 +188,7 @@ func (c *conn) endFor(reason error) {
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {
-		c.freeTx(tx)
+		tx.End()
 	}
 	failed := make(map[core.MessageKey]bool)
 	c.dest.UncountTemporaries(len(c.temps))

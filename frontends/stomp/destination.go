@@ -34,12 +34,11 @@ type destination struct {
 	// pattern is set only for a wildcard name that no topic filter can express, such as a.#.b. A message must then
 	// match this pattern in addition to the filter in the topic field.
 	pattern string
-	dotted  string          // the topic's dotted name; empty for a temporary topic or an emulated exchange
-	wild    bool            // topic has wildcards
-	create  bool            // create the queue if it is missing and auto_create is on
-	parts   []destination   // the individual destinations, if the header is a comma-separated list
-	named   dest.Name       // set for toNamed
-	args    *queueArguments // settings for a newly created queue, or nil
+	dotted  string        // the topic's dotted name; empty for a temporary topic or an emulated exchange
+	wild    bool          // topic has wildcards
+	create  bool          // create the queue if it is missing and auto_create is on
+	parts   []destination // the individual destinations, if the header is a comma-separated list
+	named   dest.Name     // set for toNamed
 }
 
 const (
@@ -306,12 +305,4 @@ func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 		return nil
 	}
 	return c.Client.AuthorizeQueue(v, d.queue)
-}
-
-// declare creates the destination's queue if auto-creation is allowed for that destination.
-func (c *conn) declare(d destination) error {
-	if !d.create {
-		return core.ErrNoQueue
-	}
-	return c.dest.CreateQueue(d.queue, d.args.forQueue(c.Client))
 }

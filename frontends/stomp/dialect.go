@@ -85,9 +85,9 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 			return bad
 		}
 	}
-	switch args := o.to.args; {
+	switch args := o.args; {
 	case d.kind == toMany:
-	case args != nil && (args.configuresQueue() || args.expires > 0) && !o.to.hasQueue():
+	case args != nil && (args.configuresQueue() || args.expires > 0) && !slices.ContainsFunc(o.Targets, isStoredQueue):
 		return fail("Unsupported header", "A SEND to a topic or temporary queue cannot have queue arguments. To make a message expire, use 'expiration'.")
 	case d.kind == toQueue:
 		return c.checkArguments(d.queue, args)
@@ -95,20 +95,7 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	return nil
 }
 
-// hasQueue reports whether the destination is or includes a stored queue.
-func (d destination) hasQueue() bool {
-	return d.kind == toQueue || slices.ContainsFunc(d.parts, destination.hasQueue)
-}
-
-// checkFeatures rejects retention, a delay or a deduplication ID that would have no effect.
-func (c *conn) checkFeatures(o *outgoing) *fault {
-	parts := o.parts()
-	targets := make([]dest.Target, len(parts))
-	for i := range parts {
-		targets[i] = parts[i].to.target()
-	}
-	return coreFault(c.dest.CheckSend(targets, &o.msg, o.retain, func(i int) error { return c.ensureQueue(parts[i].to) }), o.to.text)
-}
+func isStoredQueue(t dest.Target) bool { return t.Queue != "" && !t.Temporary }
 
 // configuresQueue reports whether any argument changes how a queue treats its messages, as x-message-ttl does. It also
 // returns true if any argument is invalid.

@@ -12,6 +12,7 @@ import (
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
@@ -100,7 +101,7 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Too many selectors", "the queue's consumers use too many distinct selectors"
 	case errors.Is(err, core.ErrInvalidArgument):
 		message, detail = "Invalid header", "a header value is out of range"
-	case errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrNotInFlight), errors.Is(err, core.ErrBadReceipt), errors.Is(err, core.ErrForeignReceipt):
+	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight, core.ErrNotHeld, core.ErrBadReceipt, core.ErrForeignReceipt):
 		message, detail = "Message not found", "an acknowledged message is no longer leased to this connection"
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()

@@ -61,7 +61,7 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 	}
 	var many []string
 	for i := range dest.MaxParts {
-		many = append(many, fmt.Sprintf("/queue/q%d", i))
+		many = append(many, fmt.Sprintf("/exchange/amq.direct/%d", i)) // each gets its own list of headers
 	}
 	send := headers("destination", strings.Join(many, ","), "transaction", "t")
 	for i := range 100 {

@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"errors"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -27,7 +26,7 @@ type counters struct {
 	in                                    [12]atomic.Int64 // counts of received frames, in the order of commands()
 	connected, messages, receipts, faults atomic.Int64     // counts of sent CONNECTED, MESSAGE, RECEIPT and ERROR frames
 	acked, nacked                         atomic.Int64     // counts of messages; one ACK or NACK can cover several
-	slow, ackTimeouts, topicFull          atomic.Int64
+	slow, ackTimeouts                     atomic.Int64
 }
 
 // read counts a received frame.
@@ -58,20 +57,6 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published counts the copies of a topic message that full queues refused, and adds them to the topicFull counter. A
-// publish to a topic sends one copy to each subscribed queue. The publish can succeed even though some queues refuse
-// their copies, and those refusals count too.
-func (c *counters) published(results []core.TopicResult, err error) {
-	if errors.Is(err, core.ErrCopyRefused) {
-		c.topicFull.Add(1)
-	}
-	for _, r := range results {
-		if r.Full > 0 {
-			c.topicFull.Add(int64(r.Full))
-		}
-	}
-}
-
 // gauges holds the current values of the gauge metrics, summed over all open connections.
 type gauges struct{ sessions, subscriptions, unacked, outOfCredit, bufferFull int64 }
 
@@ -97,9 +82,10 @@ func (g *gauges) add(c *conn) {
 func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	var s push.Stats
 	var g gauges
+	var refusedCopies int64
 	n := new(counters)
 	if server := p.server.Load(); server != nil {
-		s, n = server.Stats(), &server.counters
+		s, n, refusedCopies = server.Stats(), &server.counters, server.RefusedCopies()
 		for _, c := range server.Conns() {
 			g.add(c.Handler.(*conn))
 		}
@@ -117,7 +103,7 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	metric.Counter(ch, "stalled_total", "STOMP connections closed because the client stopped reading.", s.Stalled)
 	metric.Counter(ch, "slow_subscribers_total", "STOMP connections closed because a topic subscription overflowed.", n.slow.Load())
 	metric.Counter(ch, "ack_timeouts_total", "STOMP connections closed by the acknowledgement timeout.", n.ackTimeouts.Load())
-	metric.Counter(ch, "topic_copies_refused_total", "Copies of STOMP topic messages refused by a full queue.", n.topicFull.Load())
+	metric.Counter(ch, "topic_copies_refused_total", "Copies of STOMP topic messages refused by a full queue.", refusedCopies)
 	frames := prometheus.NewDesc("frames_total", "STOMP frames received and sent.", []string{"direction", "command"}, nil)
 	count := func(direction, command string, v *atomic.Int64) {
 		ch <- prometheus.MustNewConstMetric(frames, prometheus.CounterValue, float64(v.Load()), direction, command)

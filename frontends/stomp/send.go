@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -36,34 +35,29 @@ func (c *conn) send(f *frame.Frame) *fault {
 	if err := c.authorizeDurable(access.Write, d); err != nil {
 		return coreFault(err, d.text)
 	}
-	o, bad := c.outgoing(f, d)
-	defer clear(c.attrs) // drop references to the read buffer before it is reused
-	if bad != nil {
+	var o outgoing
+	defer c.clearScratch()
+	if bad := c.convert(&o, f, &d); bad != nil {
 		return bad
 	}
+	label := d.text
 	if tx := f.Get("transaction"); tx != "" {
-		return c.sendInTx(f, tx, o)
+		return c.sendInTx(f, tx, o.Outgoing, label)
 	}
-	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
-	done := func(err error) {
-		if err == nil || d.kind == toReply && c.dest.DropReply(d.queue, err) {
-			c.completeReply(n, nil)
-			return
+	if d.kind == toMany { // a transaction of its own; see dest.Tx.EnsureQueues
+		if err := c.dest.EnsureQueues(o.Targets, o.Configure); err != nil {
+			return coreFault(err, label)
 		}
-		c.completeReply(n, coreFault(err, d.text))
 	}
-	if err := c.publish(&o, done); err != nil {
-		done(err)
-	}
+	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * len(o.Targets)})
+	c.dest.Publish(&o.Outgoing, func(_ bool, err error) { c.completeReply(n, coreFault(err, label)) })
 	return nil
 }
 
-// topicPublish builds the request that asks the core to publish the message to its topic.
-func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
-	return core.TopicPublish{
-		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.dest.Publisher(), Unreliable: o.transient,
-		Reply: o.to.isReplyTopic(),
-	}
+// clearScratch drops the references to a SEND frame before the read buffer is reused.
+func (c *conn) clearScratch() {
+	clear(c.attrs)
+	clear(c.target[:])
 }
 
 func (d *destination) isReplyTopic() bool {
@@ -73,135 +67,50 @@ func (d *destination) isReplyTopic() bool {
 
 // target converts a single destination that sendTarget has returned.
 func (d *destination) target() dest.Target {
-	return dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic()}
+	return dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic(), MustExist: !d.create, Label: d.text}
 }
 
-// authorizeSend checks that the client may send to d, or to all of its parts.
-func (c *conn) authorizeSend(d *destination) (err error) {
+// targets converts a destination that sendTarget has returned. The result may use the connection's scratch space.
+func (c *conn) targets(d *destination) []dest.Target {
 	if d.kind != toMany {
-		return c.dest.AuthorizeSend(d.target())
+		c.target[0] = d.target()
+		return c.target[:]
 	}
-	for i := 0; i < len(d.parts) && err == nil; i++ {
-		err = c.authorizeSend(&d.parts[i])
-	}
-	return err
-}
-
-// outgoing is a message from a SEND frame, with its destination.
-type outgoing struct {
-	to        destination
-	msg       core.Message
-	retain    bool // store as the topic's retained message
-	transient bool // the sender marked the message as non-persistent, so MQTT subscribers may get it at QoS 0
-}
-
-// publish starts publishing the message, creating its queue if necessary. If it returns nil, the done callback is
-// called later with the result.
-func (c *conn) publish(o *outgoing, done func(error)) error {
-	switch o.to.kind {
-	case toTopic:
-		err := c.Client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
-			c.server.counters.published(results, err)
-			done(err)
-		})
-		c.server.counters.published(nil, err)
-		return err
-	case toMany:
-		return c.publishMany(o, done)
-	}
-	msgs := []core.Message{o.msg}
-	published := func(_ []core.Published, err error) { done(err) }
-	err := c.Client.PublishAsync(o.to.queue, msgs, published)
-	if errors.Is(err, core.ErrNoQueue) {
-		if err = c.declare(o.to); err == nil {
-			err = c.Client.PublishAsync(o.to.queue, msgs, published)
+	all := make([]dest.Target, len(d.parts))
+	for i := range d.parts {
+		all[i] = d.parts[i].target()
+		if sent := appendSentDestination(nil, &d.parts[i]); sent != nil {
+			all[i].Attribute = &sent[0]
 		}
-	}
-	return err
-}
-
-// publishMany handles a SEND that lists several destinations. It publishes to all of them in one transaction.
-func (c *conn) publishMany(o *outgoing, done func(error)) error {
-	tx := c.Client.Begin()
-	for _, part := range o.parts() {
-		if err := c.ensureQueue(part.to); err != nil {
-			return err
-		}
-		if err := c.stage(tx, &part); err != nil {
-			return err
-		}
-	}
-	return c.commitAsync(tx, done)
-}
-
-// commitAsync starts committing tx. If it returns nil, the done callback is called later with the result.
-func (c *conn) commitAsync(tx *core.Tx, done func(error)) error {
-	err := tx.CommitAsync(func(_ []core.Published, err error) {
-		c.server.counters.published(tx.Topics(), err)
-		done(err)
-	})
-	c.server.counters.published(nil, err)
-	return err
-}
-
-// parts returns one copy of the message per destination.
-func (o *outgoing) parts() []outgoing {
-	if o.to.kind != toMany {
-		return []outgoing{*o}
-	}
-	all := make([]outgoing, len(o.to.parts))
-	for i, d := range o.to.parts {
-		d.args = o.to.args
-		one := outgoing{to: d, msg: o.msg, retain: o.retain, transient: o.transient}
-		one.msg.Attributes = append(appendSentDestination(nil, d), o.msg.Attributes...)
-		all[i] = one
 	}
 	return all
 }
 
-// ensureQueue creates the destination's queue if it does not exist.
-func (c *conn) ensureQueue(d destination) error {
-	if d.kind != toQueue {
-		return nil
-	}
-	_, err := c.Client.Touch(c.Context(), d.queue)
-	if errors.Is(err, core.ErrNoQueue) {
-		err = c.declare(d)
-	}
-	return err
+// outgoing is a message from a SEND frame.
+type outgoing struct {
+	dest.Outgoing
+	args *queueArguments // settings for a newly created queue, or nil
 }
 
-// stage adds the message to a core transaction.
-func (c *conn) stage(tx *core.Tx, o *outgoing) error {
-	if o.to.kind == toTopic {
-		return tx.PublishTopic(c.topicPublish(o))
-	}
-	if o.to.kind == toReply {
-		if _, err := c.Client.Queue(c.Context(), o.to.queue); c.dest.DropReply(o.to.queue, err) {
-			return nil
-		}
-	}
-	return tx.Publish(o.to.queue, o.msg)
-}
-
-// outgoing converts a SEND frame to a message. The message points into the frame's buffer.
-func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
-	o := outgoing{to: d, msg: core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}}
+// convert fills in o from a SEND frame. The result points into the frame's buffer and the connection's scratch space.
+func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
+	o.Targets, o.Persistent = c.targets(d), true
+	o.Message = core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}
 	c.attrs = appendSentDestination(c.attrs[:0], d)
 	for i := range f.Headers {
 		h := &f.Headers[i]
 		if f.Repeats(i) {
 			continue // if a header is repeated, only its first value is used
 		}
-		if bad := c.checkSendHeader(h, &d); bad != nil {
-			return o, bad
+		if bad := c.checkSendHeader(h, d); bad != nil {
+			return bad
 		}
-		kind, bad := c.applyHeader(&o, h)
+		kind, bad := c.applyHeader(o, h)
 		if bad != nil {
-			return o, bad
+			return bad
 		}
 		if kind == headerUser && isArgument(h.Name) {
-			o.to.args = o.to.args.with(h.Name, h.Value)
+			o.args = o.args.with(h.Name, h.Value)
 		}
 		if kind != headerConsumed {
 			a := core.Attribute{Kind: core.AttributeUser, Name: h.Name, Value: h.Bytes}
@@ -214,16 +123,19 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	if c.server.config.PopulateUserID && c.user != "" {
 		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
 	}
-	o.msg.Attributes = c.attrs
-	if bad := c.checkTarget(&o, &d); bad != nil || !o.retain && o.msg.Delay <= 0 && o.msg.DedupID == "" {
-		return o, bad
+	o.Message.Attributes = c.attrs
+	if o.args != nil {
+		o.Configure = o.args.forQueue(c.Client)
 	}
-	return o, c.checkFeatures(&o)
+	if bad := c.checkTarget(o, d); bad != nil {
+		return bad
+	}
+	return coreFault(c.dest.CheckSend(&o.Outgoing), d.text)
 }
 
 // appendSentDestination records how the sender named a topic that has no dotted name, such as /exchange/amq.fanout, by
 // appending an attribute to attrs. Subscribers then see that name.
-func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
+func appendSentDestination(attrs []core.Attribute, d *destination) []core.Attribute {
 	if d.dotted != "" || d.kind != toTopic {
 		return attrs
 	}
@@ -244,7 +156,7 @@ const destinationName = "destination"
 
 // applyHeader applies a SEND header to the message and returns how the header should be stored.
 func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
-	m := &o.msg
+	m := &o.Message
 	switch h.Name {
 	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription", "redelivered",
 		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName, message.HeaderJMSUserID:
@@ -258,7 +170,8 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 		m.DedupID = c.dest.DedupID(m.DedupID)
 		return headerProperty, bad
 	case "persistent":
-		if o.transient = isFalse(h.Value); o.transient {
+		o.Persistent = !isFalse(h.Value)
+		if !o.Persistent {
 			copy(h.Bytes, "false") // normalize "False" from Python clients; the core recognizes only "false"
 		}
 		return headerProperty, nil
@@ -291,9 +204,9 @@ func setShort(to *string, h *frame.Header) *fault {
 func (o *outgoing) setRetain(h *frame.Header) *fault {
 	switch strings.ToLower(h.Value) {
 	case "true", "set":
-		o.retain = true
+		o.Retain = true
 	case "remove":
-		o.retain, o.msg.Body = true, nil
+		o.Retain, o.Message.Body = true, nil
 	case "false":
 	default:
 		return invalidHeader(h.Name, h.Value, "true, false, set or remove")

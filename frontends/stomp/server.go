@@ -1,10 +1,7 @@
 package stomp
 
 import (
-	"cmp"
-
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/bufpool"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
@@ -18,23 +15,19 @@ type server struct {
 	config   *Config
 	broker   plugins.Broker
 	counters counters
-	txMemory *budget.Limit // shared by all open transactions
 
 	readBuffers bufpool.Pool
 }
 
 func newServer(p *Plugin, b plugins.Broker) *server {
-	s := &server{
-		config: &p.config, broker: b,
-		txMemory: budget.NewLimit(cmp.Or(p.config.maxTxMemory, defaultMaxTxMemory)),
-	}
+	s := &server{config: &p.config, broker: b}
 	s.Server = dest.NewServer(dest.Options{
 		Options: push.Options{
 			Name: p.Name(), Host: p.host, Config: p.config.Config, Broker: b, NewHandler: s.newHandler,
 			Refusal:      appendError(nil, frame.V10, fail("Too many connections", "Try again later."), ""),
 			Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"},
 		},
-		Frontend: &p.Frontend, Settings: p.config.destinationConfig, Origin: core.OriginSTOMP,
+		Frontend: &p.Frontend, Settings: p.config.destinationConfig, Origin: core.OriginSTOMP, MaxTxMemory: p.config.maxTxMemory,
 		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
 	})
 	return s

@@ -3,34 +3,19 @@ package stomp
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"strings"
-	"unsafe"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// Limits on a connection's open transactions.
-const (
-	maxTxs     = 64
-	maxTxOps   = 10_000   // total operations
-	maxTxBytes = 16 << 20 // total message bytes
-)
-
-// defaultMaxTxMemory limits the memory of open transactions across all connections, in bytes.
-const defaultMaxTxMemory = 256 << 20
-
-// transaction buffers operations until COMMIT. The connection's lock guards it.
+// transaction buffers operations until COMMIT. Only the goroutine that reads the client's frames modifies it.
 type transaction struct {
-	nameBytes int
-	sends     []outgoing
-	acks      []txAck
-	bytes     int                    // total message size
-	memory    int                    // bytes of memory held by the transaction's SEND frames
-	share     budget.Share           // reserves that memory in server.txMemory, the node-wide limit
-	queues    map[string]destination // destination queues, by name
-	withheld  []func()               // see withholdCreditLocked
+	*dest.Tx
+	acks     []txAck
+	withheld []func() // see withholdCreditLocked
 }
 
 // txAck is an ACK or NACK within a transaction.
@@ -44,6 +29,15 @@ func noTransaction(name string) *fault {
 	return fail("Transaction not found", "There is no transaction '%.200s'.", name)
 }
 
+// txLimitFault converts a [dest.ErrLimit] from a transaction to the contents of an ERROR frame.
+func txLimitFault(err error) *fault {
+	message := "Too many transactions"
+	if errors.Is(err, dest.ErrTxTooLarge) {
+		message = "Transaction too large"
+	}
+	return fail(message, "%s", textAfter(err, dest.ErrLimit))
+}
+
 // transact handles BEGIN, COMMIT and ABORT.
 func (c *conn) transact(f *frame.Frame) *fault {
 	name, ok := f.Lookup("transaction")
@@ -53,18 +47,16 @@ func (c *conn) transact(f *frame.Frame) *fault {
 	if f.Command == frame.Begin {
 		return c.begin(f, name)
 	}
-	c.Lock()
 	tx := c.txs[name]
 	delete(c.txs, name)
-	c.Unlock()
 	if tx == nil {
 		return noTransaction(name)
 	}
 	if f.Command == frame.Commit {
-		defer c.freeTx(tx)
+		defer tx.End()
 		return c.commit(f, tx)
 	}
-	c.freeTx(tx)
+	tx.End()
 	c.Lock()
 	tx.abortLocked(c.server.broker.Now())
 	c.Unlock()
@@ -80,77 +72,42 @@ func (tx *transaction) freeCredit() {
 	}
 }
 
-// freeTx returns a finished transaction's memory to the server-wide budget.
-func (c *conn) freeTx(tx *transaction) {
-	c.server.txMemory.TryResize(&tx.share, c.Account, 0)
-	c.Account.Add(-tx.memory - tx.nameBytes)
-}
-
 func (c *conn) begin(f *frame.Frame, name string) *fault {
-	c.Lock()
-	_, exists := c.txs[name]
-	full := len(c.txs) >= maxTxs
-	if !exists && !full {
-		c.txs[name] = &transaction{queues: make(map[string]destination), nameBytes: len(name)}
-		c.Account.Add(len(name))
-	}
-	c.Unlock()
-	switch {
-	case exists:
+	if c.txs[name] != nil {
 		return fail("Transaction exists", "Transaction '%.200s' is already open.", name)
-	case full:
-		return fail("Too many transactions", "The limit is %d per connection.", maxTxs)
 	}
+	tx, err := c.dest.Begin()
+	if err != nil {
+		return txLimitFault(err)
+	}
+	tx.Charge(len(name))
+	c.txs[strings.Clone(name)] = &transaction{Tx: tx}
 	c.sendReceipt(f)
 	return nil
 }
 
-// sendInTx adds a message to the named transaction.
-func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
-	if err := c.authorizeSend(&o.to); err != nil {
-		return coreFault(err, o.to.text)
-	}
-	var size int
-	o.msg, size = cloneMessage(o.msg)
-	parts := o.parts()
-	memory := size + overheadOf(parts)
-	c.Lock()
-	tx := c.txs[name]
-	if tx == nil {
-		c.Unlock()
-		return noTransaction(name)
-	}
-	bad := c.checkTxLimitsLocked(len(parts), size)
-	if bad == nil && !c.server.txMemory.TryResize(&tx.share, c.Account, int64(tx.memory+memory)) {
-		c.Account.CountRefusal()
-		bad = fail("Too many transactions", "Open transactions have reached the memory limit of this user or node.")
-	}
-	if bad == nil {
-		tx.sends = append(tx.sends, parts...)
-		tx.bytes += size
-		tx.memory += memory
-		c.Account.Add(memory)
-		for _, part := range parts {
-			if _, exists := tx.queues[part.to.queue]; !exists && part.to.kind == toQueue {
-				tx.queues[part.to.queue] = part.to
-			}
+// sendInTx adds a message to the named transaction. The label is the frame's destination header.
+func (c *conn) sendInTx(f *frame.Frame, name string, o dest.Outgoing, label string) *fault {
+	for _, t := range o.Targets {
+		if err := c.dest.AuthorizeSend(t); err != nil {
+			return coreFault(err, label)
 		}
 	}
-	c.Unlock()
-	if bad == nil {
-		c.sendReceipt(f)
+	tx := c.txs[name]
+	if tx == nil {
+		return noTransaction(name)
 	}
-	return bad
-}
-
-// overheadOf returns the memory used by the messages' Go structs. This overhead can exceed the payload size
-// when a frame has many small headers or many destinations.
-func overheadOf(parts []outgoing) int {
-	n := len(parts) * int(unsafe.Sizeof(outgoing{}))
-	for i := range parts {
-		n += len(parts[i].to.text) + len(parts[i].to.topic) + cap(parts[i].msg.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
+	var size, headerBytes int
+	for _, h := range f.Headers { // the message's strings can keep all headers in memory
+		headerBytes += len(h.Name) + len(h.Value)
 	}
-	return n
+	o.Message, size = cloneMessage(o.Message)
+	o.Targets = slices.Clone(o.Targets)
+	if err := tx.Send(o, size*len(o.Targets), headerBytes); err != nil {
+		return txLimitFault(err)
+	}
+	c.sendReceipt(f)
+	return nil
 }
 
 // cloneMessage returns a copy of the message that does not alias the frame, and the number of bytes copied.
@@ -169,18 +126,6 @@ func cloneMessage(m core.Message) (core.Message, int) {
 	return m, size
 }
 
-// checkTxLimitsLocked fails if n more operations of the given total size would exceed the connection's limits.
-func (c *conn) checkTxLimitsLocked(n, size int) *fault {
-	for _, t := range c.txs {
-		n += len(t.sends) + len(t.acks)
-		size += t.bytes
-	}
-	if n > maxTxOps || size > maxTxBytes {
-		return fail("Transaction too large", "A connection's open transactions are limited to %d operations and %d bytes in total.", maxTxOps, maxTxBytes)
-	}
-	return nil
-}
-
 // reserveLocked adds an ACK or NACK to the transaction.
 //
 // The messages stop counting against the prefetch limit right away. If they counted until COMMIT, a client with a
@@ -192,8 +137,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 	if n == 0 {
 		return nil
 	}
-	if bad := s.conn.checkTxLimitsLocked(n, 0); bad != nil {
-		return bad
+	if err := tx.CountAcks(n); err != nil {
+		return txLimitFault(err)
 	}
 	s.coveredLocked(seq, func(d *delivery) {
 		d.state = deliveryReserved
@@ -224,32 +169,26 @@ func (tx *transaction) abortLocked(now int64) {
 	}
 }
 
+// settlements visits the transaction's ACKs and NACKs.
+func (tx *transaction) settlements(visit func(queue string, s core.Settlement)) {
+	for _, m := range tx.acks {
+		m.sub.conn.Lock()
+		s := m.sub.unacked.find(m.seq).settlement(m.action) // only its transaction can settle a reserved delivery
+		m.sub.conn.Unlock()
+		visit(m.sub.Queue, s)
+	}
+}
+
 // commit applies a transaction atomically.
 func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
-	for _, d := range t.queues {
-		if err := c.ensureQueue(d); err != nil {
-			return coreFault(err, d.text)
-		}
+	if target, err := t.EnsureQueues(); err != nil {
+		return coreFault(err, target.Label)
 	}
-	tx := c.Client.Begin()
-	var err error
-	for i := range t.sends {
-		err = errors.Join(err, c.stage(tx, &t.sends[i]))
-	}
-	c.Lock()
-	for _, m := range t.acks {
-		if d := m.sub.unacked.find(m.seq); d != nil {
-			err = errors.Join(err, tx.Settle(m.sub.Queue, d.settlement(m.action)))
-		}
-	}
-	n := c.replies.add(reply{receipt: f.Get("receipt"), size: t.bytes})
-	c.Unlock()
-	if err == nil {
-		err = c.commitAsync(tx, func(err error) {
-			c.completeReply(n, coreFault(err, ""))
-			t.freeCredit()
-		})
-	}
+	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: t.Bytes()})
+	err := t.Commit(t.settlements, func(err error) {
+		c.completeReply(n, coreFault(err, ""))
+		t.freeCredit()
+	})
 	if err != nil {
 		c.completeReply(n, coreFault(err, ""))
 		return nil
