@@ -127,7 +127,7 @@ func (o *outcome) settlement() core.Settlement {
 	return s
 }
 
-// disposition handles a disposition frame. It ignores unknown delivery IDs.
+// disposition handles a disposition frame. Outside a transaction, it ignores unknown delivery IDs.
 func (s *session) disposition(f *wire.Disposition) error {
 	c, state := s.conn, &f.State
 	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
@@ -174,6 +174,9 @@ func (s *session) disposition(f *wire.Disposition) error {
 	}
 	if tx != nil {
 		tx.addAcks(outcomes)
+		if int64(len(taken)) <= int64(span) {
+			tx.Fail(tx.checkRepeated(s, first, first+int64(span), state, now))
+		}
 	} else {
 		c.settle(outcomes, respond)
 	}

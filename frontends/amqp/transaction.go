@@ -13,6 +13,7 @@ import (
 const (
 	txIDBytes     = 8
 	responseBytes = 256 // estimated memory of a txResponse
+	positionBytes = 64  // estimated memory of an entry in transaction.positions
 )
 
 // transaction buffers a local transaction's operations until it is discharged (part 4). Only the reader uses it.
@@ -22,6 +23,16 @@ type transaction struct {
 	acks        []outcome
 	responses   []txResponse
 	unfinished  int // messages of which only a part has arrived
+
+	// Used only by checkRepeated.
+	positions map[deliveryKey]int // indexes into acks
+	lookups   int
+}
+
+// deliveryKey identifies a delivery within its connection.
+type deliveryKey struct {
+	session *session
+	id      int64
 }
 
 // txResponse settles outcomes that the client has sent unsettled, once their transaction has ended.
@@ -47,6 +58,30 @@ func (t *transaction) addAcks(outcomes []outcome) {
 		}
 		t.acks = append(t.acks, o)
 	}
+}
+
+// checkRepeated handles a disposition that names deliveries which were no longer unsettled. It returns an error unless the
+// transaction already has the same outcome for all deliveries from first to last, as it does if a client sends an outcome
+// and settles it later. Any other outcome cannot take effect, for example because a detach has requeued the message.
+func (t *transaction) checkRepeated(s *session, first, last int64, state *wire.State, now int64) error {
+	if t.positions == nil {
+		t.positions = map[deliveryKey]int{}
+	}
+	for i := len(t.positions); i < len(t.acks); i++ {
+		t.positions[deliveryKey{t.acks[i].consumer.session, t.acks[i].id}] = i
+		t.Charge(positionBytes)
+	}
+	for id := first; id <= last; id++ {
+		t.lookups++
+		if t.lookups > core.MaxTxOps { // a small frame can repeat a large range
+			return destination.ErrTxTooLarge
+		}
+		i, ok := t.positions[deliveryKey{s, id}]
+		if !ok || state.Outcome != 0 && t.acks[i].decide(state, "", now).action != t.acks[i].action {
+			return fail(wire.IllegalState, "delivery %d already has an outcome, or its link has been detached", uint32(id))
+		}
+	}
+	return nil
 }
 
 // settlements visits the transaction's outcomes.

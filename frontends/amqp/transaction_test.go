@@ -97,3 +97,59 @@ func TestRefusedTransactionRequests(t *testing.T) {
 	_, err = c.Declare(coordinator)
 	wantCondition(t, err, wire.ResourceLimitExceeded)
 }
+
+func TestCommitFailsIfAnOutcomeCannotTakeEffect(t *testing.T) {
+	for name, lose := range map[string]func(c client, coordinator, link uint32, d *amqptest.Delivery){
+		"link detached": func(c client, _, link uint32, _ *amqptest.Delivery) { check(c.t, c.Detach(link, true)) },
+		"released": func(c client, _, _ uint32, d *amqptest.Delivery) {
+			c.write(&wire.Disposition{Receiver: true, First: d.ID, Settled: true, State: wire.State{Outcome: wire.TypeReleased}})
+		},
+		"in another transaction": func(c client, k, _ uint32, d *amqptest.Delivery) { c.accept(c.declare(k), d) },
+		"rolled back": func(c client, k, _ uint32, d *amqptest.Delivery) {
+			tx := c.declare(k)
+			c.accept(tx, d)
+			check(c.t, c.Discharge(k, tx, true))
+		},
+	} {
+		for outcomeName, outcome := range map[string]wire.Descriptor{
+			"accepted": wire.TypeAccepted, "rejected": wire.TypeRejected, "released": wire.TypeReleased, "modified": wire.TypeModified,
+		} {
+			t.Run(name+"/"+outcomeName, func(t *testing.T) {
+				f := start(t)
+				c := f.connect()
+				c.send("lost", "a")
+				c.send("held", "b")
+				coordinator, link := c.attach(amqptest.Coordinator()), c.consume("lost", 1)
+				lost := c.expect(link, "a")[0]
+				held := c.expect(c.consume("held", 1), "b")[0]
+				tx := c.declare(coordinator)
+				c.sendOn(c.attach(amqptest.Sender("out")), tx, amqptest.Text("x"))
+				lose(c, coordinator, link, lost)
+				c.write(&wire.Disposition{
+					Receiver: true, First: lost.ID, Last: wire.Some(held.ID), Settled: true, State: wire.State{Outcome: outcome, Transaction: tx},
+				})
+				wantCondition(t, c.Discharge(coordinator, tx, false), wire.TransactionRollback)
+				f.wantMessages("out", 0, 0)
+				f.wantMessages("held", 1, 0)
+			})
+		}
+	}
+}
+
+func TestTransactionCanRepeatAnOutcomeButNotChangeIt(t *testing.T) {
+	f := start(t)
+	c := f.connect()
+	c.send("q", "a", "b", "c")
+	coordinator := c.attach(amqptest.Coordinator())
+	got := c.expect(c.consume("q", 3), "a", "b", "c")
+	tx := c.declare(coordinator)
+	c.accept(tx, got[0], got[0], got[1], got[1], got[0])
+	check(t, c.Discharge(coordinator, tx, false))
+	f.wantMessages("q", 1, 1)
+
+	tx = c.declare(coordinator)
+	c.accept(tx, got[2])
+	c.write(&wire.Disposition{Receiver: true, First: got[2].ID, Settled: true, State: wire.State{Outcome: wire.TypeReleased, Transaction: tx}})
+	wantCondition(t, c.Discharge(coordinator, tx, false), wire.TransactionRollback)
+	f.wantMessages("q", 1, 0)
+}

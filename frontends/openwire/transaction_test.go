@@ -118,3 +118,16 @@ func TestCommitSucceedsAfterAnOperatorDeletesItsMessage(t *testing.T) {
 	f.connect().send(in, "1", "2")
 	c.expect("1", "2")
 }
+
+func TestCommitFailsAfterAcknowledgingForAClosedConsumer(t *testing.T) {
+	f, q := start(t), openwiretest.Queue("q")
+	c := f.connect()
+	c.send(q, "1")
+	id := c.consume(q, 10)
+	got := c.expect("1")
+	c.do(c.tx(1, wire.TxBegin))
+	c.do(&wire.RemoveInfo{ObjectID: id, LastDeliveredSequenceID: -2})
+	c.do(rangeAck(wire.AckStandard, c.txID(1), got...))
+	wantException(t, c.Request(c.tx(1, wire.TxCommitOnePhase)), "javax.jms.TransactionRolledBackException")
+	f.wantMessages("q", 1, 0)
+}
