@@ -47,14 +47,15 @@ type conn struct {
 	// Used only by the goroutine that reads the client's commands.
 	reader     *wire.Reader
 	loggedIn   bool
-	loggedOut  bool                 // see logout
 	producers  map[localID]struct{} // only those that expect a ProducerAck
 	txs        map[int64]*transaction
 	lastTarget cachedTarget
 	reserve    func(int) error // the method value c.reserveMemory, created once
 	reserved   int             // bytes that reserveMemory has charged for the current message
 
-	// Guarded by the connection's lock. Only the reader modifies the two maps, so it may read them without the lock.
+	// Guarded by the connection's lock. Only the reader modifies the first four, so it may read them without the lock.
+	session       *session // of the latest login
+	loggedOut     bool     // see logout
 	consumers     map[localID]*consumer
 	advisories    map[localID]*advisoryConsumer
 	advisoryBytes int   // size of the advisories written since the last flush
@@ -278,6 +279,12 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
+	c.Lock()
+	defer c.Unlock()
+	c.closeLocked(reason)
+}
+
+func (c *conn) closeLocked(reason error) {
 	switch {
 	case errors.Is(reason, destination.ErrReplaced):
 		reason = nil
@@ -286,8 +293,6 @@ func (c *conn) Close(reason error) {
 	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted) && !push.ShardLost(reason):
 		reason = throw(classJMS, "the broker closed the connection: %v", reason)
 	}
-	c.Lock()
-	defer c.Unlock()
 	c.clean = true
 	c.HurryLocked()
 	c.endLocked(reason)

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -84,18 +85,19 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 		client.Chain = &core.PublishChain{OnlyUnavailable: true}
 	}
 	c.Account.Add(-len(c.id) - len(c.clientID) - len(c.loginName))
-	c.loggedOut, c.lastTarget = false, cachedTarget{}
+	c.lastTarget = cachedTarget{}
 	c.Lock()
+	c.session, c.loggedOut = &session{c}, false
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
 	c.Unlock()
 	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
-		ResumeID: string(c.id), GeneratedID: strings.HasPrefix(c.clientID, generatedIDPrefix), End: c.Close,
+		ResumeID: string(c.id), GeneratedID: strings.HasPrefix(c.clientID, generatedIDPrefix), End: c.session.Close,
 	})
 	if err := c.destinations.ClaimClientID(info.ClientID); err != nil {
 		return err
 	}
-	if err := c.BeginSession(client); err != nil {
+	if err := c.BeginSessionAs(client, c.session); err != nil {
 		return err
 	}
 	c.reader.SetLimits(wire.Limits{FrameBytes: c.maxBodyBytes() + core.MaxAttributeBytes, SkipMessages: true})
@@ -111,7 +113,25 @@ func (c *conn) logout() {
 	c.awaitCommits() // Connection.close returns only after the asynchronous sends are durable
 	c.releaseLeases()
 	c.destinations.Release()
+	c.Lock()
+	defer c.Unlock()
 	c.loggedOut = true
+}
+
+// session identifies one login of a connection, so that a late callback cannot end the next one.
+type session struct{ *conn }
+
+// Close closes the connection, unless the client has logged in again. After a logout, it also ignores the reasons that
+// concern what the logout has released; see [destination.ConnOptions].
+func (s *session) Close(reason error) {
+	c := s.conn
+	c.Lock()
+	defer c.Unlock()
+	released := c.loggedOut &&
+		(push.ShardLost(reason) || errmatch.Any(reason, destination.ErrReplaced, destination.ErrDeleted, destination.ErrSlowConsumer))
+	if c.session == s && !released {
+		c.closeLocked(reason)
+	}
 }
 
 // resultAfterLogout refuses a command, unless the logout has already done its work.

@@ -197,14 +197,20 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it without
-// holding the connection's lock. On error, the handler must refuse the login. To let a client log in again, the handler
-// must first end its consumers and release c.Owner.
+// holding the connection's lock. On error, the handler must refuse the login.
 //
 // The client must serve only this connection. If the core interrupts the client, Handler.Close is called with an error
 // for which [ShardLost] is true.
-func (c *Conn) BeginSession(client *core.Client) (err error) {
+func (c *Conn) BeginSession(client *core.Client) error { return c.BeginSessionAs(client, c.Handler) }
+
+// BeginSessionAs is like BeginSession, for a protocol whose clients can log in again. Before that, the handler must end
+// its consumers and release c.Owner.
+//
+// The core and the node get session in place of the handler. Their calls to session.Close can arrive after the next
+// login, and must then do nothing.
+func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err error) {
 	c.unlist()
-	client.OnInterrupt(c.Handler.Close)
+	client.OnInterrupt(session.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
 	c.settled = func(errs []error, err error) { checkSettled(client, errs, err) }
@@ -214,7 +220,7 @@ func (c *Conn) BeginSession(client *core.Client) (err error) {
 	if err := c.accepted.LogIn(client.Principal().Name, c.evict); err != nil {
 		return err
 	}
-	c.untrack, err = c.server.options.Host.Track(c.Handler)
+	c.untrack, err = c.server.options.Host.Track(session)
 	return err
 }
 
