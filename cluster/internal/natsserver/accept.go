@@ -44,17 +44,9 @@ func (a *acceptor) start(ns *server.Server) error {
 	if mu.RUnlock(); !ok {
 		return server.ErrServerNotRunning
 	}
-	file, err := theirs.File()
+	ln, err := takeOver(theirs)
 	if err != nil {
 		return err
-	}
-	defer file.Close()
-	ln, err := net.FileListener(file)
-	if err != nil {
-		return err
-	}
-	if err := theirs.SetDeadline(time.Unix(1, 0)); err != nil {
-		return errors.Join(err, ln.Close())
 	}
 	a.listener = ln
 	a.running.Go(func() {
@@ -76,6 +68,27 @@ func (a *acceptor) start(ns *server.Server) error {
 		}
 	})
 	return nil
+}
+
+// takeOver returns a second listener for the same socket, and makes all calls to theirs.Accept fail.
+//
+// The order matters. net.FileListener briefly puts the socket in blocking mode. An Accept that entered the kernel at that
+// moment would ignore its deadline, and would block Close until the next connection arrived.
+func takeOver(theirs *net.TCPListener) (net.Listener, error) {
+	file, err := theirs.File()
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	if err := theirs.SetDeadline(time.Unix(1, 0)); err != nil {
+		return nil, err
+	}
+	_, _ = theirs.Accept() // always fails, but first waits for a call that is in progress
+	ln, err := net.FileListener(file)
+	if err != nil {
+		return nil, errors.Join(err, theirs.SetDeadline(time.Time{}))
+	}
+	return ln, nil
 }
 
 // serve passes a connection to NATS. It returns after the TLS handshake, if there is one.
