@@ -126,22 +126,35 @@ func cloneMessage(m core.Message) (core.Message, int) {
 	return m, size
 }
 
-// reserveLocked adds an ACK or NACK to the transaction.
+// hasAt reports whether the transaction has ack at the given position.
+func (tx *transaction) hasAt(i uint32, ack txAck) bool {
+	return int(i) < len(tx.acks) && tx.acks[i] == ack
+}
+
+// reserveLocked adds an ACK or NACK to the transaction. The subscription is nil if it has ended and has no messages left.
 //
 // The messages stop counting against the prefetch limit right away. If they counted until COMMIT, a client with a
 // prefetch of 10 could never receive and acknowledge 11 messages in one transaction. The exception is a NACKed message
 // that must not be overtaken.
 func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.SettleAction) *fault {
+	var named *delivery
+	if s != nil {
+		named = s.unacked.find(seq)
+	}
+	switch {
+	case s != nil && s.mode == ackAuto:
+		return nil
+	case named == nil, named.state != deliveryOpen && !tx.hasAt(named.txIndex, txAck{s, seq, action}):
+		// COMMIT must apply every operation or none, and another consumer may have the message by now.
+		return fail("Message not found", "The transaction refers to a message that has already been acknowledged, rejected or requeued.")
+	}
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })
-	if n == 0 {
-		return nil
-	}
 	if err := tx.CountAcks(n); err != nil {
 		return txLimitFault(err)
 	}
 	s.coveredLocked(seq, func(d *delivery) {
-		d.state = deliveryReserved
+		d.state, d.txIndex = deliveryReserved, uint32(len(tx.acks))
 		s.usedMessages--
 		s.usedBytes -= d.size
 		if action == core.SettleReject && d.ordered {

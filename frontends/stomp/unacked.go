@@ -24,6 +24,7 @@ type delivery struct {
 	size    int64
 	at      int64  // delivery time in Unix milliseconds
 	failed  uint32 // number of earlier failed deliveries
+	txIndex uint32 // position in transaction.acks, if a transaction has reserved the delivery
 	end     int64  // position in the connection's output stream at which the MESSAGE frame ends
 	state   deliveryState
 	ordered bool // no later message may overtake this one, so it gets no default backoff
