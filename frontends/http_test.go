@@ -59,7 +59,8 @@ func TestConnectionsAreChargedFromAccept(t *testing.T) {
 	if _, err := io.ReadFull(user, make([]byte, 10<<10)); err != nil || pool.Stats().Used < 320<<10 {
 		t.Fatalf("%d bytes are charged before login: %v", pool.Stats().Used, err)
 	}
-	if _ = user.LogIn("ann", nil); pool.Stats().Used > 304<<10 {
+	_ = user.LogIn("ann", nil)
+	if pool.Stats().Used > 304<<10 {
 		t.Fatalf("%d bytes are charged after login", pool.Stats().Used)
 	}
 	_, oldest := connect(t, l)

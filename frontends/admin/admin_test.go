@@ -731,7 +731,8 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 		n.wantError(413, "too_large", "POST", path, `{"messages":[`+body+`]}`)
 	}
 	var q admin.Queue
-	if n.want(200, "GET", admin.QueuePath("q"), "", &q); q.Stats.Messages != 2 {
+	n.want(200, "GET", admin.QueuePath("q"), "", &q)
+	if q.Stats.Messages != 2 {
 		t.Errorf("got %d messages, want 2", q.Stats.Messages)
 	}
 }
@@ -791,14 +792,16 @@ func TestInterceptorFailuresFailThePublish(t *testing.T) {
 		topicsPath:                       `{"topic":"t","messages":[{"body":"good"},{"body":%q}]}`,
 	} {
 		var e admin.ErrorResponse
-		if n.want(422, "POST", path, fmt.Sprintf(format, "bad"), &e); e.Error.Code != "rejected" || !strings.Contains(e.Error.Message, "bad body") {
+		n.want(422, "POST", path, fmt.Sprintf(format, "bad"), &e)
+		if e.Error.Code != "rejected" || !strings.Contains(e.Error.Message, "bad body") {
 			t.Errorf("%s: error = %+v, want the interceptor's reason", path, e)
 		}
 		n.wantError(500, "internal", "POST", path, fmt.Sprintf(format, "panic"))
 		n.want(200, "POST", path, fmt.Sprintf(format, "good"), nil)
 	}
 	var q admin.Queue
-	if n.want(200, "GET", admin.QueuePath("q"), "", &q); q.Stats.Messages != 4 {
+	n.want(200, "GET", admin.QueuePath("q"), "", &q)
+	if q.Stats.Messages != 4 {
 		t.Errorf("got %d messages, want only the 4 from accepted requests", q.Stats.Messages)
 	}
 }

@@ -169,7 +169,8 @@ func TestMetricsListenerServesNothingElse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _ = res.Body.Close(); res.StatusCode != 404 {
+		_ = res.Body.Close()
+		if res.StatusCode != 404 {
 			t.Errorf("GET %s = %d, want 404", path, res.StatusCode)
 		}
 	}

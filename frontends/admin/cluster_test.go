@@ -74,7 +74,8 @@ func TestClusterStatusIsNotRelayed(t *testing.T) {
 	c := &fakeCluster{status: exampleStatus()}
 	n := serve(t, nil, follows(primary.base), c.option)
 	var got status.Cluster
-	if n.want(200, "GET", "/api/v1/cluster", "", &got); !reflect.DeepEqual(got, c.status) {
+	n.want(200, "GET", "/api/v1/cluster", "", &got)
+	if !reflect.DeepEqual(got, c.status) {
 		t.Errorf("the status is %+v, want %+v", got, c.status)
 	}
 	if !c.hasDeadline {
@@ -104,7 +105,8 @@ func TestClusterOperations(t *testing.T) {
 	n.want(204, "POST", "/api/v1/cluster/replace", `{"node":"c","confirm":"c"}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`, nil)
 	var got admin.ClusterVerify
-	if n.want(200, "POST", "/api/v1/cluster/verify", "", &got); !reflect.DeepEqual(got, c.verify) {
+	n.want(200, "POST", "/api/v1/cluster/verify", "", &got)
+	if !reflect.DeepEqual(got, c.verify) {
 		t.Errorf("verify = %+v, want %+v", got, c.verify)
 	}
 	if want := []string{"handover b", "handover ", "remove d", "replace c c", "reseed a", "verify"}; !reflect.DeepEqual(c.calls, want) {

@@ -105,7 +105,8 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 
 // shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.
 func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out explain.Shard, err error) {
-	if out.Number = a.engine.Shard(); s.options.ExplainQueue != nil {
+	out.Number = a.engine.Shard()
+	if s.options.ExplainQueue != nil {
 		out.Plugins = s.options.ExplainQueue(name)
 	}
 	if !a.suspended() {
@@ -169,7 +170,8 @@ func pollers(q *explain.Queue) (list []Poller) {
 		for _, h := range q.Shards[i].Holders {
 			if h.Receiver != nil && h.Receiver.Connection == 0 {
 				p := entry(h.Receiver)
-				if p.InFlight += h.Messages; p.HoldingSince.IsZero() || h.Since < p.HoldingSince.UnixMilli() {
+				p.InFlight += h.Messages
+				if p.HoldingSince.IsZero() || h.Since < p.HoldingSince.UnixMilli() {
 					p.HoldingSince = fromMillis(h.Since)
 				}
 			}

@@ -57,7 +57,8 @@ func TestExplainAndPauseReachOtherShards(t *testing.T) {
 		t.Errorf("got %+v", x)
 	}
 	c.nodes[1].want(200, "POST", q+"pause", "", nil)
-	if n.want(200, "POST", q+"receive", "{}", &got); len(got.Messages) > 0 {
+	n.want(200, "POST", q+"receive", "{}", &got)
+	if len(got.Messages) > 0 {
 		t.Errorf("received %+v from a paused queue", got)
 	}
 }

@@ -174,11 +174,13 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 	get("operator", "failures?after="+list.Next, &rest)
 	sum := 0
 	for _, f := range append(list.Failures, rest.Failures...) {
-		if sum += f.Messages; f.Source == "b" {
+		sum += f.Messages
+		if f.Source == "b" {
 			continue
 		}
 		var found admin.MessageList
-		if get("operator", "messages?"+url.Values{"source": {f.Source}, "cause": {f.Cause}}.Encode(), &found); len(found.Messages) != f.Messages {
+		get("operator", "messages?"+url.Values{"source": {f.Source}, "cause": {f.Cause}}.Encode(), &found)
+		if len(found.Messages) != f.Messages {
 			t.Errorf("the search for %+v found %d messages", f, len(found.Messages))
 		}
 	}
@@ -206,7 +208,8 @@ func TestPeekShowsTheLatestExpiryTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	var list admin.MessageList
-	if n.want(http.StatusOK, "GET", "/api/v1/queues/q/messages", "", &list); list.Messages[0].ExpiresAt.Year() != 9999 {
+	n.want(http.StatusOK, "GET", "/api/v1/queues/q/messages", "", &list)
+	if list.Messages[0].ExpiresAt.Year() != 9999 {
 		t.Errorf("got the expiry time %v", list.Messages[0].ExpiresAt)
 	}
 }

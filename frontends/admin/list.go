@@ -104,7 +104,8 @@ func (p *pager[T]) page() (items []T, next string) {
 	if n == 0 || n == len(p.items) && !p.more {
 		return p.items, ""
 	}
-	if next = p.keys[n-1].text; !p.defaultOrder {
+	next = p.keys[n-1].text
+	if !p.defaultOrder {
 		next = strconv.FormatFloat(p.keys[n-1].score, 'f', -1, 64) + ":" + next
 	}
 	return p.items[:n], next

@@ -60,11 +60,13 @@ func TestQueuesAreSortedAndSearchedAcrossPages(t *testing.T) {
 			}
 		}
 		var busy admin.Queue
-		if m.get(200, "/api/v1/queues/busy", &busy); busy.Stats.InRate != 2 || busy.Stats.OutRate != 1.9 {
+		m.get(200, "/api/v1/queues/busy", &busy)
+		if busy.Stats.InRate != 2 || busy.Stats.OutRate != 1.9 {
 			t.Errorf("rates = %v and %v, want 2 and 1.9", busy.Stats.InRate, busy.Stats.OutRate)
 		}
 		var overview admin.Overview
-		if m.get(200, "/api/v1/overview", &overview); overview.Queues != 4 || overview.InternalQueues != 1 {
+		m.get(200, "/api/v1/overview", &overview)
+		if overview.Queues != 4 || overview.InternalQueues != 1 {
 			t.Errorf("the overview has %d queues and %d internal ones, want 4 and 1", overview.Queues, overview.InternalQueues)
 		}
 		for _, query := range []string{"sort=size", "sort=age&after=old", "reverse=maybe"} {

@@ -75,7 +75,8 @@ func (m *requestCounts) add(user string, n int) bool {
 		return false
 	}
 	m.total += n
-	if m.byUser[user] += n; m.byUser[user] == 0 {
+	m.byUser[user] += n
+	if m.byUser[user] == 0 {
 		delete(m.byUser, user)
 	}
 	return true

@@ -21,7 +21,8 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	n.want(200, "POST", admin.QueuePath("from", "messages"), `{"messages":[{"body":"a"},{"body":"b"},{"body":"c"}]}`, nil)
 	moves := admin.QueuePath("from", "moves")
 	var list admin.MoveList
-	if n.want(200, "GET", moves, "", &list); len(list.Moves) != 0 {
+	n.want(200, "GET", moves, "", &list)
+	if len(list.Moves) != 0 {
 		t.Errorf("initial moves = %+v, want none", list.Moves)
 	}
 	var started admin.Move
@@ -114,11 +115,13 @@ func TestDeletionIsAuditedButItsDryRunIsNot(t *testing.T) {
 	n.want(200, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
 	moves := admin.QueuePath("q", "moves")
 	var preview admin.MovePreview
-	if n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview); preview.Matched != 2 {
+	n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview)
+	if preview.Matched != 2 {
 		t.Errorf("the dry run returned %+v, want 2 matches", preview)
 	}
 	var task admin.Move
-	if n.want(201, "POST", moves, `{"delete":true,"filter":{"text":"secret"}}`, &task); !task.Delete || !task.Filtered || task.ToExamine != 3 {
+	n.want(201, "POST", moves, `{"delete":true,"filter":{"text":"secret"}}`, &task)
+	if !task.Delete || !task.Filtered || task.ToExamine != 3 {
 		t.Errorf("got %+v, want a filtered deletion that examines 3 messages", task)
 	}
 	n.want(200, "GET", moves, "", nil) // the audit log entry follows the response

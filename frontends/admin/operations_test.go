@@ -161,7 +161,8 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 	n.expect(204, "DELETE /api/v1/backups/a")
 	n.expect(200, "POST /api/v1/backups/download")
 	var list admin.BackupList
-	if n.want(200, "GET", "/api/v1/backups", "", &list); len(list.Backups) != 1 || list.Backups[0].Name != "b" {
+	n.want(200, "GET", "/api/v1/backups", "", &list)
+	if len(list.Backups) != 1 || list.Backups[0].Name != "b" {
 		t.Errorf("backups = %+v, want only b", list)
 	}
 }

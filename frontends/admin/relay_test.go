@@ -92,17 +92,20 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 		path := admin.QueuePath(name)
 		n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"},{"body":"b"}]}`, nil)
 		var got admin.MessageList
-		if n.want(200, "POST", path+"/receive", `{"max":2}`, &got); len(got.Messages) != 2 {
+		n.want(200, "POST", path+"/receive", `{"max":2}`, &got)
+		if len(got.Messages) != 2 {
 			t.Fatalf("received %+v from %s, want 2 messages", got, name)
 		}
 		n.want(200, "POST", path+"/settle", fmt.Sprintf(`{"settlements":[{"receipt":%q,"action":"delete"}]}`, got.Messages[0].Receipt), nil)
 		var q admin.Queue
-		if primary.want(200, "GET", path, "", &q); q.Name != name || q.Stats.Messages != 1 {
+		primary.want(200, "GET", path, "", &q)
+		if q.Name != name || q.Stats.Messages != 1 {
 			t.Errorf("queue on the primary = %+v, want the same name and 1 message", q)
 		}
 	}
 	var list admin.QueueList
-	if n.want(200, "GET", "/api/v1/queues?prefix=o&limit=1", "", &list); len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
+	n.want(200, "GET", "/api/v1/queues?prefix=o&limit=1", "", &list)
+	if len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
 		t.Errorf("queues with prefix o = %+v, want only orders", list)
 	}
 	n.wantError(404, "no_queue", "GET", admin.QueuePath("none"), "")

@@ -189,7 +189,8 @@ func TestQueueHasCountsForEachReachablePartition(t *testing.T) {
 		t.Helper()
 		for began := time.Now(); ; time.Sleep(2 * time.Millisecond) { // a busy machine can make a shard stall
 			var q admin.Queue
-			if c.nodes[1].want(200, "GET", "/api/v1/queues/q", "", &q); slices.Equal(q.Placement.Counts, want) {
+			c.nodes[1].want(200, "GET", "/api/v1/queues/q", "", &q)
+			if slices.Equal(q.Placement.Counts, want) {
 				return
 			}
 			if time.Since(began) > time.Minute {
@@ -216,7 +217,8 @@ func TestQueueMetricsOfShardsCanBeSummed(t *testing.T) {
 		}
 	}
 	var history admin.History[admin.NodeSample]
-	if c.nodes[1].want(200, "GET", "/api/v1/history", "", &history); history.Shard == nil || *history.Shard != 1 {
+	c.nodes[1].want(200, "GET", "/api/v1/history", "", &history)
+	if history.Shard == nil || *history.Shard != 1 {
 		t.Errorf("the history of shard 1 is not labeled: %+v", history)
 	}
 }
@@ -242,14 +244,16 @@ func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 		t.Errorf("the connection on shard 2 was closed %d times, want 1", closed)
 	}
 	var all admin.ClosedConnections
-	if n.want(200, "DELETE", "/api/v1/connections?user=ann", "", &all); all.Closed != 6 {
+	n.want(200, "DELETE", "/api/v1/connections?user=ann", "", &all)
+	if all.Closed != 6 {
 		t.Errorf("closed %d connections, want 6", all.Closed)
 	}
 
 	c.Network.Cut(1, 2)
 	c.AwaitLink(1, 2, false)
 	var list admin.ConnectionList
-	if n.want(200, "GET", "/api/v1/connections", "", &list); list.Total != 4 || !slices.Equal(list.MissingShards, []int{2}) {
+	n.want(200, "GET", "/api/v1/connections", "", &list)
+	if list.Total != 4 || !slices.Equal(list.MissingShards, []int{2}) {
 		t.Errorf("list = %+v, want 4 connections and shard 2 missing", list)
 	}
 	n.wantError(503, "shard_unavailable", "DELETE", "/api/v1/connections?user=ann", "")

@@ -40,7 +40,8 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 		}
 		for i := 0; i < len(got) && more; i++ {
 			b := &got[i]
-			if after = b.Filter; queue == "" {
+			after = b.Filter
+			if queue == "" {
 				after = b.After()
 			}
 			if (kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")) && p.matches(b.Filter, b.Queue) {
@@ -173,7 +174,8 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 		return true
 	})
 	auditResource(r, fmt.Sprintf("%s (%d messages)", filter, len(topics)))
-	if out.Deleted = len(topics); err == nil && !dryRun {
+	out.Deleted = len(topics)
+	if err == nil && !dryRun {
 		err = a.engine.DeleteRetained(r.Context(), topics)
 	}
 	return http.StatusOK, out, err

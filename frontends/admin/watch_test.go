@@ -209,7 +209,8 @@ func TestRetainedMessagesAreDeletedInBoundedSteps(t *testing.T) {
 		{"", admin.RetainedDeleted{}},
 	} {
 		var got admin.RetainedDeleted
-		if n.want(200, "DELETE", retainedPath+"?filter=1/%2B"+step.query, "", &got); got != step.want {
+		n.want(200, "DELETE", retainedPath+"?filter=1/%2B"+step.query, "", &got)
+		if got != step.want {
 			t.Errorf("deleting with %q = %+v, want %+v", step.query, got, step.want)
 		}
 	}

@@ -295,7 +295,8 @@ func (c *conn) flushed() {
 		n++
 	}
 	sent := c.written[:n]
-	if c.Unlock(); n == 0 {
+	c.Unlock()
+	if n == 0 {
 		return
 	}
 	for rest := sent; len(rest) > 0; {

@@ -212,7 +212,8 @@ func TestIdleTimeouts(t *testing.T) {
 		}
 		began = time.Now()
 		_, err := c.Next(time.Hour, func(wire.Frame) bool { return false })
-		if wantCondition(t, err, wire.ResourceLimitExceeded); time.Since(began).Round(time.Second) != time.Minute || c.Remote.IdleTimeout != 30_000 {
+		wantCondition(t, err, wire.ResourceLimitExceeded)
+		if time.Since(began).Round(time.Second) != time.Minute || c.Remote.IdleTimeout != 30_000 {
 			t.Errorf("the broker announced %d ms and closed after %v", c.Remote.IdleTimeout, time.Since(began))
 		}
 	})

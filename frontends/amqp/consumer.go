@@ -122,7 +122,8 @@ func (l *link) subscribeOptions(theirs *wire.Attach, node *wire.Terminus) (o des
 		}
 	}
 	topic := l.name.Kind == destination.Topic || l.name.Kind == destination.TempTopic
-	if o.Browse = node.DistributionMode == "copy" && !topic; topic && node.Durable > 0 {
+	o.Browse = node.DistributionMode == "copy" && !topic
+	if topic && node.Durable > 0 {
 		if o.Durable = theirs.Name; o.Durable == "" {
 			return o, fail(wire.InvalidField, "the link of a durable subscription needs a name")
 		}
@@ -198,7 +199,8 @@ func (k *consumer) flowLocked(f *wire.Flow) {
 
 // resumeDrainLocked completes a drain if it can, and otherwise has the consumer look at its queue again.
 func (k *consumer) resumeDrainLocked() {
-	if k.checkDrainLocked(); k.drain {
+	k.checkDrainLocked()
+	if k.drain {
 		k.source.PollLocked()
 	}
 }
@@ -282,13 +284,15 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 		k.next = partialMessage{delivery: d, rest: k.encoded[start:m.end], transfer: wire.Transfer{
 			Handle: k.handle, ID: wire.Some(uint32(d.id)), Tag: k.tag[:], Format: wire.Some(0), Settled: k.presettled,
 		}}
-		if start = m.end; !s.writeFramesLocked(&k.next) {
+		start = m.end
+		if !s.writeFramesLocked(&k.next) {
 			s.partial = new(k.next)
 			s.partial.rest, s.partial.bytes = bytes.Clone(k.next.rest), len(k.next.rest)
 			c.Account.Add(s.partial.bytes)
 		}
 	}
-	if k.next.rest = nil; k.leased {
+	k.next.rest = nil
+	if k.leased {
 		c.server.counters.delivered.Add(int64(taken))
 	}
 	k.checkDrainLocked()
@@ -349,7 +353,8 @@ func (k *consumer) release() error {
 		unseen = append(unseen, outcome{delivery: d, action: core.SettleUnseen})
 	}
 	if m := s.partial; m != nil && m.delivery.consumer == k {
-		if s.dropPartialLocked(); k.presettled {
+		s.dropPartialLocked()
+		if k.presettled {
 			unseen = append(unseen, outcome{delivery: m.delivery, action: core.SettleUnseen})
 		}
 	}

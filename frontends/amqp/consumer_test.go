@@ -189,7 +189,8 @@ func readByFrame(c client, link uint32) (payloads [][]byte) {
 		if size := len(new(wire.Encoder).Append(nil, f)); size > wire.MinFrameLimit {
 			c.t.Fatalf("a frame has %d bytes", size)
 		}
-		if payload = append(payload, f.Payload...); !t.More {
+		payload = append(payload, f.Payload...)
+		if !t.More {
 			payloads, payload = append(payloads, payload), nil
 		}
 		flow = wire.Flow{NextIncomingID: wire.Some(frames), Window: wire.Window{Incoming: 1}}

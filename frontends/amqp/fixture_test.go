@@ -237,7 +237,8 @@ func (c client) expect(link uint32, labels ...string) (all []*amqptest.Delivery)
 	c.t.Helper()
 	for _, want := range labels {
 		d := c.next(link)
-		if all = append(all, d); label(d) != want {
+		all = append(all, d)
+		if label(d) != want {
 			c.t.Fatalf("received %q, want %q", label(d), want)
 		}
 	}

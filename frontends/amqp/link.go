@@ -75,7 +75,8 @@ func (s *session) attach(theirs *wire.Attach) error {
 		c.writeLocked(s.channel, &ours)
 		l.detachLocked(err)
 	default:
-		if c.writeLocked(s.channel, &ours); l.producer != nil {
+		c.writeLocked(s.channel, &ours)
+		if l.producer != nil {
 			l.producer.grantLocked()
 		} else if l.consumer != nil {
 			c.consumers[l.consumer], l.consumer.firstDelivery = struct{}{}, s.nextDelivery
@@ -166,7 +167,8 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 	c.Unlock()
 	for _, l := range links {
 		if p := l.producer; p != nil {
-			if p.discardMessage(); p.coordinator {
+			p.discardMessage()
+			if p.coordinator {
 				c.rollbackAll(p)
 			}
 		}
@@ -185,7 +187,8 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 			err = errors.Join(err, c.deleteTemporary(l.name))
 		}
 	}
-	if c.awaitCommits(); consumers > 0 {
+	c.awaitCommits()
+	if consumers > 0 {
 		c.Announce()
 	}
 	return err

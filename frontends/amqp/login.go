@@ -44,7 +44,8 @@ func (c *conn) handshake() error {
 		if err != nil {
 			return err
 		}
-		if c.writeHeader(wire.Header); header != wire.Header {
+		c.writeHeader(wire.Header)
+		if header != wire.Header {
 			return errRefused
 		}
 	case wire.Header: // a client that skips SASL is anonymous

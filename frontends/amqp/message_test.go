@@ -96,7 +96,8 @@ func TestMessagesKeepTheirTypesThroughRestartAndDeadLetterQueue(t *testing.T) {
 				t.Errorf("%s delivered %q, want the body %q", queue, d.Payload, body)
 			}
 			if queue != "q" {
-				if outcome = wire.TypeAccepted; string(annotations.Lookup("x-opt-ORIG-QUEUE").Content()) != "q" {
+				outcome = wire.TypeAccepted
+				if string(annotations.Lookup("x-opt-ORIG-QUEUE").Content()) != "q" {
 					t.Errorf("the dead letter has the annotations %q", annotations)
 				}
 			}

@@ -145,7 +145,8 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	case !p.receiving && !t.ID.Set:
 		return fail(wire.InvalidField, "the first transfer of a delivery needs a delivery-id")
 	case !p.receiving:
-		if p.current = (incoming{id: t.ID.N, several: t.More}); p.relay && len(t.Tag) <= maxTagBytes {
+		p.current = incoming{id: t.ID.N, several: t.More}
+		if p.relay && len(t.Tag) <= maxTagBytes {
 			p.current.tag = bytes.Clone(t.Tag)
 		}
 	}
@@ -158,7 +159,8 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 // receive adds a frame to the current message, and handles the message if it is complete.
 func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 	in := &p.current
-	if in.settled = in.settled || t.Settled; t.State.Transaction != nil {
+	in.settled = in.settled || t.Settled
+	if t.State.Transaction != nil {
 		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)]) // a longer ID is unknown anyway
 	}
 	if p.receiving = t.More && !t.Aborted; p.receiving && p.unfinishedIn == nil && in.tx != nil {
@@ -328,7 +330,8 @@ func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	c.Lock()
 	defer c.Unlock()
 	c.endCommitLocked(size)
-	if p.pending--; err != nil && in.tag != nil {
+	p.pending--
+	if err != nil && in.tag != nil {
 		err = relayError{err, in.tag}
 	}
 	switch {

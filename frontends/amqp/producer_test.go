@@ -75,7 +75,8 @@ func TestRejectedMessages(t *testing.T) {
 		t.Log("case", i)
 		link := c.attach(amqptest.Sender(tc.address))
 		state, err := c.Send(link, nil, tc.payload)
-		if wantCondition(t, err, tc.condition); state.Outcome != wire.TypeRejected {
+		wantCondition(t, err, tc.condition)
+		if state.Outcome != wire.TypeRejected {
 			t.Fatalf("the state is %+v, want a rejection", state)
 		}
 		_, err = c.Transfer(wire.Transfer{Handle: link, Settled: true}, tc.payload)
@@ -121,7 +122,8 @@ func TestPipelinedSendsAreAcceptedOnceAndRenewCredit(t *testing.T) {
 		}
 		next = d.Last.Or(d.First) + 1
 	}
-	if f.wantMessages("q", messages, 0); frames == messages {
+	f.wantMessages("q", messages, 0)
+	if frames == messages {
 		t.Error("no dispositions were merged")
 	}
 	_, err := amqptest.Await(c.Client, func(f *wire.Flow) bool { return f.DeliveryCount.N+f.Credit.N >= 1500 })

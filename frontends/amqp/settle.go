@@ -194,7 +194,8 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 	})
 	left := 1 // calls to the core that have not finished, and this function; guarded by the connection's lock
 	finishLocked := func() {
-		if left--; left == 0 && respondLocked != nil {
+		left--
+		if left == 0 && respondLocked != nil {
 			respondLocked()
 		}
 	}
@@ -227,7 +228,8 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 	c := k.conn
 	c.Lock()
 	k.settling += len(batch)
-	if c.backlog.Begin(0); requeues {
+	c.backlog.Begin(0)
+	if requeues {
 		k.requeuing++
 	}
 	c.Unlock()
@@ -235,10 +237,12 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 		err = destination.SettleError(errs, err)
 		c.Lock()
 		defer c.Unlock()
-		if c.endCommitLocked(0); requeues {
+		c.endCommitLocked(0)
+		if requeues {
 			k.requeuing--
 		}
-		if k.settling -= len(batch); requeues || c.bridge {
+		k.settling -= len(batch)
+		if requeues || c.bridge {
 			k.source.WakeLocked()
 		}
 		switch {

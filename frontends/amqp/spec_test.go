@@ -136,7 +136,8 @@ func TestOpenMustUseChannelZero(t *testing.T) {
 	check(t, c.Greet(wire.Header))
 	c.writeFrames(wire.Frame{Channel: 1, Body: &wire.Open{ContainerID: "c"}}, wire.Frame{Body: &wire.Close{}})
 	end, err := amqptest.Await[*wire.Close](c.Client, nil)
-	if check(t, err); end.Error.Condition != wire.FramingError {
+	check(t, err)
+	if end.Error.Condition != wire.FramingError {
 		t.Fatalf("got %+v, want %s", end, wire.FramingError)
 	}
 }

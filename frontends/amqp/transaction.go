@@ -143,7 +143,8 @@ func (p *producer) declare() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.serial++; c.txs == nil {
+	c.serial++
+	if c.txs == nil {
 		c.txs = map[uint64]*transaction{}
 	}
 	c.txs[c.serial] = &transaction{Tx: tx, coordinator: p}
@@ -163,7 +164,8 @@ func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 		held := c.holdLinks(t.acks, func(o outcome) bool { return o.action != core.SettleDelete })
 		err = t.Commit(t.settlements, func(err error) {
 			c.Lock()
-			if held(); err == nil {
+			held()
+			if err == nil {
 				t.respondLocked(c, nil)
 			}
 			c.Unlock()

@@ -25,7 +25,8 @@ func ScanQuery(form []byte, visit func(name, value []byte) error) error {
 		if field, form, _ = bytes.Cut(form, []byte{'&'}); len(field) == 0 {
 			continue
 		}
-		if fields++; fields > MaxQueryFields {
+		fields++
+		if fields > MaxQueryFields {
 			return ErrQueryFields
 		}
 		name, value, _ := bytes.Cut(field, []byte{'='})

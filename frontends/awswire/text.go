@@ -80,7 +80,8 @@ func ValidText(b []byte) bool {
 		}
 	}
 	for _, c := range rest {
-		if seen |= uint64(c); forbiddenControl(c) {
+		seen |= uint64(c)
+		if forbiddenControl(c) {
 			return false
 		}
 	}

@@ -50,7 +50,8 @@ func (c *Conn) ClaimClientID(id string) error {
 		err = nil
 	}
 	if err == nil {
-		if c.clientID, c.clientKey = id, key.Name; !c.options.SharedID {
+		c.clientID, c.clientKey = id, key.Name
+		if !c.options.SharedID {
 			c.publisher = publisherPrefix + key.Name
 		}
 		c.idOptional.Store(optional)

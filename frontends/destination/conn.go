@@ -122,7 +122,8 @@ func (c *Conn) addSubscriber(queue string) error {
 func (c *Conn) removeSubscriber(queue string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.durables[queue]--; c.durables[queue] <= 0 {
+	c.durables[queue]--
+	if c.durables[queue] <= 0 {
 		delete(c.durables, queue)
 		c.claims.Release(c.subscriberKey(queue))
 	}

@@ -51,7 +51,8 @@ func (s *Subscription) describe(from Source, o SubscribeOptions) {
 	d.ID = cmp.Or(d.ID, c.ID()+":-1:"+strconv.FormatUint(c.described.Add(1), 10))
 	d.Queue, d.Topic, d.Selector, d.Durable = from.Queue, clip(s.Filter), clip(d.Selector), clip(o.Durable)
 	d.Priority, d.Exclusive, d.NoLocal, d.Browser = o.Priority, o.Exclusive, o.NoLocal, o.Browse
-	if s.Description = d; !c.public(core.Target{Queue: d.Queue, Topic: d.Topic}) {
+	s.Description = d
+	if !c.public(core.Target{Queue: d.Queue, Topic: d.Topic}) {
 		return
 	}
 	peer := event.Peer{ID: c.ID(), Protocol: c.server.options.Name, ClientID: c.clientID, Remote: c.conn.Socket.RemoteAddr().String()}
@@ -148,7 +149,8 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 		if err := c.conn.Account.Reserve(ctx, n); err != nil {
 			return err
 		}
-		if size += n; use.queues == nil {
+		size += n
+		if use.queues == nil {
 			use.queues = map[string]bool{}
 		}
 		use.queues[queue], use.consumers = true, use.consumers+consumers
@@ -181,7 +183,8 @@ func (c *Conn) visitExisting(filter string, visit func(topic string, m *core.Sto
 		if !ok || !c.client.MayRead(core.Target{Topic: p.Topic}) {
 			return nil
 		}
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return fmt.Errorf("%w: the existing destinations or consumers exceed %s.topic_messages", ErrLimit, c.server.options.Name)
 		}
 		var s core.Stored

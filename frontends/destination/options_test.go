@@ -119,13 +119,16 @@ func TestEveryHeaderTakesEffectOrIsRefused(t *testing.T) {
 					must(t, send("duplicate", c.header))
 				}
 				must(t, send("end"))
-				if t.Log(cell); err == nil && !c.withheld {
+				t.Log(cell)
+				if err == nil && !c.withheld {
 					d := owner.expect("first")
-					if must(t, owner.Ack(d)); c.check != nil && !c.check(d.Message) {
+					must(t, owner.Ack(d))
+					if c.check != nil && !c.check(d.Message) {
 						t.Errorf("%s: received %+v", cell, d.Message)
 					}
 				}
-				if owner.expect("end"); err == nil && c.header == "ActiveMQ.Retain:true" {
+				owner.expect("end")
+				if err == nil && c.header == "ActiveMQ.Retain:true" {
 					owner.consume(to, "")
 					owner.expect("first")
 				}
@@ -167,12 +170,14 @@ func TestEveryConsumerOptionTakesEffectOrIsRefused(t *testing.T) {
 			to, _ := s.open(owner, kind, fmt.Sprint("d", n))
 			owner.consume(to, "") // the rival
 			info := c.option
-			if info.Destination = to; kind == "durable" {
+			info.Destination = to
+			if kind == "durable" {
 				info.SubscriptionName = "s"
 			}
 			info.PrefetchSize = 10
 			id, err := owner.Subscribe(info)
-			if t.Log(c.name, "on", kind); slices.Contains(strings.Fields(c.refused), kind) != (err != nil) {
+			t.Log(c.name, "on", kind)
+			if slices.Contains(strings.Fields(c.refused), kind) != (err != nil) {
 				t.Errorf("%s on %s: got the error %v", c.name, kind, err)
 			}
 			if err != nil {
@@ -202,7 +207,8 @@ func TestEveryConsumerOptionTakesEffectOrIsRefused(t *testing.T) {
 	} {
 		fields := strings.Fields(headers)
 		sub, err := s.stomp(0, "").Subscribe(fields[0], gostomp.AckAuto, stompHeaders(fields[1:])...)
-		if must(t, err); !strings.Contains(reasonOf((<-sub.C).Err), reason) {
+		must(t, err)
+		if !strings.Contains(reasonOf((<-sub.C).Err), reason) {
 			t.Errorf("SUBSCRIBE %s was not refused with %q", headers, reason)
 		}
 	}
@@ -232,7 +238,8 @@ func TestChangedOptionReplacesDurableSubscription(t *testing.T) {
 			must(t, publisher.Send(openwiretest.Topic(name), "old"))
 			c.change(&info)
 			want := map[bool]string{true: "old", false: "new"}[c.keeps]
-			if t.Log(protocol, c.header); protocol == "openwire" {
+			t.Log(protocol, c.header)
+			if protocol == "openwire" {
 				_, err = owner.Subscribe(info)
 				must(t, err)
 				must(t, publisher.Send(openwiretest.Topic(name), "new"))
@@ -249,7 +256,8 @@ func TestChangedOptionReplacesDurableSubscription(t *testing.T) {
 
 			// A second consumer must not replace the subscription under the first.
 			sub, err = conn.Subscribe("/topic/elsewhere", gostomp.AckAuto, stompHeaders([]string{"activemq.subscriptionName:s"})...)
-			if must(t, err); !strings.Contains(reasonOf((<-sub.C).Err), "has an active consumer") {
+			must(t, err)
+			if !strings.Contains(reasonOf((<-sub.C).Err), "has an active consumer") {
 				t.Error("an active durable subscription was replaced")
 			}
 		}

@@ -167,7 +167,8 @@ func TestAdvisoryPrecedesARequestThatTakesAFasterPath(t *testing.T) {
 			m := requester.Text(openwiretest.Queue("work"), "request")
 			m.ReplyTo = requester.temporary(wire.TempQueue, "1")
 			must(t, requester.Request(m))
-			if responder.expect("request"); !responder.announced[m.ReplyTo] {
+			responder.expect("request")
+			if !responder.announced[m.ReplyTo] {
 				t.Error("the request arrived before the advisory")
 			}
 		})

@@ -73,7 +73,8 @@ func (c *Conn) DurableSource(name string) (Source, error) {
 	for _, b := range slices.DeleteFunc(bindings, addedByOperator) {
 		from.Filters, names = append(from.Filters, b.Filter), append(names, TopicName(b.Filter).Text)
 	}
-	if from.Label = strings.Join(names, ","); ignoreNoQueue(err) == nil && names == nil {
+	from.Label = strings.Join(names, ",")
+	if ignoreNoQueue(err) == nil && names == nil {
 		err = fmt.Errorf("%w: there is no durable subscription %.200q", ErrNotFound, name)
 	}
 	return from, err

@@ -342,7 +342,8 @@ func (s *Subscription) Detach(holdsMessages bool) error {
 
 // HandOver gives up what Detach keeps. It may be called concurrently with the other methods, and more than once.
 func (s *Subscription) HandOver() {
-	if s.closeGroups(); s.Options.Exclusive {
+	s.closeGroups()
+	if s.Options.Exclusive {
 		s.unrank(s.private || !s.conn.conn.Draining())
 	}
 }

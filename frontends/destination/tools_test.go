@@ -163,7 +163,8 @@ func TestStatisticsCoverReadableDestinations(t *testing.T) {
 				continue
 			}
 			body, err := wire.DecodeMap(d.Message.Content)
-			if must(t, err); d.Message.Kind != wire.TypeMapMessage || d.Message.CorrelationID != "request" {
+			must(t, err)
+			if d.Message.Kind != wire.TypeMapMessage || d.Message.CorrelationID != "request" {
 				t.Fatalf("the reply is %+v", d.Message)
 			}
 			if len(body) == 0 {
@@ -175,7 +176,8 @@ func TestStatisticsCoverReadableDestinations(t *testing.T) {
 			}
 			got = append(got, strings.Join(values, " "))
 		}
-		if slices.Sort(got); strings.Join(got, ",") != c.want || c.want == "" && len(got) > 0 {
+		slices.Sort(got)
+		if strings.Join(got, ",") != c.want || c.want == "" && len(got) > 0 {
 			t.Errorf("%v: got %q, want %s", c.to, got, c.want)
 		}
 	}

@@ -83,7 +83,8 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
 	}
 	d.AttributeViews(func(a core.Attribute) bool {
-		if d.Normalize(&a); a.Kind == core.AttributeProperty {
+		d.Normalize(&a)
+		if a.Kind == core.AttributeProperty {
 			p.addProperty(&a, v5)
 		} else if a.Kind == core.AttributeUser && v5 {
 			p.addUserProperty(a.Name, a.Value)
@@ -144,7 +145,8 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 		if e.aliases == nil {
 			e.aliases = make(map[string]uint16)
 		}
-		if o.Alias = uint16(len(e.aliases) + 1); tooLarge() {
+		o.Alias = uint16(len(e.aliases) + 1)
+		if tooLarge() {
 			o.Alias = 0 // the alias makes the packet too large, so try without it
 		} else {
 			e.aliases[string(o.Topic)] = o.Alias

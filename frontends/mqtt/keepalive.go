@@ -20,7 +20,8 @@ func (k *keepAlive) restart() { k.due, k.received = time.Time{}, 0 }
 
 // progress records that n bytes were read.
 func (k *keepAlive) progress(n int) {
-	if k.received += n; k.received >= progressBytes {
+	k.received += n
+	if k.received >= progressBytes {
 		k.restart()
 	}
 }

@@ -35,7 +35,8 @@ type pausedSocket struct {
 }
 
 func (s *pausedSocket) Read(p []byte) (int, error) {
-	if s.reads++; s.reads%2 == 0 {
+	s.reads++
+	if s.reads%2 == 0 {
 		return 0, os.ErrDeadlineExceeded
 	}
 	return s.Conn.Read(p)

@@ -61,7 +61,8 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 		var named state.Session // a name that does not unescape stays empty, and the keys then differ
 		user, clientID := path.Split(key)
 		named.Principal, _ = url.PathUnescape(strings.TrimSuffix(user, "/"))
-		if named.ClientID, _ = url.PathUnescape(clientID); errors.Is(err, state.ErrCorrupt) && named.Key() == key {
+		named.ClientID, _ = url.PathUnescape(clientID)
+		if errors.Is(err, state.ErrCorrupt) && named.Key() == key {
 			return &named, nil
 		}
 		return rec, err

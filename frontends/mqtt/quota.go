@@ -28,11 +28,13 @@ const budgetPerSession = 1 << 10
 
 func (u *sessionUsage) putLocked(key string, next sessionCharge) {
 	if old := u.charges[key]; old.count > 0 {
-		if u.sessions[old.account]--; u.sessions[old.account] == 0 {
+		u.sessions[old.account]--
+		if u.sessions[old.account] == 0 {
 			delete(u.sessions, old.account)
 		}
 	}
-	if u.charges[key] = next; next.count > 0 {
+	u.charges[key] = next
+	if next.count > 0 {
 		u.sessions[next.account]++
 	}
 }

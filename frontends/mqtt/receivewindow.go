@@ -75,7 +75,8 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
 	}
-	if w.held[id] = counted; len(w.held) > w.mostHeld {
+	w.held[id] = counted
+	if len(w.held) > w.mostHeld {
 		w.mostHeld++
 		w.account.Add(heldBytes)
 	}

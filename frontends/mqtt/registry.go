@@ -123,7 +123,8 @@ func (r *registry) releaseLocked(c *claim) {
 		r.online.Add(-1)
 	}
 	<-c.token
-	if c.refs--; c.refs == 0 {
+	c.refs--
+	if c.refs == 0 {
 		delete(r.claims, c.id)
 	}
 }

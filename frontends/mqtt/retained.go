@@ -309,7 +309,8 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil && p.isPendingLocked(r) {
-		if r.pending.passes--; r.pending.passes == 0 {
+		r.pending.passes--
+		if r.pending.passes == 0 {
 			return p.dropPendingLocked(ctx, r.sub.Filter)
 		}
 	}

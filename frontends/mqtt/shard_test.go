@@ -51,7 +51,8 @@ func TestPublishToQueueOnAnotherShard(t *testing.T) {
 		}
 	}
 	got, err := shards.Client(1).Receive(t.Context(), "q.fifo", core.ReceiveOptions{Max: 10, Visibility: time.Minute}, nil)
-	if must(t, err); len(got) != 2 {
+	must(t, err)
+	if len(got) != 2 {
 		t.Fatalf("got %d messages, want 2", len(got))
 	}
 	for _, m := range got {
@@ -98,7 +99,8 @@ func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
 	second := dial()
 	must(t, second.write("SUBSCRIBE 1 $queue/q:qos=1"))
 	ack, err := second.await(packets.Suback, testTimeout)
-	if second.subs["q"] = true; err != nil || ack.ReasonCodes[0] != 1 {
+	second.subs["q"] = true
+	if err != nil || ack.ReasonCodes[0] != 1 {
 		t.Fatalf("subscribe while the shard is down: got reason codes %v, error %v", ack.ReasonCodes, err)
 	}
 	shards.Network.Heal(0, 1)
@@ -125,7 +127,8 @@ func TestBatchOfAcknowledgementsCoversSeveralShards(t *testing.T) {
 	must(t, p.write(strings.Join(acks, "; ")))
 	for shard, began := 0, time.Now(); shard < 3; time.Sleep(time.Millisecond) {
 		stats, err := shards.Client(shard).Local().Stats(t.Context(), "q")
-		if must(t, err); stats.Messages == 0 {
+		must(t, err)
+		if stats.Messages == 0 {
 			shard++
 		} else if time.Since(began) > testTimeout {
 			t.Fatalf("shard %d still has %d messages", shard, stats.Messages)

@@ -106,7 +106,8 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 		return err
 	}
 	err := user.Bind(ctx, core.Binding{Filter: q.filter, Queue: q.name, Origin: core.OriginMQTT})
-	if g.addMember(q.name, key); err != nil {
+	g.addMember(q.name, key)
+	if err != nil {
 		g.leave(q, key) // deletes the queue, unless the group has other members
 	}
 	return err

@@ -31,7 +31,8 @@ func TestSharedSubscriptionNeverStalls(t *testing.T) {
 	see := func(body string) {
 		mu.Lock()
 		defer mu.Unlock()
-		if seen[body] = true; len(seen) == groupMessages {
+		seen[body] = true
+		if len(seen) == groupMessages {
 			all()
 		}
 	}

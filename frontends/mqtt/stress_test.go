@@ -28,7 +28,8 @@ func TestNothingIsLostOrRepeated(t *testing.T) {
 			r.w = &testNode{t: t, plugin: newTestPlugin(), fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
 			r.w.start()
 			defer r.w.stop()
-			if r.run(); t.Failed() {
+			r.run()
+			if t.Failed() {
 				t.Logf("seed %d", seed)
 			}
 		})

@@ -116,7 +116,8 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		} else if r.err == nil {
 			c.WarnFilter(match.CheckFilterSyntax(r.Filter))
 		}
-		if codes[i] = requests[i].code; c.version != wire.V5 {
+		codes[i] = requests[i].code
+		if c.version != wire.V5 {
 			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code
 		}
 	}

@@ -49,7 +49,8 @@ func (q *timers) add(t timer) {
 	} else if ok {
 		heap.Remove(&q.heap, i)
 	}
-	if heap.Push(&q.heap, t); q.heap.all[0] == t {
+	heap.Push(&q.heap, t)
+	if q.heap.all[0] == t {
 		select {
 		case q.wake <- struct{}{}:
 		default:

@@ -105,7 +105,8 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 	s := core.Settlement{Action: core.SettleDelete}
 	switch ack.AckType {
 	case wire.AckDelivered, wire.AckRedelivered:
-		if k.unacked.credit(cover.to); !k.leased {
+		k.unacked.credit(cover.to)
+		if !k.leased {
 			k.unacked.remove(0, cover.to)
 		}
 		return nil

@@ -88,7 +88,8 @@ func (c *conn) Serve() error {
 			return err
 		}
 		if !c.loggedIn && cmd.Type() != wire.TypeKeepAliveInfo {
-			if early++; early > maxLoginCommands {
+			early++
+			if early > maxLoginCommands {
 				return fmt.Errorf("%w: more than %d commands before login", wire.ErrMalformed, maxLoginCommands)
 			}
 		}
@@ -104,7 +105,8 @@ func (c *conn) Serve() error {
 			c.answerKeepAlive(cmd)
 		case *wire.ConnectionInfo:
 			err := c.login(cmd)
-			if c.respond(cmd.Header, err); !c.loggedIn {
+			c.respond(cmd.Header, err)
+			if !c.loggedIn {
 				return nil
 			}
 		default:
@@ -226,7 +228,8 @@ func (c *conn) Finish(err error) {
 	c.Unlock()
 	defer func() { time.Sleep(time.Until(closeAt)) }()
 	c.reader.Close()
-	if c.WaitConsumers(); c.loggedOut {
+	c.WaitConsumers()
+	if c.loggedOut {
 		return
 	}
 	if c.Owner != nil {

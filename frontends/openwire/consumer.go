@@ -190,7 +190,8 @@ func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {
 	prefetch := k.limitPrefetch(clampPrefetch(cmd.Prefetch))
 	c.Lock()
 	defer c.Unlock()
-	if k.prefetch = prefetch; prefetch > 0 {
+	k.prefetch = prefetch
+	if prefetch > 0 {
 		k.endPullLocked()
 	}
 	k.source.WakeLocked()

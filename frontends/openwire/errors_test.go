@@ -15,7 +15,8 @@ import (
 // wantRefusal requires an exception of the given class whose message contains text.
 func wantRefusal(t *testing.T, err error, class, text string) {
 	t.Helper()
-	if wantException(t, err, class); !strings.Contains(err.Error(), text) {
+	wantException(t, err, class)
+	if !strings.Contains(err.Error(), text) {
 		t.Fatalf("got %v, want an exception that says %q", err, text)
 	}
 }

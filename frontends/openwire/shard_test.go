@@ -118,7 +118,8 @@ func TestRefusedCommitOnAnotherShardKeepsItsDeliveries(t *testing.T) {
 		err  error
 		text string
 	}{{commit("out", got...), "commit after each message"}, {commit("tiny", got[0]), "too large"}} {
-		if wantException(t, refused.err, "javax.jms.TransactionRolledBackException"); !strings.Contains(refused.err.Error(), refused.text) {
+		wantException(t, refused.err, "javax.jms.TransactionRolledBackException")
+		if !strings.Contains(refused.err.Error(), refused.text) {
 			t.Errorf("got %v, want an exception that says %q", refused.err, refused.text)
 		}
 	}

@@ -169,7 +169,8 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 	count := 0
 	if k != nil {
 		cover = k.coveredLocked(ack)
-		if k.unacked.credit(cover.to); !k.leased {
+		k.unacked.credit(cover.to)
+		if !k.leased {
 			k.ackKeptInTxLocked(t, ack)
 			k.unacked.removeCovered(cover)
 			return nil

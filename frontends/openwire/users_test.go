@@ -82,7 +82,8 @@ func TestDeniedMessageIsNeitherInflatedNorBuffered(t *testing.T) {
 	}
 	none, ann := f.login("none"), f.login("ann")
 	allocated, err := send(none)
-	if wantException(t, err, classSecurity); allocated > size/2 {
+	wantException(t, err, classSecurity)
+	if allocated > size/2 {
 		t.Errorf("a denied send allocated %d bytes", allocated)
 	}
 	none.do(none.tx(1, wire.TxBegin))

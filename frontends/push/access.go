@@ -48,7 +48,8 @@ func (k *Consumer) reauthorize() {
 	}
 	c.Lock()
 	defer c.Unlock()
-	if k.denied = err; k.started {
+	k.denied = err
+	if k.started {
 		k.scheduleLocked()
 	}
 }

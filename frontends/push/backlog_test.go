@@ -17,7 +17,8 @@ func TestBacklogLimitsPendingRequests(t *testing.T) {
 		if b.HasCapacity() || b.Idle() {
 			t.Errorf("%s: a full backlog has capacity or is idle", name)
 		}
-		if b.End(c.size); !b.HasCapacity() {
+		b.End(c.size)
+		if !b.HasCapacity() {
 			t.Errorf("%s: no capacity after a request has ended", name)
 		}
 	}
@@ -27,14 +28,17 @@ func TestBacklogLimitsPendingRequests(t *testing.T) {
 func TestBacklogCountsResponsesUntilTheyAreSent(t *testing.T) {
 	var b Backlog
 	b.Responded(MaxResponseBytes)
-	if b.Flushed(MaxResponseBytes); b.HasCapacity() {
+	b.Flushed(MaxResponseBytes)
+	if b.HasCapacity() {
 		t.Error("responses that may still be buffered do not count")
 	}
-	if b.Flushed(MaxResponseBytes); !b.HasCapacity() {
+	b.Flushed(MaxResponseBytes)
+	if !b.HasCapacity() {
 		t.Error("buffered messages count as responses")
 	}
 	b.Responded(MaxResponseBytes)
-	if b.Flushed(0); !b.HasCapacity() {
+	b.Flushed(0)
+	if !b.HasCapacity() {
 		t.Error("responses count although the write buffer is empty")
 	}
 }

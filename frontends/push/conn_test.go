@@ -51,7 +51,8 @@ func TestLingeringSocketDoesNotRetainItsConnection(t *testing.T) {
 	if _, err := io.ReadAll(dial(t, l)); err != nil { // returns when the server has closed its half and lingers
 		t.Fatal(err)
 	}
-	if runtime.GC(); (<-finished).Value() != nil {
+	runtime.GC()
+	if (<-finished).Value() != nil {
 		t.Error("the finished connection is still reachable")
 	}
 }

@@ -503,7 +503,8 @@ func (k *Consumer) finish(err error) {
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}
-	if k.attachment.Pause(); !k.options.Ranked {
+	k.attachment.Pause()
+	if !k.options.Ranked {
 		k.attachment.Close()
 	}
 	k.held = nil

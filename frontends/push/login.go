@@ -56,7 +56,8 @@ func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	done := make(chan struct{})
 	watcher := time.AfterFunc(slowLogin, func() {
 		defer close(done)
-		if c.readAhead(); c.login.abandoned {
+		c.readAhead()
+		if c.login.abandoned {
 			cancel()
 		}
 	})

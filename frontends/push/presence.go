@@ -18,7 +18,8 @@ func (c *Conn) Announce() {
 	consumers := make([]event.Consumer, 0, len(info.Subscriptions))
 	for _, s := range info.Subscriptions {
 		k := s.Description
-		if k.Queue, k.Topic = "", s.Topic; s.Topic != "" {
+		k.Queue, k.Topic = "", s.Topic
+		if s.Topic != "" {
 			consumers = append(consumers, k)
 		}
 		// Report the client as a consumer of the queue if it subscribed to a queue. Do the same for a topic

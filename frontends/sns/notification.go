@@ -257,7 +257,8 @@ func withHeaders(m core.Message, kind string, id core.MessageID, raw bool) core.
 		m.Attributes = append(slices.Clip(m.Attributes), core.Attribute{Kind: core.AttributeSystem, Name: headerAttribute + name, Value: []byte(value)})
 	}
 	add("message-type", kind)
-	if add("message-id", id.String()); raw {
+	add("message-id", id.String())
+	if raw {
 		add("rawdelivery", "true")
 	}
 	return m

@@ -217,7 +217,8 @@ func (r *outboxRunner) settle(ctx context.Context, queue string, s core.Settleme
 }
 
 func (r *outboxRunner) report(sub *subscription, outcome string, err error) {
-	if r.attempts.WithLabelValues(outcome).Inc(); outcome == outcomeFailed {
+	r.attempts.WithLabelValues(outcome).Inc()
+	if outcome == outcomeFailed {
 		sub.outbox.failed.Add(1)
 	}
 	sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", err), time.Now()})
@@ -247,7 +248,8 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 	h.Set("User-Agent", "Amazon Simple Notification Service Agent") // some endpoints check it
 	h.Set("Accept-Encoding", "gzip,deflate")
 	h.Set("Connection", "Keep-Alive")
-	if h.Set("Content-Type", policy.Request.ContentType); len(d.Topic) == 0 {
+	h.Set("Content-Type", policy.Request.ContentType)
+	if len(d.Topic) == 0 {
 		h.Set("Content-Type", defaultContentType)
 	}
 	resp, err := r.client.Load().Do(req)

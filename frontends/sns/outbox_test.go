@@ -156,7 +156,8 @@ func TestHTTPSEndpointGetsSignedMessages(t *testing.T) {
 	oldURL := b.url
 	p.SigningCertURL = strings.Replace(p.SigningCertURL, oldURL, b.start(t).url, 1)
 	b.ok(b.verify(p.envelope))
-	if p.Message += "!"; b.verify(p.envelope) == nil {
+	p.Message += "!"
+	if b.verify(p.envelope) == nil {
 		t.Error("the signature of a changed message is valid")
 	}
 }

@@ -55,7 +55,8 @@ type entry struct {
 func publish(r *request) error {
 	parameter := "TopicArn"
 	if _, ok := r.params[parameter]; !ok {
-		if parameter = "TargetArn"; r.params["PhoneNumber"] != "" {
+		parameter = "TargetArn"
+		if r.params["PhoneNumber"] != "" {
 			return invalid("PhoneNumber Reason: The broker cannot send text messages")
 		} else if target, ok := r.params[parameter]; !ok {
 			return invalid("TopicArn or TargetArn Reason: no value for required parameter")
@@ -86,7 +87,8 @@ func publish(r *request) error {
 }
 
 func (r *request) writeSent(e *entry) {
-	if r.result.Text("MessageId", e.message.ID.String()); e.sequence != 0 {
+	r.result.Text("MessageId", e.message.ID.String())
+	if e.sequence != 0 {
 		r.result.Text("SequenceNumber", string(e.sequence.AppendPadded(nil)))
 	}
 }

@@ -99,7 +99,8 @@ func TestUndeliverableCopiesAreDeadLettered(t *testing.T) {
 	b.subscribe(topic, "q", raw, redrive("dead"))
 	parameters := []string{topic}
 	for i := range maxRawAttributes + 1 {
-		if parameters = append(parameters, attribute(i+1, fmt.Sprint("a", i), "String", "v")...); i >= maxRawAttributes-1 {
+		parameters = append(parameters, attribute(i+1, fmt.Sprint("a", i), "String", "v")...)
+		if i >= maxRawAttributes-1 {
 			b.call("Publish", append(parameters, fmt.Sprint("Message=", i+1))...)
 		}
 	}

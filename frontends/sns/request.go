@@ -313,7 +313,8 @@ func (r *request) after() (string, error) {
 
 // endList closes a list. If it has more pages, next is the position of its last item.
 func (r *request) endList(name, next string) {
-	if r.result.Close(name); next != "" {
+	r.result.Close(name)
+	if next != "" {
 		r.result.Text("NextToken", base64.StdEncoding.EncodeToString([]byte(next)))
 	}
 }

@@ -274,7 +274,8 @@ func FuzzRequest(f *testing.F) {
 		fields, err := b.engine.Client(core.Principal{}).Call(t.Context(), pluginName, in.Fields())
 		b.ok(err)
 		out, err := awswire.ParseResponse(fields)
-		if b.ok(err); xml.Unmarshal(out.Body, new(struct{})) != nil || (out.Status == 200) != (out.Code == "") {
+		b.ok(err)
+		if xml.Unmarshal(out.Body, new(struct{})) != nil || (out.Status == 200) != (out.Code == "") {
 			t.Fatalf("malformed response: %d %q", out.Status, out.Body)
 		}
 		before := b.call("ListTopics").body + b.call("ListSubscriptions").body

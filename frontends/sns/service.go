@@ -371,14 +371,16 @@ func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *s
 	if err := commit(tx); err != nil {
 		return err
 	}
-	if s.forgetSubscription(sub); sub.isHTTP() {
+	s.forgetSubscription(sub)
+	if sub.isHTTP() {
 		s.deleteQueue(ctx, sub.queue)
 	}
 	return nil
 }
 
 func (s *service) forgetSubscription(sub *subscription) {
-	if sub.active.Close(); sub.outbox != nil && sub.outbox.stop != nil {
+	sub.active.Close()
+	if sub.outbox != nil && sub.outbox.stop != nil {
 		sub.outbox.stop()
 	}
 	delete(s.subscriptions, sub.ID)
@@ -453,7 +455,8 @@ func (s *service) applyDeclared(ctx context.Context) {
 			errs = errors.Join(errs, s.deleteSubscription(ctx, s.broker, sub))
 		}
 	}
-	if s.tried = declared; errs == nil {
+	s.tried = declared
+	if errs == nil {
 		s.applied = declared
 	} else if ctx.Err() == nil {
 		s.host.Logger.Error("cannot apply the declared SNS topics; retrying", "error", errs)
@@ -493,12 +496,14 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
 		r := old.subscriptionRecord
 		r.Attributes, r.User, r.UserIsKey, r.Declared = want.Attributes, nil, false, true
-		if r.URLBase = cmp.Or(s.aws.URLBase, r.URLBase); reflect.DeepEqual(r, old.subscriptionRecord) {
+		r.URLBase = cmp.Or(s.aws.URLBase, r.URLBase)
+		if reflect.DeepEqual(r, old.subscriptionRecord) {
 			return r.ID, nil
 		}
 		return r.ID, s.saveSubscription(ctx, s.broker, r, "")
 	}
-	if want.URLBase = s.ownURL(); old != nil {
+	want.URLBase = s.ownURL()
+	if old != nil {
 		want.ID = old.ID
 	}
 	err = s.subscribe(ctx, s.broker, &want)

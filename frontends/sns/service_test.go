@@ -66,7 +66,8 @@ func TestListsHavePages(t *testing.T) {
 	}
 	topic := b.topic("t")
 	for i := range maxFilterPolicies {
-		if b.expect(subscribe(topic, i), "200"); i < pageSize {
+		b.expect(subscribe(topic, i), "200")
+		if i < pageSize {
 			b.expect(subscribe(b.topic(fmt.Sprint("t", i)), i), "200")
 		}
 	}

@@ -83,7 +83,8 @@ func (b *broker) ok(err error) {
 // start starts or restarts the broker.
 func (b *broker) start(t testing.TB) *broker {
 	t.Helper()
-	if b.t = t; b.stop != nil {
+	b.t = t
+	if b.stop != nil {
 		b.stop()
 	} else {
 		b.fs = vfs.NewMem()
@@ -232,7 +233,8 @@ func (b *broker) post(user, service, body string) response {
 	}
 	req, err := http.NewRequest(http.MethodPost, b.url, strings.NewReader(body))
 	b.ok(err)
-	if req.Header.Set("Content-Type", "application/x-www-form-urlencoded"); user != "" {
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	if user != "" {
 		key, hash := aws.Credentials{AccessKeyID: user, SecretAccessKey: secret}, fmt.Sprintf("%x", sha256.Sum256([]byte(body)))
 		b.ok(v4.NewSigner().SignHTTP(b.t.Context(), key, req, hash, service, "us-east-1", time.Now()))
 	}
@@ -243,7 +245,8 @@ func (b *broker) post(user, service, body string) response {
 func (b *broker) visit(address string) response {
 	b.t.Helper()
 	req, err := http.NewRequest(http.MethodGet, address, nil)
-	if b.ok(err); b.endpoints != nil {
+	b.ok(err)
+	if b.endpoints != nil {
 		return b.direct("", awswire.Request{Query: []byte(req.URL.RawQuery), Public: true})
 	}
 	return b.do(req)
@@ -310,7 +313,8 @@ func (b *broker) drain(queue string) (all []core.Delivery) {
 	b.t.Helper()
 	for {
 		got, err := b.client.Receive(b.t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: time.Hour}, nil)
-		if b.ok(err); len(got) == 0 {
+		b.ok(err)
+		if len(got) == 0 {
 			return all
 		}
 		for _, d := range got {

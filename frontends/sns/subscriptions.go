@@ -140,7 +140,8 @@ func (r *subscriptionRecord) set(name, value string) (err error) {
 	default:
 		return invalid("AttributeName")
 	}
-	if r.Attributes[name] = value; value == "" {
+	r.Attributes[name] = value
+	if value == "" {
 		delete(r.Attributes, name)
 	}
 	return err
@@ -272,7 +273,8 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 	if old := s.subscriptions[r.ID]; old != nil && old.State == statePending {
 		r.Token = old.Token // the endpoint may not have used the earlier message yet
 	}
-	if r.awaitConfirmation(statePending); r.isHTTP() {
+	r.awaitConfirmation(statePending)
+	if r.isHTTP() {
 		// Repeated requests must not fill the disk with messages for an endpoint that does not take them.
 		if waiting, _ := s.broker.Stats(ctx, outboxQueues+r.ID); waiting.Messages < maxRequests {
 			return s.saveSubscription(ctx, c, *r, typeSubscribe)
@@ -461,7 +463,8 @@ func getSubscriptionAttributes(r *request) error {
 		"SubscriptionPrincipal": r.aws.UserARN(sub.userName()), "PendingConfirmation": strconv.FormatBool(sub.State == statePending),
 		"ConfirmationWasAuthenticated": strconv.FormatBool(sub.Authenticated), attrRaw: "false", attrFilterScope: scopeAttributes,
 	}
-	if maps.Copy(all, sub.Attributes); sub.filter == nil {
+	maps.Copy(all, sub.Attributes)
+	if sub.filter == nil {
 		delete(all, attrFilterScope)
 	}
 	if sub.isHTTP() {
@@ -515,7 +518,8 @@ func (r *request) writeSubscriptions(topics []string) error {
 			if name == afterTopic && sub.ID <= afterID || !r.owns(sub) {
 				continue
 			}
-			if n++; n > pageSize {
+			n++
+			if n > pageSize {
 				r.endList("Subscriptions", last)
 				return err
 			}

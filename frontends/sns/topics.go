@@ -90,7 +90,8 @@ func (r *topicRecord) set(name, value string) (err error) {
 		return err
 	case attrContentDedup:
 		value = strings.ToLower(value)
-		if oneOf("true", "false"); value == "false" {
+		oneOf("true", "false")
+		if value == "false" {
 			value = ""
 		}
 	case attrThroughputScope:
@@ -121,7 +122,8 @@ func (r *topicRecord) set(name, value string) (err error) {
 	if (name == attrContentDedup || name == attrThroughputScope) && value != "" && !isFIFO(r.Name) {
 		err = invalid("%s: The attribute applies only to FIFO topics.", name)
 	}
-	if r.Attributes[name] = value; value == "" {
+	r.Attributes[name] = value
+	if value == "" {
 		delete(r.Attributes, name)
 	}
 	return err
@@ -264,7 +266,8 @@ func listTopics(r *request) error {
 		if !r.mayUse(name) {
 			continue
 		}
-		if n++; n > pageSize {
+		n++
+		if n > pageSize {
 			next = last
 			break
 		}
@@ -435,7 +438,8 @@ func removePermission(r *request) error {
 
 func getDataProtectionPolicy(r *request) error {
 	t, err := r.findTopic("ResourceArn", 0)
-	if r.result = (awswire.XML{}); err == nil && t.settings.Load().DataProtectionPolicy != "" {
+	r.result = awswire.XML{}
+	if err == nil && t.settings.Load().DataProtectionPolicy != "" {
 		r.result.Text("DataProtectionPolicy", t.settings.Load().DataProtectionPolicy)
 	}
 	return err

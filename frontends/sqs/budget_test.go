@@ -42,7 +42,8 @@ func TestLargeRequestsUseReceiveBudget(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _ = a.Body.Close(); a.StatusCode != want {
+			_ = a.Body.Close()
+			if a.StatusCode != want {
 				t.Errorf("request of %d bytes: got %s, want %d", size, a.Status, want)
 			}
 		}

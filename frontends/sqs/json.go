@@ -157,7 +157,8 @@ func (s *scanner) entries(p *params) error {
 // Every attribute is counted in *count, stored or not, because the error for too many attributes reports the total.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
-		if *count++; *count > maxMessageAttributes+1 {
+		*count++
+		if *count > maxMessageAttributes+1 {
 			return s.skip()
 		}
 		a := attribute{name: name}
@@ -481,7 +482,8 @@ func (s *scanner) number() (whole bool, err error) {
 	whole = true
 	if s.i < len(s.b) && s.b[s.i] == '.' {
 		s.i++
-		if whole = false; !s.digits() {
+		whole = false
+		if !s.digits() {
 			return false, s.fail("invalid number")
 		}
 	}
@@ -490,7 +492,8 @@ func (s *scanner) number() (whole bool, err error) {
 		if s.i < len(s.b) && (s.b[s.i] == '+' || s.b[s.i] == '-') {
 			s.i++
 		}
-		if whole = false; !s.digits() {
+		whole = false
+		if !s.digits() {
 			return false, s.fail("invalid number")
 		}
 	}

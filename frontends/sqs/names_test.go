@@ -62,7 +62,8 @@ func TestEveryOrdinaryQueueIsUsable(t *testing.T) {
 	want[*urlOf("dead: a/b")] = true
 	for _, name := range names {
 		url := must[*sdk.CreateQueueOutput](t)(c.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: &name})).QueueUrl
-		if want[*url] = true; *url != *urlOf(name) {
+		want[*url] = true
+		if *url != *urlOf(name) {
 			t.Errorf("CreateQueue and GetQueueUrl return different URLs for %q", name)
 		}
 		deadLetterAndRedrive(t, c, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String("m")}, testARN+"dead: a/b")

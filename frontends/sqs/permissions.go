@@ -366,7 +366,8 @@ func (s *server) warnAboutDenyPolicies(ctx context.Context) {
 	for after, warnings := "", 0; warnings < maxDenyWarnings; {
 		names, err := client.Queues(ctx, "", after, denyScanPage)
 		for _, name := range names {
-			if after = name; client.ReservedQueue(name) {
+			after = name
+			if client.ReservedQueue(name) {
 				continue
 			}
 			if q, err := client.Queue(ctx, name); err == nil && checkNoDeny(q.Config.Attributes[attrPolicy]) != nil {

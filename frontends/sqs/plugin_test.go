@@ -186,7 +186,8 @@ func TestPrincipalIsTheAccessKey(t *testing.T) {
 	})))
 	client := connect(t, listen(t, newTestServer(t, engine, signedConfig())))
 	for _, k := range signedConfig().AccessKeys {
-		if client.sendSigned(t, k.ID, string(k.Secret), 200); user.Load() != k.ID {
+		client.sendSigned(t, k.ID, string(k.Secret), 200)
+		if user.Load() != k.ID {
 			t.Errorf("got principal %v, want %s", user.Load(), k.ID)
 		}
 	}

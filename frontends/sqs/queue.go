@@ -546,7 +546,8 @@ func (req *request) listNames(after string, limit int, names func(ctx context.Co
 			return nil, err
 		}
 		for _, name := range page {
-			if after = name; req.usable(name) {
+			after = name
+			if req.usable(name) {
 				if found = append(found, name); len(found) == limit {
 					return found, nil
 				}

@@ -230,7 +230,8 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	}
 	d.Attributes(func(a core.Attribute) bool {
 		if d.Style() == message.StyleHeaders && a.Type != "" { // a typed JMS property, which SQS has not validated
-			if a.Name = sanitizeName(a.Name); !isBinary(a.Type) && !awswire.ValidText(a.Value) {
+			a.Name = sanitizeName(a.Name)
+			if !isBinary(a.Type) && !awswire.ValidText(a.Value) {
 				a.Type = "Binary"
 			}
 		}

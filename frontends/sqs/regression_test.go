@@ -159,7 +159,8 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 					continue
 				}
 				m, ok, err := p.Receive("q", time.Second)
-				if allowed("receive", err); ok {
+				allowed("receive", err)
+				if ok {
 					// Tolerate ReceiptHandleIsInvalid. The queue may have been recreated since the receive, which
 					// invalidates the handle.
 					if err := p.Ack(m); err != nil && !strings.Contains(err.Error(), "ReceiptHandleIsInvalid") {

@@ -90,7 +90,8 @@ func TestLostShardFailsOnlyItsBatchEntries(t *testing.T) {
 	for len(received) < 6 && len(sent) == 6 {
 		in := &sdk.ReceiveMessageInput{QueueUrl: url, MaxNumberOfMessages: 10, WaitTimeSeconds: 20}
 		for _, m := range must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, in)).Messages {
-			if received = append(received, *m.Body); *m.MessageId != sent[*m.Body] {
+			received = append(received, *m.Body)
+			if *m.MessageId != sent[*m.Body] {
 				t.Errorf("message %s has the ID %s, but its entry reported %s", *m.Body, *m.MessageId, sent[*m.Body])
 			}
 			remove.Entries = append(remove.Entries, types.DeleteMessageBatchRequestEntry{Id: m.Body, ReceiptHandle: m.ReceiptHandle})

@@ -195,7 +195,8 @@ func TestReferencePageIsComplete(t *testing.T) {
 			if rows[s.title+r.feature] {
 				t.Errorf("section %s has duplicate row %s", s.title, r.feature)
 			}
-			if rows[s.title+r.feature], rows[r.feature] = true, true; len(r.tests) == 0 || r.aws == "" || r.elasticMQ == "" {
+			rows[s.title+r.feature], rows[r.feature] = true, true
+			if len(r.tests) == 0 || r.aws == "" || r.elasticMQ == "" {
 				t.Errorf("row %q lacks its tests, its AWS column or its ElasticMQ column", r.feature)
 			}
 		}

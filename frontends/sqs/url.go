@@ -124,7 +124,8 @@ func (c *Config) arn(name string) string {
 // reads only the name, and does not require the other fields.
 func (c *Config) parseARN(arn string) (name string, ok bool) {
 	parts := awswire.SplitARN(arn)
-	if name = parts[len(parts)-1]; c.lenient() {
+	name = parts[len(parts)-1]
+	if c.lenient() {
 		return name, true
 	}
 	return name, isQueueARN(arn) && parts[3] == c.Region && parts[4] == c.Account

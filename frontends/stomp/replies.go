@@ -41,7 +41,8 @@ func (c *conn) reserveReply(r reply) uint64 {
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()
-	if c.replies.Complete(ticket).fault = f; f != nil {
+	c.replies.Complete(ticket).fault = f
+	if f != nil {
 		c.failed.Store(true)
 	}
 	c.flushRepliesLocked()
@@ -90,7 +91,8 @@ func (c *conn) end(f *fault) {
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless
-		if c.server.counters.faults.Add(1); f.tooLarge {
+		c.server.counters.faults.Add(1)
+		if f.tooLarge {
 			c.LogTooLarge(f)
 		}
 		if b := appendError(c.BufferLocked(), c.version, f, receipt); f.stateless {

@@ -120,7 +120,8 @@ func (c *Client) Next(wait time.Duration, match func(wire.Frame) bool) (wire.Fra
 		}
 		switch body := f.Body.(type) {
 		case *wire.Transfer:
-			if c.framesIn++; !body.More {
+			c.framesIn++
+			if !body.More {
 				c.counts[body.Handle]++
 			}
 		case *wire.Flow:
@@ -249,7 +250,8 @@ func (c *Client) Receive(link uint32, wait time.Duration) (*Delivery, error) {
 		}
 		t := f.Body.(*wire.Transfer)
 		d := cmp.Or(c.partial, &Delivery{ID: t.ID.N, Settled: t.Settled})
-		if d.Payload, c.partial = append(d.Payload, f.Payload...), d; !t.More {
+		d.Payload, c.partial = append(d.Payload, f.Payload...), d
+		if !t.More {
 			c.partial = nil
 			return d, nil
 		}

@@ -9,7 +9,8 @@ func String(s string) wire.Value { return wire.AppendBytes(nil, wire.CodeString,
 func List(elements ...wire.Value) wire.Value {
 	b, start := wire.BeginCompound(nil, wire.CodeList)
 	for _, v := range elements {
-		if b = append(b, v...); v == nil {
+		b = append(b, v...)
+		if v == nil {
 			b = wire.AppendNull(b)
 		}
 	}

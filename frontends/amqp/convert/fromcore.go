@@ -56,7 +56,8 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	sent, _ := e.fields[fieldExpiry].Int()
 	if expiresAt = destination.Expiration(d, sent); expiresAt != sent && (sent > 0 || !native) {
 		// A client would discard a dead letter that still had its old expiry time.
-		if e.fields[fieldExpiry] = nil; expiresAt != 0 {
+		e.fields[fieldExpiry] = nil
+		if expiresAt != 0 {
 			e.fill(fieldExpiry, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(expiresAt)))
 		}
 	}
@@ -71,7 +72,8 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		return true
 	})
 
-	if b = e.appendHeader(b, d, expiresAt, now); hop != nil {
+	b = e.appendHeader(b, d, expiresAt, now)
+	if hop != nil {
 		b, e.fields[fieldUserID] = hop.appendKey(b), nil // the next broker would compare it with the bridge's user
 	}
 	b = e.appendAnnotations(b, hop)
@@ -81,7 +83,8 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		b, start = wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeApplicationProperties), wire.CodeMap)
 		b = wire.EndCompound(append(b, e.application...), start, 2*e.numApplication)
 	}
-	if b = appendBody(b, e.form, d.Body); !e.footer.IsNull() {
+	b = appendBody(b, e.form, d.Body)
+	if !e.footer.IsNull() {
 		b = append(wire.AppendDescriptor(b, wire.TypeFooter), e.footer...)
 	}
 	return b, expiresAt
@@ -232,7 +235,8 @@ func appendList(b []byte, d wire.Descriptor, list []wire.Value) []byte {
 	}
 	b, start := wire.BeginCompound(wire.AppendDescriptor(b, d), wire.CodeList)
 	for _, v := range list {
-		if b = append(b, v...); len(v) == 0 {
+		b = append(b, v...)
+		if len(v) == 0 {
 			b = wire.AppendNull(b)
 		}
 	}

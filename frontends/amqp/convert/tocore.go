@@ -42,7 +42,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 		case d < last, d == last && !repeats, isBody && bodySections > 0 && d != last:
 			return fmt.Errorf("%w: the section with the descriptor %#x is repeated or out of order", wire.ErrMalformed, uint64(d))
 		case isBody:
-			if bodySections++; bodySections == 1 {
+			bodySections++
+			if bodySections == 1 {
 				bodyStart = start
 			}
 			s.body, bodyValue = payload[bodyStart:len(payload)-len(rest)], v
@@ -59,7 +60,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 		case d == wire.TypeFooter:
 			s.footer = v
 		}
-		if last = d; bodySections == 1 && isBody {
+		last = d
+		if bodySections == 1 && isBody {
 			s.form = formOf(d, v)
 		}
 	}
@@ -156,7 +158,8 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	if max(len(group), len(contentType)) > core.MaxGroupBytes {
 		return core.Message{}, fmt.Errorf("%w: group-id and content-type are limited to %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
 	}
-	if s.priority = message.DefaultPriority; !s.header[1].IsNull() {
+	s.priority = message.DefaultPriority
+	if !s.header[1].IsNull() {
 		n, _ := s.header[1].Uint()
 		s.priority = uint8(n)
 	}

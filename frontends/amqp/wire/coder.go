@@ -127,7 +127,8 @@ func (c *coder) uint(p *uint32) { number(c, CodeUint, p) }
 
 func (c *coder) optional(t Code, p *Optional) {
 	c.mandatory = c.encoding && p.Set
-	if number(c, t, &p.N); !c.encoding {
+	number(c, t, &p.N)
+	if !c.encoding {
 		p.Set = !c.last.IsNull()
 	}
 }

@@ -126,7 +126,8 @@ func (r *Reader) Read() (f Frame, err error) {
 		return f, err
 	}
 	r.start += len(b)
-	if f.Channel = binary.BigEndian.Uint16(b[6:]); offset == size && kind == 0 { // a SASL frame must have a body
+	f.Channel = binary.BigEndian.Uint16(b[6:])
+	if offset == size && kind == 0 { // a SASL frame must have a body
 		return f, nil
 	}
 	v, payload, err := Cut(b[offset:])
@@ -191,7 +192,8 @@ func (r *Reader) peek(n int) ([]byte, error) {
 		}
 		got, err := r.source.Read(r.buf[r.end:])
 		r.end += got
-		if r.smallReads++; got > len(r.buf)/16 {
+		r.smallReads++
+		if got > len(r.buf)/16 {
 			r.smallReads = 0
 		}
 		if got == 0 && errors.Is(err, io.EOF) && r.Buffered() > 0 {

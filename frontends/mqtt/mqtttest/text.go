@@ -247,7 +247,8 @@ func describe(pk *packets.Packet, body []byte) string {
 			out.WriteString(" " + pk.Properties.ReasonString)
 		}
 	case packets.Suback, packets.Unsuback:
-		if err = pk.SubackDecode(body); t == packets.Unsuback {
+		err = pk.SubackDecode(body)
+		if t == packets.Unsuback {
 			err = pk.UnsubackDecode(body)
 		}
 		fmt.Fprintf(&out, " %d", pk.PacketID)

@@ -50,7 +50,8 @@ func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
 	for i := range in.Filters {
 		f := &in.Filters[i]
 		filter, rest, _ := cutBytes(b) // validated above
-		if f.Filter, b = string(filter), rest; pk.Type == packets.Subscribe {
+		f.Filter, b = string(filter), rest
+		if pk.Type == packets.Subscribe {
 			o := b[0]
 			f.Qos, f.NoLocal, f.RetainAsPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4
 			f.Identifier, b = identifier, b[1:]

@@ -71,7 +71,8 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	default:
 		m.Content = d.Body
 	}
-	if setAttributes(d, m, native, added); isAdvisory(d) {
+	setAttributes(d, m, native, added)
+	if isAdvisory(d) {
 		setAdvisory(d, m)
 	}
 }
@@ -128,7 +129,8 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 func setHeader(m *wire.Message, role message.JMSRole, a *core.Attribute) {
 	switch {
 	case role == message.JMSCorrelationID && m.CorrelationID == "":
-		if m.CorrelationID = string(a.Value); !utf8.Valid(a.Value) { // MQTT allows binary correlation data
+		m.CorrelationID = string(a.Value)
+		if !utf8.Valid(a.Value) { // MQTT allows binary correlation data
 			m.CorrelationID = base64.StdEncoding.EncodeToString(a.Value)
 		}
 	case role == message.JMSReplyTo && m.ReplyTo.IsZero():

@@ -58,7 +58,8 @@ func decodeHead(frame []byte, version int) Command {
 	}
 	c := codec{decoding: true, buf: frame[1:], version: version}
 	c.header(&m.Header)
-	if c.messageHead(m); c.err != nil {
+	c.messageHead(m)
+	if c.err != nil {
 		return nil
 	}
 	return m

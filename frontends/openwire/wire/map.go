@@ -69,7 +69,8 @@ func DecodeMap(b []byte) (Map, error) {
 // unsupported type, or if values are nested too deeply.
 func AppendMap(dst []byte, m Map) ([]byte, error) {
 	c := codec{buf: dst}
-	if c.writeMap(m, 0); c.err != nil {
+	c.writeMap(m, 0)
+	if c.err != nil {
 		return dst, c.err
 	}
 	return c.buf, nil

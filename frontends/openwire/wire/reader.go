@@ -96,7 +96,8 @@ func (r *Reader) Read() (Command, error) {
 		size, err := r.nextSize()
 		needed := size
 		if err != nil {
-			if needed = min(size, headBytes); size == 0 || size > maxSkipBytes || !r.limits.SkipMessages {
+			needed = min(size, headBytes)
+			if size == 0 || size > maxSkipBytes || !r.limits.SkipMessages {
 				return nil, err
 			}
 		}
@@ -153,7 +154,8 @@ func (r *Reader) fill(frameSize int) error {
 	}
 	n, err := r.source.Read(r.buf[r.end:limit])
 	r.end += n
-	if r.smallReads++; n > len(r.buf)/16 {
+	r.smallReads++
+	if n > len(r.buf)/16 {
 		r.smallReads = 0
 	}
 	switch {

@@ -165,7 +165,8 @@ func TestReaderReassemblesFrames(t *testing.T) {
 		if _, err := r.Read(); err != io.EOF || size > busyBuffer || total != len(stream) {
 			t.Errorf("at the end: error %v, buffer of %d bytes, %d of %d bytes counted", err, size, total, len(stream))
 		}
-		if r.Close(); size != 0 {
+		r.Close()
+		if size != 0 {
 			t.Errorf("Close reported %d bytes", size)
 		}
 	}

@@ -176,11 +176,13 @@ func TestMatchStopsWhenItRunsOutOfSteps(t *testing.T) {
 	} {
 		p := mustParse(t, tc[0], true)
 		steps := p.Cost()
-		if p.Match(ParseBody([]byte(`{"a":{"b":1},"a.c":"x"}`)), &steps); steps < 0 {
+		p.Match(ParseBody([]byte(`{"a":{"b":1},"a.c":"x"}`)), &steps)
+		if steps < 0 {
 			t.Errorf("%s: a small body needed %d steps more than Cost", tc[0], -steps)
 		}
 		steps = p.Cost() + 100
-		if p.Match(ParseBody([]byte(tc[1])), &steps); steps >= 0 || steps < -len(long)/searchBytesPerStep-10 {
+		p.Match(ParseBody([]byte(tc[1])), &steps)
+		if steps >= 0 || steps < -len(long)/searchBytesPerStep-10 {
 			t.Errorf("%s: %d steps are left, want Match to stop at the first condition that exceeds them", tc[0], steps)
 		}
 	}
@@ -209,7 +211,8 @@ func FuzzMatch(f *testing.F) {
 			if got := p.Match(d, &exact); got != want || exact != 0 {
 				t.Fatalf("with exactly enough steps, Match = %v and leaves %d; want %v and 0", got, exact, want)
 			}
-			if p.Match(d, &short); short >= 0 {
+			p.Match(d, &short)
+			if short >= 0 {
 				t.Fatalf("with one step too few, Match leaves %d", short)
 			}
 		}

@@ -81,7 +81,8 @@ func splitKeys(v any) {
 	case map[string]any:
 		var dotted []string
 		for name, value := range v {
-			if splitKeys(value); strings.Contains(name, ".") {
+			splitKeys(value)
+			if strings.Contains(name, ".") {
 				dotted = append(dotted, name)
 			}
 		}
@@ -134,7 +135,8 @@ func (o *object) match(m map[string]any, steps *int) bool {
 		if v, ok := m[f.name]; ok {
 			matched = f.match(v, &found, steps)
 		}
-		if *steps--; !found {
+		*steps--
+		if !found {
 			matched = f.missing || f.nested != nil && f.nested.match(nil, steps)
 		}
 		if !matched {
@@ -150,7 +152,8 @@ func (f *field) match(v any, found *bool, steps *int) bool {
 	switch v := v.(type) {
 	case []any:
 		for _, element := range v {
-			if *steps--; *steps < 0 || f.match(element, found, steps) {
+			*steps--
+			if *steps < 0 || f.match(element, found, steps) {
 				return *steps >= 0
 			}
 		}
@@ -162,7 +165,8 @@ func (f *field) match(v any, found *bool, steps *int) bool {
 	*found = *found || f.nested == nil
 	s, _ := v.(string)
 	for _, c := range f.conditions {
-		if *steps--; c.bytesPerStep > 0 {
+		*steps--
+		if c.bytesPerStep > 0 {
 			*steps -= len(s) / c.bytesPerStep
 		}
 		if *steps < 0 || c.test(v) {

@@ -126,7 +126,8 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 		if err != nil {
 			return nil, 0, err
 		}
-		if combinations = min(combinations*n, maxCombinations+1); f.nested != nil || f.conditions != nil || f.missing {
+		combinations = min(combinations*n, maxCombinations+1)
+		if f.nested != nil || f.conditions != nil || f.missing {
 			o.fields = append(o.fields, p.split(f))
 		}
 	}

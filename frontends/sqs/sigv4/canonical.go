@@ -52,7 +52,8 @@ func (c *Claim) parameter(name string) (value []byte, times int) {
 		if string(c.query[i].name) != name {
 			continue
 		}
-		if times++; times == 1 {
+		times++
+		if times == 1 {
 			start := len(c.text)
 			c.text = appendUnescaped(c.text, c.query[i].raw)
 			value = c.text[start:]

@@ -378,7 +378,8 @@ func (r *Reader) fill() error {
 		return nil
 	}
 	if len(r.buf) > minBuffer {
-		if r.smallReads++; n > len(r.buf)/16 {
+		r.smallReads++
+		if n > len(r.buf)/16 {
 			r.smallReads = 0
 		}
 	}
