@@ -127,7 +127,7 @@ func (o *outcome) settlement() core.Settlement {
 	return s
 }
 
-// disposition handles a disposition frame. It ignores unknown delivery IDs.
+// disposition handles a disposition frame. Outside a transaction, it ignores unknown delivery IDs.
 func (s *session) disposition(f *wire.Disposition) error {
 	c, state := s.conn, &f.State
 	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
@@ -174,6 +174,9 @@ func (s *session) disposition(f *wire.Disposition) error {
 	}
 	if tx != nil {
 		tx.addAcks(outcomes)
+		if int64(len(taken)) <= int64(span) {
+			tx.Fail(tx.checkRepeated(s, first, first+int64(span), state, now))
+		}
 	} else {
 		c.settle(outcomes, respond)
 	}
@@ -191,7 +194,8 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 	})
 	left := 1 // calls to the core that have not finished, and this function; guarded by the connection's lock
 	finishLocked := func() {
-		if left--; left == 0 && respondLocked != nil {
+		left--
+		if left == 0 && respondLocked != nil {
 			respondLocked()
 		}
 	}
@@ -224,7 +228,8 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 	c := k.conn
 	c.Lock()
 	k.settling += len(batch)
-	if c.backlog.Begin(0); requeues {
+	c.backlog.Begin(0)
+	if requeues {
 		k.requeuing++
 	}
 	c.Unlock()
@@ -232,10 +237,12 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 		err = destination.SettleError(errs, err)
 		c.Lock()
 		defer c.Unlock()
-		if c.endCommitLocked(0); requeues {
+		c.endCommitLocked(0)
+		if requeues {
 			k.requeuing--
 		}
-		if k.settling -= len(batch); requeues || c.bridge {
+		k.settling -= len(batch)
+		if requeues || c.bridge {
 			k.source.WakeLocked()
 		}
 		switch {

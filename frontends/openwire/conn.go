@@ -47,14 +47,15 @@ type conn struct {
 	// Used only by the goroutine that reads the client's commands.
 	reader     *wire.Reader
 	loggedIn   bool
-	loggedOut  bool                 // see logout
 	producers  map[localID]struct{} // only those that expect a ProducerAck
 	txs        map[int64]*transaction
 	lastTarget cachedTarget
 	reserve    func(int) error // the method value c.reserveMemory, created once
 	reserved   int             // bytes that reserveMemory has charged for the current message
 
-	// Guarded by the connection's lock. Only the reader modifies the two maps, so it may read them without the lock.
+	// Guarded by the connection's lock. Only the reader modifies the first four, so it may read them without the lock.
+	session       *session // of the latest login
+	loggedOut     bool     // see logout
 	consumers     map[localID]*consumer
 	advisories    map[localID]*advisoryConsumer
 	advisoryBytes int   // size of the advisories written since the last flush
@@ -87,7 +88,8 @@ func (c *conn) Serve() error {
 			return err
 		}
 		if !c.loggedIn && cmd.Type() != wire.TypeKeepAliveInfo {
-			if early++; early > maxLoginCommands {
+			early++
+			if early > maxLoginCommands {
 				return fmt.Errorf("%w: more than %d commands before login", wire.ErrMalformed, maxLoginCommands)
 			}
 		}
@@ -103,7 +105,8 @@ func (c *conn) Serve() error {
 			c.answerKeepAlive(cmd)
 		case *wire.ConnectionInfo:
 			err := c.login(cmd)
-			if c.respond(cmd.Header, err); !c.loggedIn {
+			c.respond(cmd.Header, err)
+			if !c.loggedIn {
 				return nil
 			}
 		default:
@@ -225,7 +228,8 @@ func (c *conn) Finish(err error) {
 	c.Unlock()
 	defer func() { time.Sleep(time.Until(closeAt)) }()
 	c.reader.Close()
-	if c.WaitConsumers(); c.loggedOut {
+	c.WaitConsumers()
+	if c.loggedOut {
 		return
 	}
 	if c.Owner != nil {
@@ -278,6 +282,12 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
+	c.Lock()
+	defer c.Unlock()
+	c.closeLocked(reason)
+}
+
+func (c *conn) closeLocked(reason error) {
 	switch {
 	case errors.Is(reason, destination.ErrReplaced):
 		reason = nil
@@ -286,8 +296,6 @@ func (c *conn) Close(reason error) {
 	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted) && !push.ShardLost(reason):
 		reason = throw(classJMS, "the broker closed the connection: %v", reason)
 	}
-	c.Lock()
-	defer c.Unlock()
 	c.clean = true
 	c.HurryLocked()
 	c.endLocked(reason)
