@@ -13,8 +13,17 @@ import (
 // the delayed lane, to priority lanes, and to the lane of a memory queue.
 const lookahead = 1024
 
-// lookaheadPages limits the size of those messages; see Cache.pageBytes.
+// lookaheadPages limits the size of those messages, and the memory that they take while the cache is short of room.
 const lookaheadPages = 10
+
+// withinLookahead reports whether a search may read another page into w.
+func (ls *Set) withinLookahead(w *window) bool {
+	held := w.Bytes
+	if w.item != nil {
+		held = min(held, w.item.bytes) // bodies that are not cached take no memory
+	}
+	return w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*pageBytes && held < lookaheadPages*ls.Budget.Cache.pageBytes()
+}
 
 // tag holds the properties of a message that decide when it is delivered, and to whom.
 type tag struct {
@@ -210,7 +219,7 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	}
 	w.compact()
 	byRank := l == nil && ls.Config.Kind == settings.KindPriority
-	room := w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*ls.Budget.Cache.pageBytes()
+	room := ls.withinLookahead(w)
 	if stored && room && byRank {
 		return Candidate{}, NeedPage
 	}
