@@ -136,26 +136,44 @@ func (e *Engine) resumeRejectionsOf(name string, records []string) error {
 	return err
 }
 
-// awaitDeadLetters precedes the purge or deletion of a queue. It waits until the messages that have been rejected so far
-// have left the queue, because their consumers expect them in the dead-letter queue. It returns errInUse instead of
-// waiting if the condition for the deletion is false.
-func (e *Engine) awaitDeadLetters(name string, condition func(*queue) bool) error {
-	var last *deadLetterJob
-	err := e.withQueue(name, func(q *queue) error {
-		if last = q.lastDeadLetterJobLocked(); last != nil && !condition(q) {
-			return errInUse
+// removeMessages calls remove, which purges or deletes the named queue, with the queue locked. It first waits until the
+// rejected messages have left the queue, because their consumers expect them in the dead-letter queue. It returns errInUse
+// as soon as the condition is false.
+func (e *Engine) removeMessages(name string, condition func(*queue) bool, remove func(*queue) error) error {
+	for {
+		var last *deadLetterJob
+		var waiting *queue
+		e.queueUsage.changing.RLock()
+		err := e.withQueue(name, func(q *queue) error {
+			if !condition(q) {
+				return errInUse
+			}
+			if last = q.lastDeadLetterJobLocked(); last == nil {
+				return remove(q)
+			}
+			q.removals++
+			waiting = q
+			return nil
+		})
+		e.queueUsage.changing.RUnlock()
+		if last == nil {
+			return err
 		}
-		return nil
-	})
-	if err != nil || last == nil {
-		return err
+		defer waiting.endRemoval() // not before the next attempt
+		select {
+		case <-last.done:
+		case <-e.life.Failed:
+			return e.life.Err()
+		case <-e.life.Draining:
+			return ErrDraining
+		}
 	}
-	select {
-	case <-last.done:
-		return nil
-	case <-e.life.Failed:
-		return e.life.Err()
-	case <-e.life.Draining:
-		return ErrDraining
-	}
+}
+
+// endRemoval resumes the deliveries that removeMessages has stopped.
+func (q *queue) endRemoval() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.removals--
+	q.wakeAllLocked()
 }

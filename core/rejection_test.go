@@ -162,6 +162,32 @@ func TestDeleteAndPurgeSpareRejectedMessages(t *testing.T) {
 	}
 }
 
+func TestDeleteAndPurgeSpareMessagesRejectedWhileTheyWait(t *testing.T) {
+	slowStore := func(o *core.Options) {
+		o.AwaitStore = func(cancel <-chan struct{}, _ int) { wait.For(cancel, time.Second) }
+	}
+	for _, remove := range []func(*core.Client, context.Context, string) error{(*core.Client).Delete, (*core.Client).Purge} {
+		withUsers(t, slowStore, func(t *testing.T, n *aclNode) {
+			n.ok(n.declare("ann", "a-q", withDeadLetters()))
+			n.sendNumbered("a-q", core.Message{}, 2, largeBytes)
+			held := n.leaseAll("a-q", 2)
+			n.sendNumbered("a-q", core.Message{}, 1, 10)
+			n.settleAll("a-q", held[:1], core.Settlement{Action: core.SettleReject}, false)
+			removed := make(chan error, 1)
+			go func() { removed <- remove(n.as("ann"), t.Context(), "a-q") }()
+			synctest.Wait()
+			n.settleAll("a-q", held[1:], core.Settlement{Action: core.SettleReject}, false)
+			if got, err := n.receive("ann", "a-q", nil); len(got) > 0 || err != nil {
+				t.Errorf("received %d messages (error %v), whose rejection would prolong the wait", len(got), err)
+			}
+			n.ok(<-removed)
+			n.audit()
+			n.holds("a-dead", 2)
+			n.hasNoRejections()
+		})
+	}
+}
+
 // Large dead letters that wait for the store must neither hold up the receive that found them nor make the queue drop others.
 func TestReceiveLeavesLargeDeadLettersToTheBackground(t *testing.T) {
 	withBusyStore(t, func(t *testing.T, n *aclNode, busy *atomic.Bool) {
