@@ -210,3 +210,24 @@ func TestShutdownCancelsWaitsForTheStore(t *testing.T) {
 		n.holds("q", 10)
 	})
 }
+
+// After a restart, the queue does not know the sizes of the rejected messages until it has read them.
+func TestRestoredRejectionsDoNotMakeTheQueueDropOthers(t *testing.T) {
+	withBusyStore(t, func(t *testing.T, n *aclNode, busy *atomic.Bool) {
+		const total = 20
+		cfg := withDeadLetters()
+		cfg.MaxBytes, cfg.Overflow = total*largeBytes, settings.OverflowDropOldest
+		n.ok(n.declare("ann", "a-q", cfg))
+		n.sendNumbered("a-q", core.Message{}, total, largeBytes)
+		busy.Store(true)
+		n.settleAll("a-q", n.leaseAll("a-q", total), core.Settlement{Action: core.SettleReject}, false)
+		n.sendNumbered("a-q", core.Message{}, 2*total, largeBytes/2)
+		n.restart()
+		busy.Store(false)
+		n.audit()
+		n.holds("a-dead", total)
+		n.holds("a-q", 2*total)
+		n.sendNumbered("a-q", core.Message{}, 1, largeBytes/2)
+		n.holds("a-q", 2*total) // the limit still applies
+	})
+}

@@ -66,7 +66,8 @@ func (q *queue) trimBatchLocked() bool {
 //   - MaxBytes has to count them, because their size is not tracked separately. Instead, the last waiting
 //     message is never dropped to meet MaxBytes.
 //
-// Messages that are on their way to the dead-letter queue count toward neither limit.
+// Messages that are on their way to the dead-letter queue count toward neither limit. After a restart, MaxBytes therefore
+// applies only once their sizes are known.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := q.rec.Config
 	if c.Overflow != settings.OverflowDropOldest {
@@ -77,5 +78,6 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
 	}
 	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
-	return maxMessages > 0 && waiting > maxMessages || maxBytes > 0 && waiting > 1 && q.journal.state.Bytes-q.leases.DeadBytes+size > maxBytes
+	return maxMessages > 0 && waiting > maxMessages ||
+		maxBytes > 0 && waiting > 1 && q.leases.DeadUndescribed == 0 && q.journal.state.Bytes-q.leases.DeadBytes+size > maxBytes
 }

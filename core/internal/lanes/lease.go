@@ -112,7 +112,8 @@ func (l *Lease) Described() bool { return l.Size >= 0 }
 // describe copies the properties of the message e into its lease.
 func (t *LeaseTable) describe(le *Lease, e *entry) {
 	if le.Status == LeaseDead {
-		t.DeadBytes += e.size() - int64(max(le.Size, 0))
+		t.countDead(le, -1)
+		defer t.countDead(le, 1)
 	}
 	le.setTag(tagOf(e.Record))
 	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, timesOf(e.Record), message.RecordDeadLetterReason(e.Record)
@@ -183,6 +184,7 @@ type LeaseTable struct {
 
 	InFlight, Hidden, Dead int   // number of leases with each status
 	DeadBytes              int64 // total size of the described messages with the status LeaseDead
+	DeadUndescribed        int   // number of the other messages with that status
 	InSessions             int   // number of leases that sessions hold
 }
 

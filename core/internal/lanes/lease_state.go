@@ -73,8 +73,7 @@ func (ls *Set) detach(i int32) *Lease {
 	case LeaseReturned:
 		ls.unreturn(le.Lane)
 	case LeaseDead:
-		t.Dead--
-		t.DeadBytes -= int64(max(le.Size, 0))
+		t.countDead(le, -1)
 	}
 	le.Status = leaseTaken
 	return le
@@ -98,8 +97,17 @@ func (ls *Set) Hide(i int32, until int64) {
 func (ls *Set) SetAside(i int32) {
 	le := ls.detach(i)
 	le.Status = LeaseDead
-	ls.Leases.Dead++
-	ls.Leases.DeadBytes += int64(max(le.Size, 0))
+	ls.Leases.countDead(le, 1)
+}
+
+// countDead adds le to the totals of the status LeaseDead if sign is 1, and subtracts it if sign is -1.
+func (t *LeaseTable) countDead(le *Lease, sign int) {
+	t.Dead += sign
+	if le.Described() {
+		t.DeadBytes += int64(sign) * int64(le.Size)
+	} else {
+		t.DeadUndescribed += sign
+	}
 }
 
 // MarkDeleting starts the deletion of the message of lease i. The lease stays in memory until Dispatcher.Forget.
