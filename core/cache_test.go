@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -199,4 +201,25 @@ func (n *aclNode) sendNumbered(queue string, m core.Message, total byte, size in
 		n.ok(n.send("ann", queue, m))
 	}
 	time.Sleep(2 * m.Delay)
+}
+
+// Reading an evicted message again must not offer it again to the selectors that have already refused it.
+func TestWaitingSelectorsDoNotRereadFIFOGroupsForever(t *testing.T) {
+	withSmallCache(t, func(t *testing.T, n *aclNode, store *countingStore) {
+		const groups, selectors, maxReads = 200, 3, 2000
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{Kind: settings.KindFIFO}))
+		n.sendGroups("a-q", groups, withHeader("a", strings.Repeat("b", 8<<10)))
+		var polls sync.WaitGroup
+		for i := range selectors {
+			o := core.ReceiveOptions{Wait: time.Second, Selector: parse(t, likes(1+i))}
+			o.Alive = func() bool { return store.walked.Load() < maxReads }
+			polls.Go(func() {
+				if got, err := n.as("ann").Receive(t.Context(), "a-q", o, nil); len(got) > 0 || err != nil {
+					t.Errorf("got %d messages and error %v after %d reads", len(got), err, store.walked.Load())
+				}
+			})
+			synctest.Wait()
+		}
+		polls.Wait()
+	})
 }

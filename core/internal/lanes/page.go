@@ -183,6 +183,11 @@ func (pg *Pager) fetch(l *Lane) error {
 			known = func(s change.Seq) bool { return pg.Lanes.Leases.Has(s) || slices.Contains(deleted, s) }
 		}
 		l.mergePage(page.entries, end, page.full(), known)
+		// The selectors have already been offered this head of a FIFO group. If every read after an eviction offered it
+		// again, they would wake each other forever.
+		if l.offered == from && l.Window.Len() > 0 && l.Window.front().Seq == from {
+			return nil
+		}
 		pg.Dispatch.reschedule(l)
 	}
 	return nil
