@@ -231,3 +231,32 @@ func TestRestoredRejectionsDoNotMakeTheQueueDropOthers(t *testing.T) {
 		n.holds("a-q", 2*total) // the limit still applies
 	})
 }
+
+// A small dead letter that waits behind a large one can still return to its group.
+func TestWaitingDeadLetterBlocksItsFIFOGroup(t *testing.T) {
+	for _, sameReceive := range []bool{false, true} {
+		withBusyStore(t, func(t *testing.T, n *aclNode, busy *atomic.Bool) {
+			cfg := settings.QueueConfig{Kind: settings.KindFIFO, ContentDedup: true}
+			n.ok(n.declare("ann", "a-dead", cfg))
+			cfg.Redelivery = settings.Redelivery{DeadLetterQueue: "a-dead", ClientTarget: "a-dead", MaxReceives: 1}
+			n.ok(n.declare("ann", "a-q", cfg))
+			n.ok(n.send("ann", "a-q", core.Message{Group: "large", Body: make([]byte, largeBytes)}, core.Message{Group: "g", Body: []byte("1")}))
+			held := n.leaseAll("a-q", 2)
+			n.ok(n.send("ann", "a-q", core.Message{Group: "g", Body: []byte("2")}))
+			busy.Store(true)
+			for i := range held {
+				n.settleAll("a-q", held[i:i+1], core.Settlement{Action: core.SettleRelease}, false)
+				if i == 0 && sameReceive {
+					continue
+				}
+				if got, err := n.receive("ann", "a-q", nil); len(got) > 0 || err != nil {
+					t.Fatalf("%d messages overtook one that is still in the queue (error %v)", len(got), err)
+				}
+			}
+			n.ok(n.as("ann").Delete(t.Context(), "a-dead"))
+			busy.Store(false)
+			time.Sleep(time.Second)
+			n.leaseAll("a-q", 3)
+		})
+	}
+}
