@@ -35,6 +35,8 @@ type conn struct {
 	// failed is set as soon as a frame has failed, although its ERROR may still be waiting behind earlier replies. Later
 	// frames are not executed, so that no message overtakes a refused one.
 	failed atomic.Bool
+	// autoAcking is set while conn.flushed passes written ack:auto messages to the core.
+	autoAcking atomic.Bool
 
 	// Set during login and constant afterwards.
 	version  frame.Version
@@ -218,6 +220,10 @@ func (c *conn) flushed() {
 	c.replies.Flushed(c.BufferedLocked())
 	c.heartBeat.restart(c.Conn)
 	written := c.takeAutoAckedLocked()
+	if len(written) > 0 {
+		c.autoAcking.Store(true)
+		defer c.autoAcking.Store(false)
+	}
 	c.Unlock()
 	for _, w := range written {
 		c.Settle(w.queue, w.batch)

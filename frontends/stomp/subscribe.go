@@ -33,6 +33,9 @@ const (
 // unsubscribeGrace is how long ACKs are still accepted after UNSUBSCRIBE.
 const unsubscribeGrace = 5 * time.Second
 
+// maxAutoAckWait limits awaitAutoAcksLocked, because the client may not be reading.
+const maxAutoAckWait = 100 * time.Millisecond
+
 // subscription is a STOMP subscription. It implements [push.Sink].
 type subscription struct {
 	*dest.Subscription
@@ -401,6 +404,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}
 	s.stopLocked()
+	s.awaitAutoAcksLocked()
 	holdsMessages := s.mode != ackAuto && s.unacked.len() > 0
 	c.Unlock()
 	c.Announce()
@@ -414,6 +418,23 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	}
 	c.sendReceipt(f)
 	return nil
+}
+
+// awaitAutoAcksLocked waits until the ack:auto messages in the write buffer have been written and deleted. If the queue
+// ends with the subscription, it would otherwise count them as discarded. The lock is released during the wait.
+func (s *subscription) awaitAutoAcksLocked() {
+	if s.mode != ackAuto {
+		return
+	}
+	c, expired := s.conn, false
+	timer := time.AfterFunc(maxAutoAckWait, func() {
+		c.Lock()
+		defer c.Unlock()
+		expired = true
+		c.NotifyLocked()
+	})
+	defer timer.Stop()
+	c.WaitLocked(func() bool { return expired || s.unacked.len() == 0 && !c.autoAcking.Load() })
 }
 
 // stopLocked ends delivery. Call s.Detach afterward, without the lock. Messages already delivered can still be

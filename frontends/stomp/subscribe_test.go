@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
 )
 
@@ -119,4 +120,29 @@ func TestShutdownDeletesOnlyPrivateAutoDeleteQueues(t *testing.T) {
 		w.wantQueue("private", core.ErrNoQueue)
 		w.wantQueue("shared", nil)
 	})
+}
+
+// An UNSUBSCRIBE can arrive before the write of the last MESSAGE has returned.
+func TestUnsubscribeDoesNotCountDeliveredMessagesAsDiscarded(t *testing.T) {
+	for _, to := range []string{"/queue/q", "/topic/t"} {
+		withUsers(t, 0, func(w *fixture) {
+			w.start()
+			c := &client{conn: w.ln.Dial(w.t)}
+			w.clients["u"] = c
+			w.send("u", "CONNECT\naccept-version:1.2\nlogin:u\npasscode:of-u")
+			if _, err := c.conn.Read(make([]byte, 1024)); err != nil {
+				w.t.Fatal(err)
+			}
+			for _, frame := range []string{"SUBSCRIBE\nid:1\nauto-delete:true\ndestination:" + to, "SEND\ndestination:" + to, "UNSUBSCRIBE\nid:1"} {
+				w.send("u", frame)
+				synctest.Wait()
+			}
+			go c.read()
+			w.exchange("u", "DISCONNECT", "MESSAGE")
+			w.wantQueue("q", core.ErrNoQueue)
+			if n := w.engine.Discarded(discard.QueueDeleted) + w.engine.Discarded(discard.SubscriptionEnded); n != 0 {
+				w.t.Errorf("%s: %d delivered messages were counted as discarded", to, n)
+			}
+		})
+	}
 }
