@@ -103,11 +103,7 @@ func (t *maintenance) trimStep() {
 // deadLetterStep moves the next batch of the oldest job.
 func (t *maintenance) deadLetterStep(job *deadLetterJob) {
 	q, life := t.q, t.q.engine.life
-	b := q.nextDeadLetters(job)
-	err := t.paced(b.largest, func() error {
-		_, err := q.moveDeadLetters(job, b)
-		return err
-	})
+	err := t.moveNextDeadLetters(job)
 	if err != nil {
 		if !errors.Is(err, ErrNotPrimary) {
 			life.LogError("failed to move dead letters", err, "queue", q.name)
@@ -120,6 +116,27 @@ func (t *maintenance) deadLetterStep(job *deadLetterJob) {
 		t.deadLetters = t.deadLetters[1:]
 		close(job.done)
 	}
+}
+
+func (t *maintenance) moveNextDeadLetters(job *deadLetterJob) error {
+	q, largest := t.q, 0
+	q.mu.Lock()
+	if q.leases.DeadUndescribed > 0 {
+		largest = maxFreeBytes + 1 // after a restart, finding the sizes loads messages that may be large
+	}
+	q.mu.Unlock()
+	var b deadLetterBatch
+	err := t.paced(largest, func() error {
+		b = q.nextDeadLetters(job)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return t.paced(b.largest, func() error {
+		_, err := q.moveDeadLetters(job, b)
+		return err
+	})
 }
 
 // expireStep drops or dead-letters the next batch of expired messages, and reports whether the scan continues.

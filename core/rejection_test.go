@@ -143,6 +143,28 @@ func TestRejectionSurvivesRestart(t *testing.T) {
 	})
 }
 
+// Otherwise every queue with a pending rejection would load a large message at the same time.
+func TestResumedRejectionLoadsNothingBeforeItsTurn(t *testing.T) {
+	store := new(countingStore)
+	tune := func(o *core.Options) {
+		store.Store, o.Store = o.Store, store
+		o.AwaitStore = func(cancel <-chan struct{}, _ int) { wait.For(cancel, time.Second) }
+	}
+	withUsers(t, tune, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-q", withDeadLetters()))
+		n.sendNumbered("a-q", core.Message{}, 2, largeBytes)
+		n.settleAll("a-q", n.leaseAll("a-q", 2), core.Settlement{Action: core.SettleReject}, false)
+		store.takeReads()
+		n.restart()
+		synctest.Wait()
+		if got := store.takeReads(); got != 0 {
+			t.Errorf("read %d messages while the store was busy", got)
+		}
+		time.Sleep(5 * time.Second)
+		n.holds("a-dead", 2)
+	})
+}
+
 // A consumer of an auto-delete queue can reject a message and unsubscribe at once.
 func TestDeleteAndPurgeSpareRejectedMessages(t *testing.T) {
 	for _, remove := range []func(*core.Client, context.Context, string) error{(*core.Client).Delete, (*core.Client).Purge} {
