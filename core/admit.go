@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// source is the way by which a message enters a queue.
+// source identifies how a message enters a queue.
 type source uint8
 
 const (
@@ -32,6 +32,7 @@ type admission struct {
 	// samePayer means that the messages leave another queue of the same payer, so they add nothing to its shares.
 	samePayer bool
 
+	// Totals of the messages admitted so far. Consecutive messages that start the same group count as one new group.
 	messages, bytes int64
 	groups          int
 	lastGroup       Place
@@ -52,12 +53,12 @@ func (a *admission) exemptions() limits {
 	return exempt
 }
 
-// admissionFrom starts the admission of messages that q takes over from another queue.
+// admissionFrom starts the admission of messages that move to q from another queue.
 func (q *queue) admissionFrom(other *queue, from source) admission {
 	return admission{from: from, samePayer: q.lanes.Usage.Payer == other.lanes.Usage.Payer}
 }
 
-// admitLocked decides whether d may enter q after the messages that a has counted, and then counts d too. The error wraps
+// admitLocked checks that d fits in q together with the messages already in a, and if so adds d to a. The error wraps
 // ErrTooLarge, ErrQueueFull or ErrQuota. The caller chooses the consequence: it fails, skips the copy, or leaves the
 // message where it is.
 func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
@@ -87,7 +88,8 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	return nil
 }
 
-// refuseGroupLocked returns the error for a new message group, and counts it if a client's message is affected.
+// refuseGroupLocked returns the error for a new message group that does not fit. Only publishes and their copies count
+// as refusals in the metrics.
 func (q *queue) refuseGroupLocked(from source) error {
 	if from == fromPublish || from == fromCopy {
 		_ = q.engine.budget.Pool.Refuse() // only counts
@@ -136,8 +138,8 @@ func (q *queue) checkSpaceLocked(size int64) error {
 	return q.engine.space.Check(q.lanes.Usage.Payer, used+size)
 }
 
-// start must precede the encoding of the messages. A large operation waits for the publisher's turn, so that a user's
-// connections cannot all hold encoded copies while they wait for sequencer.admit.
+// start checks the node's size limits. Call it before encoding the messages. A large operation waits for the publisher's
+// turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for sequencer.admit.
 func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
 	case l.size <= maxFreeBytes:
@@ -162,11 +164,11 @@ func (l *queueOpsList) takeTurn() bool {
 	return l.endTurn != nil
 }
 
-// awaitRewrite must precede the loading of large messages that a move task or dead-lettering writes again. It takes the
-// user's turn, and waits until the store is ready for messages of the given size. Call it with no lock and no other turn.
+// awaitRewrite takes the user's turn for moves and dead letters, and waits until the store is ready for messages of the
+// given size. Call it before loading the messages, with no lock and no other turn.
 //
-// It returns the function that ends the turn, or nil if the engine is shutting down. The turn is not that of the user's
-// publishes, which would otherwise wait behind the background work of all of the user's queues.
+// It returns the function that ends the turn, or nil if the engine is shutting down. Publishes have a separate turn,
+// so that they do not wait behind the background work of all of the user's queues.
 func (e *Engine) awaitRewrite(user string, largest int) (end func()) {
 	end = e.rewrites.Take(user, e.life.Draining)
 	if end != nil && largest > maxFreeBytes {

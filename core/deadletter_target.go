@@ -17,7 +17,8 @@ const (
 	keptRejectDelay = time.Second      // minimum delay before a rejected message is redelivered
 )
 
-// deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
+// deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock, and
+// call unref on any queue that they return.
 type deadLetterTarget struct{ source *queue }
 
 // expected reports whether the source's dead-letter queue exists or would be created on demand. Unlike resolve, it
@@ -103,7 +104,7 @@ func (t deadLetterTarget) resolve() *queue {
 	return dlq
 }
 
-// resolveOr is like resolve, but uses the fallback, unless that is empty, if the source has no dead-letter queue.
+// resolveOr is like resolve, but uses a non-empty fallback if the source has no dead-letter queue.
 func (t deadLetterTarget) resolveOr(fallback string) *queue {
 	if fallback != "" && t.source.config().Redelivery.DeadLetterQueue == "" {
 		return t.ensure(fallback, false)
@@ -154,7 +155,7 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 
 // admit returns ErrQuota if dlq cannot take dead letters now, or its payer has no memory to load it. The caller must know
 // that before it takes any message from the source, so admit asks about a sample message. The limits can thus be
-// exceeded by one batch.
+// exceeded by one batch for each concurrent caller.
 func (t deadLetterTarget) admit(dlq *queue) error {
 	const groupHeadroom = 8 // the budget rounds sizes, and may not notice a single group
 	dlq.mu.Lock()

@@ -65,7 +65,8 @@ func (t *maintenance) run() {
 	}
 }
 
-// next returns the oldest job, if any, and starts a requested scan. It ends the task and returns false if there is no work.
+// next returns the oldest job, if any, and starts a requested scan. It returns false, which ends the task, if there is no
+// work or the engine has stopped.
 func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 	q := t.q
 	q.mu.Lock()
@@ -150,8 +151,8 @@ func (t *maintenance) expireStep() bool {
 	return err == nil && !scan.finished
 }
 
-// paced calls write, which stores messages of up to the given size. If that is large, paced first calls awaitRewrite, and
-// keeps the turn until the messages are durable. The wait can take seconds, so trimming goes on meanwhile.
+// paced calls write, which stores messages of up to the given size. Above maxFreeBytes, paced first calls awaitRewrite, and
+// keeps the turn until the messages are durable. The wait can take seconds, so trimming continues meanwhile.
 func (t *maintenance) paced(largest int, write func() error) error {
 	if largest <= maxFreeBytes {
 		return write()

@@ -39,7 +39,7 @@ func newQueueTable() queueTable {
 	}
 }
 
-// get returns the named queue, or nil if it is not loaded. The caller has no reference, so the queue may be closed at any time.
+// get returns the named queue, or nil if it is not loaded. It takes no reference, so the queue may be evicted at any time.
 func (c *queueTable) get(name string) *queue {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -227,7 +227,8 @@ func (q *queue) goLocked(f func()) {
 	})
 }
 
-// closeLocked detaches a queue that is being deleted or evicted from everything that points to it.
+// closeLocked stops the timer of a deleted or evicted queue, frees its cache and leases, and removes it from every Owner.
+// The caller removes it from the queueTable.
 func (q *queue) closeLocked() {
 	q.lanes.Close()
 	if q.timer != nil {
@@ -236,7 +237,7 @@ func (q *queue) closeLocked() {
 	q.resetLocked()
 }
 
-// evict unloads the queue if it is idle.
+// evict unloads the queue if it is idle and has no references.
 //
 // Whether or not it unloads the queue, evict returns the enqueue time of the oldest message that the last sweep saw.
 // The result is 0 if that time is unknown.

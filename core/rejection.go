@@ -11,8 +11,8 @@ import (
 
 // One small request can reject any number of large messages, and moving them in its commit would need the memory for all of
 // them. A settlement therefore moves only the small messages for which the commit has room. For the others, it stores a
-// record.Rejection, and the queue's background task moves them. The record makes the settlement atomic and durable all
-// the same: it keeps the messages from being delivered, also after a restart.
+// record.Rejection, and the queue's background task moves them. The settlement is still atomic and durable, because
+// the record keeps the messages from being delivered, even after a restart.
 
 // loadDeadLettersLocked loads the messages of the decisions that can move to a dead-letter queue at once. It returns the
 // space that it has reserved for them, which the caller must pass to sequencer.releaseAdmission.
@@ -94,7 +94,7 @@ func (q *queue) readRejectionsLocked() (jobs []*deadLetterJob, rejected map[Seq]
 	return jobs, rejected, err
 }
 
-// resumeRejections loads the queues that have stored rejections in the background, which starts their tasks.
+// resumeRejections finds the queues that have stored rejections, and loads them in the background. Loading starts their tasks.
 func (e *Engine) resumeRejections() error {
 	byQueue := make(map[string][]string)
 	err := e.store.Records(record.RejectionRecords, "", func(name string, value []byte) bool {
@@ -136,9 +136,9 @@ func (e *Engine) resumeRejectionsOf(name string, records []string) error {
 	return err
 }
 
-// awaitDeadLetters precedes the purge or deletion of a queue. It waits until the messages that have been rejected so far
-// have left the queue, because their consumers expect them in the dead-letter queue. It returns errInUse instead of
-// waiting if the condition for the deletion is false.
+// awaitDeadLetters waits until the queue's task has finished its current dead-letter jobs. Call it before a purge or
+// deletion, which would otherwise discard messages that consumers expect in the dead-letter queue. It returns errInUse
+// instead of waiting if the condition for the deletion is false.
 func (e *Engine) awaitDeadLetters(name string, condition func(*queue) bool) error {
 	var last *deadLetterJob
 	err := e.withQueue(name, func(q *queue) error {

@@ -13,7 +13,7 @@ import (
 const (
 	// consumedMS is how long a queue counts as being consumed after a receive.
 	consumedMS = 10_000
-	// minPageBytes is the size of a page if the cache is full, and minGroupPageBytes if the queue has many groups.
+	// Pages shrink to minPageBytes as the cache fills, and to minGroupPageBytes in a queue with many groups.
 	minPageBytes      = 32 << 10
 	minGroupPageBytes = 4 << 10
 	// maxOverdraftRecord is the largest record that a page includes whole if the cache has no room for it.
@@ -142,8 +142,8 @@ type queueCache struct {
 // evictable is a lane, or the state of a selector in one, whose windows can be dropped and read again.
 type evictable interface {
 	evict()
-	// searched reports whether a search may need this lane together with any number of others. A queue has at most
-	// twelve such lanes.
+	// searched reports whether the lane must stay cached while a Reader is open, because every search examines it again.
+	// That is true for at most twelve lanes: the tail lane, the delayed lane and the priorities.
 	searched() bool
 }
 
@@ -200,8 +200,8 @@ func (qc *queueCache) unlink(it *cacheItem) {
 	qc.items--
 }
 
-// shrink evicts the queue's least recently used lanes until the node caches at most target bytes. It spares the few
-// lanes that the operations in progress need, because these could otherwise read the same pages forever.
+// shrink evicts the queue's least recently used lanes until the node caches at most target bytes. It keeps the few
+// lanes that open Readers need, which could otherwise read the same pages forever.
 func (qc *queueCache) shrink(target int64) {
 	next := qc.oldest
 	for n := qc.items - qc.readers*lanesPerReader; n > 0 && qc.shared.Used() > target; n-- {
@@ -213,7 +213,7 @@ func (qc *queueCache) shrink(target int64) {
 	}
 }
 
-// enforceLimit must follow every addition to the queue's windows.
+// enforceLimit evicts from the queue if the cache is over its limit. Call it after every addition to the queue's windows.
 func (qc *queueCache) enforceLimit() { qc.shrink(qc.shared.limit) }
 
 // Consumed reports whether the queue has a waiting consumer, or has had a receive recently.
@@ -297,7 +297,7 @@ func (dp *Dispatcher) newPage(l *Lane) page {
 func (p *page) full() bool { return len(p.entries) >= pageEntries || p.bytes >= p.maxBytes }
 
 // add copies a stored record, and reports whether the read should continue. If the cache has no room, add ends the page
-// early and leaves out a large body. The receiver reads that body later, at the expense of its own connection.
+// early and leaves out a large body. A receive reads that body later, and charges it to the consumer's connection.
 func (p *page) add(at Position, rec []byte) bool {
 	if p.err = message.CheckRecord(rec); p.err != nil {
 		return false

@@ -8,8 +8,8 @@
 //     messages, and the tail lane for the rest. A [Set] holds a queue's lanes, and its ring serves the ready ones
 //     round-robin.
 //   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages, and
-//     the [Cache] limits and evicts the windows of all queues (cache.go). A
-//     memory queue has a [MemoryBuffer] instead of storage.
+//     the [Cache] limits and evicts the windows of all queues (cache.go). A memory queue has a [MemoryBuffer] instead
+//     of storage.
 //   - A [Lease] tracks a received message until its deletion is durable. A timed lease ends with its visibility
 //     timeout, and a session lease with its session. The message is then returned, meaning ready for redelivery. A
 //     spilled lease exists only as a delivery record in storage.

@@ -20,7 +20,7 @@ func (t Times) Expired(cfg *settings.QueueConfig, now int64) bool {
 	return at != 0 && at <= now
 }
 
-// uncachedHead describes the message at which a lane's next page starts. It outlives the window, so that an expiry scan
+// uncachedHead describes the message at which a lane's next page starts. It is kept after an eviction, so that an expiry scan
 // need not read the message again. It is valid only while seq equals the lane's read position.
 type uncachedHead struct {
 	seq change.Seq
@@ -37,8 +37,8 @@ func (h *uncachedHead) forget(s change.Seq) {
 // NextExpired examines the first ready message of lane l, or of the delayed lane if l is nil. A message cannot expire
 // until its delay has ended. An InOrder queue must redeliver even an expired message, so only its new messages count.
 //
-// The result is FoundOne if the message has expired, or if its lease is not described. With FoundNone, the times are
-// those of the message, or zero if there is none.
+// The result is FoundOne if the message has expired, or if its lease lacks the times (see Lease.Described). It is NeedPage
+// if the message must be read first. With FoundNone, t holds the message's times, or is zero if there is no message.
 func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResult) {
 	head, next := ls.Due.uncached, ls.Due.Seq
 	switch {

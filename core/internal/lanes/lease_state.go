@@ -53,13 +53,13 @@ func (l *Lease) CountFailure() { l.Failures++ }
 // ClearFailures forgets the failed deliveries.
 func (l *Lease) ClearFailures() { l.Failures = 0 }
 
-// BeginSettlement sets Decided.
+// BeginSettlement marks the lease as having a validated settlement that is not written yet; see Decided.
 func (l *Lease) BeginSettlement() { l.Decided = true }
 
 // EndSettlement clears Decided, after the settlement has been written or abandoned.
 func (l *Lease) EndSettlement() { l.Decided = false }
 
-// detach ends the deadline, the session and the status of lease i. The caller must set the new status.
+// detach removes lease i from the deadlines, its session and the counter of its status. The caller must set a new status.
 func (ls *Set) detach(i int32) *Lease {
 	t := ls.Leases
 	le := &t.Slab[i]

@@ -42,7 +42,7 @@ func (r *Reader) open(pg *Pager) {
 	}
 }
 
-// Close ends the operation, and evicts what exceeds the cache's limit. The caller holds the queue lock.
+// Close ends the operation, and evicts messages if the cache is over its limit. The caller holds the queue lock.
 func (r *Reader) Close() {
 	if pg := r.pager; pg != nil {
 		r.pager = nil
@@ -282,7 +282,7 @@ func (pg *Pager) fetchDue() error {
 	return nil
 }
 
-// Read fetches a leased message from storage and returns it in encoded form. It also describes the message in le.
+// Read fetches a leased message from storage and returns it in encoded form. It also fills in le; see Lease.Described.
 func (pg *Pager) Read(le *Lease) ([]byte, error) {
 	ref := le.Ref(pg.QID)
 	rec, err := pg.Store.Message(ref)

@@ -67,7 +67,7 @@ func (ls *Set) newDelayedLane(st *record.QueueState) *delayedLane {
 // Configure replaces the queue's settings, which must not be modified afterward.
 func (ls *Set) Configure(cfg *settings.QueueConfig) { ls.Config = cfg }
 
-// StartEmpty follows Reset if storage holds no messages, and spares the queue a read.
+// StartEmpty records that storage holds no messages, which saves the first page read. Call it after Reset.
 func (ls *Set) StartEmpty() { ls.Tail.AtTail, ls.Tail.Newest = true, ls.DurableTail }
 
 // MarkDurable makes the messages up to s visible to receives.
