@@ -66,6 +66,9 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 // AwaitCompaction waits while writing values of the given size could make a compaction use more than half of
 // Profile.CompactionBytes. The rest is left for scans, which also hold one value for each sublevel of L0. It returns after
 // five seconds at the latest, when cancel is closed, and at once for values that are small in comparison.
+//
+// Values that fill a memtable within a few writes also wait for a running flush. The flush holds several copies of such a
+// value, and the writer would meanwhile allocate further memtables.
 func (d *DB) AwaitCompaction(cancel <-chan struct{}, valueBytes int) {
 	p := d.opts.Profile
 	limit := max(p.CompactionBytes/2/max(valueBytes, 1), p.sublevels())
@@ -73,9 +76,10 @@ func (d *DB) AwaitCompaction(cancel <-chan struct{}, valueBytes int) {
 		return
 	}
 	for end := time.Now().Add(maxCompactionWait); time.Now().Before(end) && d.beginRead(); {
-		sublevels := int(d.pebble.Metrics().Levels[0].Sublevels)
+		m := d.pebble.Metrics()
 		d.endRead()
-		if sublevels <= limit || !wait.For(cancel, compactionPollInterval) {
+		flushing := m.Flush.NumInProgress > 0 && valueBytes >= p.CompactionBytes/32
+		if int(m.Levels[0].Sublevels) <= limit && !flushing || !wait.For(cancel, compactionPollInterval) {
 			return
 		}
 	}
