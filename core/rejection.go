@@ -1,7 +1,9 @@
 package core
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"strings"
 
@@ -72,10 +74,13 @@ func (e *Engine) readRejection(job *deadLetterJob) (record.Rejection, error) {
 		return record.Rejection{}, err
 	}
 	b, err := e.store.Record(job.record)
-	if err != nil {
-		return record.Rejection{}, err
+	r, decodeErr := record.DecodeRejection(b)
+	if err = cmp.Or(err, decodeErr); errors.Is(err, ErrCorrupt) {
+		// Trying again would hold up the queue's later dead letters, and any purge, forever.
+		e.life.LogError("failed to read the cause of pending dead letters", err, "record", job.record)
+		return record.Rejection{Reason: DeadLetterRejected}, nil
 	}
-	return record.DecodeRejection(b)
+	return r, err
 }
 
 // readRejectionsLocked returns the jobs for the queue's stored rejections, and the set of their messages. It skips a damaged

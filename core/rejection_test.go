@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -140,6 +141,26 @@ func TestRejectionSurvivesRestart(t *testing.T) {
 			n.holds("a-q", 0)
 			n.hasNoRejections()
 		})
+	})
+}
+
+// damagedRejections is a Store whose rejection records cannot be decoded.
+type damagedRejections struct{ core.Store }
+
+func (s damagedRejections) Record(name string) ([]byte, error) {
+	if strings.HasPrefix(name, "rejection/") {
+		return []byte{0xff}, nil
+	}
+	return s.Store.Record(name)
+}
+
+func TestDamagedRejectionStillMovesItsMessages(t *testing.T) {
+	withUsers(t, func(o *core.Options) { o.Store = damagedRejections{o.Store} }, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-q", withDeadLetters()))
+		n.sendNumbered("a-q", core.Message{}, 2, largeBytes)
+		n.settleAll("a-q", n.leaseAll("a-q", 2), core.Settlement{Action: core.SettleReject}, false)
+		n.holds("a-dead", 2)
+		n.hasNoRejections()
 	})
 }
 
