@@ -54,8 +54,8 @@ test-go:
 
 # The race detector slows tests about tenfold. "make test" and "make integration" therefore use it only on the packages that
 # carry messages concurrently, and leave out their slowest tests. "make race" covers the rest.
-RACED             := ./core ./frontends/push
-RACED_INTEGRATION := ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
+RACED             := ./core/budget ./frontends/push
+RACED_INTEGRATION := ./core ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
 test-race:
 	@if echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1; then \
 		echo "Running tests with the race detector."; \

@@ -11,10 +11,12 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // Every way into a queue is subject to every limit, except that dead letters ignore the limits on size and length.
 func TestEverySourceMeetsEveryLimit(t *testing.T) {
+	tier.SlowRace(t)
 	const total = 700
 	limits := map[string]struct {
 		cfg         settings.QueueConfig

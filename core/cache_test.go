@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // takeReads returns the number of messages that have been read since the previous call.
@@ -54,6 +55,7 @@ func (n *aclNode) sendGroups(queue string, groups int, m core.Message) {
 
 // LEASEMQ_SCAN_GROUPS raises the number of groups. A tenth as many queues are scanned.
 func TestExpiryScanStaysWithinTheCache(t *testing.T) {
+	tier.SlowRace(t)
 	for _, size := range []int{1 << 10, 32 << 10, 256 << 10} {
 		groups, _ := strconv.Atoi(os.Getenv("LEASEMQ_SCAN_GROUPS"))
 		groups = max(groups, 2*testCacheBytes/size, 50)
@@ -85,6 +87,7 @@ func TestExpiryScanStaysWithinTheCache(t *testing.T) {
 }
 
 func TestCacheChargesTheMemoryThatItHolds(t *testing.T) {
+	tier.SlowRace(t)
 	heap := func() int64 {
 		var m runtime.MemStats
 		runtime.GC()
@@ -112,6 +115,7 @@ func TestCacheChargesTheMemoryThatItHolds(t *testing.T) {
 
 // Queues that have been filled, or whose consumers have left, must not keep a busy queue from using the cache.
 func TestUnreadQueuesYieldTheCache(t *testing.T) {
+	tier.SlowRace(t)
 	for _, consumedOnce := range []bool{false, true} {
 		withSmallCache(t, func(t *testing.T, n *aclNode, store *countingStore) {
 			for i := range 40 {
@@ -147,6 +151,7 @@ func TestUnreadQueuesYieldTheCache(t *testing.T) {
 // Bodies that do not fit in the cache must arrive whole and in order, and a receive must ask for their memory first. That
 // includes redeliveries after a restart, whose size the queue does not know.
 func TestReceiveIsChargedForUncachedBodies(t *testing.T) {
+	tier.SlowRace(t)
 	const size, total = testCacheBytes + 1, 4
 	forEachLane(t, func(t *testing.T, cfg settings.QueueConfig, m core.Message) {
 		withSmallCache(t, func(t *testing.T, n *aclNode, _ *countingStore) {

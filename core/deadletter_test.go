@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // A receive that dead-letters a message returns only after the message is in the dead-letter queue.
@@ -68,6 +69,7 @@ func TestExpiryOfLargeMessageWaitsForTheStore(t *testing.T) {
 // An expiry scan must not leave a large message in a full cache. After waiting for the store on behalf of one message, it
 // must wait again before it dead-letters a much larger one.
 func TestExpiryOfLargeMessagesWithFullCache(t *testing.T) {
+	tier.SlowRace(t)
 	for _, delay := range []time.Duration{0, time.Second} {
 		var waits atomic.Int64
 		tune := func(o *core.Options) {

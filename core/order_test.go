@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // orderModel runs subscribers as a frontend does, and checks each delivery against the rules of order and precedence.
@@ -53,6 +54,7 @@ type orderSubscriber struct {
 // Subscribers with random selectors, priorities and exclusivity receive random messages. No delivery may break the send
 // order, a group's assignment or a subscriber's precedence, and no subscriber may keep waiting for a message.
 func TestOrderAndPrecedenceInEveryCombination(t *testing.T) {
+	tier.SlowRace(t)
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority, settings.KindFIFO, settings.KindMemory} {
 		for seed := range uint64(20) {
 			t.Run(fmt.Sprint(kind, "/seed=", seed), func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -76,6 +77,7 @@ func withDeadLetters() settings.QueueConfig {
 }
 
 func TestRejectingManyMessagesKeepsCommitsSmall(t *testing.T) {
+	tier.SlowRace(t)
 	for _, size := range []int{100 << 10, largeBytes} {
 		for _, transacted := range []bool{false, true} {
 			withUsers(t, nil, func(t *testing.T, n *aclNode) {
