@@ -67,7 +67,7 @@ func (n *Node) Addr(listener string) string { return (*node.Node)(n).Addr(listen
 func (n *Node) Addrs() map[string]string { return (*node.Node)(n).Addrs() }
 
 // Client returns an in-process client that bypasses the ACL. In a cluster, it returns nil unless the node is
-// the primary, and the client stops working when the node loses that role.
+// the primary, and the client stops working when the node loses that role. It also stops working after 'broker clock reset'.
 func (n *Node) Client() *core.Client { return (*node.Node)(n).Client() }
 
 // Config returns a copy of the settings that the node was started with. To change settings at run time, edit the copy

@@ -120,7 +120,7 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 		return Step{}, fmt.Errorf("record %d, %s of epoch %d: %w", seq, r.Kind, r.Epoch, err)
 	}
 	s.Valid, c.skipped = true, false
-	c.at.Time = max(c.at.Time, r.Time)
+	c.at.Time = r.Time
 	switch r.Kind {
 	case KindEpoch:
 		if s.Epoch, err = decodeEpoch(r.Body); err != nil {

@@ -8,6 +8,30 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
+// clusterTime continues the time of the latest log record at the rate of the local monotonic clock. No record takes its time
+// from a wall clock: only the core's changes move the cluster's time, under the rules of package clock. It is safe for
+// concurrent use.
+type clusterTime struct {
+	elapsed func() time.Duration
+	base    atomic.Int64 // the time minus elapsed, in Unix microseconds; 0 before the cluster's first change
+}
+
+// set makes the time continue from the given Unix milliseconds, unless that is 0.
+func (t *clusterTime) set(ms int64) {
+	if ms != 0 {
+		t.base.Store(ms*1000 - t.elapsed().Microseconds())
+	}
+}
+
+// now returns the time in Unix milliseconds, or 0 if it is unknown.
+func (t *clusterTime) now() int64 {
+	base := t.base.Load()
+	if base == 0 {
+		return 0
+	}
+	return (base + t.elapsed().Microseconds()) / 1000
+}
+
 // newBootClock returns a monotonic clock that keeps counting while the machine is suspended.
 func newBootClock() func() time.Duration {
 	start := time.Now()

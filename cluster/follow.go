@@ -125,6 +125,9 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	if s.Valid {
 		m.validAt.Store(int64(m.clock()))
 	}
+	if s.Valid && own == nil {
+		m.time.set(s.Time)
+	}
 	if s.Epoch != nil {
 		m.epoch, m.ownsEpoch = s.Epoch, s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
 		m.coverLoaded = false

@@ -294,7 +294,7 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 			}
 			continue
 		case last == nil && l.idle():
-			last = &pending{time: time.Now().UnixMilli()}
+			last = &pending{}
 			l.sendMu.lock()
 			sent := l.send(KindEpoch, body.append(make([]byte, recordHeaderBytes)), last)
 			l.sendMu.unlock()

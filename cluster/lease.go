@@ -26,7 +26,6 @@ type Lease struct {
 	sendMu chanMutex
 	prev   Hash
 	seq    uint64 // sequence number of the last record sent
-	time   int64
 
 	mu         sync.Mutex
 	spaceFreed sync.Cond  // signaled when inFlight drops, log space is freed or the lease ends
@@ -73,7 +72,6 @@ type pending struct {
 	// internal is set for a record that updates the trim set. Such a record waits neither for the standbys nor for free
 	// space in the log.
 	internal bool
-	time     int64 // requested timestamp; raised if necessary, so that record times never decrease
 	// The change and done fields hold the submitted change and its callback. If the change is split across several
 	// records, only the last record's entry has them.
 	change *change.Change
@@ -96,8 +94,8 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	at := m.chain.At()
 	l := &Lease{
 		member: m, epoch: at.Epoch,
-		boot: change.Boot{LastTime: at.Time, Clean: clean},
-		prev: at.Hash, seq: at.Seq, time: at.Time, sentAt: sent,
+		boot: change.Boot{LastTime: m.time.now(), Clean: clean},
+		prev: at.Hash, seq: at.Seq, sentAt: sent,
 		sendMu: make(chanMutex, 1), wake: make(chan struct{}, 1), trimNeeded: make(chan struct{}, 1), ended: make(chan struct{}),
 	}
 	l.trimSet.Store(&set)
@@ -136,7 +134,7 @@ func (m *Member) validity() time.Duration { return m.leaseShare(validityPerMille
 // Submit implements change.Committer. If the done callback receives no error, the change is stored on a majority of the
 // log's replicas and applied locally. Any error means that the outcome is unknown and the lease has ended.
 func (l *Lease) Submit(c *change.Change, done func(change.Pos, error)) {
-	l.submit(&pending{change: c, time: c.Time, done: done})
+	l.submit(&pending{change: c, done: done})
 }
 
 func (l *Lease) submit(p *pending) {
@@ -176,7 +174,7 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 	for len(body)-head > limit {
 		part := append(newBody(limit), body[head:head+limit]...)
 		part[head-1] = flags
-		if !l.send(KindBatch, part, &pending{time: p.time}) {
+		if !l.send(KindBatch, part, &pending{}) {
 			return false
 		}
 		// Advance to the next part. The new slice starts with the last few bytes of the part just sent, as space for
@@ -192,8 +190,10 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 //
 // The caller must hold sendMu and leave room for the record header at the start of body.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
-	l.time = max(l.time, p.time)
-	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.time, Prev: l.prev}
+	if p.change != nil && !p.internal {
+		l.member.time.set(p.change.Time)
+	}
+	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.member.time.now(), Prev: l.prev}
 	if kind == KindEpoch {
 		p.record.Epoch++
 	}
@@ -248,7 +248,7 @@ func (l *Lease) heartbeat() {
 	// Send the heartbeat only if no records are in flight. With records in flight, l.send might wait for an
 	// acknowledgement. That wait would never end, because this goroutine processes the acknowledgements.
 	if l.idle() {
-		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
+		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{})
 	}
 }
 

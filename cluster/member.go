@@ -126,6 +126,7 @@ type Member struct {
 	log      *slog.Logger
 	retryLog *slog.Logger // rate-limits the warnings that repeat while the replication log is unavailable
 	clock    func() time.Duration
+	time     clusterTime
 
 	// Only the goroutine that calls Run may use the following fields.
 	chain         *Chain
@@ -205,6 +206,8 @@ func New(o Options) (*Member, error) {
 	}
 	at.Generation = o.Log.Generation()
 	m.chain = NewChain(at)
+	m.time.elapsed = m.clock
+	m.time.set(at.Time)
 	m.applied.Store(at.Seq)
 	m.stored.Store(at.Seq)
 	m.chain.acceptAll = o.acceptAll
@@ -279,6 +282,7 @@ func (m *Member) run(ctx context.Context) error {
 		m.lease.Store(l)
 		err = m.lead(ctx, l)
 		m.lease.Store(nil)
+		m.time.set(m.chain.At().Time) // a change that has reset the time may not have been committed
 		if err != nil || ctx.Err() != nil {
 			return err
 		}

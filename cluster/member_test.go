@@ -517,7 +517,9 @@ func TestClockStepsDoNotAffectLease(t *testing.T) {
 		if got := l.Boot().LastTime; got < ahead.Time {
 			t.Errorf("the new primary has Boot().LastTime = %d, want at least the previous primary's timestamp %d", got, ahead.Time)
 		}
-		if _, err := submit(l, putRecord("k", "from now")); err != nil {
+		next := putRecord("k", "from now")
+		next.Time = l.Boot().LastTime // as the core's clock does
+		if _, err := submit(l, next); err != nil {
 			t.Fatal(err)
 		}
 		first.gate.Resume()

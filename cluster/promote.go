@@ -173,7 +173,7 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 // stored only at one specific sequence number, and the pads occupy those numbers first.
 func (m *Member) epochRecords(body Epoch, pads int) ([][]byte, error) {
 	at := m.chain.At()
-	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
+	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.time.now(), Prev: at.Hash, Body: body.append(nil)}
 	records := [][]byte{r.Append(nil)}
 	pad := Record{Kind: KindPad, Epoch: r.Epoch, Time: r.Time, Prev: HashOf(records[0])}
 	if m.o.statedPerMille > 0 {
@@ -201,9 +201,6 @@ func (m *Member) pads() int {
 	}
 	return maxDepth
 }
-
-// logTime returns the timestamp for the next record. It never decreases.
-func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
 // catchUp applies the log up to the given sequence number. It reports whether the applied records show that another
 // node is an active primary.

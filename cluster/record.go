@@ -55,7 +55,7 @@ type Hash = [16]byte
 type Record struct {
 	Kind  Kind
 	Epoch uint32
-	Time  int64 // log time in Unix milliseconds; never less than the previous record's
+	Time  int64 // the cluster's time in Unix milliseconds; 0 before its first change
 	// Prev links the record to its predecessor. It is the hash of the latest KindEpoch or KindBatch record, not
 	// counting records that the Chain skipped.
 	Prev Hash

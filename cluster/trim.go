@@ -205,11 +205,11 @@ func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) 
 
 // commit writes a new trim set to the replication log and waits for the result.
 func (t *trimmer) commit(ctx context.Context, set []string) error {
-	c := &change.Change{Time: time.Now().UnixMilli(), Edits: []change.Edit{
+	c := &change.Change{Time: t.l.member.time.now(), Edits: []change.Edit{
 		{Kind: change.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},
 	}}
 	done := make(chan error, 1)
-	t.l.submit(&pending{change: c, time: c.Time, internal: true, done: func(_ change.Pos, err error) {
+	t.l.submit(&pending{change: c, internal: true, done: func(_ change.Pos, err error) {
 		if err == nil {
 			// Publish the new trim set here, in the commit callback, so that the very next change already uses it. The
 			// timing matters with SyncAll, where each commit waits for the brokers in the trim set.

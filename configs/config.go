@@ -72,6 +72,8 @@ type Node struct {
 	Memory         bool   `yaml:"memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. node.data is not used."`
 	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it. 0: the limit of the cgroup, or the memory of the system."`
 	ReceiveBuffers int64  `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received. When it is exhausted, senders wait up to ten seconds and are then rejected."`
+
+	ExpiryGrace time.Duration `yaml:"expiry_grace" min:"0s" max:"720h" doc:"How long retention and the expiry of sessions and idle queues are suspended for stored data after a restore, or after a start that finds the clock five minutes or more ahead of the stored time. 0s: no grace period."`
 }
 
 // Storage configures the store's durability and memory use.
@@ -155,7 +157,7 @@ func Default(sections ...Section) Config { return nodeDefaults().With(sections..
 func nodeDefaults() Config {
 	return Config{
 		Listen:  "127.0.0.1",
-		Node:    Node{Data: "./data", ReceiveBuffers: 512 << 20},
+		Node:    Node{Data: "./data", ReceiveBuffers: 512 << 20, ExpiryGrace: time.Hour},
 		Storage: Storage{Sync: "commit", SyncInterval: 10 * time.Millisecond, Profile: "small"},
 		Admin:   Admin{Listen: ":9325", MetricQueues: 200, Console: true},
 		Cluster: Cluster{

@@ -14,16 +14,18 @@ import (
 // The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {
 	Name string `yaml:"-"`
+	// SQSDefaults gives a new queue the default retention of SQS, which policies and clients can override.
+	SQSDefaults bool `yaml:"-"`
 
 	FIFO              *bool          `yaml:"fifo" doc:"Deliver in order, with deduplication. Must match the name: a queue is FIFO if and only if its name ends in .fifo."`
 	Priority          *bool          `yaml:"priority" doc:"Deliver messages by priority, 0 to 9."`
 	VisibilityTimeout *time.Duration `yaml:"visibility_timeout" min:"0s" max:"12h" doc:"How long a received message is hidden from other consumers (default 30s)."`
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"15m" doc:"Delivery delay for new messages (default 0s)."`
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
-	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1s, or 0s for unlimited."`
+	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept once it is due: at least 1s, or 0s for unlimited. The default is unlimited, or 4d if SQS creates the queue."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
 	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value."`
-	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`
+	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`

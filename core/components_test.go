@@ -18,7 +18,7 @@ import (
 // newTestSequencer returns a sequencer that is not running, so edits accumulate in its open batch.
 func newTestSequencer() *sequencer {
 	life := lifecycle.New(slog.New(slog.DiscardHandler), nil)
-	return newSequencer(life, clock.New(0, life.Log), new(event.Bus), 1)
+	return newSequencer(life, clock.New(clock.Options{Logger: life.Log}), new(event.Bus), 1)
 }
 
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {

@@ -20,7 +20,7 @@ func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go don
 // duplicate send depends on the batch of the original send.
 func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	life := lifecycle.New(slog.New(slog.DiscardHandler), nil)
-	seq := newSequencer(life, clock.New(0, life.Log), new(event.Bus), change.Seq(1<<40))
+	seq := newSequencer(life, clock.New(clock.Options{Logger: life.Log}), new(event.Bus), change.Seq(1<<40))
 	life.Background(func() { seq.run(failing{errors.New("no disk")}) })
 	g, err := seq.begin()
 	if err != nil {

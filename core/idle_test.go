@@ -123,6 +123,11 @@ func TestIdlePeriodSurvivesCrashes(t *testing.T) {
 		n.send("orphan")
 		n.attach("attached", core.AttachOptions{})
 		n.expectAfter(30*time.Minute, "attached", "orphan", "unused")
+		tune := n.tune
+		n.tune = func(o *core.Options) {
+			tune(o)
+			o.ExpiryGrace = -1 // after a crash, a long time without writes looks like an outage
+		}
 		n.crash()
 		n.expectAfter(59*time.Second, "attached", "orphan", "unused")
 		n.expectAfter(28*time.Minute, "attached", "unused")

@@ -141,7 +141,11 @@ func (m *mMessage) before(n *mMessage) bool {
 
 func (m *mMessage) expired(now int64) bool {
 	keep := m.q.cfg().Retention.Milliseconds()
-	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
+	due := max(m.sentAt, m.due)
+	if m.q.fifo() {
+		due = m.sentAt + m.q.cfg().Delay.Milliseconds()
+	}
+	return m.expires != 0 && m.expires <= now || keep > 0 && due+keep <= now
 }
 
 // mayBeReady reports whether m might be ready for delivery. mustBeReady reports whether m is certainly ready. The two

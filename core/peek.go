@@ -309,6 +309,7 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 		c := &s.batch[len(s.batch)-1]
 		c.Seq = seq
 		s.err = message.Decode(rec, &c.Stored)
+		s.engine.adjustExpiry(&c.Stored)
 	}
 	stop := s.err != nil || len(s.batch) >= s.batchSize || len(s.headers) >= maxBatchBytes || s.exhausted()
 	s.page.More = s.page.More || stop
@@ -323,7 +324,7 @@ func (s *search) annotateLocked(q *queue) error {
 		if c.damaged {
 			continue
 		}
-		c.Expired = q.config().Expired(c.rec, now)
+		c.Expired = q.lanes.Expiry().Expired(lanes.TimesOf(c.rec, c.Place), now)
 		if c.gone = q.journal.qid != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
 		}
@@ -361,6 +362,7 @@ func (s *search) accept(c *candidate) (err error) {
 		if err := message.Decode(rec, &v.Stored); err != nil {
 			return err
 		}
+		s.engine.adjustExpiry(&v.Stored)
 	}
 	if v.blocker != 0 && returned {
 		if v.blocker != s.blocker {

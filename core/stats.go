@@ -95,13 +95,13 @@ func (e *Engine) Refused() Refused {
 // Discarded returns how many messages were discarded for the given reason since the engine was opened.
 func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
 
-// discardReason returns the reason to report when a message is dropped instead of being dead-lettered.
-func discardReason(reason DeadLetterReason, corrupt bool) discard.Reason {
+// discardReasonLocked returns the reason to report when a message is dropped instead of being dead-lettered.
+func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason, corrupt bool) discard.Reason {
 	switch {
 	case corrupt:
 		return discard.Corrupt
 	case reason == DeadLetterExpired:
-		return discard.Expired
+		return q.lanes.Expiry().Reason(le.Times)
 	case reason == DeadLetterMaxReceives:
 		return discard.MaxReceives
 	}
@@ -224,8 +224,8 @@ func (e *Engine) OldestAt(name string) int64 {
 		return 0
 	}
 	var oldest int64
-	complete := visitHeads(e.store, qid, &st, math.MaxUint64, func(rec []byte) bool {
-		oldest = clock.Earliest(oldest, message.EnqueuedAt(rec))
+	complete := visitHeads(e.store, qid, &st, math.MaxUint64, func(t lanes.Times) bool {
+		oldest = clock.Earliest(oldest, t.EnqueuedAt)
 		return true
 	})
 	switch {
@@ -237,15 +237,15 @@ func (e *Engine) OldestAt(name string) int64 {
 	return oldest
 }
 
-// visitHeads calls visit with the first stored message of each of a queue's lanes, until visit returns false. A delayed
+// visitHeads calls visit with the times of the first stored message of each of a queue's lanes, until visit returns false. A delayed
 // message is visited only if it is due before dueBefore.
 //
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
 // sweepLanes lanes.
-func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, visit func(rec []byte) bool) (complete bool) {
+func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, visit func(lanes.Times) bool) (complete bool) {
 	more, complete := true, true
-	first := func(_ Seq, rec []byte) bool {
-		more = message.CheckRecord(rec) != nil || visit(rec)
+	first := func(p Place, rec []byte) bool {
+		more = message.CheckRecord(rec) != nil || visit(lanes.TimesOf(rec, p))
 		return false
 	}
 	note := func(err error) { complete = complete && err == nil }
@@ -257,7 +257,9 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 		due = st.DueCursor
 	}
 	if st.Delayed+st.Received > 0 {
-		note(store.Delayed(qid, due, 0, dueBefore, func(_ uint64, s Seq, rec []byte) bool { return first(s, rec) }))
+		note(store.Delayed(qid, due, 0, dueBefore, func(due uint64, _ Seq, rec []byte) bool {
+			return first(Place{Kind: PlaceDelayed, N: due}, rec)
+		}))
 	}
 	note(store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
 		start := Ref{Place: p}
@@ -268,7 +270,9 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 		return len(starts) <= sweepLanes
 	}))
 	for i := 0; i < len(starts) && more; i++ {
-		note(store.Messages(qid, starts[i].Place, starts[i].Seq, math.MaxUint64, first))
+		note(store.Messages(qid, starts[i].Place, starts[i].Seq, math.MaxUint64, func(_ Seq, rec []byte) bool {
+			return first(starts[i].Place, rec)
+		}))
 	}
 	return complete && more && len(starts) <= sweepLanes
 }

@@ -88,6 +88,11 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 	}
 }
 
+// expiresAt returns when a retained message expires, or 0 if it never does.
+func (t *retainedStore) expiresAt(rec []byte) int64 {
+	return t.clock.Deadline(message.EnqueuedAt(rec), message.ExpiresAt(rec))
+}
+
 // visitRetained implements Client.RetainedAfter on the home shard. It skips the topics that c may not read.
 func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after string, visit func(topic string, m *Stored) bool) error {
 	e.retained.fence.Wait()
@@ -98,13 +103,14 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	defer store.Close()
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {
-		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
+		if at := e.retained.expiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
 			return true, ctx.Err()
 		}
 		var m Stored
 		if err := message.Decode(rec, &m); err != nil {
 			return false, err
 		}
+		e.adjustExpiry(&m)
 		more = visit(topic, &m)
 		return more, ctx.Err()
 	}
@@ -219,7 +225,7 @@ func (t *retainedStore) sweep() {
 	next := int64(message.MaxTime + 1)
 	durable := t.seq.durableBatch()
 	err := walkRetained(t.store, "", "", func(topic string, rec []byte) (bool, error) {
-		at := message.ExpiresAt(rec)
+		at := t.expiresAt(rec)
 		switch {
 		case at == 0:
 		case at > t.clock.Now():

@@ -488,7 +488,7 @@ func (c *subscriberCopies) put(q *queue, b *binding, i int, made *Copy, optional
 		} else if made.SequenceAt > 0 {
 			d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
 		}
-		d.encode(&m)
+		d.encode(&m, c.engine.clock)
 		if len(m.Body) >= largeBodyBytes {
 			if c.large == nil {
 				c.large = make(map[largeCopy]pendingMessage)

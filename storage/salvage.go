@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -153,7 +154,7 @@ func (s *Salvage) Replay(c *change.Change) error {
 	if err := Encode(c, &b); err != nil {
 		return err
 	}
-	s.Reached.Time = max(s.Reached.Time, c.Time)
+	s.Reached.Time = cmp.Or(c.Time, s.Reached.Time)
 	return s.mergeBatch(b.Reader(), math.MaxUint64, 0)
 }
 

@@ -40,6 +40,10 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	for _, l := range st.Log.Replicas {
 		ch <- prometheus.MustNewConstMetric(current, gauge, oneIf(l.State == jetstream.ReplicaCurrent), l.Name)
 	}
+	offset := prometheus.NewDesc("broker_cluster_clock_offset_seconds", "How far a node's wall clock is ahead of that of most nodes.", []string{"member"}, nil)
+	for _, n := range st.Nodes {
+		ch <- prometheus.MustNewConstMetric(offset, gauge, float64(n.ClockOffset)/1000, n.Node)
+	}
 	if log := r.log.current.Load(); log != nil {
 		flag("broker_cluster_log_unsynced", "1 if a log server acknowledges writes before fsync.", log.Durability() == jetstream.Unsynced)
 	}

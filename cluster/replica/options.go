@@ -47,6 +47,8 @@ type Options struct {
 	Lease, TrimAfter         time.Duration
 	ThrottleBytes            int // for benchmarks; see cluster.Options
 
+	// TimeOffset, if set, returns core.ClockStatus.Offset while this node is the primary, and otherwise 0.
+	TimeOffset func() time.Duration
 	// Connections, if set, returns the number of client connections by protocol.
 	Connections func() map[string]int
 

@@ -39,9 +39,12 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 		return err
 	}
 	r.endpoint.Store(uint64(r.meta.get().Generation)<<32 | uint64(lease.Epoch()))
+	if byNode, _, agreed := r.clocks.vote(); !agreed && len(byNode) < len(r.members.alive()) {
+		r.Status(ctx) // this node has just started, and has not read every clock yet
+	}
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
 		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, ConfirmLease: lease.Confirm,
-		AsyncCommit: r.opts.async(), CommitDelay: commitDelay,
+		AsyncCommit: r.opts.async(), CommitDelay: commitDelay, Wall: r.clocks.wall,
 	})
 	if err != nil {
 		return ignoreCanceled(ctx, err)

@@ -59,6 +59,7 @@ type Replica struct {
 	relay     *clientRelay
 	shards    *shardDialer
 
+	clocks   wallClocks
 	latest   atomic.Pointer[status.Cluster] // the most recent result of Status, for readiness and metrics
 	diverged atomic.Bool                    // set while the node is halted because its store conflicts with the log
 
@@ -77,6 +78,7 @@ type Replica struct {
 // it returns.
 func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
+	r.clocks.self = o.Node
 	r.latest.Store(&status.Cluster{})
 	r.activity.Store("")
 	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Shard, o.Logger); err != nil {
@@ -195,7 +197,7 @@ func (r *Replica) join(ctx context.Context) error {
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
-	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.logName(), Nodes: r.members.alive})
+	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.logName(), Nodes: r.members.alive, OnStatus: r.clocks.observe})
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
 		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
-			st.Primary, st.Epoch, primaryApplied = s.Node, uint64(s.Epoch), s.Applied
+			st.Primary, st.Epoch, st.TimeOffset, primaryApplied = s.Node, uint64(s.Epoch), s.TimeOffset, s.Applied
 		}
 	}
 	if st.Primary == "" {
@@ -89,6 +89,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
+	r.clocks.assess(&st)
 	st.Problems = append(st.Problems, r.members.sharedNames()...)
 	if r.opts.Secret == nil {
 		// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a reader
@@ -153,6 +154,10 @@ func (r *Replica) localStatus() peers.Status {
 		s.Durable = min(durable, s.Applied)
 	} else {
 		s.Generation = r.meta.get().Generation
+	}
+	s.Wall = time.Now().UnixMilli()
+	if r.opts.TimeOffset != nil {
+		s.TimeOffset = r.opts.TimeOffset().Milliseconds()
 	}
 	if r.opts.Connections != nil {
 		s.Connections = r.opts.Connections()

@@ -212,7 +212,7 @@ func (c *catalog) review(ctx context.Context) error {
 		}
 		misplaced[name] = err
 		return r.definitions.Reassign(name, func(q core.Queue) (settings.Placement, error) {
-			return withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
+			return r.withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
 		})
 	})
 	if err != nil {

@@ -75,6 +75,7 @@ func sentinels() []error {
 		46: ErrState,
 		47: message.ErrSelectorWork,
 		48: core.ErrNoService,
+		49: core.ErrClocksDisagree,
 	}
 }
 

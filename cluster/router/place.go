@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
@@ -54,7 +53,7 @@ func (c *catalog) place(q core.Queue, before *core.Queue) (settings.Placement, e
 	if before != nil {
 		// A partition that takes no more messages stays until its shard retires, because it may hold earlier ones.
 		p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sends, before.Placement.Partitions))))
-		p = withChangedAt(before.Placement, drainer.withdraw(q.Config.Kind, p))
+		p = c.router.withChangedAt(before.Placement, drainer.withdraw(q.Config.Kind, p))
 	}
 	q.Placement = p
 	if err := cmp.Or(checkSettings(&q, before), drainer.checkCandidate(candidate, &q, before)); err != nil {
@@ -95,12 +94,19 @@ func (c *catalog) checkTargetsIntact(q *core.Queue, seen map[string]bool) error 
 }
 
 // withChangedAt returns p, which replaces the earlier placement, with its ChangedAt field set.
-func withChangedAt(earlier, p settings.Placement) settings.Placement {
+func (r *Router) withChangedAt(earlier, p settings.Placement) settings.Placement {
 	p.ChangedAt = earlier.ChangedAt
 	if !slices.Equal(p.Sends, earlier.Sends) {
-		p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
+		p.ChangedAt = max(r.wallTime(), p.ChangedAt+1)
 	}
 	return p
+}
+
+// wallTime returns the wall clock of most of this shard's nodes, in Unix milliseconds. Unlike the broker time, it can be compared
+// with that of another shard.
+func (r *Router) wallTime() int64 {
+	s := r.options.Engine.ClockStatus()
+	return s.Now - s.Offset.Milliseconds()
 }
 
 // chooseSends returns the shards that take the queue's new messages.

@@ -57,12 +57,12 @@ func newProducers(r *Router) *producers {
 }
 
 // movedQueues returns the queues for which another shard may remember the transaction's producer.
-func movedQueues(tx *core.StagedTx, routes map[string]core.Route) (moved []movedQueue) {
+func (r *Router) movedQueues(tx *core.StagedTx, routes map[string]core.Route) (moved []movedQueue) {
 	if tx.Producer == (core.ProducerSeq{}) {
 		return nil
 	}
 	for name, route := range routes {
-		if route.ChangedAt != 0 && time.Since(time.UnixMilli(route.ChangedAt)) < dedup.Retention {
+		if route.ChangedAt != 0 && r.wallTime()-route.ChangedAt < dedup.Retention.Milliseconds() {
 			moved = append(moved, movedQueue{queueRef{name, route.UID}, route.ChangedAt})
 		}
 	}

@@ -54,7 +54,7 @@ func (v committer) try(ctx context.Context, c *core.Client, tx *core.StagedTx, d
 	for name, route := range routes {
 		in.Queues = append(in.Queues, queueRef{name, route.UID})
 	}
-	moved := movedQueues(tx, routes)
+	moved := r.movedQueues(tx, routes)
 	if err := r.producers.prepare(ctx, p.shards[0], moved); err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 	if state := r.shards.state(r.shard); state == Retired || state == Draining && !p.settles || !slices.Contains(p.shards, r.shard) {
 		return fmt.Errorf("%w: shard %d does not take the transaction's messages", core.ErrShardUnavailable, r.shard)
 	}
-	for _, q := range movedQueues(&in.Tx, routes) {
+	for _, q := range r.movedQueues(&in.Tx, routes) {
 		if !r.producers.isReady(r.endpoint(), q) {
 			return fmt.Errorf("%w: shard %d has not imported the producer history of queue %q yet", core.ErrShardUnavailable, r.shard, q.Queue.Name)
 		}

@@ -53,7 +53,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		Short: "Show the cluster's nodes and replication log",
 		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
 			"no primary, a node is unreachable or not replicating, a log replica is not current, a store is damaged,\n" +
-			"a standby cannot reach the primary, or two nodes have the same name.",
+			"a standby cannot reach the primary, a clock is wrong, or two nodes have the same name.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")

@@ -65,8 +65,8 @@ func TestHelp(t *testing.T) {
 		return out.String()
 	}
 	root := help()
-	if n := strings.Count(root, "\n"); n > 50 {
-		t.Errorf("broker --help has %d lines, want at most 50", n)
+	if n := strings.Count(root, "\n"); n > 51 {
+		t.Errorf("broker --help has %d lines, want at most 51", n)
 	}
 	wantMatches(t, root, `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
 	wantMatches(t, help("serve"), `Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)

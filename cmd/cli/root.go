@@ -39,7 +39,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	group("Server commands", newInitCommand(std, list),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
 		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
-		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newHealthCommand(std, settings))
+		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
 		newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
 	group("Other commands", newVersionCommand(std))

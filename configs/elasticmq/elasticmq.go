@@ -379,7 +379,7 @@ func (m *importer) autoCreate(v *hocon.Value) {
 
 func (m *importer) readQueues(v *hocon.Value) {
 	m.each(v, "queues", func(name string, v *hocon.Value) bool {
-		q := configs.Queue{Name: name}
+		q := configs.Queue{Name: name, SQSDefaults: true}
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {
 			q.Name += fifoSuffix // ElasticMQ also appends the missing suffix
@@ -562,7 +562,7 @@ func (m *importer) finishDeadLetters(q *configs.Queue, declared map[string]bool,
 		*d = configs.DeadLetter{}
 	case !declared[d.Queue]:
 		m.warn(source, "%s.deadLettersQueue: %s is not declared in queues and will be created", key, d.Queue)
-		m.out.PutQueue(configs.Queue{Name: d.Queue})
+		m.out.PutQueue(configs.Queue{Name: d.Queue, SQSDefaults: true})
 		declared[d.Queue] = true
 	}
 }

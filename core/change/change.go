@@ -91,7 +91,7 @@ type LogPosition struct {
 	Epoch      uint32   // current epoch; it increases each time a node becomes primary
 	Seq        uint64   // sequence number of the last log record processed, even if it was skipped as stale
 	Hash       [16]byte // hash of the newest valid record; the next one must carry it to be valid
-	Time       int64    // latest timestamp of any valid record, in Unix milliseconds
+	Time       int64    // timestamp of the newest valid record, in Unix milliseconds
 }
 
 // Transition records the point at which a store entered a new epoch or log generation.

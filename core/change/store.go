@@ -61,6 +61,6 @@ type Index interface {
 
 // Boot describes the state of storage at startup.
 type Boot struct {
-	LastTime int64 // Time of the last applied Change
+	LastTime int64 // Time of the last applied Change; in a cluster, plus the time known to have passed since
 	Clean    bool  // the previous shutdown was clean
 }

@@ -88,6 +88,7 @@ type producer struct {
 
 // Store remembers the committed messages of one engine. It is safe for concurrent use, and needs no closing.
 type Store struct {
+	now   func() int64 // the broker's time, in Unix milliseconds
 	write func([]Record) error
 	limit int // maximum number of producers
 
@@ -102,16 +103,18 @@ type Store struct {
 //
 // The Store calls write to change records outside a producer's transaction. The function must add the changes to the
 // engine's commit order, and need not wait for the commit.
-func Open(records []Record, write func([]Record) error) (*Store, error) {
+func Open(records []Record, now func() int64, write func([]Record) error) (*Store, error) {
 	s := &Store{
-		write: write, limit: maxProducers, sweepAt: currentMinute() + sweepMinutes,
+		write: write, limit: maxProducers, now: now,
 		producers: make(map[Key]*producer), users: make(map[userKey]*list.List),
 	}
+	s.sweepAt = s.currentMinute() + sweepMinutes
 	loaded, err := decodeRecords(records)
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range loaded {
+		p.minute = min(p.minute, s.currentMinute()) // the clock may have been reset
 		s.insertLocked(p)
 	}
 	return s, nil
@@ -133,7 +136,7 @@ func decodeRecords(records []Record) ([]*producer, error) {
 	return producers, nil
 }
 
-func currentMinute() int64 { return time.Now().Unix() / 60 }
+func (s *Store) currentMinute() int64 { return s.now() / time.Minute.Milliseconds() }
 
 // Commit decides whether a producer's message is a duplicate, and passes the decision to the commit function.
 //
@@ -143,7 +146,7 @@ func currentMinute() int64 { return time.Now().Unix() / 60 }
 //
 // If the function returns an error, Commit returns it and does not remember the sequence number.
 func (s *Store) Commit(k Key, seq int64, commit func(r Record, duplicate bool) error) error {
-	minute := currentMinute()
+	minute := s.currentMinute()
 	s.mu.Lock()
 	p := s.pinLocked(k)
 	s.users[k.user()].MoveToBack(p.element)

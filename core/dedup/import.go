@@ -20,7 +20,7 @@ func (s *Store) Import(records []Record) error {
 	s.mu.Unlock()
 	for range len(records) {
 		s.mu.Lock()
-		victims := s.chooseVictimsLocked(currentMinute())
+		victims := s.chooseVictimsLocked(s.currentMinute())
 		s.mu.Unlock()
 		if len(victims) == 0 {
 			break

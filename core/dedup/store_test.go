@@ -29,7 +29,7 @@ func (all records) list() (list []Record) {
 
 // open returns a Store with the records, and a function that commits a message and checks the Store's decision.
 func (all records) open(t *testing.T) (*Store, func(wantDuplicate bool, user, producer string, seq int64)) {
-	s, err := Open(all.list(), all.write)
+	s, err := Open(all.list(), func() int64 { return time.Now().UnixMilli() }, all.write)
 	if err != nil {
 		t.Fatal(err)
 	}

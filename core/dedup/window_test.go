@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"time"
 )
 
 // FuzzWindow compares a window with a plain set. The sequence numbers include both extremes of uint64.
@@ -51,7 +52,7 @@ func TestRecordOfSteadyProducerIsSmall(t *testing.T) {
 	for seq := range uint64(1_000_000) {
 		w = w.add(seq + 1)
 	}
-	if n := len(w.encode(currentMinute())); n > 8 {
+	if n := len(w.encode(time.Now().Unix() / 60)); n > 8 {
 		t.Errorf("record has %d bytes, want at most 8", n)
 	}
 }

@@ -13,7 +13,7 @@ type Reason uint8
 
 // The values of Reason.
 const (
-	Expired           Reason = iota // the message's TTL or the queue's retention period ended
+	Expired           Reason = iota // the TTL that the sender set has ended
 	Overflow                        // the queue or subscription was full, or the node was short of memory
 	Rejected                        // a consumer rejected the message, and it was not dead-lettered
 	MaxReceives                     // the message ran out of delivery attempts, and it was not dead-lettered
@@ -27,6 +27,7 @@ const (
 	Corrupt                         // the stored message could not be decoded
 	TooCostly                       // the subscriber's subscriptions or selectors needed too much work for the message
 	Deleted                         // an operator deleted the message
+	Retention                       // the queue's retention period ended
 	NumReasons
 )
 
@@ -34,7 +35,7 @@ const (
 func (r Reason) String() string {
 	return [NumReasons]string{
 		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
-		"queue_deleted", "subscription_ended", "corrupt", "too_costly", "deleted",
+		"queue_deleted", "subscription_ended", "corrupt", "too_costly", "deleted", "retention",
 	}[r]
 }
 

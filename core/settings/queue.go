@@ -142,12 +142,22 @@ type QueueConfig struct {
 	PausedAt int64 `json:"paused_at,omitzero"`
 }
 
-// DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
+// DefaultQueueConfig returns the defaults of SQS for a queue kind: a 30-second visibility timeout and 4 days of retention.
+// They cannot change, because a stored queue without Provenance.Defaults refers to them. Prefer [UnlimitedQueueConfig].
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
 	if kind == KindFIFO {
 		c.DeliveryRecords = DeliveryRecordsSync
 	}
+	return c
+}
+
+// UnlimitedQueueConfig returns the defaults for a queue that an operator creates, or a protocol without a retention period.
+// The queue keeps its messages until they are deleted. If it is given a retention period, that of a dead letter starts on arrival.
+func UnlimitedQueueConfig(kind QueueKind) QueueConfig {
+	c := DefaultQueueConfig(kind)
+	c.Retention, c.RetentionFrom = 0, RetentionFromArrival
+	c.SaveDefaults()
 	return c
 }
 
@@ -278,33 +288,9 @@ func (c *QueueConfig) PastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// Expired reports whether a message has exceeded its TTL or the queue's retention period.
-func (c *QueueConfig) Expired(rec []byte, now int64) bool {
-	at := c.ExpiryTime(message.EnqueuedAt(rec), message.ExpiresAt(rec))
-	return at != 0 && at <= now
-}
-
-// ExpiryTime returns when a message exceeds its TTL or the queue's retention period, or 0 if it never does. Times are in
-// Unix milliseconds, and expiresAt is 0 for a message without a TTL.
-func (c *QueueConfig) ExpiryTime(enqueuedAt, expiresAt int64) int64 {
-	if keep := c.Retention.Milliseconds(); keep > 0 && (expiresAt == 0 || enqueuedAt+keep < expiresAt) {
-		return enqueuedAt + keep
-	}
-	return expiresAt
-}
-
 // DeadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
 // messages, because they must be dead-lettered even if the queue has no consumers.
 func (c *QueueConfig) DeadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
-
-// DeadLetterAt returns the time at which the message in rec expires and must be dead-lettered. It returns 0 if the
-// message never expires, or if the queue does not dead-letter expired messages.
-func (c *QueueConfig) DeadLetterAt(rec []byte) int64 {
-	if !c.DeadLettersExpired() {
-		return 0
-	}
-	return c.ExpiryTime(message.EnqueuedAt(rec), message.ExpiresAt(rec))
-}
 
 // OperatorRejects reports whether an internal queue uses OverflowReject, with limits that its subscriber cannot have
 // chosen. Clients can choose these settings only for a durable subscription.
@@ -338,8 +324,8 @@ func ImplicitQueueConfig(name string, subscription bool) QueueConfig {
 	if strings.HasSuffix(name, ".fifo") {
 		kind = KindFIFO
 	}
-	c := DefaultQueueConfig(kind)
-	c.ContentDedup, c.Retention = kind == KindFIFO, 0
+	c := UnlimitedQueueConfig(kind)
+	c.ContentDedup = kind == KindFIFO
 	if subscription {
 		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
 		// instead of blocking publishers.

@@ -228,6 +228,24 @@ groups:
           summary: "{{ $labels.leasemq_cluster }} has discarded messages with the reason {{ $labels.reason }}."
           runbook_url: docs/runbook.md#leasemqmessagesdiscarded
 
+      - alert: LeaseMQClockSkew
+        expr: max by (leasemq_cluster, member) (abs(broker_cluster_clock_offset_seconds)) > 5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.member }} in {{ $labels.leasemq_cluster }} is off by {{ $value }} seconds."
+          runbook_url: docs/runbook.md#leasemqclockskew
+
+      - alert: LeaseMQBrokerTimeWrong
+        expr: max by (leasemq_cluster, shard) (abs(broker_time_offset_seconds)) > 5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The broker time of {{ $labels.leasemq_cluster }} differs from the wall clock by {{ $value }} seconds."
+          runbook_url: docs/runbook.md#leasemqbrokertimewrong
+
       # The states are combined, so that a link that alternates between them does not restart the alert.
       - alert: LeaseMQBridgeLinkDown
         expr: max by (leasemq_cluster, remote, link) (broker_bridge_link_state{state=~"blocked|disconnected"}) == 1

@@ -397,6 +397,40 @@ tests:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQMessagesDiscarded", alertstate="firing"})
         eval_time: 30m
 
+  - name: LeaseMQClockSkew
+    interval: 1m
+    input_series:
+      - series: 'broker_cluster_clock_offset_seconds{leasemq_cluster="prod", instance="a", member="b"}'
+        values: 0x4 -600x9 0x10
+      - series: 'broker_cluster_clock_offset_seconds{leasemq_cluster="healthy", instance="c", member="b"}'
+        values: 2x25
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQClockSkew", alertstate="firing"})
+        eval_time: 8m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQClockSkew", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", member="b", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQClockSkew", alertstate="firing"})
+        eval_time: 20m
+
+  - name: LeaseMQBrokerTimeWrong
+    interval: 1m
+    input_series:
+      - series: 'broker_time_offset_seconds{leasemq_cluster="prod", instance="a"}'
+        values: 0x4 -600x9 0x10
+      - series: 'broker_time_offset_seconds{leasemq_cluster="healthy", instance="c"}'
+        values: 2x25
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBrokerTimeWrong", alertstate="firing"})
+        eval_time: 8m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBrokerTimeWrong", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBrokerTimeWrong", alertstate="firing"})
+        eval_time: 20m
+
   - name: LeaseMQBridgeLinkDown
     interval: 1m
     input_series:

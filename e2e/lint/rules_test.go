@@ -61,7 +61,7 @@ func importRules() []importRule {
 		{"core/internal/record", []string{"core/access", "core/settings", "core/message", "core/change"}, nil},
 		{
 			"core/internal/lanes",
-			[]string{"core/inspect", "core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock"},
+			[]string{"core/inspect", "core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock", "core/discard"},
 			nil,
 		},
 		{"core/repair", []string{"core/internal/record", "core/settings", "core/message", "core/change"}, nil},

@@ -336,7 +336,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"persistent_only":false,"queue":"dead.fifo"},` +
 		`"dedup_scope":"group","delay":"8s","delivery_records":"sync","fifo":true,"idle_expiry":"0s","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
 		`"move_to":"","overflow":"drop-oldest","prefetch":0,"priority":false,"publish_topic":"","receive_wait":"3s",` +
-		`"redelivery":{"after_timeout":false,"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","retention_from":"send",` +
+		`"redelivery":{"after_timeout":false,"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","retention_from":"arrival",` +
 		`"shards":[],"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"},"visibility_timeout":"7s"}`
 	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)

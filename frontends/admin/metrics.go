@@ -96,6 +96,7 @@ type queueCollector struct {
 	dropped prometheus.Counter
 
 	messages, bytes, oldest, waiters, consumers, paused, deadLetter, total, stored, refused *prometheus.Desc
+	timeOffset, grace                                                                       *prometheus.Desc
 	perQueue, nodeWide                                                                      []counterMetric
 }
 
@@ -125,6 +126,8 @@ func newQueueCollector(s *Server) *queueCollector {
 		paused:     desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
 		deadLetter: desc("broker_queue_is_dead_letter", "1 if another queue uses this queue as its dead-letter queue.", "queue"),
 		stored:     desc("broker_messages_stored", "Messages in all stored queues."),
+		timeOffset: desc("broker_time_offset_seconds", "How far the broker's time is ahead of the wall clock; 0 within a second."),
+		grace:      desc("broker_expiry_grace_seconds", "Remaining grace period after a restore or a gap in time, or 0."),
 		perQueue: []counterMetric{
 			{desc("broker_queue_published_total", "Messages that entered a queue.", "queue"), published},
 			{desc("broker_queue_delivered_total", "Deliveries from a queue, including redeliveries.", "queue"), delivered},
@@ -155,6 +158,8 @@ func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, m := range slices.Concat(c.perQueue, c.nodeWide) {
 		ch <- m.desc
 	}
+	ch <- c.timeOffset
+	ch <- c.grace
 	c.dropped.Describe(ch)
 }
 
@@ -166,6 +171,9 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 		return
 	}
 	defer a.release()
+	clock := a.engine.ClockStatus()
+	ch <- prometheus.MustNewConstMetric(c.timeOffset, prometheus.GaugeValue, clock.Offset.Seconds())
+	ch <- prometheus.MustNewConstMetric(c.grace, prometheus.GaugeValue, float64(max(clock.GraceEnd-clock.Now, 0))/1000)
 	if a.suspended() {
 		return // an autoscaler must not see the counts of a shard that has lost messages
 	}

@@ -886,6 +886,33 @@ paths:
         "404": *notFound
         "409": *conflict
         "413": *tooLarge
+  /api/v1/clock:
+    get:
+      operationId: getClock
+      tags: [cluster]
+      x-required-role: monitor
+      summary: Compare the broker time with the wall clock
+      description: Each shard has its own time. The request also works on a standalone node.
+      responses:
+        <<: *errors
+        "200":
+          description: The two times.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Clock"}}}
+  /api/v1/clock/reset:
+    post:
+      operationId: resetClock
+      tags: [cluster]
+      x-required-role: admin
+      summary: Set the broker time to the wall clock
+      description: >-
+        If the times differ, the broker disconnects its clients, corrects the stored times and resumes. Most nodes must agree on
+        the wall clock. Poll /api/v1/clock for the result.
+      responses:
+        <<: *errors
+        "202":
+          description: The times before the reset.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Clock"}}}
+        "409": *conflict
   /api/v1/cluster/verify:
     post:
       operationId: verifyCluster
@@ -2072,6 +2099,7 @@ components:
         shard: {type: integer, description: Shard of the reporting node. The other fields describe only this shard.}
         shards: {type: integer, description: Number of shards whose nodes the reporting node has discovered.}
         problems: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
+        time_offset_ms: {type: integer, format: int64, description: How far the broker time is ahead of the wall clocks. Absent within a second.}
         failures_tolerated:
           type: integer
           description: Additional node failures that the cluster can survive in the worst case.
@@ -2103,7 +2131,7 @@ components:
     ClusterNode:
       type: object
       description: The status of one node.
-      required: [node, role, epoch, applied, durable, lag, reachable, log_member]
+      required: [node, role, epoch, applied, durable, lag, reachable, log_member, clock_offset_ms]
       properties:
         node: {type: string, description: Name of the node.}
         role: {type: string, description: "Role of the node, such as primary, standby, witness or starting."}
@@ -2112,6 +2140,7 @@ components:
         durable: {type: integer, format: int64, description: Number of the last applied record that is synced to disk.}
         lag: {type: integer, format: int64, description: How many log records the node is behind the primary.}
         reachable: {type: boolean}
+        clock_offset_ms: {type: integer, format: int64, description: How far the wall clock of the node is ahead of that of most nodes.}
         log_member: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
         version: {type: string}
         addresses: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
@@ -2127,6 +2156,15 @@ components:
           type: array
           items: {type: string}
           description: Fingerprints of the accepted cluster secrets. The node uses the first one.
+    Clock:
+      type: object
+      description: The broker time and the wall clock.
+      required: [time, wall, agreed]
+      properties:
+        time: {type: string, format: date-time, description: "The broker time, which supplies all stored times."}
+        wall: {type: string, format: date-time, description: The wall clock. It equals the broker time if they differ by at most a second.}
+        agreed: {type: boolean, description: Whether most nodes have that wall-clock time.}
+        grace_until: {type: string, format: date-time, description: End of the grace period after a restore or a gap in time.}
     ClusterVerify:
       type: object
       description: The result of comparing the stores of the brokers.

@@ -85,6 +85,8 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/history", roleMonitor, "history.get", noBody((*backend).nodeHistory)},
 		{"GET /api/v1/queues/{queue}/history", roleMonitor, "history.get", noBody((*backend).queueHistory)},
 		{"GET /api/v1/resources", roleMonitor, "resources.get", noBody(s.getResources)},
+		{"GET /api/v1/clock", roleMonitor, "clock.get", noBody((*backend).getClock)},
+		{"POST /api/v1/clock/reset", roleAdmin, "clock.reset", noBody((*backend).resetClock)},
 		{"GET /api/v1/policies", roleMonitor, "policy.list", noBody(s.listPolicies)},
 		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
 		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},

@@ -12,6 +12,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -68,22 +69,39 @@ func (s *sessionStore) load(ctx context.Context, key string) (*state.Session, er
 	if err != nil || b == nil {
 		return nil, err
 	}
-	rec, err := state.Decode(b)
+	rec, err := s.decode(b)
 	if err != nil {
 		return nil, fmt.Errorf("session %q: %w", key, err)
 	}
 	return rec, nil
 }
 
-// deadline returns the time at which an offline session expires.
+// decode decodes a session's record. A session that went offline before the clock was set back counts as having done so when
+// this node became the primary.
+func (s *sessionStore) decode(b []byte) (*state.Session, error) {
+	rec, err := state.Decode(b)
+	if err == nil && s.offlineSince(rec) > s.now() {
+		ahead := s.offlineSince(rec) - s.startedAt
+		rec.Deadline, rec.WillAt = rec.Deadline-ahead, max(rec.WillAt-ahead, 0)
+	}
+	return rec, err
+}
+
+// offlineSince returns the start of an offline session's expiry interval.
 //
 // A session has no stored expiry time if its client was still connected when the previous primary stopped. For such a
 // session, the expiry interval starts at the time when this node became the primary.
-func (s *sessionStore) deadline(rec *state.Session) int64 {
+func (s *sessionStore) offlineSince(rec *state.Session) int64 {
 	if rec.Connected {
-		return s.startedAt + int64(rec.Expiry)*1000
+		return s.startedAt
 	}
-	return rec.Deadline
+	return rec.Deadline - int64(rec.Expiry)*1000
+}
+
+// deadline returns the time at which an offline session expires.
+func (s *sessionStore) deadline(rec *state.Session) int64 {
+	since := s.offlineSince(rec)
+	return s.client.Deadline(since, since+int64(rec.Expiry)*1000)
 }
 
 func (s *sessionStore) expired(rec *state.Session) bool { return s.deadline(rec) <= s.now() }
@@ -297,8 +315,9 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var spared, sparedUntil int64 // sessions that only the grace period keeps
 	err = s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
-		rec, err := state.Decode(value)
+		rec, err := s.decode(value)
 		if err != nil {
 			s.log.Error("skipping unreadable session", "record", name, "error", err)
 			return true
@@ -312,11 +331,18 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
+		if at := s.deadline(rec); !rec.Connected && at > max(rec.Deadline, s.startedAt) {
+			spared, sparedUntil = spared+1, clock.Earliest(sparedUntil, at)
+		}
 		s.schedule(rec)
 		return ctx.Err() == nil
 	})
 	if err != nil {
 		return err
+	}
+	if spared > 0 {
+		s.log.Warn("session expiry postponed after a restore or a gap in time", "sessions", spared,
+			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339), "remedy", "check the system clock; a client keeps its session by reconnecting")
 	}
 	return s.groups.scan(ctx)
 }
@@ -340,7 +366,7 @@ func (s *sessionStore) check(ctx context.Context, key string) error {
 		if s.expired(rec) {
 			return s.erase(ctx, rec)
 		}
-		rec.Connected, rec.Deadline = false, s.deadline(rec)
+		rec.Connected, rec.Deadline = false, s.offlineSince(rec)+int64(rec.Expiry)*1000
 		if err := s.publishWill(ctx, rec); err != nil {
 			return err
 		}

@@ -155,7 +155,7 @@ func (g *groups) sweep(ctx context.Context, queue string) error {
 		return nil
 	}
 	stats, err := g.client.Stats(ctx, queue)
-	if err == nil && stats.Messages > 0 && g.now()-since < groupRetention.Milliseconds() {
+	if err == nil && stats.Messages > 0 && g.now() < g.client.Deadline(since, since+groupRetention.Milliseconds()) {
 		g.timers.add(timer{at: g.now() + groupSweepInterval.Milliseconds(), group: true, name: queue})
 		return nil
 	}

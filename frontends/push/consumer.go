@@ -236,7 +236,7 @@ func (k *Consumer) NoPrefetch() bool { return k.attachment.Prefetch() == setting
 func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
 
 // Acknowledged records that the client has just acknowledged or rejected one of the consumer's messages.
-func (k *Consumer) Acknowledged() { k.ackedAt.Store(time.Now().UnixMilli()) }
+func (k *Consumer) Acknowledged() { k.ackedAt.Store(k.conn.server.options.Broker.Now()) }
 
 // DescribeLocked fills in the fields of s that say whether the consumer is taking messages. The consumer may be nil.
 func (k *Consumer) DescribeLocked(s *plugins.Subscription) {

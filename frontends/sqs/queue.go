@@ -217,6 +217,9 @@ func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConf
 		if req.server.config.lenient() && !slices.Contains([]string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}, name) {
 			continue // ElasticMQ does not compare the others, so the imported file cannot declare them
 		}
+		if name == attrRetention && wanted.Retention == settings.DefaultRetention && present.Config.Retention == 0 && !slices.Contains(present.Config.Explicit, "retention") {
+			continue // many clients spell out the default, which is no reason to fail on an operator's queue or to limit it
+		}
 		asked, _ := req.server.attribute(&w, nil, name)
 		if is, _ := req.server.attribute(present, nil, name); is != asked && !sameDocument(is, asked) {
 			return fail(faultQueueExists, different, "attribute "+name)

@@ -58,8 +58,8 @@ func (n *Node) openReplica() error {
 		Join: c.Join, Postgres: string(c.Postgres), MySQL: string(c.MySQL),
 		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
-		Connections: n.conns.countByProtocol,
-		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
+		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset,
+		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, HomeListeners: n.homeListeners,
 	}
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {

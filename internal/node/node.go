@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -173,10 +174,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot})
-	if err == nil {
-		err = t.Start(nil)
-	}
+	err = n.startStandalone(boot)
 	if errors.Is(err, change.ErrCorrupt) {
 		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", err, n.config.Node.Data)
 	}
@@ -215,10 +213,7 @@ func (n *Node) serve() {
 	if n.replica != nil {
 		cause = n.replica.Run(n.ctx)
 	} else {
-		t := n.term.Load()
-		cause = t.Wait(n.ctx)
-		n.cancel()
-		t.drain(true)
+		cause = n.serveStandalone()
 	}
 	stopWatching()
 	cause = errors.Join(cause, stopAdmin())
@@ -226,6 +221,41 @@ func (n *Node) serve() {
 	if n.blocked.Load() {
 		n.err = errors.Join(n.err, errBlocked)
 	}
+}
+
+func (n *Node) startStandalone(boot core.Boot) error {
+	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot})
+	if err != nil {
+		return err
+	}
+	return t.Start(nil)
+}
+
+// serveStandalone serves clients until shutdown or failure. Only a reset of the clock starts another term.
+func (n *Node) serveStandalone() error {
+	defer n.cancel()
+	for {
+		t := n.term.Load()
+		if err := t.Wait(n.ctx); err != nil || n.ctx.Err() != nil {
+			n.cancel()
+			t.drain(true)
+			return err
+		}
+		if err := t.Stop(nil, true); err != nil || n.ctx.Err() != nil {
+			return err
+		}
+		if err := n.startStandalone(core.Boot{LastTime: t.engine.Now(), Clean: true}); err != nil {
+			return err
+		}
+	}
+}
+
+// timeOffset returns how far the broker's time is ahead of the wall clock, or 0 if the node is not serving.
+func (n *Node) timeOffset() time.Duration {
+	if t := n.term.Load(); t != nil {
+		return t.engine.ClockStatus().Offset
+	}
+	return 0
 }
 
 func (n *Node) close() (err error) {

@@ -108,6 +108,20 @@ func TestCreateQueueOfExistingQueueUnderAPolicy(t *testing.T) {
 	wantSetting(t, n, "plain", "retention", "1h0m0s policy >")
 }
 
+func TestOnlySQSQueuesHaveADefaultRetention(t *testing.T) {
+	n := run(t, broker.Set("queues", `{declared: {}}`))
+	for name, attributes := range map[string]map[string]string{"created": nil, "declared": {"MessageRetentionPeriod": "345600"}} {
+		_, err := sqsClient(n).CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: &name, Attributes: attributes})
+		noError(t, err)
+	}
+	wantSetting(t, n, "created", "retention", "96h0m0s default")
+	wantSetting(t, n, "created", "retention_from", "send default")
+	wantSetting(t, n, "declared", "retention", "0s default")
+	wantSetting(t, n, "declared", "retention_from", "arrival default")
+	noError(t, reloadPolicies(t, n, `[{match: ">", retention: 1h}]`))
+	wantSetting(t, n, "declared", "retention", "1h0m0s policy >")
+}
+
 func TestSQSSeesEffectiveSettings(t *testing.T) {
 	c := sqsClient(run(t, broker.Set("policies", `[{match: ">", delay: 5s, visibility_timeout: 1m, fifo: true}]`)))
 	for range 2 {

@@ -82,18 +82,18 @@ func TestConfiguredQueuesAreCreated(t *testing.T) {
 			{Name: "d", Priority: new(true)},
 		}
 	}))
-	c, d := settings.DefaultQueueConfig(settings.KindStandard), settings.DefaultQueueConfig(settings.KindPriority)
+	c, d := declaredDefaults(settings.KindStandard), declaredDefaults(settings.KindPriority)
 	c.DeliveryRecords = settings.DeliveryRecordsSync
 	for name, want := range map[string]settings.QueueConfig{
 		"a.fifo": {
 			Kind: settings.KindFIFO, VisibilityTimeout: time.Minute, Delay: 2 * time.Second, ReceiveWait: 3 * time.Second,
 			MaxMessageBytes: 2048, MaxMessages: 5, MaxBytes: 6000, Overflow: settings.OverflowDropOldest, DeliveryRecords: settings.DeliveryRecordsSync,
-			ContentDedup: true, DedupScope: settings.DedupGroup, ExpiredToDLQ: true,
+			ContentDedup: true, DedupScope: settings.DedupGroup, ExpiredToDLQ: true, RetentionFrom: settings.RetentionFromArrival,
 			Redelivery: settings.Redelivery{DeadLetterQueue: "b.fifo", MaxReceives: 7, InitialDelay: time.Second, Multiplier: 2.5, MaxDelay: time.Hour},
 			Tags:       map[string]string{"k": "v"},
 			Attributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId", "RedriveAllowPolicy": `{"redrivePermission":"denyAll"}`},
 		},
-		"b.fifo": settings.DefaultQueueConfig(settings.KindFIFO),
+		"b.fifo": declaredDefaults(settings.KindFIFO),
 		"c":      c,
 		"d":      d,
 	} {
@@ -172,7 +172,7 @@ func TestDeclaredSettingsApplyAtStartup(t *testing.T) {
 		}
 	}
 	awaitHealth(t, node, "queue a: priority is false and cannot be changed to true")
-	want := settings.DefaultQueueConfig(settings.KindStandard)
+	want := declaredDefaults(settings.KindStandard)
 	want.Delay, want.VisibilityTimeout, want.Tags = 5*time.Second, time.Hour, map[string]string{"k": "w", "team": "shop"}
 	want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 3}
 	if diff := cmp.Diff(want, config(t, node, "a")); diff != "" {
@@ -254,4 +254,11 @@ func TestDeclaredQueuesAreCreatedAfterTheirTargets(t *testing.T) {
 	if !slices.IsSorted(ids) {
 		t.Errorf("the queues e to a have the IDs %v, want ascending IDs", ids)
 	}
+}
+
+// declaredDefaults returns the settings of a queue that is declared without any.
+func declaredDefaults(kind settings.QueueKind) settings.QueueConfig {
+	c := settings.DefaultQueueConfig(kind)
+	c.Retention, c.RetentionFrom = 0, settings.RetentionFromArrival
+	return c
 }

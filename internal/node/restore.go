@@ -46,6 +46,7 @@ type Restore struct {
 	Logger  *slog.Logger
 
 	Shard    int    // set on success: the shard that the backup came from
+	Expiring int64  // set on success: the result of core.MarkRestored
 	Replaced string // set on success: where the old contents are now, if there were any
 }
 
@@ -144,15 +145,16 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 	if r.Shard, _, err = readShardFile(store); err != nil {
 		return err
 	}
-	if r.Node == "" {
-		if r.Shard != core.HomeShard {
-			return fmt.Errorf("this is a backup of shard %d, which a standalone broker cannot use; name a node of that shard with --node", r.Shard)
-		}
-		return nil
+	if r.Node == "" && r.Shard != core.HomeShard {
+		return fmt.Errorf("this is a backup of shard %d, which a standalone broker cannot use; name a node of that shard with --node", r.Shard)
 	}
-	db, _, err := storage.Open(storage.Options{Dir: store, Profile: copyProfile(), Logger: r.Logger})
+	db, boot, err := storage.Open(storage.Options{Dir: store, Profile: copyProfile(), Logger: r.Logger})
 	if err != nil {
 		return err
+	}
+	r.Expiring, err = core.MarkRestored(ctx, core.Options{Store: db, Committer: db, Boot: boot})
+	if err != nil || r.Node == "" {
+		return errors.Join(err, db.Close(), os.Remove(filepath.Join(store, lockFile))) // it must not replace the lock on r.Dir
 	}
 	return errors.Join(db.Adopt(replica.RestoredEpoch(time.Now())), db.Close(), os.RemoveAll(filepath.Join(store, shardFile)),
 		fsync.Dir(store), writeLine(dir, shardFile, r.Shard), writeLine(dir, restoredNode, r.Node))

@@ -36,6 +36,7 @@ type term struct {
 // openTerm opens the engine and applies the declared queues. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
+	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
 	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
 	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
@@ -121,11 +122,14 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 	return nil
 }
 
-// Wait blocks until the engine, the store or a frontend fails. It returns nil if ctx is canceled first.
+// Wait blocks until the engine, the store or a frontend fails. It returns nil if ctx is canceled first, or if a new
+// term must start.
 func (t *term) Wait(ctx context.Context) error {
 	db := t.node.store.db.Load()
 	select {
 	case <-ctx.Done():
+		return nil
+	case <-t.engine.MustReopen():
 		return nil
 	case <-t.engine.Failed():
 		return t.engine.Err()

@@ -121,7 +121,7 @@ func apiHelp(f configs.Field) string {
 	case "receive_wait":
 		return f.Doc + " Must be between 0s and 1h."
 	case "retention":
-		return "How long a message is kept (default 4d), or 0s for unlimited."
+		return "How long a message is kept once it is due, or 0s for unlimited (the default, unless SQS creates the queue)."
 	case "idle_expiry", "max_messages", "max_size":
 		return f.Doc
 	case "max_message_size":

@@ -114,7 +114,7 @@ func Of(c settings.QueueConfig) Settings {
 // NewConfig returns the configuration of a new queue: the defaults for its kind, overridden by s. The name
 // must end in .fifo if and only if the queue is FIFO, because SQS clients rely on that suffix.
 func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (settings.QueueConfig, error) {
-	c := settings.DefaultQueueConfig(settings.KindStandard)
+	c := settings.UnlimitedQueueConfig(settings.KindStandard)
 	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
 	case !isFIFO && s["fifo"] == true:
 		return c, invalid("FIFO queue names must end in .fifo")
@@ -123,9 +123,9 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (setting
 	case isFIFO && s["priority"] == true:
 		return c, invalid("priority cannot be set on a FIFO queue")
 	case isFIFO:
-		c = settings.DefaultQueueConfig(settings.KindFIFO)
+		c = settings.UnlimitedQueueConfig(settings.KindFIFO)
 	case s["priority"] == true:
-		c = settings.DefaultQueueConfig(settings.KindPriority)
+		c = settings.UnlimitedQueueConfig(settings.KindPriority)
 	}
 	err := s.Apply(&c, setAttributes)
 	return c, err

@@ -13,6 +13,8 @@ type Cluster struct {
 	Nodes      []Node `json:"nodes"`           // sorted by name
 	Shard      int    `json:"shard"`           // the reporting node's shard
 	Shards     int    `json:"shards,omitzero"` // number of shards whose nodes the reporting node has discovered
+	// TimeOffset is how far the broker's time is ahead of the nodes' wall clocks, in milliseconds. It is 0 within a second.
+	TimeOffset int64 `json:"time_offset_ms,omitzero"`
 	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
 	Problems []string `json:"problems"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case.
@@ -51,6 +53,9 @@ type Node struct {
 	Reachable bool   `json:"reachable"`
 	LogMember bool   `json:"log_member"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string `json:"version,omitempty"`
+	// ClockOffset is how far the node's wall clock is ahead of that of most nodes, in milliseconds. Without a majority, it is
+	// relative to the reporting node.
+	ClockOffset int64 `json:"clock_offset_ms"`
 	// Addresses holds the address of each of the node's listeners, keyed by listener name.
 	Addresses map[string]string `json:"addresses,omitempty"`
 	// Clients counts the node's connections by protocol. The primary's counts include connections that standbys relay

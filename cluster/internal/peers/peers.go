@@ -41,6 +41,9 @@ type ClientOptions struct {
 	// Nodes returns the names of the nodes that [Peers.All] waits for. If the function is nil or returns no names,
 	// Peers.All returns once no response has arrived for the Quiet duration.
 	Nodes func() []string
+	// OnStatus, if set, is called as soon as a response to Peers.All arrives.
+	OnStatus func(s Status, roundTrip time.Duration)
+
 	Wait  time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
 	Quiet time.Duration // how long Peers.All waits for one more response; defaults to 200 ms
 }
@@ -75,6 +78,7 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 		return nil, fmt.Errorf("request status of all nodes: %w", err)
 	}
 	defer func() { _ = responses.Unsubscribe() }()
+	asked := time.Now()
 	ask, err := json.Marshal(&request{Op: opStatus, WaitMS: p.o.Wait.Milliseconds()})
 	if err == nil {
 		err = p.nc.PublishRequest(subjectPrefix+p.o.Cluster+subjectAll, responses.Subject, ask)
@@ -100,6 +104,9 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 				break
 			}
 			continue
+		}
+		if p.o.OnStatus != nil {
+			p.o.OnStatus(s, time.Since(asked))
 		}
 		got = append(got, s)
 		absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })

@@ -59,6 +59,10 @@ type Status struct {
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 
 	Roster Roster `json:"roster,omitempty"`
+
+	Wall int64 `json:"wall,omitempty"` // the node's wall clock, in Unix milliseconds
+	// TimeOffset is how far the cluster's time is ahead of the wall clock, in milliseconds. Only the primary sets it.
+	TimeOffset int64 `json:"time_offset,omitempty"`
 }
 
 // Size limits of a Status.

@@ -247,7 +247,7 @@ func (l *Lane) evict() {
 	l.trim()
 	if l.Window.Len() > 0 {
 		e := l.Window.front()
-		l.AtTail, l.Next, l.uncached = false, e.Seq, uncachedHead{e.Seq, timesOf(e.Record)}
+		l.AtTail, l.Next, l.uncached = false, e.Seq, uncachedHead{e.Seq, e.times()}
 	}
 	l.gapEnd = l.Newest
 	l.Window.reset()
@@ -260,7 +260,7 @@ func (d *delayedLane) evict() {
 	d.trim()
 	if d.Window.Len() > 0 {
 		e := d.Window.front()
-		d.Due, d.Seq, d.Unread, d.uncached = e.Due, e.Seq, true, uncachedHead{e.Seq, timesOf(e.Record)}
+		d.Due, d.Seq, d.Unread, d.uncached = e.Due, e.Seq, true, uncachedHead{e.Seq, e.times()}
 	}
 	d.Window.reset()
 }

@@ -39,7 +39,7 @@ type Dispatcher struct {
 
 // Init prepares a dispatcher for the given lanes. Call Reset before using it.
 func (dp *Dispatcher) Init(lanes *Set, clk *clock.Clock) {
-	dp.lanes, dp.clock = lanes, clk
+	dp.lanes, dp.clock, lanes.clock = lanes, clk, clk
 	dp.Selectors = selectorSet{lanes: lanes, waiters: &dp.Waiters, clock: clk}
 }
 
@@ -383,15 +383,15 @@ const maxImmediateWait = 5 * time.Second
 
 // Expired reports whether a message has expired while waiting for its first delivery.
 //
-// It differs from settings.QueueConfig.Expired only for a message with core.TTLImmediate. Such a message stays
+// It differs from Expiry.Expired only for a message with core.TTLImmediate. Such a message stays
 // deliverable for up to maxImmediateWait, provided that a consumer has been ready ever since the message arrived.
 func (ls *Set) Expired(e *entry, now int64) bool {
-	if !ls.Config.Expired(e.Record, now) {
+	if !ls.Expiry().Expired(e.times(), now) {
 		return false
 	}
 	sent, expires := message.EnqueuedAt(e.Record), message.ExpiresAt(e.Record)
 	immediate := expires == sent || ls.Config.Retention == settings.RetentionImmediate && (expires == 0 || expires > now)
-	return !immediate || e.Seq <= ls.unattended || now >= sent+maxImmediateWait.Milliseconds()
+	return !immediate || e.Seq <= ls.unattended || now >= max(sent, int64(e.Due))+maxImmediateWait.Milliseconds()
 }
 
 // ExpireUnattended marks the queue's messages with a time to live of zero (TTLImmediate) as expired if no consumer is

@@ -1,7 +1,6 @@
 package lanes
 
 import (
-	"log/slog"
 	"slices"
 	"sync"
 	"testing"
@@ -24,7 +23,7 @@ func newTestDispatcher(kind settings.QueueKind) *Dispatcher {
 	lanes := &Set{Config: &settings.QueueConfig{Kind: kind}, Leases: new(LeaseTable), Budget: new(Budget), Timer: noTimer{}}
 	lanes.Budget.Cache.init(1 << 20)
 	dp := new(Dispatcher)
-	dp.Init(lanes, clock.New(0, slog.New(slog.DiscardHandler)))
+	dp.Init(lanes, clock.New(clock.Options{}))
 	dp.Reset(&record.QueueState{})
 	lanes.Tail.AtTail = true
 	return dp

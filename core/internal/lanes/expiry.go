@@ -2,6 +2,8 @@ package lanes
 
 import (
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -10,15 +12,70 @@ import (
 type Times struct {
 	EnqueuedAt int64
 	ExpiresAt  int64 // 0 if the message has no TTL
+	DueAt      int64 // 0 unless the message is in the delayed lane
 }
 
-func timesOf(rec []byte) Times { return Times{message.EnqueuedAt(rec), message.ExpiresAt(rec)} }
+// TimesOf returns the times of a valid record that is stored in the given place.
+func TimesOf(rec []byte, p change.Place) Times {
+	e := entry{Record: rec}
+	if p.Kind == change.PlaceDelayed {
+		e.Due = p.N
+	}
+	return e.times()
+}
 
-// Expired reports whether the message has exceeded its TTL or the queue's retention period.
-func (t Times) Expired(cfg *settings.QueueConfig, now int64) bool {
-	at := cfg.ExpiryTime(t.EnqueuedAt, t.ExpiresAt)
+func (e *entry) times() Times {
+	return Times{message.EnqueuedAt(e.Record), message.ExpiresAt(e.Record), int64(e.Due)}
+}
+
+// Expiry decides when the messages of a queue expire.
+type Expiry struct {
+	Config *settings.QueueConfig
+	Clock  *clock.Clock
+}
+
+// At returns when a message exceeds its TTL or the queue's retention period, or 0 if it never does.
+func (x Expiry) At(t Times) int64 { return clock.Earliest(x.ttlEnd(t), x.retentionEnd(t)) }
+
+// Expired reports whether the time that At returns has come.
+func (x Expiry) Expired(t Times, now int64) bool {
+	at := x.At(t)
 	return at != 0 && at <= now
 }
+
+// Reason returns the reason for discarding a message that has expired.
+func (x Expiry) Reason(t Times) discard.Reason {
+	if x.At(t) == x.ttlEnd(t) {
+		return discard.Expired
+	}
+	return discard.Retention
+}
+
+func (x Expiry) ttlEnd(t Times) int64 { return x.Clock.Deadline(t.EnqueuedAt, t.ExpiresAt) }
+
+func (x Expiry) retentionEnd(t Times) int64 {
+	end := t.RetentionEnd(x.Config)
+	if end == 0 || x.Config.Retention == settings.RetentionImmediate {
+		return end
+	}
+	return x.Clock.GraceDeadline(t.EnqueuedAt, end)
+}
+
+// RetentionEnd returns the end of the message's retention period, without any grace period, or 0 if it has none. The period
+// starts when the message is due.
+func (t Times) RetentionEnd(cfg *settings.QueueConfig) int64 {
+	keep := cfg.Retention.Milliseconds()
+	switch {
+	case keep == 0:
+		return 0
+	case cfg.Kind == settings.KindFIFO:
+		return t.EnqueuedAt + cfg.Delay.Milliseconds() + keep
+	}
+	return max(t.EnqueuedAt, t.DueAt) + keep
+}
+
+// Expiry returns the queue's rules for expiry.
+func (ls *Set) Expiry() Expiry { return Expiry{ls.Config, ls.clock} }
 
 // uncachedHead describes the message at which a lane's next page starts. It is kept after an eviction, so that an expiry scan
 // need not read the message again. It is valid only while seq equals the lane's read position.
@@ -55,12 +112,12 @@ func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResu
 	expired := true
 	switch {
 	case f == NeedPage && head.seq != 0 && head.seq == next && (l == nil || l.Spill == 0):
-		t, expired = head.Times, head.Expired(ls.Config, now)
+		t, expired = head.Times, ls.Expiry().Expired(head.Times, now)
 	case f == FoundOne && c.Index < 0:
-		t, expired = timesOf(c.Entry.Record), ls.Expired(&c.Entry, now)
+		t, expired = c.Entry.times(), ls.Expired(&c.Entry, now)
 	case f == FoundOne && ls.Leases.Slab[c.Index].Described():
 		t = ls.Leases.Slab[c.Index].Times
-		expired = t.Expired(ls.Config, now)
+		expired = ls.Expiry().Expired(t, now)
 	}
 	if !expired {
 		f = FoundNone

@@ -260,7 +260,7 @@ func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
 			return
 		}
 		l.AtTail, l.Next, l.gapEnd = false, s, prior
-		l.uncached = uncachedHead{s, timesOf(rec)}
+		l.uncached = uncachedHead{s, TimesOf(rec, l.Place)}
 	}
 	if !keep {
 		l.Recent.reset()

@@ -116,7 +116,7 @@ func (t *LeaseTable) describe(le *Lease, e *entry) {
 		defer t.countDead(le, 1)
 	}
 	le.setTag(tagOf(e.Record))
-	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, timesOf(e.Record), message.RecordDeadLetterReason(e.Record)
+	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, TimesOf(e.Record, le.Place), message.RecordDeadLetterReason(e.Record)
 	if ref := message.RecordRef(e.Record); ref != nil {
 		le.Segment = ref.Segment()
 	}

@@ -202,12 +202,15 @@ func (pg *Pager) readHead(cl *cursorLane, ref change.Ref) error {
 // storage.
 func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) {
 	cl, s, rec := c.cl, c.Entry.Seq, c.Entry.Record
+	var times Times
 	if c.Index >= 0 {
 		le := &pg.Lanes.Leases.Slab[c.Index]
 		if rec, err = pg.Read(le); err != nil {
 			return err
 		}
-		s = le.Seq
+		s, times = le.Seq, le.Times
+	} else {
+		times = c.Entry.times()
 	}
 	test := pg.newTest(cl.cursor, cancel)
 	pg.Paged.L.Unlock()
@@ -215,7 +218,7 @@ func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) 
 	test.end()
 	pg.Paged.L.Lock()
 	if known {
-		cl.headSeq, cl.headMatches = s, matches || pg.Lanes.Config.Expired(rec, pg.Dispatch.clock.Now())
+		cl.headSeq, cl.headMatches = s, matches || pg.Lanes.Expiry().Expired(times, pg.Dispatch.clock.Now())
 		cl.cursor.overrun = cl.cursor.overrun || test.overrun
 	}
 	return err

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -15,6 +16,7 @@ import (
 // the message is not in memory, it returns NeedPage.
 type Set struct {
 	Config *settings.QueueConfig
+	clock  *clock.Clock
 	Leases *LeaseTable
 	Budget *Budget
 	Usage  QueueShare

@@ -1,0 +1,38 @@
+package replica
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/status"
+)
+
+func TestNodeWithAWrongClockIsOutvotedAndNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := wallClocks{self: "b"}
+		correct := func() int64 { return time.Now().Add(-10 * time.Minute).UnixMilli() }
+		check := func(wantAgreed bool, problem string) {
+			t.Helper()
+			st := status.Cluster{Nodes: []status.Node{{Node: "a"}, {Node: "b", Reachable: true}, {Node: "w", Reachable: true}}}
+			w.observe(peers.Status{Node: "w", Wall: correct()}, time.Millisecond)
+			w.assess(&st)
+			if !slices.Equal(st.Problems, []string{problem}) {
+				t.Errorf("got the problems %q, want %q", st.Problems, problem)
+			}
+			if wall, agreed := w.wall(correct()); wall != correct() || agreed != wantAgreed {
+				t.Errorf("the wall clock is off by %d ms with agreement %t, want 0 and %t", wall-correct(), agreed, wantAgreed)
+			}
+		}
+		if _, agreed := w.wall(correct()); agreed {
+			t.Error("a node that knows no peers yet trusts its own clock")
+		}
+		w.observe(peers.Status{Node: "a", Wall: correct()}, time.Millisecond)
+		time.Sleep(5 * time.Second)
+		check(true, "the clock of b is 10m0s ahead of that of most nodes")
+		time.Sleep(readingLifetime)
+		check(false, "the clock of w is 10m0s behind that of b, and no majority agrees on the time")
+	})
+}

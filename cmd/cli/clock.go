@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+const clockPath = "/api/v1/clock"
+
+// Time limit and polling interval when waiting for a reset, which reads every stored message.
+const (
+	clockResetTimeout = 10 * time.Minute
+	clockResetPoll    = 200 * time.Millisecond
+)
+
+func newClockCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "clock",
+		Short: "Inspect and correct the broker time",
+		Long: "The broker time supplies all stored times. It follows the wall clock, but never goes backward by itself.\n" +
+			"In a sharded cluster, a command acts on the shard of the node at --admin.",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
+	}
+	c := addClient(cmd)
+	cmd.AddCommand(newClockStatusCommand(std, c), newClockResetCommand(std, c))
+	return cmd
+}
+
+func newClockStatusCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Compare the broker time with the wall clock",
+		Long:  "Exits with 1 if they differ by more than 5 seconds. 'broker cluster status' compares the nodes' clocks.",
+		Args:  cobra.NoArgs,
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		var st admin.Clock
+		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
+			return err
+		}
+		offset, grace := st.Time.Sub(st.Wall).Round(time.Second), "-"
+		if !st.GraceUntil.IsZero() {
+			grace = st.GraceUntil.Format(time.RFC3339)
+		}
+		t := table{header: []string{"TIME", "WALL", "OFFSET", "AGREED", "GRACE UNTIL"}}
+		t.add(st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339), offset.String(), yesNo(st.Agreed), grace)
+		if err := out.show(st, t, st.Time.Format(time.RFC3339)); err != nil || offset.Abs().Milliseconds() <= clock.Tolerance {
+			return err
+		}
+		return failf(exitError, "the broker time differs from the wall clock; if the wall clock is correct, run 'broker clock reset'")
+	})
+	return cmd
+}
+
+func newClockResetCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "reset",
+		Short: "Set the broker time to the wall clock",
+		Long: "Correct the system clocks first. The broker disconnects its clients as in a restart, corrects the stored\n" +
+			"times and resumes. No stored message is lost.",
+		Args: cobra.NoArgs,
+	}
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		var st admin.Clock
+		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
+			return err
+		}
+		if st.Time.Equal(st.Wall) {
+			printEscaped(std.err, "the broker time already matches the wall clock\n")
+			return nil
+		}
+		change := fmt.Sprintf("set the broker time from %s to %s", st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339))
+		if !*yes {
+			if err := confirm(std, "disconnect all clients and "+change); err != nil {
+				return err
+			}
+		}
+		if err := resetClock(cmd.Context(), c); err != nil {
+			return err
+		}
+		printEscaped(std.err, "%s\n", change)
+		return nil
+	})
+	return cmd
+}
+
+// resetClock starts a reset and waits until the broker serves with the new time.
+func resetClock(ctx context.Context, c *client) error {
+	var st admin.Clock
+	if err := c.do(ctx, http.MethodPost, clockPath+"/reset", nil, &st); err != nil {
+		return err
+	}
+	for began := time.Now(); time.Since(began) < clockResetTimeout; {
+		if !wait.For(ctx.Done(), clockResetPoll) {
+			return ctx.Err()
+		}
+		if c.do(ctx, http.MethodGet, clockPath, nil, &st) == nil && st.Time.Equal(st.Wall) { // requests fail during the reset
+			return nil
+		}
+	}
+	return failf(exitTimeout, "the reset did not finish within %v; see the broker's log and 'broker clock status'", clockResetTimeout)
+}

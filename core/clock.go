@@ -1,0 +1,162 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// ClockStatus compares the broker's time with the wall clock. Times are in Unix milliseconds.
+//
+// Unstable: for use by the broker's own packages.
+type ClockStatus struct {
+	Now      int64
+	Offset   time.Duration // how far Now is ahead of the wall clock; 0 within a second
+	Agreed   bool          // most nodes agree on the wall clock
+	GraceEnd int64         // end of the grace period, or 0 if none is in progress; see Options.ExpiryGrace
+}
+
+// ClockStatus returns the current status of the engine's clock.
+func (e *Engine) ClockStatus() ClockStatus {
+	now := e.clock.Now()
+	offset, agreed := e.clock.Offset()
+	s := ClockStatus{Now: now, Offset: time.Duration(offset) * time.Millisecond, Agreed: agreed}
+	if end := e.clock.State().GraceEnd; end > now {
+		s.GraceEnd = end
+	}
+	return s
+}
+
+// Deadline returns when to discard stored data, such as an offline session, whose lifetime started at since and should end at
+// the given time. The result is later during the grace period that follows a restore or a long outage, and while the broker's
+// time is wrong. It can change, so call Deadline again when the time has come. All times are in Unix milliseconds.
+func (c *Client) Deadline(since, at int64) int64 {
+	c.engine.clock.Now() // reads the wall clock if that is due
+	return c.engine.clock.GraceDeadline(since, at)
+}
+
+// adjustExpiry corrects the expiry time of a message that leaves its queue. Frontends and clients compare it with their
+// clocks, and must not discard a message that the engine considers alive.
+func (e *Engine) adjustExpiry(s *Stored) {
+	if s.ExpiresAt > s.EnqueuedAt {
+		s.ExpiresAt = e.clock.ToClient(e.clock.Deadline(s.EnqueuedAt, s.ExpiresAt))
+	}
+}
+
+// storeTime is called at shutdown. It keeps the next start from mistaking an idle period for an outage.
+func (e *Engine) storeTime() {
+	if e.clock.Now()-e.seq.storedTime.Load() >= clock.LongGap/2 && e.confirmLease == nil { // a cluster's heartbeats carry the time
+		_, _ = e.seq.write(e.clock.State().Edit()) // Close reports a failed commit
+	}
+	e.storeClockState()
+}
+
+// storeClockState stores a change of the clock's state that no commit has carried yet.
+func (e *Engine) storeClockState() {
+	e.clock.Now() // reads the wall clock if that is due
+	if state := e.clock.State(); !state.Equal(e.seq.storedClock.Load()) {
+		_, _ = e.seq.write(state.Edit()) // it fails only if the engine has stopped
+	}
+}
+
+// warnOfGrace logs how many messages will expire by the end of the grace period, if one is in progress.
+func (e *Engine) warnOfGrace() {
+	end := e.ClockStatus().GraceEnd
+	if end == 0 {
+		return
+	}
+	var messages, idleQueues int64
+	var examples []string
+	err := walkQueueRecords(e.store, func(qid QID, rec *record.Queue, st record.QueueState) (err error) {
+		rec = e.resolver.resolve(rec)
+		n, rule := st.Messages, e.idle.rule(rec)
+		if rule.after > 0 && (rule.discard || n == 0) && rec.UsedUntil != 0 && rec.UsedUntil+ceilMS(rule.after) <= end {
+			idleQueues++
+		} else {
+			n, err = countPastRetention(e.store, qid, rec.Config, st, end, e.life.Closing)
+		}
+		messages += n
+		if n > 0 && len(examples) < inspect.MaxExamples {
+			examples = append(examples, rec.Name)
+		}
+		if e.life.Stopped() {
+			return ErrStopped
+		}
+		return err
+	})
+	level := slog.LevelWarn
+	if err != nil {
+		e.life.LogError("failed to count the messages that will expire", err)
+	} else if messages+idleQueues == 0 {
+		level = slog.LevelInfo
+	}
+	e.life.Log.Log(context.Background(), level, "expiry suspended after a restore or a gap in time",
+		"until", time.UnixMilli(end).UTC().Format(time.RFC3339), "messages", messages, "idle_queues", idleQueues, "examples", examples,
+		"remedy", "check the system clock; to keep the messages, consume them or run 'broker queue set NAME --retention 0s --idle-expiry 0s'")
+}
+
+// walkQueueRecords calls visit for each stored queue. It skips a queue that is being deleted, or that is damaged and therefore
+// reported when it is used.
+func walkQueueRecords(store Store, visit func(QID, *record.Queue, record.QueueState) error) error {
+	return record.WalkQueues(store, func(qid QID) error {
+		b, readErr := store.QueueRecord(qid)
+		rec, decodeErr := record.DecodeQueue(b)
+		st, err := record.ReadQueueState(store, qid)
+		if cmp.Or(readErr, decodeErr, err) != nil {
+			return nil
+		}
+		return visit(qid, rec, st)
+	})
+}
+
+// countPastRetention counts the messages at the front of a queue's lanes whose retention period ends by the given time.
+func countPastRetention(store Store, qid QID, cfg *settings.QueueConfig, st record.QueueState, by int64, cancel <-chan struct{}) (n int64, err error) {
+	if !cfg.PastRetention(st.OldestAt, by) {
+		return 0, nil
+	}
+	err = record.WalkMessages(store, qid, func(r Ref, rec []byte) bool {
+		if lanes.TimesOf(rec, r.Place).RetentionEnd(cfg) > by {
+			return false
+		}
+		n++
+		return !isClosed(cancel)
+	})
+	return n, err
+}
+
+// MarkRestored makes the next engine on o.Store start with a grace period. It returns the number of messages whose retention
+// has ended or ends within the default grace period, not counting the retention that policies set. No engine may be open.
+//
+// Unstable: for use by the broker's own packages.
+func MarkRestored(ctx context.Context, o Options) (expiring int64, err error) {
+	state, err := clock.ReadState(o.Store)
+	if err != nil {
+		return 0, err
+	}
+	state.Restored = true
+	if err := commitNow(o.Committer, &change.Change{Time: o.Boot.LastTime, Edits: []change.Edit{state.Edit()}}); err != nil {
+		return 0, err
+	}
+	end := time.Now().Add(clock.DefaultGracePeriod).UnixMilli()
+	err = walkQueueRecords(o.Store, func(qid QID, rec *record.Queue, st record.QueueState) error {
+		n, err := countPastRetention(o.Store, qid, rec.Config, st, end, ctx.Done())
+		expiring += n
+		return cmp.Or(err, ctx.Err())
+	})
+	return expiring, err
+}
+
+// commitNow commits a change while no engine is running.
+func commitNow(committer Committer, c *change.Change) error {
+	done := make(chan error, 1)
+	committer.Submit(c, func(_ change.Pos, err error) { done <- err })
+	return <-done
+}
