@@ -123,7 +123,7 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	if q.cfg().Kind == settings.KindPriority {
 		// Priority comes first, even among delayed messages and redeliveries.
 		for _, n := range ready {
-			if n.priority > m.priority || n.priority == m.priority && n.lane() == m.lane() && n.before(m) {
+			if n.priority > m.priority && !r.beyondLookahead(n) || n.priority == m.priority && n.lane() == m.lane() && n.before(m) {
 				r.failf("queue %s delivered %s (priority %d) before %s (priority %d)", q.name, m.body, m.priority, n.body, n.priority)
 			}
 		}
@@ -166,6 +166,19 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	case sel == nil && !q.lanes:
 		r.checkRank(q, m, ready, delivered, now)
 	}
+}
+
+// beyondLookahead reports whether the search for the highest priority may end before the delayed message m. With a full cache,
+// it covers 320 KiB. Bodies need not be cached, but the padding attribute must.
+func (r *modelRun) beyondLookahead(m *mMessage) bool {
+	const overhead = 1 << 10
+	bytes := 0
+	for _, n := range m.q.msgs {
+		if n.due != 0 && n.before(m) {
+			bytes += r.p.pad + overhead
+		}
+	}
+	return r.p.tune != nil && r.p.pad > 0 && bytes >= 300<<10 // the rest may hold bodies
 }
 
 // starved reports whether a message that keeps failing is holding up the lane's new messages. This is assumed if the
@@ -238,13 +251,16 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 // The message ID alone is not enough, because a topic publish puts copies with the same ID in several queues. The queue
 // from which the message was dead-lettered must match too.
 func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
+	inSource := func(m *mMessage) bool {
+		return m.q.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.dlqOf(m.q) == to
+	}
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
 			return m.q == to && m.seq == 0 && m.dead.Source == s.DeadLetter.Source && m.prior == s.PriorReceives
 		},
-		func(m *mMessage) bool {
-			return m.q.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.dlqOf(m.q) == to
-		},
+		// One queue can hold two copies. Prefer the one that no consumer has.
+		func(m *mMessage) bool { return inSource(m) && m.mayBeReady(r.now()) },
+		inSource,
 		// The message was dead-lettered twice: first to the queue hop, and from there to this queue. Nobody received it
 		// while it was in hop.
 		func(m *mMessage) bool {
