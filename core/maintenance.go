@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math"
 	"time"
+
+	"github.com/leasemq/broker/core/settings"
 )
 
 // maintenanceRetry is the pause after background work has failed.
@@ -59,7 +61,9 @@ func (t *maintenance) run() {
 		if job != nil {
 			t.deadLetterStep(job)
 		}
-		if t.scan != nil && !t.expireStep() {
+		// In a FIFO queue, an expired message must not reach the dead-letter queue before earlier, rejected ones.
+		behind := job != nil && t.q.config().Kind == settings.KindFIFO
+		if t.scan != nil && !behind && !t.expireStep() {
 			t.scan = nil
 		}
 	}

@@ -331,3 +331,27 @@ func TestWaitingDeadLetterBlocksItsFIFOGroup(t *testing.T) {
 		})
 	}
 }
+
+func TestExpiredMessageDoesNotOvertakeRejectedOnesOfItsGroup(t *testing.T) {
+	slowStore := func(o *core.Options) {
+		o.AwaitStore = func(cancel <-chan struct{}, _ int) { wait.For(cancel, time.Second) }
+	}
+	withUsers(t, slowStore, func(t *testing.T, n *aclNode) {
+		cfg := withDeadLetters()
+		cfg.Kind, cfg.ContentDedup, cfg.ExpiredToDLQ = settings.KindFIFO, true, true
+		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{Kind: settings.KindFIFO}))
+		n.ok(n.declare("ann", "a-q", cfg))
+		n.sendNumbered("a-q", core.Message{Group: "g"}, 4, largeBytes)
+		held := n.leaseAll("a-q", 4)
+		n.ok(n.send("ann", "a-q", core.Message{Group: "g", Body: []byte{4}, TTL: time.Second / 2}))
+		for i := range held {
+			n.settleAll("a-q", held[i:i+1], core.Settlement{Action: core.SettleReject}, false)
+		}
+		time.Sleep(3 * time.Minute)
+		for i, d := range n.leaseAll("a-dead", 5) {
+			if d.Body[0] != byte(i) {
+				t.Errorf("dead letter %d is message %d", i, d.Body[0])
+			}
+		}
+	})
+}
