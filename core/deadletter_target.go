@@ -113,7 +113,7 @@ func (t deadLetterTarget) resolveOr(fallback string) *queue {
 }
 
 // ensure returns the named dead-letter queue, creating it if necessary. If the queue is unusable, ensure logs the
-// reason and returns nil. See create for the meaning of dedicated.
+// reason and returns nil. A dedicated queue serves only this source queue.
 func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 	q, e := t.source, t.source.engine
 	dlq, err := e.acquire(name)

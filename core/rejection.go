@@ -164,7 +164,7 @@ func (e *Engine) removeMessages(name string, condition func(*queue) bool, remove
 		if last == nil {
 			return err
 		}
-		defer waiting.endRemoval() // not before the next attempt
+		defer waiting.endRemoval() // delivery must stay stopped during the next attempt
 		select {
 		case <-last.done:
 		case <-e.life.Failed:

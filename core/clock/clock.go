@@ -122,7 +122,7 @@ func (c *Clock) resample() (*sample, int64) {
 	return &s, elapsed
 }
 
-// compare reads the wall clock and updates s.
+// compare moves the time in s toward the wall clock if most nodes agree on that, and records the remaining offset.
 func (c *Clock) compare(s *sample, elapsed int64) {
 	wall, agreed := c.wall(s.base + elapsed)
 	if agreed {
