@@ -26,7 +26,7 @@ var ErrTxTooLarge = fmt.Errorf("%w: a transaction is limited to %d operations an
 // the acknowledgements. A Tx is not safe for concurrent use.
 type Tx struct {
 	conn    *Conn
-	sends   []Outgoing
+	sends   []*Outgoing // pointers, because growing a slice of values would hold each message twice
 	ops     int
 	bytes   int          // size of the sends
 	memory  int          // memory of the operations
@@ -96,7 +96,7 @@ func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
 	}
 	err := t.grow(len(o.Targets), size, memory)
 	if err == nil {
-		t.sends = append(t.sends, o)
+		t.sends = append(t.sends, &o)
 	}
 	return err
 }
@@ -154,7 +154,7 @@ func (t *Tx) tryCommit(settlements Settlements, done func(error)) error {
 func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, settlements Settlements, done func(error)) (err error) {
 	tx := t.conn.client.Begin()
 	for i := 0; i < len(t.sends) && err == nil; i++ {
-		err = t.conn.stage(tx, &t.sends[i])
+		err = t.conn.stage(tx, t.sends[i])
 	}
 	settlements(func(queue string, s core.Settlement) { err = cmp.Or(err, settle(tx, queue, s)) })
 	if err != nil {
