@@ -13,6 +13,7 @@ type source uint8
 const (
 	fromPublish source = iota
 	fromCopy           // made by a topic or a forwarding rule
+	fromBacklog        // a deferred copy for a queue that could have refused the publish
 	fromMove
 	fromDeadLetter
 )
@@ -44,6 +45,8 @@ func (a *admission) exemptions() limits {
 		fromPublish: 0,
 		fromCopy:    0,
 		fromMove:    0,
+		// The publish has been acknowledged, and waiting for this queue would hold up the user's other subscriptions.
+		fromBacklog: limitLength,
 		// A refused dead letter would be delivered again and again, and block its FIFO group.
 		fromDeadLetter: limitSize | limitLength,
 	}[a.from]

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -326,19 +324,6 @@ func TestSessionForgetsClosedQueues(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestSkippedCopyIsReportedAfterEviction(t *testing.T) {
-	withUsers(t, nil, func(t *testing.T, n *aclNode) {
-		n.ok(n.declare("ann", "session/offline", settings.QueueConfig{}, core.Binding{Filter: "news/x", Options: core.BindingOptions{Selector: likes(100)}}))
-		n.ok(n.publish("bob", "news/x", withHeader("a", strings.Repeat("a", 500_000))))
-		core.Trim(n.engine)
-		if core.IsLoaded(n.engine, "session/offline") {
-			t.Fatal("the queue is still loaded")
-		}
-		_, err := n.receive("ann", "session/offline", nil)
-		n.fails(err, message.ErrSelectorWork)
-	})
 }
 
 // Whenever evictions and sweeps happen, a queue must drop exactly the messages that exceed its limit, without delay.

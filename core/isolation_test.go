@@ -12,7 +12,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -127,30 +126,24 @@ func TestCostlySelectorIsRefused(t *testing.T) {
 	}
 }
 
-func TestCostlyTopicSelectorsFailOnlyTheirSubscriber(t *testing.T) {
+func TestCostlyTopicSelectorsMissNoMessage(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		selecting := func(text string) core.Binding {
 			return core.Binding{Filter: "news/x", Options: core.BindingOptions{Selector: text}}
 		}
-		n.ok(n.memoryQueue("ann", "session/costly", selecting(likes(100))))
-		n.ok(n.declare("ann", "session/offline", settings.QueueConfig{}, selecting(likes(100))))
+		n.ok(n.memoryQueue("ann", "session/costly", selecting(likes(100)+" OR a LIKE '%z'")))
+		n.ok(n.declare("ann", "session/offline", settings.QueueConfig{}, selecting(likes(100)+" OR a LIKE '%z'")))
 		n.ok(n.memoryQueue("bob", "session/cheap", selecting(likes(1))))
 
-		n.ok(n.publish("bob", "news/x", withHeader("a", strings.Repeat("a", 500_000)+"bxc"), withHeader("a", strings.Repeat("a", 500_000))))
+		long := strings.Repeat("a", 50_000)
+		n.ok(n.publish("bob", "news/x", withHeader("a", long), withHeader("a", long+"bxc"), withHeader("a", long+"z")))
 		n.holds("session/cheap", 1)
-		n.discarded(discard.TooCostly, 2) // the first LIKE finds the first message
-		for _, queue := range []string{"session/costly", "session/offline"} {
-			_, err := n.receive("ann", queue, nil)
-			n.fails(err, message.ErrSelectorWork)
-			n.holds(queue, 1)
-			_, err = n.receive("ann", queue, nil)
-			n.ok(err)
-		}
+		n.holds("session/costly", 2)
+		n.holds("session/offline", 2)
 	})
 }
 
-// A selector that needs too much work for the queue's lock must still find every message, in order. A message that
-// exceeds the work limit is reported and left for other consumers.
+// A selector that needs too much work for the queue's lock must still find every message, in order.
 func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindFIFO, settings.KindMemory} {
 		withUsers(t, nil, func(t *testing.T, n *aclNode) {
@@ -159,7 +152,7 @@ func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 			} else {
 				n.ok(n.declare("ann", "a-q", settings.QueueConfig{Kind: kind}))
 			}
-			sel, sent := parse(t, likes(20)), 0
+			sel, sent := parse(t, likes(20)+" OR a LIKE '%z'"), 0
 			send := func(value string) {
 				m := withHeader("a", value)
 				sent++
@@ -174,10 +167,8 @@ func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 				var got []string
 				for {
 					batch, err := n.receive("ann", "a-q", sel)
-					if err != nil {
-						n.fails(err, message.ErrSelectorWork)
-						got = append(got, "error")
-					} else if len(batch) == 0 {
+					n.ok(err)
+					if len(batch) == 0 {
 						break
 					}
 					for _, d := range batch {
@@ -194,9 +185,9 @@ func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 				send(value)
 			}
 			drain("1 3 4")
-			send(strings.Repeat("a", 500_000))
+			send(strings.Repeat("a", 500_000) + "z")
 			send("bxc")
-			drain("error 6")
+			drain("5 6")
 			n.holds("a-q", 6)
 		})
 	}
@@ -239,14 +230,18 @@ func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
 		n.ok(n.memoryQueue("ann", "session/other", costly("news/other")))
 		n.ok(n.memoryQueue("bob", "session/bob", costly("news/a/b/c")))
 
-		// None of these filters covers another, so they are accepted. The publish serves only twice the limit.
+		// None of these filters covers another, so they are accepted. Beyond twice the limit, their copies are deferred.
 		for i, filter := range []string{"news/+/b/c", "news/a/+/c", "news/a/b/+"} {
 			n.ok(n.memoryQueue("ann", fmt.Sprint("session/a", i), costly(filter)))
 			n.ok(n.memoryQueue("ann", fmt.Sprint("session/b", i), costly(filter)))
 		}
 		n.ok(n.publish("bob", "news/a/b/c", core.Message{}))
 		n.holds("session/bob", 1)
-		n.discarded(discard.TooCostly, 3)
+		for _, name := range []string{"1", "2", "a0", "a1", "a2", "b0", "b1", "b2"} {
+			n.holds("session/"+name, 1)
+		}
+		_, err := n.as("operator").Stats(t.Context(), "$scheduled/copies/ann")
+		n.ok(err)
 	})
 }
 
@@ -318,7 +313,7 @@ func TestBatchCannotMultiplyCopiesWithoutBound(t *testing.T) {
 		n.ok(commit("bob", "news/x"))
 		n.holds("session/bob", 50)
 		n.holds("session/a0", 50)
-		n.holds("session/a99", 0)
+		n.holds("session/a99", 50)
 
 		closed := make(chan struct{})
 		close(closed)

@@ -27,14 +27,13 @@ type queueTable struct {
 	mu        sync.RWMutex
 	byName    map[string]*queue
 	demanded  map[*queue]struct{} // the queues that may have demand; see Client.Demand
-	skipped   map[QID]*error      // queue.skipped of the queues that are not loaded, by queue ID
 	limit     int                 // size above which idle queues are evicted
 	overLimit chan struct{}       // signaled when limit is exceeded
 }
 
 func newQueueTable() queueTable {
 	return queueTable{
-		byName: make(map[string]*queue), demanded: make(map[*queue]struct{}), skipped: make(map[QID]*error),
+		byName: make(map[string]*queue), demanded: make(map[*queue]struct{}),
 		limit: minLoadedLimit, overLimit: make(chan struct{}, 1),
 	}
 }
@@ -64,9 +63,6 @@ func (c *queueTable) removeUnused(q *queue) bool {
 	if q.refs.Load() > 0 {
 		return false
 	}
-	if reason := q.skipped.Load(); reason != nil {
-		c.skipped[q.id] = reason
-	}
 	q.engine.meters.Unload(q.name, q.meter)
 	delete(c.demanded, q)
 	delete(c.byName, q.name)
@@ -84,8 +80,6 @@ func (c *queueTable) all() []*queue {
 func (c *queueTable) add(q *queue) {
 	c.mu.Lock()
 	c.byName[q.name] = q
-	q.skipped.Store(c.skipped[q.id])
-	delete(c.skipped, q.id)
 	large := len(c.byName) > c.limit
 	c.mu.Unlock()
 	if large {
@@ -111,21 +105,6 @@ func (c *queueTable) setDemanded(q *queue, demanded bool) {
 	if demanded && c.byName[q.name] == q {
 		c.demanded[q] = struct{}{}
 	}
-}
-
-// noteSkipped sets queue.skipped, whether or not the queue is loaded. It returns the queue if its receives must be woken.
-func (c *queueTable) noteSkipped(name string, id QID, reason error) *queue {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	q := c.byName[name]
-	if q == nil {
-		c.skipped[id] = &reason
-		return nil
-	}
-	if !q.skipped.CompareAndSwap(nil, &reason) {
-		return nil
-	}
-	return q
 }
 
 // resetLimit postpones the next eviction of idle queues until the map has grown by an eighth.

@@ -110,14 +110,6 @@ func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason, co
 
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
-		if p := &parts[i]; p.excluded > 0 {
-			e.refused[refusedTooLarge].Add(int64(p.excluded))
-			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
-			if e.exclusionLog.Allow() {
-				user, _ := p.q.creatorName()
-				e.life.Log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", user)
-			}
-		}
 		for j := range parts[i].pending {
 			switch parts[i].pending[j].skip {
 			case skipFull:

@@ -12,7 +12,6 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
@@ -97,6 +96,9 @@ type binding struct {
 	id    QID    // permanent ID of the bound queue (Queue.ID)
 	batch uint64 // number of the commit batch that writes the binding to storage
 	sel   *selector.Selector
+	// since is when the binding or the first one that it replaced was created, in Unix milliseconds. It is 0 if that was in
+	// an earlier run.
+	since int64
 	// users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
 	users []access.User
 	// payer is the user who is charged for the binding: the first of users, or the creator of a memory queue. It is empty
@@ -227,10 +229,13 @@ func (t *bindingTable) awaitLoaded() error {
 func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tree.Insert(b.Filter, b)
-	t.charge(b, 1)
 	of := t.byQueue[b.id]
 	i, exists := searchBindings(of, b.Filter)
+	if exists {
+		b.since = of[i].since
+	}
+	t.tree.Insert(b.Filter, b)
+	t.charge(b, 1)
 	if exists {
 		t.tree.Remove(b.Filter, of[i])
 		t.charge(of[i], -1)
@@ -327,7 +332,7 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker}
+		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker, since: c.engine.clock.Now()}
 		if user := c.User(); user != nil {
 			fresh[i].setUsers([]access.User{*user})
 		}
@@ -806,37 +811,17 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 	return nil
 }
 
-// limitFanout removes the bindings with which their payers exceed twice the quota.Fanout limit, for a publish of n
-// messages.
-func (e *Engine) limitFanout(bindings []*binding, n int) []*binding {
-	policy, used, refusals := e.quotas.Policy(), make(map[string]int64), make(map[string]error)
-	return slices.DeleteFunc(bindings, func(b *binding) bool {
-		limit := b.fanoutLimit(policy)
-		if limit == 0 {
-			return false
+// limitFanout defers the users whose bindings together exceed twice their quota.Fanout limit.
+func (l *queueOpsList) limitFanout(bindings []*binding) {
+	policy, used := l.publisher.engine.quotas.Policy(), make(map[string]int64)
+	for _, b := range bindings {
+		if b.deferrable() {
+			used[b.payer] += b.weight()
 		}
-		used[b.payer] += b.weight()
-		if used[b.payer]/2 <= limit {
-			return false
-		}
-		if refusals[b.payer] == nil {
-			refusals[b.payer] = e.quotas.Refuse(b.payer, quota.Fanout, limit)
-		}
-		e.skipCopies(b, n, refusals[b.payer])
-		return true
-	})
-}
-
-// skipCopies counts n messages that b missed because its payer's bindings needed too much work. If the queue is the
-// internal queue of a subscription, its next receive fails with the given error.
-func (e *Engine) skipCopies(b *binding, n int, reason error) {
-	e.discards.Add(discard.TooCostly, b.Queue, int64(n))
-	if !e.reservedQueue(b.Queue) {
-		return
 	}
-	if q := e.queues.noteSkipped(b.Queue, b.id, reason); q != nil {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.wakeAllLocked()
+	for user, weight := range used {
+		if limit := policy.Limit(user, quota.Fanout); limit > 0 && weight/2 > limit {
+			l.deferUser(user, "fanout quota")
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
@@ -25,6 +26,8 @@ const (
 	minShareCopies  = 4
 	largeShareBytes = 1 << 20
 	maxSegmentBytes = 4 << 20
+	// Copies with a message.Insertion share a body only from this size on, because each delivery then reads it from the store.
+	minDetachBytes = 2 << 10
 )
 
 // readBody loads the shared body of s if needed. It returns false if the body was deleted concurrently.
@@ -37,19 +40,36 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 	if err != nil || value == nil {
 		return false, err
 	}
-	s.Body, err = ref.Body(value)
+	err = s.LoadBody(value)
 	return err == nil, err
 }
 
 // sharedBody is the body of a message that is being published to several queues.
 type sharedBody struct {
 	length int
-	copies int // number of copies accepted by durable queues
+	// detached is the stored form of a body that is in none of the copies' records, and is therefore always shared.
+	detached []byte
+	copies   int // number of copies accepted by durable queues
 	// recs caches the results of record, by the address of its argument. There can be several, because FIFO queues add a
 	// group or deduplication ID.
 	recs   map[*byte][]byte
 	ref    message.BodyRef
 	placed bool // the body has been written and ref is valid
+}
+
+// newDetachedBody returns a body for pendingMessage.encodeDetached that consists of the given parts.
+func newDetachedBody(parts ...[]byte) *sharedBody {
+	value := message.BodyValue(parts...)
+	return &sharedBody{length: len(value) - 1, detached: value}
+}
+
+// encodeDetached sets d.rec and d.counted for a message like m whose body is the detached one with an insertion.
+func (d *pendingMessage) encodeDetached(m Message, body *sharedBody, in message.Insertion, clk *clock.Clock) {
+	m.Body = nil
+	d.counted = int64(m.CountedBytes())
+	d.encode(&m, clk)
+	d.rec, d.share, d.shared = message.DetachedRecord(d.rec, body.length, in), body, true
+	d.counted = message.CountedBytes(d.rec)
 }
 
 // shareBodies makes the copies of a message share one stored body, if enough queues have accepted a copy.
@@ -61,7 +81,7 @@ func shareBodies(parts []queueOps) {
 			}
 			for j := range parts[i].pending {
 				d := &parts[i].pending[j]
-				if d.share != nil && d.skip == skipNone && d.original == nil && d.sameAs == nil {
+				if d.share != nil && !d.shared && d.skip == skipNone && d.original == nil && d.sameAs == nil {
 					visit(d)
 				}
 			}
@@ -78,7 +98,7 @@ func shareBodies(parts []queueOps) {
 
 // sharedBy reports whether the body is stored only once if the message has the given number of copies.
 func (s *sharedBody) sharedBy(copies int) bool {
-	return copies >= minShareCopies || copies > 1 && s.length >= largeShareBytes
+	return s.detached != nil || copies >= minShareCopies || copies > 1 && s.length >= largeShareBytes
 }
 
 // record converts the encoded message rec to a form that refers to the shared body; see message.SharedRecord.
@@ -97,10 +117,14 @@ func (s *sharedBody) record(rec []byte) []byte {
 //
 // The first call also stores the shared body.
 func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte {
-	stored := rec[:len(rec)-s.length-1]
+	stored, value := rec, s.detached
+	if value == nil {
+		at := len(rec) - s.length - 1
+		stored, value = rec[:at], rec[at:]
+	}
 	if !s.placed {
 		s.placed = true
-		s.ref.Set(t.add(batch, rec[len(stored):]))
+		s.ref.Set(t.add(batch, value))
 	}
 	message.RecordRef(rec).Set(s.ref.Segment(), s.ref.Seq())
 	return stored

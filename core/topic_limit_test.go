@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
@@ -42,6 +43,7 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 		_, err = tx.Commit(t.Context())
 		n.expect(err, nil)
 
+		synctest.Wait()
 		if stats, err := n.client.Stats(t.Context(), "modest1"); err != nil || stats.Messages != 4*12 {
 			t.Errorf("the newest subscription of user modest has %d messages (error %v), want 48", stats.Messages, err)
 		}

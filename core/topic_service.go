@@ -102,9 +102,9 @@ type Subscription struct {
 	Topic string
 	// Queue need not exist. If it is empty, the subscription gets no messages and only reserves MemoryBytes.
 	Queue string
-	// DeadLetterQueue gets the copy if Queue does not exist, cannot take a message of that size, or is on another shard.
-	// A copy that neither queue takes is counted as discarded. The exception is a queue on another shard, which fails the
-	// publish whenever a full queue would.
+	// DeadLetterQueue gets the copy if Queue does not exist, is full, cannot take a message of that size, or is on another
+	// shard. Like any dead letter, the copy is exempt from that queue's limits on size and length. A copy that neither
+	// queue takes is counted as discarded, unless a full queue, or one on another shard, fails the publish.
 	DeadLetterQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
@@ -126,8 +126,8 @@ type Offer struct {
 	// Message must not be modified. On a FIFO topic, it has a group and a deduplication ID.
 	Message *Message
 	At      int64 // time of the publish, in Unix milliseconds
-	// Steps is the work that Copy may do. Copy subtracts what it uses, and stops when the result is negative. The
-	// subscription then misses the message, which is counted as discarded.
+	// Steps is the work that Copy may do. Copy subtracts what it uses, and stops when the result is negative. It is then
+	// called again with more steps, possibly after the publish has returned.
 	Steps int
 	// Shared is nil at first. The subscriptions may keep results in it that they all need, such as a parsed body.
 	Shared any
@@ -148,6 +148,9 @@ type Copy struct {
 	// Message is stored under an ID that differs from the published message's. Return the same pointer for equal copies, so
 	// that a large message is encoded only once. A body that is the Offer's own is stored once for all queues.
 	Message *Message
+	// Insertion is the part of the body that differs between subscribers. If it has text, a large Message.Body is stored
+	// once for all copies that have the same slice. The text must come after SequenceAt's placeholder.
+	Insertion message.Insertion
 	// Undeliverable sends the copy to the dead-letter queue, because it exceeds a limit of the subscriber.
 	Undeliverable bool
 	// SequenceAt, if positive, is the offset of a placeholder of SequenceDigits bytes in Message.Body. On a FIFO topic, the
@@ -209,11 +212,15 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 		b.payer = s.User.Name
 	}
 	if !c.principal.Broker {
+		b.since = e.clock.Now()
 		if err := b.subscribed.admit(c, old); err != nil {
 			return nil, err
 		}
 	}
 	if old != nil {
+		if old.Queue != "" || old.Copy == nil {
+			b.since = old.binding.since
+		}
 		old.next.Store(b)
 		defer old.Close()
 	}
@@ -282,7 +289,7 @@ type topicOrder struct {
 	seq       Seq
 }
 
-// isDuplicate reports whether a FIFO topic has seen message i before. It is valid after checkOps.
+// isDuplicate reports whether a FIFO topic has seen message i before. It is valid after queueOpsList.check.
 func (f *fanout) isDuplicate(i int) bool { return f.orders != nil && f.orders[i].duplicate }
 
 // missedCopy says why a subscription's queue does not get a copy.
@@ -305,10 +312,9 @@ type subscriberCopies struct {
 	list  *queueOpsList
 	parts []queueOps
 	large map[largeCopy]pendingMessage // encoded copies that are too large to encode for each queue
-
-	// The sizes of the encoded copies that the publish must store, and of those that it may omit.
-	required, optional int
-	optionalByPayer    map[string]int
+	// common holds the bodies of copies with insertions, by their first byte. It is nil if there are too few subscribers.
+	common map[*byte]*sharedBody
+	bytes  int // size of the encoded copies
 }
 
 type largeCopy struct {
@@ -333,6 +339,9 @@ func (f *fanout) addSubscribers(l *queueOpsList, parts []queueOps, subscribers [
 			return nil, err
 		}
 		subscribers = slices.Delete(subscribers, i, i+1)
+	}
+	if len(subscribers) >= minShareCopies {
+		c.common = make(map[*byte]*sharedBody)
 	}
 	for _, b := range subscribers {
 		if err := c.add(b); err != nil {
@@ -365,7 +374,7 @@ func (b *binding) describesTopic() bool { return b.subscribed != nil && b.subscr
 // applyTopic checks the topic's size limit. For a FIFO topic, it adds the entries that deduplicate and number the
 // messages.
 func (c *subscriberCopies) applyTopic(t *Subscribed) error {
-	accepted := c.list.publisher == c.engine.broker // a delayed message was checked when it was sent
+	accepted := c.list.publisher == c.engine.broker || c.list.fromBacklog // a delayed message was checked when it was sent
 	for i := range c.msgs {
 		if size := c.base[i].size; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
 			return fmt.Errorf("%w: %d bytes exceeds the topic's limit of %d", ErrTooLarge, size, t.MaxMessageBytes)
@@ -385,9 +394,13 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 			return ErrFIFODelay
 		}
 		var d pendingMessage
-		c.offers[i].Message, d = c.variantFor(i, q.config())
+		c.offers[i].Message, d = c.variantFor(i, q.config(), q.config().ContentDedup)
 		d.rec, d.share, d.subscriber, d.orderOnly = nil, nil, true, true
 		p.pending = append(p.pending, d)
+	}
+	if d := c.publish.deferred; d != nil {
+		c.orders[0].seq = d.seq // the original publish has deduplicated and numbered the message
+		return nil
 	}
 	c.parts = append(c.parts, p)
 	return nil
@@ -395,152 +408,190 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 
 // add makes the copies for one subscription.
 func (c *subscriberCopies) add(b *binding) error {
-	s, e := b.subscribed, c.engine
-	optional := !b.mayBlock(e, c.publish.Topic) || c.publish.SkipFull
+	s := b.subscribed
+	optional := !b.mayBlock(c.engine, c.publish.Topic) || c.publish.SkipFull
 	for i := range c.offers {
 		o := &c.offers[i]
 		if o.Message.Delay > 0 {
 			continue
 		}
-		if optional && c.optionalByPayer[b.payer]+c.optional > e.commitBytes/2 { // each payer gets half of what is left
-			c.list.miss(discard.TooCostly, s.Queue)
-			continue
-		}
-		extra := c.extraStepsLeft(b, i, message.ExtraSteps(int(c.base[i].counted)))
-		o.Steps, o.list, o.err = s.Cost+extra, c.list, nil
-		made := s.Copy(o)
-		if o.err != nil {
-			return o.err
-		}
-		if !c.chargeSteps(b, i, extra, o.Steps) || made.Message == nil {
-			continue
-		}
-		if err := c.list.spend(int64(made.Work)); err != nil {
+		var made Copy
+		o.list, o.err = c.list, nil
+		finished, err := c.runFilter(c.list, b, i, message.ExtraSteps(int(c.base[i].counted)), func(extra int) int {
+			o.Steps = s.Cost + extra
+			made = s.Copy(o)
+			return o.Steps
+		})
+		if err = cmp.Or(o.err, err, c.list.spend(int64(made.Work))); err != nil {
 			return err
 		}
-		q, err := c.destination(b, &made)
-		if err != nil && !optional {
-			return err
-		} else if err != nil {
+		if !finished || made.Message == nil {
+			continue
+		}
+		to, err := c.destination(b, &made)
+		switch {
+		case errors.Is(err, ErrCrossShard) && optional:
 			c.list.miss(discard.NoQueue, s.Queue)
-		}
-		if q == nil {
-			err = c.countDiscarded(b, i, made.Message.Body, optional)
-		} else {
-			err = c.put(q, b, i, &made, optional)
-		}
-		if err != nil {
+		case err != nil:
 			return err
+		case to.q != nil:
+			if err := c.put(to, b, i, &made, optional); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
+// copyDestination is the queue that gets a subscriber's copy.
+type copyDestination struct {
+	q            *queue
+	deadLetter   bool // q is the subscription's dead-letter queue
+	redirectable bool // the dead-letter queue is still to be tried if q is full
+}
+
 // destination returns the queue that gets a copy. If there is none, it counts the copy as discarded, unless it
-// returns an error. The queue is nil after an error.
-func (c *subscriberCopies) destination(b *binding, made *Copy) (*queue, error) {
-	s, e := b.subscribed, c.engine
-	fits := func(q *queue) bool { return q != nil && checkMessage(made.Message, sizeLimit(q)) == nil }
+// returns an error.
+func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination, error) {
+	s := b.subscribed
 	q, misplaced := subscriberQueue(c.list.queue, s.Queue)
-	switch {
-	case misplaced != nil && !errors.Is(misplaced, ErrCrossShard):
-		return nil, misplaced
-	case misplaced == nil && fits(q) && !made.Undeliverable:
-		return q, nil
+	if misplaced != nil && !errors.Is(misplaced, ErrCrossShard) {
+		return copyDestination{}, misplaced
+	}
+	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
+	fits := valid && q != nil && misplaced == nil && !made.Undeliverable &&
+		(made.Message.Internal || checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil)
+	if fits && c.list.offer(b) {
+		return copyDestination{q: q, redirectable: s.DeadLetterQueue != ""}, nil
 	}
 	reason := discard.TooLarge
 	if q == nil {
 		reason = discard.NoQueue
 	}
-	if q, err := subscriberQueue(c.list.queue, s.DeadLetterQueue); err != nil {
-		return nil, err
-	} else if q != nil && s.User != nil && e.actAs(*s.User).CheckQueue(access.Write, q.name) != nil {
+	switch dlq, err := subscriberQueue(c.list.queue, s.DeadLetterQueue); {
+	case err != nil:
+		return copyDestination{}, err
+	case dlq == nil || dlq == q || !valid:
+	case s.User != nil && c.engine.actAs(*s.User).CheckQueue(access.Write, dlq.name) != nil:
 		reason = discard.Denied
-	} else if fits(q) {
-		return q, nil
+	default:
+		return copyDestination{q: dlq, deadLetter: true}, nil
+	}
+	if fits {
+		return copyDestination{q: q}, nil // the usual rules for a full queue apply
 	}
 	if misplaced == nil {
 		c.list.miss(reason, s.Queue)
 	}
-	return nil, misplaced
+	return copyDestination{}, misplaced
 }
 
-// sizeLimit returns a configuration with which checkMessage tests only a message's size for q.
-func sizeLimit(q *queue) *settings.QueueConfig {
-	return &settings.QueueConfig{MaxMessageBytes: q.config().MaxMessageBytes}
+// offer reports whether a subscription's next copy should go to its queue. It returns false once the subscription has
+// made as many copies as that queue accepted in an earlier attempt.
+func (l *queueOpsList) offer(b *binding) bool {
+	limit, full := l.accepts[b]
+	if !full {
+		return true
+	}
+	if l.offered == nil {
+		l.offered = make(map[*binding]int)
+	}
+	l.offered[b]++
+	return l.offered[b] <= limit
 }
 
-// put encodes a copy of message i for q.
-func (c *subscriberCopies) put(q *queue, b *binding, i int, made *Copy, optional bool) error {
-	cfg, m := q.config(), *made.Message
+// redirectRefused reports whether a queue has refused a redirectable copy. If so, the next attempt sends that copy and the
+// subscription's later ones to its dead-letter queue. The caller has locked and checked the queues.
+func (l *queueOpsList) redirectRefused() (found bool) {
+	refused := func(d pendingMessage) bool { return d.redirectable && d.skip == skipFull }
+	for i := range l.parts {
+		p := &l.parts[i]
+		if !slices.ContainsFunc(p.pending, refused) {
+			continue
+		}
+		if l.accepts == nil {
+			l.accepts = make(map[*binding]int)
+		}
+		earlier := make(map[*binding]int)
+		for _, d := range p.pending {
+			if limit, full := l.accepts[d.via]; refused(d) && (!full || earlier[d.via] < limit) {
+				l.accepts[d.via], found = earlier[d.via], true
+			}
+			earlier[d.via]++
+		}
+		if p.q.loaded {
+			p.q.startExpiryLocked() // see checkSkipped
+		}
+	}
+	return found
+}
+
+// put adds a copy of message i to its destination.
+func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy, optional bool) error {
+	cfg, m := to.q.config(), *made.Message
 	if cfg.Kind == settings.KindFIFO {
-		c.completeForFIFO(&m, cfg)
+		if to.deadLetter {
+			m.DedupID = "" // other subscriptions may have the same dead-letter queue, and their copies are no duplicates
+		}
+		c.completeForFIFO(&m, false)
 	} else if c.orders != nil {
 		m.Group, m.DedupID = "", "" // as on AWS, only FIFO queues get the IDs of a FIFO topic
 	}
-	key := largeCopy{made.Message, m.Group, m.DedupID}
-	d, encoded := c.large[key]
-	if !encoded {
-		counted := m.CountedBytes()
-		d = pendingMessage{id: NewMessageID(), at: c.base[i].at, counted: int64(counted), copy: true, subscriber: true, op: int32(i)}
-		if body := c.msgs[i].Body; c.base[i].share != nil && len(body) == len(m.Body) && &body[0] == &m.Body[0] {
-			d.share = c.base[i].share
-		} else if made.SequenceAt > 0 {
-			d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
-		}
-		d.encode(&m, c.engine.clock)
-		if len(m.Body) >= largeBodyBytes {
-			if c.large == nil {
-				c.large = make(map[largeCopy]pendingMessage)
-			}
-			c.large[key] = d
-		}
-	}
-	size, _ := d.storedBytes()
-	if !encoded {
-		size = max(size, len(d.rec))
-	}
-	if err := c.count(b, size, optional); err != nil {
-		return err
-	}
+	d, size := c.encode(&m, i, made)
 	d.assignLane(&m, cfg)
-	d.optional = optional
-	if last := len(c.parts) - 1; last >= 0 && c.parts[last].q == q {
+	c.address(&d, b, to.q, optional)
+	if to.deadLetter {
+		d.from = fromDeadLetter
+	} else if to.redirectable {
+		d.from, d.redirectable, c.list.redirectable = fromCopy, true, true
+	}
+	if last := len(c.parts) - 1; last >= 0 && c.parts[last].q == to.q {
 		c.parts[last].pending = append(c.parts[last].pending, d)
 		c.list.copies++
 	} else {
-		c.parts = append(c.parts, queueOps{q: q, pending: append(make([]pendingMessage, 0, len(c.msgs)-i), d)})
+		c.parts = append(c.parts, queueOps{q: to.q, pending: append(make([]pendingMessage, 0, len(c.msgs)-i), d)})
 	}
-	return nil
+	// Copies differ, so their memory must be limited while they are being made.
+	c.bytes += size
+	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.fromBacklog {
+		return c.list.deferLargest(slices.Concat(c.list.parts, c.parts))
+	}
+	return c.list.spend(int64(size / encodedBytesPerWork))
 }
 
-// count accounts for a copy of n bytes. Copies differ, so their memory must be limited while they are being made.
-func (c *subscriberCopies) count(b *binding, n int, optional bool) error {
-	if optional {
-		if c.optionalByPayer == nil {
-			c.optionalByPayer = make(map[string]int)
+// encode encodes m, which is made.Message as its queue needs it. It also returns the memory that the copy adds.
+func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessage, size int) {
+	key, inserted := largeCopy{made.Message, m.Group, m.DedupID}, len(made.Insertion.Text) > 0
+	if d, ok := c.large[key]; ok && !inserted {
+		size, _ = d.storedBytes()
+		return d, size
+	}
+	d = pendingMessage{id: NewMessageID(), at: c.base[i].at, copy: true, subscriber: true, op: int32(i)}
+	if inserted && c.common != nil && len(m.Body) >= minDetachBytes {
+		body := c.common[&m.Body[0]]
+		if body == nil || body.length != len(m.Body) {
+			body = newDetachedBody(m.Body)
+			c.common[&m.Body[0]], size = body, body.length
 		}
-		share := max(n, c.engine.commitBytes/c.engine.maxCopies) // the number of copies is limited too
-		c.optionalByPayer[b.payer] += share
-		c.optional += share
+		d.encodeDetached(*m, body, made.Insertion, c.engine.clock)
 	} else {
-		c.required += n
-		if c.required > c.engine.commitBytes+c.list.largest {
-			return fmt.Errorf("%w: the publish has too many copies for subscriptions", ErrTooLarge)
+		m.Body = made.Insertion.Apply(m.Body)
+		if body := c.msgs[i].Body; c.base[i].share != nil && len(body) == len(m.Body) && &body[0] == &m.Body[0] {
+			d.share = c.base[i].share
 		}
+		d.counted = int64(m.CountedBytes())
+		d.encode(m, c.engine.clock)
 	}
-	return c.list.spend(int64(n / encodedBytesPerWork))
-}
-
-// countDiscarded accounts for the work of forming a body for a copy of message i that no queue takes.
-func (c *subscriberCopies) countDiscarded(b *binding, i int, body []byte, optional bool) error {
-	switch original := c.msgs[i].Body; {
-	case len(body) == 0, len(original) > 0 && &body[0] == &original[0]:
-		return nil
-	case optional:
-		return c.count(b, len(body), true)
+	if made.SequenceAt > 0 {
+		d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
 	}
-	return c.list.spend(int64(len(body) / encodedBytesPerWork))
+	if len(m.Body) >= largeBodyBytes && !inserted {
+		if c.large == nil {
+			c.large = make(map[largeCopy]pendingMessage)
+		}
+		c.large[key] = d
+	}
+	return d, size + editOverhead + len(d.rec)
 }
 
 // eachOrdered calls visit for every pending message of a FIFO topic.
@@ -588,8 +639,12 @@ func (e *Engine) numberTopicMessages(parts []queueOps) {
 		}
 	})
 	eachOrdered(parts, func(d *pendingMessage) {
-		if at := len(d.rec) - int(d.sequenceFromEnd); d.sequenceFromEnd >= SequenceDigits {
-			d.order.seq.AppendPadded(d.rec[at:at])
+		buf := d.rec
+		if d.share != nil && d.share.detached != nil {
+			buf = d.share.detached
+		}
+		if at := len(buf) - int(d.sequenceFromEnd); d.sequenceFromEnd >= SequenceDigits {
+			d.order.seq.AppendPadded(buf[at:at])
 		}
 	})
 }

@@ -260,8 +260,8 @@ func TestCopiesThatAQueueCannotTakeAreDeadLettered(t *testing.T) {
 		_, err := n.try(core.Message{Body: []byte("a")}, core.Message{Body: []byte(x(4097))})
 		n.fails(err, core.ErrTooLarge)
 		n.holds("q", x(1024))
-		n.holds("dead", x(1025), "undeliverable")
-		n.discarded(discard.TooLarge, 1)
+		n.holds("dead", x(1025), x(4096), "undeliverable")
+		n.discardedNothing()
 	})
 }
 
@@ -270,7 +270,7 @@ func TestFullQueueFailsThePublishOnlyIfItsSubscriberMayPublish(t *testing.T) {
 		n.declare(settings.QueueConfig{MaxMessages: 1}, "full")
 		n.declare(settings.QueueConfig{}, "other", "dead")
 		n.setACL("user ann\nqueue all *\ntopic svc/#\n")
-		n.add("ann", tagged("full", "dead", ""))
+		n.add("ann", tagged("full", "missing", ""))
 		n.add("", tagged("other", "", ""))
 		n.send("a")
 		_, err := n.try(core.Message{Body: []byte("b")})
@@ -390,34 +390,6 @@ func TestBindingAndSubscriptionOfOneQueueBothCountTowardFanout(t *testing.T) {
 		s.User = ann.User()
 		_, err := ann.Subscribe(s, nil)
 		n.fails(err, core.ErrQuota)
-	})
-}
-
-func TestCostlySubscriptionUsesUpOnlyItsUsersSteps(t *testing.T) {
-	withService(t, func(n *serviceNode) {
-		n.declare(settings.QueueConfig{}, "ann", "bob")
-		var given []int
-		for _, user := range []string{"ann", "ann", "bob"} {
-			n.add(user, core.Subscription{Topic: serviceTopic, Queue: user, Cost: 7, Copy: func(o *core.Offer) core.Copy {
-				if o.Shared == nil {
-					o.Shared, given = true, nil
-				}
-				given = append(given, o.Steps)
-				o.Steps = 0
-				if user == "ann" {
-					o.Steps = -1
-				}
-				return core.Copy{Message: o.Message}
-			}})
-		}
-		n.send("a")
-		slices.Sort(given)
-		if len(given) != 3 || given[0] != 7 || given[1] <= 7 || given[1] != given[2] {
-			t.Errorf("the subscriptions got %v steps, want their cost and one allowance for each user", given)
-		}
-		n.holds("ann")
-		n.holds("bob", "a")
-		n.discarded(discard.TooCostly, 2)
 	})
 }
 

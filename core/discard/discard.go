@@ -25,7 +25,6 @@ const (
 	QueueDeleted                    // the stored queue, session or durable subscription was deleted or expired
 	SubscriptionEnded               // the memory queue of a subscription or connection was deleted
 	Corrupt                         // the stored message could not be decoded
-	TooCostly                       // the subscriber's subscriptions or selectors needed too much work for the message
 	Deleted                         // an operator deleted the message
 	Retention                       // the queue's retention period ended
 	NumReasons
@@ -35,7 +34,7 @@ const (
 func (r Reason) String() string {
 	return [NumReasons]string{
 		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
-		"queue_deleted", "subscription_ended", "corrupt", "too_costly", "deleted", "retention",
+		"queue_deleted", "subscription_ended", "corrupt", "deleted", "retention",
 	}[r]
 }
 

@@ -3,6 +3,7 @@ package message
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -33,12 +34,43 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 	binary.BigEndian.PutUint64(r[8:], uint64(s))
 }
 
-// Body extracts the body from a value that was read from storage. It fails if the version or length is wrong.
-func (r *BodyRef) Body(value []byte) ([]byte, error) {
-	if len(value) != 1+r.length() || value[0] != bodyVersion {
-		return nil, fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
+// LoadBody sets s.Body from the stored value that s.BodyRef locates. It fails if the version or length is wrong.
+//
+// Unstable: for use by the broker's own packages.
+func (s *Stored) LoadBody(value []byte) error {
+	if r := s.ref; len(value) != 1+r.length() || value[0] != bodyVersion {
+		return fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
 	}
-	return value[1:], nil
+	s.Body = value[1:]
+	if s.insertion != nil {
+		s.Body = s.insertion.Apply(s.Body)
+	}
+	return nil
+}
+
+// BodyValue returns the stored form of a shared body that consists of the given parts. The body is at its end.
+//
+// Unstable: for use by the broker's own packages.
+func BodyValue(parts ...[]byte) []byte {
+	return slices.Concat(append([][]byte{{bodyVersion}}, parts...)...)
+}
+
+// Insertion is the text by which one copy of a message differs from a body that it has in common with other copies.
+type Insertion struct {
+	At   int // offset in the common body, from 0 to its length
+	Text []byte
+}
+
+// Apply returns the body with the text inserted. It returns body itself if there is no text, and never modifies it.
+func (in Insertion) Apply(body []byte) []byte {
+	if len(in.Text) == 0 {
+		return body
+	}
+	return slices.Concat(body[:in.At], in.Text, body[in.At:])
+}
+
+func (in Insertion) append(b []byte) []byte {
+	return change.AppendBytes(binary.AppendUvarint(b, uint64(in.At)), in.Text)
 }
 
 // BodyRef returns the reference to the message's shared body, or nil if the body is stored inline.

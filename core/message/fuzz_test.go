@@ -33,6 +33,7 @@ func sampleRecords() [][]byte {
 	records = append(records, Reencode(&s, full.CountedBytes()))
 	shared := SharedRecord(records[0], len(full.Body))
 	RecordRef(shared).Set(7, 9)
+	records = append(records, DetachedRecord(AppendRecord(nil, &Message{}, ID{}, 0, 1, 2), 10, Insertion{At: 3, Text: []byte("x")}))
 	return append(records, shared, shared[:len(shared)-len(full.Body)-1])
 }
 

@@ -160,7 +160,8 @@ type Stored struct {
 	attributeCount int
 	// ref locates the body if the body is shared between queues and therefore stored outside the record. In that case,
 	// Body is nil until the body has been loaded.
-	ref *BodyRef
+	ref       *BodyRef
+	insertion *Insertion // how the body differs from the shared one, or nil
 }
 
 // SizeBytes returns the size of the body and the encoded attributes.
@@ -172,6 +173,9 @@ func (s *Stored) SentBytes() int {
 	n := len(s.Body)
 	if s.ref != nil {
 		n = s.ref.length()
+		if s.insertion != nil {
+			n += len(s.insertion.Text)
+		}
 	}
 	for a := range s.AttributeViews {
 		if a.Name != HeaderFailureCause && a.Name != PropertyOriginalExpiration {

@@ -24,6 +24,7 @@ import (
 //	   recordTopic: topic
 //	   recordDeadLetter: reason (1), first time (8), prior receives (uvarint), source
 //	   recordAttributes: count (uvarint), then kind (1), name, type and value of each
+//	   recordInsertion: offset in the shared body (uvarint), text
 //	   body; with recordShared it is absent, but in memory the stored shared body may follow
 const (
 	recordVersion     = 6
@@ -40,6 +41,7 @@ const (
 	recordAttributes
 	recordTopic
 	recordShared
+	recordInsertion
 )
 
 // recordHeadBytes returns the offset of the optional fields.
@@ -194,19 +196,38 @@ func appendAttribute(b []byte, a *Attribute) []byte {
 //
 // Unstable: for use by the broker's own packages.
 func SharedRecord(rec []byte, length int) []byte {
-	at, head := recordHeadBytes(rec[1]), len(rec)-length
-	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
-	b = append(b, rec[:recordHeaderBytes]...)
+	head := len(rec) - length
+	b := appendWithRef(make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1), rec[:head], CountedBytes(rec), length)
+	return append(append(b, bodyVersion), rec[head:]...)
+}
+
+// DetachedRecord converts rec, which has no body, into a record that refers to a shared body of the given length. The
+// message's own body is that body with the insertion. The caller must fill in the body's location with BodyRef.Set.
+//
+// Unstable: for use by the broker's own packages.
+func DetachedRecord(rec []byte, length int, in Insertion) []byte {
+	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+2*binary.MaxVarintLen32+len(in.Text))
+	b = appendWithRef(b, rec, CountedBytes(rec)+int64(length+len(in.Text)), length)
+	if len(in.Text) == 0 {
+		return b
+	}
+	b[1] |= recordInsertion
+	return in.append(b)
+}
+
+// appendWithRef copies the part of a record before its body into the empty buffer b, and adds a BodyRef.
+func appendWithRef(b, head []byte, counted int64, length int) []byte {
+	at := recordHeadBytes(head[1])
+	b = append(b, head[:recordHeaderBytes]...)
 	b[1] |= recordShared
-	b = binary.BigEndian.AppendUint32(b, uint32(CountedBytes(rec)))
-	if rec[1]&recordExpires != 0 {
-		b = append(b, rec[at:at+recordTimeBytes]...)
+	b = binary.BigEndian.AppendUint32(b, uint32(counted))
+	if head[1]&recordExpires != 0 {
+		b = append(b, head[at:at+recordTimeBytes]...)
 		at += recordTimeBytes
 	}
 	b = append(b, make([]byte, BodyRefBytes-4)...)
 	b = binary.BigEndian.AppendUint32(b, uint32(length))
-	b = append(b, rec[at:head]...)
-	return append(append(b, bodyVersion), rec[head:]...)
+	return append(b, head[at:]...)
 }
 
 // RecordRef returns a pointer to the BodyRef within rec, or nil if the body is inline.
@@ -234,7 +255,7 @@ func Reencode(s *Stored, counted int) []byte {
 		counted: counted, // carried over from the original record
 		flags: flagIf(names > 0, recordNames) | flagIf(s.attributeCount > 0, recordAttributes) |
 			flagIf(s.DeadLetter.Reason != DeadLetterNone, recordDeadLetter) | flagIf(len(s.Topic) > 0, recordTopic) |
-			flagIf(s.ref != nil, recordShared),
+			flagIf(s.ref != nil, recordShared) | flagIf(s.ref != nil && s.insertion != nil, recordInsertion),
 	}
 	body := s.Body
 	if s.ref != nil {
@@ -259,6 +280,9 @@ func Reencode(s *Stored, counted int) []byte {
 		b = binary.AppendUvarint(b, uint64(s.attributeCount))
 	}
 	b = append(b, s.attributes...)
+	if h.flags&recordInsertion != 0 {
+		b = s.insertion.append(b)
+	}
 	if s.ref != nil {
 		return b
 	}
@@ -468,10 +492,15 @@ func Decode(rec []byte, s *Stored) error {
 		return fmt.Errorf("decode message record: %w", change.ErrCorrupt)
 	}
 	s.attributes = start[:len(start)-len(r.Rest)]
+	if rec[1]&recordInsertion != 0 {
+		at, text := r.Uvarint(), r.Bytes()
+		if r.Failed || s.ref == nil || at > uint64(s.ref.length()) {
+			return fmt.Errorf("message record has an invalid insertion: %w", change.ErrCorrupt)
+		}
+		s.insertion = &Insertion{At: int(at), Text: text}
+	}
 	if s.ref != nil && len(r.Rest) > 0 {
-		var err error
-		s.Body, err = s.ref.Body(r.Rest)
-		return err
+		return s.LoadBody(r.Rest)
 	}
 	if s.ref == nil {
 		s.Body = r.Rest

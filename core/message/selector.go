@@ -49,14 +49,15 @@ func NewSelectorEnv() *SelectorEnv {
 	return x
 }
 
-// ErrSelectorWork reports that a subscriber's selectors needed too much work for one message.
-var ErrSelectorWork = fmt.Errorf("%w: selectors need too much work for the headers of a message, which was skipped; use fewer LIKE conditions", quota.ErrQuota)
+// ErrSelectorWork reports that [Stored.Selected] needed too much work for one message.
+var ErrSelectorWork = fmt.Errorf("%w: the selector needs too much work for the headers of a message; use fewer LIKE conditions", quota.ErrQuota)
 
 // attributesPerStep is how many attributes a lookup can pass in one step.
 const attributesPerStep = 4
 
-// ExtraSteps returns the work that one user's selectors together may do for the current message, in addition to their
-// cost. It grows with the attributes, so that no message can exceed the limit of a few ordinary selectors.
+// ExtraSteps returns the work that one user's selectors together may do for the current message while other users
+// wait, in addition to their cost.
+// It grows with the attributes, so that no message can exceed the limit of a few ordinary selectors.
 func (x *SelectorEnv) ExtraSteps() int { return ExtraSteps(len(x.s.attributes) + len(x.s.Topic)) }
 
 // ExtraSteps is like [SelectorEnv.ExtraSteps] for filters that can test the given number of bytes.

@@ -15,7 +15,7 @@ const (
 	MaxDelay          = 365 * 24 * time.Hour
 )
 
-// ScheduledPrefix is the queue name prefix that the core reserves for delayed topic messages.
+// ScheduledPrefix is the queue name prefix that the core reserves for topic messages whose copies it makes later.
 const ScheduledPrefix = "$scheduled/"
 
 // DefaultRetention is the retention period that DefaultQueueConfig sets.

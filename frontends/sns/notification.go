@@ -19,6 +19,7 @@ import (
 	_ "crypto/sha1" // for signature version 1
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/sns/filter"
 )
@@ -37,8 +38,6 @@ const (
 	encodingAttribute = "LeaseMQ.BodyEncoding"
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
 	headerAttribute = "x-amz-sns-"
-	// maxParsedBytes limits the memory of the JSON that filter policies test in one message; see filter.ParsedBytes.
-	maxParsedBytes = 16 << 20
 )
 
 // notification holds the work that the subscriptions of a topic share for one message. It is the Shared field of a
@@ -47,23 +46,20 @@ type notification struct {
 	*core.Offer
 	subject    string
 	attributes []core.Attribute // the user attributes, without the subject
-	byName     filter.Document  // the same attributes, for filter policies; made on demand
+	byName     *filter.Document // the same attributes, for filter policies; made on demand
 	variants   []*variant
-
-	parsedBytes        int  // estimated memory of all documents
-	attributesTooLarge bool // byName would exceed maxParsedBytes
 }
 
 // variant is the message as the subscriptions of one or more protocols see it. Its fields are made on demand.
 type variant struct {
 	protocol string // empty for the default text
 	text     []byte
-	document filter.Document
+	document *filter.Document
 	parsed   bool // document is valid
-	tooLarge bool // document would exceed maxParsedBytes
 	raw      *core.Message
-	// The parts of the envelope before and after the fields that depend on the subscription.
-	head, tail []byte
+	// envelope lacks the fields that depend on the subscription, which belong at the offset urlsAt.
+	envelope   *core.Message
+	urlsAt     int
 	sequenceAt int
 }
 
@@ -87,8 +83,7 @@ func newNotification(o *core.Offer) *notification {
 // core calls it as the subscription's Copy function.
 func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	if o.Message.SizeBytes() > maxMaxBytes+maxSubjectBytes { // a delayed message may be older than its topic
-		o.Steps = -1
-		return core.Copy{}
+		return core.Copy{Message: o.Message, Undeliverable: true}
 	}
 	n, _ := o.Shared.(*notification)
 	if n == nil {
@@ -104,11 +99,7 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 		c.Message = n.bare(v)
 		c.Undeliverable = sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes
 	} else {
-		if v.head == nil && !isFIFO(sub.Topic) {
-			c.Work = signatureWork
-		}
-		c.Message = n.envelope(s, sub, v)
-		c.SequenceAt = v.sequenceAt
+		c = n.envelope(sub, v, s.signer.Load())
 	}
 	if sub.isHTTP() {
 		c.Message = new(withHeaders(*c.Message, typeNotification, o.Message.ID, sub.raw))
@@ -116,47 +107,26 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	return c
 }
 
-// document returns what the subscription's filter policy tests.
-func (n *notification) document(sub *subscription, v *variant) filter.Document {
+// document returns what the subscription's filter policy tests. Each text is parsed once for all subscriptions.
+func (n *notification) document(sub *subscription, v *variant) *filter.Document {
 	if sub.Attributes[attrFilterScope] == scopeBody {
-		if !v.parsed && n.mayParse(&v.tooLarge, v.text) {
+		if !v.parsed && n.Reserve(filter.ParsedBytes(v.text)) {
 			v.document, v.parsed = filter.ParseBody(v.text), true
 		}
 		return v.document
 	}
 	if n.byName == nil {
-		var arrays [][]byte
 		for _, a := range n.attributes {
-			if a.Type == "String.Array" {
-				arrays = append(arrays, a.Value)
+			if a.Type == "String.Array" && !n.Reserve(filter.ParsedBytes(a.Value)) {
+				return nil
 			}
 		}
-		if !n.mayParse(&n.attributesTooLarge, arrays...) {
-			return nil
-		}
-		n.byName = make(filter.Document, len(n.attributes))
+		n.byName = new(filter.Document)
 		for _, a := range n.attributes {
 			n.byName.AddAttribute(a.Name, a.Type, a.Value)
 		}
 	}
 	return n.byName
-}
-
-// mayParse reserves the memory for parsing JSON texts. If they need too much, it sets *tooLarge, and the subscription misses
-// the message as if its policy had needed too many steps.
-func (n *notification) mayParse(tooLarge *bool, texts ...[]byte) bool {
-	size := 0
-	for i := 0; i < len(texts) && !*tooLarge; i++ {
-		size += filter.ParsedBytes(texts[i])
-		*tooLarge = n.parsedBytes+size > maxParsedBytes
-	}
-	if *tooLarge {
-		n.Steps = -1
-	} else if n.Reserve(size) {
-		n.parsedBytes += size
-		return true
-	}
-	return false
 }
 
 // bare returns the message for raw delivery.
@@ -171,26 +141,22 @@ func (n *notification) bare(v *variant) *core.Message {
 	return v.raw
 }
 
-// envelope returns the message whose body is the JSON envelope for a subscription.
-func (n *notification) envelope(s *service, sub *subscription, v *variant) *core.Message {
-	key := s.signer.Load()
-	if v.head == nil {
+// envelope returns the copy whose body is the JSON envelope for a subscription.
+func (n *notification) envelope(sub *subscription, v *variant, key *signer) (c core.Copy) {
+	signed := !isFIFO(sub.Topic)
+	if v.envelope == nil {
 		n.prepare(v, sub.topic.settings.Load(), key)
+		if signed {
+			c.Work = signatureWork
+		}
 	}
-	body := append(make([]byte, 0, len(v.head)+len(v.tail)+2*len(sub.URLBase)+len(sub.arn)+160), v.head...)
-	if !isFIFO(sub.Topic) {
-		body = appendField(body, "SigningCertURL", sub.URLBase+key.path)
+	urls := make([]byte, 0, 2*len(sub.URLBase)+len(sub.arn)+160)
+	if signed {
+		urls = appendField(urls, "SigningCertURL", sub.URLBase+key.path)
 	}
-	body = appendField(body, "UnsubscribeURL", sub.URLBase+"/?Action=Unsubscribe&SubscriptionArn="+sub.arn)
-	m := n.Message
-	out := &core.Message{
-		Body: append(body, v.tail...), Origin: core.OriginSQS, Topic: m.Topic, Group: m.Group, DedupID: m.DedupID,
-		Priority: m.Priority, Delay: m.Delay, TTL: m.TTL, ExpiresAt: m.ExpiresAt,
-	}
-	if i := slices.IndexFunc(m.Attributes, func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }); i >= 0 {
-		out.Attributes = m.Attributes[i : i+1 : i+1]
-	}
-	return out
+	urls = appendField(urls, "UnsubscribeURL", sub.URLBase+"/?Action=Unsubscribe&SubscriptionArn="+sub.arn)
+	c.Message, c.SequenceAt, c.Insertion = v.envelope, v.sequenceAt, message.Insertion{At: v.urlsAt, Text: urls}
+	return c
 }
 
 // prepare makes the parts of the envelope that are the same for all subscriptions, including the signature.
@@ -205,16 +171,25 @@ func (n *notification) prepare(v *variant, t *topicSettings, key *signer) {
 		fields = append(fields, [2]string{"Subject", n.subject})
 	}
 	fields = append(fields, [2]string{"Message", text}, [2]string{"Timestamp", timestamp(time.UnixMilli(n.At))})
+	var body []byte
 	if isFIFO(t.Name) {
-		v.head = appendField(appendFields(fields), "SequenceNumber", strings.Repeat("0", core.SequenceDigits))
-		v.sequenceAt = len(v.head) - len(`"`) - core.SequenceDigits
+		body = appendField(appendFields(fields), "SequenceNumber", strings.Repeat("0", core.SequenceDigits))
+		v.sequenceAt = len(body) - len(`"`) - core.SequenceDigits
 	} else {
-		v.head = key.signed(fields, t)
+		body = key.signed(fields, t)
 	}
+	v.urlsAt = len(body)
 	if len(attributes) > 0 {
-		v.tail = appendAttributes([]byte(`,"MessageAttributes":{`), attributes)
+		body = appendAttributes(append(body, `,"MessageAttributes":{`...), attributes)
 	}
-	v.tail = append(v.tail, '}')
+	m := n.Message
+	v.envelope = &core.Message{
+		Body: append(body, '}'), Origin: core.OriginSQS, Topic: m.Topic, Group: m.Group, DedupID: m.DedupID,
+		Priority: m.Priority, Delay: m.Delay, TTL: m.TTL, ExpiresAt: m.ExpiresAt,
+	}
+	if i := slices.IndexFunc(m.Attributes, func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }); i >= 0 {
+		v.envelope.Attributes = m.Attributes[i : i+1 : i+1]
+	}
 }
 
 // appendAttributes appends the members and the end of the envelope's MessageAttributes.

@@ -65,9 +65,9 @@ type outboxRunner struct {
 }
 
 // declareOutbox creates the queue of an outbox. Like the queue of a durable subscription, it does not make publishers wait
-// when its user runs out of space.
+// when its user runs out of space. It has no retention period, because only the delivery policy may end the attempts.
 func declareOutbox(ctx context.Context, c *core.Client, name string) error {
-	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
 	cfg.Overflow, cfg.Charge = settings.OverflowDropOldest, settings.ChargeNone
 	_, _, err := c.Declare(ctx, name, cfg)
 	return err

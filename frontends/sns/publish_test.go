@@ -6,6 +6,7 @@ import (
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -170,4 +171,73 @@ func TestFIFOTopic(t *testing.T) {
 	b.subscribe(b.topic("t.fifo", "@ContentBasedDeduplication=true"), "standard", raw)
 	send("d", "g")
 	b.holds("standard", "d")
+}
+
+// jsonStrings returns the elements of a JSON array, formatted with the numbers from 0 to n-1.
+func jsonStrings(format string, n int) string {
+	list := make([]string, n)
+	for i := range list {
+		list[i] = fmt.Sprintf(format, i)
+	}
+	return strings.Join(list, ",")
+}
+
+func TestEveryValidPolicyAndMessageIsDelivered(t *testing.T) {
+	for name, tc := range map[string]struct {
+		queues       int
+		policy, body string
+	}{
+		"many values":    {20, jsonStrings(`"w%d"`, 50), jsonStrings(`"x%d"`, 180)},
+		"long array":     {2, jsonStrings(`"w%d"`, 150), jsonStrings(`"x%d"`, 20_000)},
+		"many operators": {5, jsonStrings(`{"suffix":"w%d"}`, 150), jsonStrings(`"x%d"`, 20_000)},
+		"many objects":   {2, `"w49"`, strings.Repeat(`{"":0},`, 35_000) + "0"},
+		"large envelope": {200, `"w49"`, `"` + strings.Repeat("x", 250_000) + `"`},
+	} {
+		for _, user := range []string{"publisher", "reader"} {
+			t.Run(name+"/"+user, func(t *testing.T) {
+				b := (&broker{users: []string{"publisher", "reader"}}).start(t)
+				b.setACL("user publisher\ntopic all sns/#\nqueue all *\nuser reader\ntopic read sns/t\nqueue all q*\n")
+				topic, body := b.topic("t"), `{"skus":[`+tc.body+`,"w49"]}`
+				subs := make([]string, tc.queues)
+				for i := range subs {
+					b.queues(fmt.Sprint("q", i))
+					subs[i] = b.expect(b.as(user, "Subscribe", topic, "Protocol=sqs", fmt.Sprint("Endpoint=", queueARN, "q", i),
+						"@FilterPolicyScope=MessageBody", `@FilterPolicy={"skus":[`+tc.policy+`]}`), "200").get("SubscriptionArn")
+				}
+				b.call("Publish", topic, `Message={"skus":[`+tc.body+`]}`)
+				b.call("Publish", topic, "Message="+body)
+				for i, sub := range subs {
+					queue := fmt.Sprint("q", i)
+					var got []core.Delivery
+					b.eventually("a copy in "+queue, func() bool {
+						got = b.drain(queue)
+						return got != nil
+					})
+					if i%50 > 0 {
+						continue
+					}
+					var e envelope
+					b.ok(json.Unmarshal(got[0].Body, &e))
+					if len(got) > 1 || e.Message != body || !strings.HasSuffix(e.UnsubscribeURL, sub) {
+						t.Errorf("%s got %d bytes and the URL %s, want the message for its subscription", queue, len(e.Message), e.UnsubscribeURL)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestSharedFIFOEnvelopeHasItsSequenceNumber(t *testing.T) {
+	b := new(broker).start(t)
+	topic, queues := b.topic("t.fifo"), []string{"a.fifo", "b.fifo", "c.fifo", "d"}
+	for _, queue := range queues {
+		b.subscribe(topic, queue)
+	}
+	want := b.call("Publish", append(attribute(1, "n", "Number", "1"), topic, "Message="+strings.Repeat("x", 5000),
+		"MessageGroupId=g", "MessageDeduplicationId=1")...).get("SequenceNumber")
+	b.start(t)
+	for _, queue := range queues {
+		e := b.envelope(queue)
+		b.equal("envelope", []any{e.SequenceNumber, e.MessageAttributes}, "["+want+" map[n:{Number 1}]]")
+	}
 }

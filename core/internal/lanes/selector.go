@@ -116,7 +116,6 @@ type SelectorCursor struct {
 	bytes   int
 	full    bool // the cursor has exceeded the payer's memory, and tests no more messages
 	matched bool // selectorSet.Matches may refer to the cursor
-	overrun bool // a message was skipped because of its work limit, and no receive has reported that yet
 
 	// Lanes holds the cursor's state for each lane. A lane needs an entry only while it has matching messages, or
 	// messages that have not been tested yet.
@@ -341,7 +340,7 @@ func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *
 
 // CursorFor returns the cursor for a receive by the given user, creating and starting the cursor if needed. It returns
 // ErrOverLimit if the user has too many selectors, and an error that wraps quota.ErrQuota if the cursor has needed too
-// much memory or work.
+// much memory.
 func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*SelectorCursor, error) {
 	v, payer := ss.Cursors[sel.Text()], budget.Payer{User: user}
 	if v == nil {
@@ -353,11 +352,6 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 			ss.Cursors = make(map[string]*SelectorCursor)
 		}
 		ss.Cursors[sel.Text()], ss.index = v, nil
-	}
-	if v.overrun {
-		v.overrun = false
-		ss.waiters.signal(1, &v.Waiters, nil) // in case this receive was woken for a match
-		return nil, message.ErrSelectorWork
 	}
 	if v.full && v.payer != payer {
 		v.release() // two users have the same selector, so start again at this user's expense

@@ -3,6 +3,7 @@ package lanes
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/leasemq/broker/core/budget"
@@ -219,7 +220,6 @@ func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) 
 	pg.Paged.L.Lock()
 	if known {
 		cl.headSeq, cl.headMatches = s, matches || pg.Lanes.Expiry().Expired(times, pg.Dispatch.clock.Now())
-		cl.cursor.overrun = cl.cursor.overrun || test.overrun
 	}
 	return err
 }
@@ -276,7 +276,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if pg.Lanes.Closed || pg.QID != qid || !v.Started || cl != v.Lanes[cl.Lane] && cl != v.Due || cl.pos != from || !cl.Behind {
 		return nil
 	}
-	cl.pos, v.overrun = page.next, v.overrun || page.test.overrun
+	cl.pos = page.next
 	if cl.Lane == nil {
 		now := pg.Dispatch.clock.Now()
 		// Scan again if the page was full, or if more messages became due while it was being read.
@@ -321,7 +321,6 @@ type selectorTest struct {
 	cancel  <-chan struct{}
 	endTurn func() // nil unless the test has the user's turn
 	spent   int    // steps of the costly evaluations
-	overrun bool   // a message exceeded the work limit, and was treated as not matching
 }
 
 // turnSteps is the work after which a page ends, so that the user's other receives get their turn.
@@ -344,10 +343,9 @@ func (t *selectorTest) match(rec []byte) (matches, known bool, err error) {
 	if !t.takeTurn() {
 		return false, false, nil
 	}
-	limit := t.sel.Cost() + t.env.ExtraSteps()
-	t.env.Steps = limit
+	t.env.Steps = math.MaxInt
 	matches = t.env.Match(t.sel)
-	t.spent, t.overrun = t.spent+limit-t.env.Steps, t.overrun || t.env.Steps < 0
+	t.spent += math.MaxInt - t.env.Steps
 	return matches, true, nil
 }
 

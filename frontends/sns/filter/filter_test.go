@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -63,7 +64,7 @@ func TestOperators(t *testing.T) {
 	} {
 		policy := `{"k":[` + tc[0] + `]}`
 		checkBodies(t, policy, `{"k":%s}`, tc[1], tc[2])
-		if got := mustParse(t, policy, true).Match(Document{"other": "a"}, new(plentyOfSteps)); got != strings.Contains(policy, `"exists":false`) {
+		if got := mustParse(t, policy, true).Match(ParseBody([]byte(`{"other":"a"}`)), new(plentyOfSteps)); got != strings.Contains(policy, `"exists":false`) {
 			t.Errorf("policy %s: got %v for a missing key", policy, got)
 		}
 	}
@@ -107,7 +108,7 @@ func TestAttributeTypes(t *testing.T) {
 		{`"b"`, "String.Array", `b`, false},
 		{`"a"`, "Binary", "a", false},
 	} {
-		d := Document{}
+		d := new(Document)
 		d.AddAttribute("a.b", tc.dataType, []byte(tc.value)) // a dot is part of an attribute's name
 		if got := mustParse(t, `{"a.b":[`+tc.conditions+`]}`, false).Match(d, new(plentyOfSteps)); got != tc.want {
 			t.Errorf("%+v: got %v", tc, got)
@@ -168,7 +169,7 @@ func TestLimits(t *testing.T) {
 func TestMatchStopsWhenItRunsOutOfSteps(t *testing.T) {
 	long := `"` + strings.Repeat("x", 64<<10) + `"`
 	for _, tc := range [][2]string{
-		{`{"a":[2]}`, `{"a":` + ones(10_000) + `}`},
+		{`{"a":[{"prefix":"y"}]}`, `{"a":` + names("x", 10_000) + `}`},
 		{`{"a":{"b":[2]}}`, `{"a":[{}` + strings.Repeat(",{}", 10_000) + `]}`},
 		{`{"a":[{"wildcard":"*y*"}]}`, `{"a":` + long + `}`},
 		{`{"a":[{"anything-but":{"wildcard":"*y*"}}]}`, `{"a":` + long + `}`},
@@ -176,7 +177,7 @@ func TestMatchStopsWhenItRunsOutOfSteps(t *testing.T) {
 	} {
 		p := mustParse(t, tc[0], true)
 		steps := p.Cost()
-		p.Match(ParseBody([]byte(`{"a":{"b":1},"a.c":"x"}`)), &steps)
+		p.Match(ParseBody([]byte(`{"a":{"b":1},"c":"x"}`)), &steps)
 		if steps < 0 {
 			t.Errorf("%s: a small body needed %d steps more than Cost", tc[0], -steps)
 		}
@@ -194,10 +195,10 @@ func FuzzMatch(f *testing.F) {
 	f.Add(`{"$or":[{"a.b":[{"exists":false}]},{"c":{"d":[{"anything-but":{"wildcard":"*x"}}]}}]}`, `{"a":1,"a.b":2,"c.d":["x",{}]}`)
 	f.Add(`{"ip":[{"cidr":"10.0.0.0/8"},{"anything-but":[1,"a"]}]}`, `{"ip":"10.1.2.3"}`)
 	f.Fuzz(func(t *testing.T, policy, text string) {
-		attributes := Document{}
+		attributes := new(Document)
 		attributes.AddAttribute("a", "String.Array", []byte(text))
 		attributes.AddAttribute("b", "Number", []byte(text))
-		for body, d := range map[bool]Document{true: ParseBody([]byte(text)), false: attributes} {
+		for body, d := range map[bool]*Document{true: ParseBody([]byte(text)), false: attributes} {
 			p, err := Parse(policy, body)
 			if err != nil && !errors.Is(err, ErrNested) && !errors.As(err, new(SyntaxError)) {
 				t.Fatalf("Parse returned the undocumented error %v", err)
@@ -216,5 +217,55 @@ func FuzzMatch(f *testing.F) {
 				t.Fatalf("with one step too few, Match leaves %d", short)
 			}
 		}
+	})
+}
+
+// names returns an array of n different strings.
+func names(prefix string, n int) string {
+	list := make([]string, n)
+	for i := range list {
+		list[i] = fmt.Sprintf(`"%s%d"`, prefix, i)
+	}
+	return "[" + strings.Join(list, ",") + "]"
+}
+
+func TestWorkForExactValuesDoesNotGrowWithTheArray(t *testing.T) {
+	p := mustParse(t, `{"a":`+names("w", 150)+`}`, true)
+	steps := p.Cost() + 150*lookupSteps
+	if !p.Match(ParseBody([]byte(`{"a":[`+names("x", 20_000)+`,"w99"]}`)), &steps) {
+		t.Errorf("no match, with %d steps left", steps)
+	}
+}
+
+// FuzzParseBody checks that a policy finds every value that package json finds.
+func FuzzParseBody(f *testing.F) {
+	f.Add(` {"a" : [1, [true, null], "\u00e9\"", -2.5e3], "b":{"c.d":"x"}, "b.e":1, "z":1, "z":false}`)
+	f.Add("{\"a\":\"\xff\",\"\":[{\"\":0}]}")
+	f.Fuzz(func(t *testing.T, body string) {
+		var root map[string]any
+		d := ParseBody([]byte(body))
+		if json.Unmarshal([]byte(body), &root) != nil || root == nil {
+			return
+		}
+		var visit func(path []string, v any)
+		visit = func(path []string, v any) {
+			switch v := v.(type) {
+			case map[string]any:
+				for name, child := range v {
+					visit(append(path, name), child)
+				}
+			case []any:
+				for _, child := range v {
+					visit(path, child)
+				}
+			default:
+				key := strings.Join(path, ".")
+				policy, _ := json.Marshal(map[string][]any{key: {v}})
+				if p, err := Parse(string(policy), true); err == nil && strings.Count(key, ".") < maxDepth && !p.Match(d, new(plentyOfSteps)) {
+					t.Errorf("the policy %s does not match", policy)
+				}
+			}
+		}
+		visit(nil, root)
 	})
 }

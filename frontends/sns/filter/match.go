@@ -1,121 +1,16 @@
 package filter
 
 import (
-	"encoding/json"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/leasemq/broker/core/match"
 )
 
-// Document holds the values of a message that a policy can test. A nil Document matches no policy.
-type Document map[string]any
+// lookupSteps is the work of searching an object or an array.
+const lookupSteps = 4
 
-// AddAttribute adds a message attribute with a data type such as "Number" or "String.Array". Binary attributes and values
-// that are invalid for their type are left out.
-func (d Document) AddAttribute(name, dataType string, value []byte) {
-	var list []any
-	switch base, _, _ := strings.Cut(dataType, "."); {
-	case base == "Binary":
-	case base == "Number":
-		if n, err := strconv.ParseFloat(string(value), 64); err == nil {
-			d[name] = n
-		}
-	case dataType != "String.Array":
-		d[name] = string(value)
-	case json.Unmarshal(value, &list) == nil:
-		d[name] = list
-	}
-}
-
-// ParsedBytes estimates the memory that ParseBody or AddAttribute needs for a JSON text, which can be over 100 times the
-// length of the text.
-func ParsedBytes(text []byte) int {
-	const valueBytes, objectBytes, stackBytesPerLevel = 48, 384, 1 << 10
-	n, depth, deepest, dots := len(text), 0, 0, 0
-	for i := 0; i < len(text); i++ {
-		switch text[i] {
-		case '"':
-			for dots, i = 0, i+1; i < len(text) && text[i] != '"'; i++ {
-				if text[i] == '\\' {
-					i++
-				}
-				if i < len(text) && (text[i] == '.' || text[i] == 'u' && text[i-1] == '\\') { // \u002e is a dot too
-					dots++
-				}
-			}
-		case ':':
-			n += valueBytes + min(dots, maxDepth)*objectBytes
-		case '{':
-			n += objectBytes - valueBytes
-			fallthrough
-		case '[':
-			n, depth, deepest = n+valueBytes, depth+1, max(deepest, depth+1)
-		case '}', ']':
-			depth--
-		case ',':
-			n += valueBytes
-		}
-	}
-	return n + deepest*stackBytesPerLevel
-}
-
-// ParseBody returns the document for a message body, or nil if the body is not a JSON object.
-func ParseBody(body []byte) Document {
-	var d map[string]any
-	if json.Unmarshal(body, &d) != nil {
-		return nil
-	}
-	splitKeys(d)
-	return d
-}
-
-// splitKeys replaces every key such as "a.b" with nested objects.
-func splitKeys(v any) {
-	switch v := v.(type) {
-	case []any:
-		for _, element := range v {
-			splitKeys(element)
-		}
-	case map[string]any:
-		var dotted []string
-		for name, value := range v {
-			splitKeys(value)
-			if strings.Contains(name, ".") {
-				dotted = append(dotted, name)
-			}
-		}
-		slices.Sort(dotted)
-		for _, name := range dotted {
-			value := v[name]
-			delete(v, name)
-			insert(v, strings.SplitN(name, ".", maxDepth), value)
-		}
-	}
-}
-
-// insert stores a value under a path. Where the path has a value already, an array holds both.
-func insert(m map[string]any, path []string, value any) {
-	old, taken := m[path[0]]
-	if child, ok := old.(map[string]any); ok && len(path) > 1 {
-		insert(child, path[1:], value)
-		return
-	}
-	if len(path) > 1 {
-		child := make(map[string]any, 1)
-		insert(child, path[1:], value)
-		value = child
-	}
-	if list, ok := old.([]any); ok {
-		value = append(list, value)
-	} else if taken {
-		value = []any{old, value}
-	}
-	m[path[0]] = value
-}
-
-// Cost returns the steps that Match needs for a document without arrays or long strings. It is 0 for a nil Policy.
+// Cost returns the steps that Match needs for a document without arrays, long strings or keys with dots. It is 0 for
+// a nil Policy.
 func (p *Policy) Cost() int {
 	if p == nil {
 		return 0
@@ -125,52 +20,118 @@ func (p *Policy) Cost() int {
 
 // Match reports whether the policy accepts a message, and subtracts its work from *steps. If that becomes negative, Match
 // stops, and its result is meaningless.
-func (p *Policy) Match(d Document, steps *int) bool { return d != nil && p.root.match(d, steps) }
+func (p *Policy) Match(d *Document, steps *int) bool {
+	return d != nil && p.root.match([]view{{members: d.root}}, steps)
+}
 
-// match tests an object of the message, which is nil if the message lacks it.
-func (o *object) match(m map[string]any, steps *int) bool {
+// view is a part of an object of the message. The key "a.b" means the same as the key "b" in the object "a", so an object
+// can have its members in several places.
+type view struct {
+	members
+	skip int // length of the prefix, such as "a.", that all the names have
+}
+
+// below returns the members whose names continue with a field's name and a dot.
+func (v view) below(name string) view {
+	from, _ := v.search(v.skip, name+".")
+	to, _ := v.search(v.skip, name+"/") // the character after the dot
+	return view{v.members[from:to], v.skip + len(name) + 1}
+}
+
+// lookup returns the value of the named member.
+func (v view) lookup(name string) (any, bool) {
+	if i, ok := v.search(v.skip, name); ok {
+		return v.members[i].value, true
+	}
+	return nil, false
+}
+
+// match tests an object of the message, which has no views if the message lacks it.
+func (o *object) match(views []view, steps *int) bool {
 	for i := range o.fields {
 		f := &o.fields[i]
-		found, matched := false, false
-		if v, ok := m[f.name]; ok {
-			matched = f.match(v, &found, steps)
-		}
-		*steps--
-		if !found {
-			matched = f.missing || f.nested != nil && f.nested.match(nil, steps)
-		}
-		if !matched {
+		*steps -= max(len(views), 1) * f.lookupSteps()
+		if *steps < 0 || f.nested != nil && !f.matchNested(views, steps) || f.nested == nil && !f.matchValues(views, steps) {
 			return false
 		}
 	}
-	return o.alternatives == nil || slices.ContainsFunc(o.alternatives, func(a *object) bool { return a.match(m, steps) })
+	return o.alternatives == nil || slices.ContainsFunc(o.alternatives, func(a *object) bool { return a.match(views, steps) })
 }
 
-// match tests a value, or each element if it is an array. It sets *found if there is a value of the kind that f tests:
-// an object for nested keys, and anything else for conditions.
-func (f *field) match(v any, found *bool, steps *int) bool {
-	switch v := v.(type) {
-	case []any:
-		for _, element := range v {
-			*steps--
-			if *steps < 0 || f.match(element, found, steps) {
-				return *steps >= 0
+func (f *field) lookupSteps() int { return lookupSteps + len(f.name)/searchBytesPerStep }
+
+// matchNested tests the object with the field's name, or each object in an array with that name.
+func (f *field) matchNested(views []view, steps *int) bool {
+	var child []view
+	inArray := false
+	for _, v := range views {
+		switch value, _ := v.lookup(f.name); value := value.(type) {
+		case members:
+			child = append(child, view{members: value})
+		case elements:
+			_, objects := value.split()
+			element := make([]view, 1)
+			for i := 0; i < len(objects) && *steps >= 0; i++ {
+				element[0].members, inArray = objects[i].(members), true
+				if f.nested.match(element, steps) {
+					return true
+				}
 			}
 		}
-		return false
-	case map[string]any:
-		*found = *found || f.nested != nil
-		return f.nested != nil && f.nested.match(v, steps)
-	}
-	*found = *found || f.nested == nil
-	s, _ := v.(string)
-	for _, c := range f.conditions {
-		*steps--
-		if c.bytesPerStep > 0 {
-			*steps -= len(s) / c.bytesPerStep
+		if dotted := v.below(f.name); len(dotted.members) > 0 {
+			child = append(child, dotted)
 		}
-		if *steps < 0 || c.test(v) {
-			return *steps >= 0
+	}
+	return (child != nil || !inArray) && f.nested.match(child, steps)
+}
+
+// matchValues tests the value with the field's name, or each value in an array with that name. Objects do not count.
+func (f *field) matchValues(views []view, steps *int) bool {
+	found := false
+	for _, v := range views {
+		value, ok := v.lookup(f.name)
+		list, isArray := value.(elements)
+		if ok && !isArray {
+			list = elements{value}
+		}
+		list, _ = list.split()
+		found = found || len(list) > 0
+		if intersects(f.values, list, steps) || f.satisfiedBy(list, steps) {
+			return true
+		}
+	}
+	return f.missing && !found
+}
+
+// intersects reports whether two sets without objects have a value in common. It searches the larger one.
+func intersects(a, b elements, steps *int) bool {
+	if len(a) > len(b) {
+		a, b = b, a
+	}
+	for _, v := range a {
+		s, _ := v.(string)
+		*steps -= lookupSteps + len(s)/compareBytesPerStep
+		if *steps < 0 {
+			return false
+		}
+		if _, found := slices.BinarySearchFunc(b, v, compareValues); found {
+			return true
+		}
+	}
+	return false
+}
+
+// satisfiedBy reports whether one of the values meets one of the field's conditions.
+func (f *field) satisfiedBy(values elements, steps *int) bool {
+	for _, c := range f.conditions {
+		for _, v := range values {
+			*steps--
+			if s, ok := v.(string); ok && c.bytesPerStep > 0 {
+				*steps -= len(s) / c.bytesPerStep
+			}
+			if *steps < 0 || c.test(v) {
+				return *steps >= 0
+			}
 		}
 	}
 	return false

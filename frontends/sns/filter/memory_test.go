@@ -16,8 +16,9 @@ func TestParsedBytesCoversTheDocument(t *testing.T) {
 		d := ParseBody(body)
 		runtime.GC()
 		runtime.ReadMemStats(&after)
-		if used, estimate := int(after.HeapAlloc-before.HeapAlloc), ParsedBytes(body); d == nil || estimate < used || estimate > 5*used {
-			t.Errorf("items like %s use %d bytes, but the estimate is %d", item, used, estimate)
+		runtime.KeepAlive(d)
+		if used, estimate := int(after.HeapAlloc-before.HeapAlloc), ParsedBytes(body); d == nil || estimate < used || used > 15*len(body) {
+			t.Errorf("%d bytes of items like %s use %d bytes, and the estimate is %d", len(body), item, used, estimate)
 		}
 	}
 }

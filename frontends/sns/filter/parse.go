@@ -48,10 +48,11 @@ type object struct {
 	alternatives []*object // from "$or"
 }
 
-// field holds either nested keys or a list of conditions, of which one must be true.
+// field holds either nested keys or a list of values and conditions, of which one must match.
 type field struct {
 	name       string
 	nested     *object
+	values     elements
 	conditions []condition
 	missing    bool // the list has {"exists": false}
 }
@@ -127,7 +128,7 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 			return nil, 0, err
 		}
 		combinations = min(combinations*n, maxCombinations+1)
-		if f.nested != nil || f.conditions != nil || f.missing {
+		if f.nested != nil || f.values != nil || f.conditions != nil {
 			o.fields = append(o.fields, p.split(f))
 		}
 	}
@@ -181,7 +182,7 @@ func (p *parser) split(f field) field {
 	if p.body {
 		names = strings.SplitN(f.name, ".", maxDepth)
 	}
-	p.cost += len(names)
+	p.cost += len(names)*lookupSteps + len(f.name)/searchBytesPerStep
 	f.name = names[len(names)-1]
 	for _, name := range slices.Backward(names[:len(names)-1]) {
 		f = field{name: name, nested: &object{fields: []field{f}}}
@@ -194,25 +195,27 @@ func (p *parser) list(f *field, list []any) error {
 		return invalid("Empty arrays are not allowed")
 	}
 	for _, v := range list {
-		c := condition{test: func(have any) bool { return have == v }}
 		switch v := v.(type) {
 		case []any:
 			return invalid("Match value must be String, number, true, false, or null")
-		case string:
-			p.cost += len(v) / compareBytesPerStep
 		case map[string]any:
 			name, argument, err := onlyKey(v)
-			if err == nil {
-				c, err = p.operator(name, argument)
+			if err != nil {
+				return err
 			}
+			c, err := p.operator(name, argument)
 			if err != nil {
 				return err
 			}
 			f.missing = f.missing || name == "exists" && argument == false
+			f.conditions = append(f.conditions, c)
+			p.cost++
+		default:
+			f.values = append(f.values, v)
 		}
-		f.conditions = append(f.conditions, c)
-		p.cost++
 	}
+	slices.SortFunc(f.values, compareValues)
+	p.cost += lookupSteps
 	return nil
 }
 

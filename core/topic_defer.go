@@ -1,0 +1,468 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/loglimit"
+)
+
+// A publish normally stores all its copies in one commit. If one user's subscriptions need too much work or space for
+// that, the publish defers them: it stores the message once in that user's backlog queue, and a background worker makes
+// the user's copies. Until the backlog is empty, all publishes defer that user's subscriptions, which preserves the order.
+// See ADR 30.
+const (
+	backlogQueue = settings.ScheduledPrefix + "copies" // see userQueueName
+	// deferredAttribute names the system attribute of a backlog entry; see encodeDeferred.
+	deferredAttribute = "deferred-publish"
+
+	maxActiveBacklogs = 4                     // workers that may hold messages at the same time
+	backlogTurn       = 50 * time.Millisecond // after this time, a worker lets the others run
+	backlogBatch      = 256
+	backlogStepBytes  = 2 << 20 // estimated size of the copies in one of a worker's commits
+	backlogStepWork   = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
+
+	// Under steady traffic a backlog is never empty, because some entries are not durable yet. When a worker has kept up
+	// for backlogCaughtUp, publishers therefore wait up to backlogPause for it to finish.
+	backlogCaughtUp = 5 * time.Second
+	backlogPause    = 250 * time.Millisecond
+)
+
+// backlogTable holds the backlogs of the users whose subscriptions are deferred.
+type backlogTable struct {
+	client  *Client       // acts as the broker
+	active  chan struct{} // semaphore of size maxActiveBacklogs
+	count   atomic.Int32  // len(byQueue)
+	started atomic.Uint64 // number of backlogs that have begun
+
+	deferWarning, errorWarning loglimit.Limiter
+
+	mu      sync.Mutex // no queue is locked while mu is held
+	byQueue map[string]*backlog
+}
+
+// backlog is the shared state of one user's backlog queue and its worker.
+type backlog struct {
+	queue  string
+	wakeup chan struct{}
+
+	// These fields are guarded by backlogTable.mu.
+	joined, left uint64          // operations that have begun and finished adding entries
+	paused       <-chan struct{} // if not nil, closed when publishers may continue; see backlogPause
+}
+
+// resume starts a worker for each backlog queue of an earlier run.
+func (t *backlogTable) resume(e *Engine) error {
+	t.client = e.Client(e.broker.principal).Local()
+	t.client.Done = e.life.Hooks.Done()
+	t.active, t.byQueue = make(chan struct{}, maxActiveBacklogs), make(map[string]*backlog)
+	return e.store.Names(backlogQueue, "", func(name string, _ QID) bool {
+		t.leave(t.join(name, true))
+		return true
+	})
+}
+
+// join returns the backlog with the given queue, which then lasts at least until the caller calls leave. If there is
+// none, join starts one if start is set, and otherwise returns nil.
+func (t *backlogTable) join(queue string, start bool) *backlog {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if b := t.byQueue[queue]; b != nil && b.paused != nil {
+		paused := b.paused
+		t.mu.Unlock()
+		<-paused
+		t.mu.Lock()
+	}
+	b := t.byQueue[queue]
+	if b == nil {
+		if !start {
+			return nil
+		}
+		b = &backlog{queue: queue, wakeup: make(chan struct{}, 1)}
+		t.byQueue[queue] = b
+		t.count.Add(1)
+		t.started.Add(1)
+		t.client.engine.life.Background((&backlogWorker{table: t, backlog: b}).run)
+	}
+	b.joined++
+	return b
+}
+
+func (t *backlogTable) leave(b *backlog) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	b.left++
+	signal(b.wakeup)
+}
+
+// pause makes publishers that would join b wait until the channel is closed.
+func (t *backlogTable) pause(b *backlog, until <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	b.paused = until
+}
+
+// removeIfEmpty ends b and returns true, unless its queue has entries or may be about to get some.
+func (t *backlogTable) removeIfEmpty(b *backlog) bool {
+	t.mu.Lock()
+	left := b.left
+	t.mu.Unlock()
+	var entries int64
+	err := t.client.engine.withQueue(b.queue, func(q *queue) error {
+		entries = q.journal.state.Messages
+		return nil
+	})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if entries > 0 || err != nil && err != ErrNoQueue || b.joined != left {
+		return false
+	}
+	delete(t.byQueue, b.queue)
+	t.count.Add(-1)
+	return true
+}
+
+// deferrable reports whether b belongs to a client. The operator's bindings are never deferred.
+func (b *binding) deferrable() bool { return !b.operator && (b.users != nil || b.session != nil) }
+
+// deferUser defers a user's subscriptions. The operation must then start again, because it may have made some of their
+// copies already. The reason is for the log.
+func (l *queueOpsList) deferUser(user, reason string) {
+	if l.backlogs[user] != nil {
+		return
+	}
+	e := l.publisher.engine
+	l.restart = true
+	l.joinBacklog(user, true)
+	if e.backlogs.deferWarning.Allow() {
+		e.life.Log.Warn("delaying copies for costly subscriptions", "user", user, "reason", reason)
+	}
+}
+
+// joinBacklog reports whether the operation defers a user's subscriptions. See backlogTable.join for the start argument.
+func (l *queueOpsList) joinBacklog(user string, start bool) bool {
+	if l.backlogs[user] != nil {
+		return true
+	}
+	b := l.publisher.engine.backlogs.join(userQueueName(backlogQueue, user), start)
+	if b == nil {
+		return false
+	}
+	if l.backlogs == nil {
+		l.backlogs = make(map[string]*backlog)
+	}
+	l.backlogs[user] = b
+	return true
+}
+
+// deferLargest shrinks an operation that has too many copies, by deferring the users whose copies take the most space. It
+// returns errRetry, or ErrTooLarge if no user is left for whom that would save space. The publisher's own subscriptions
+// are not deferred, because the publisher can send less at a time.
+func (l *queueOpsList) deferLargest(parts []queueOps) error {
+	const entryBytes = 1 << 10 // generous estimate for a backlog entry
+	sharers, savings, firstQueue, largest := countSharers(parts), make(map[string]int), make(map[string]*queue), 0
+	for i := range parts {
+		for j := range parts[i].pending {
+			d := &parts[i].pending[j]
+			if d.via == nil || !d.via.deferrable() || l.owns(d.via) {
+				continue
+			}
+			n, user := copyBytes, d.via.payer
+			if size, body := d.storedBytes(); parts[i].q.memory == nil {
+				n = max(n, size)
+				if body != nil && !body.sharedBy(sharers[body]) {
+					n += body.length
+				}
+			}
+			firstQueue[user] = cmp.Or(firstQueue[user], parts[i].q)
+			if firstQueue[user] == parts[i].q {
+				n = max(n-entryBytes, 0)
+			}
+			savings[user] += n
+			largest = max(largest, savings[user])
+		}
+	}
+	if largest == 0 {
+		return fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
+	}
+	for user, n := range savings {
+		if n > largest/2 {
+			l.deferUser(user, "size of the copies")
+		}
+	}
+	return errRetry
+}
+
+// splitDeferred separates the bindings of deferred users from the others. For each such user, the map says whether one
+// of the bindings may make the publish fail.
+func (l *queueOpsList) splitDeferred(bindings []*binding, topic string) (_ []*binding, deferred map[string]bool) {
+	e := l.publisher.engine
+	if e.backlogs.count.Load() == 0 {
+		return bindings, nil
+	}
+	deferred, current := make(map[string]bool), make(map[string]bool)
+	return slices.DeleteFunc(bindings, func(b *binding) bool {
+		if !b.deferrable() || current[b.payer] {
+			return false
+		}
+		if !l.joinBacklog(b.payer, false) {
+			current[b.payer] = true
+			return false
+		}
+		deferred[b.payer] = deferred[b.payer] || b.session == nil && b.mayBlock(e, topic)
+		return true
+	}), deferred
+}
+
+// addBacklogEntries adds an entry for each message to the backlog of each user in a result of splitDeferred.
+//
+// The body of an entry is the message's record, followed by its sequence number on a FIFO topic, or else by zeros. The
+// users share that body, so a large message is stored once, including its attributes.
+func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred map[string]bool) ([]queueOps, error) {
+	bodies := make([]*sharedBody, len(f.msgs))
+	for user, mayBlock := range deferred {
+		q, _, err := l.internalQueue(l.backlogs[user].queue, settings.QueueConfig{InOrder: true})
+		if err != nil {
+			return nil, err
+		}
+		p := queueOps{q: q}
+		for i := range f.msgs {
+			if f.msgs[i].Delay > 0 {
+				continue
+			}
+			base := &f.base[i]
+			if bodies[i] == nil {
+				bodies[i] = newDetachedBody(base.rec, Seq(0).AppendPadded(nil))
+				l.deferredBytes += bodies[i].length
+			}
+			m := Message{Attributes: []Attribute{encodeDeferred(user, f.publish, &f.msgs[i])}}
+			d := pendingMessage{
+				id: base.id, at: base.at, op: base.op, sequenceFromEnd: SequenceDigits,
+				copy: true, subscriber: true, optional: !mayBlock || f.publish.SkipFull,
+			}
+			d.encodeDetached(m, bodies[i], message.Insertion{}, f.engine.clock)
+			p.pending = append(p.pending, d)
+		}
+		if len(p.pending) > 0 {
+			parts = append(parts, p)
+			l.copies += len(p.pending) - 1
+		}
+	}
+	return parts, l.spend(int64(len(deferred) * len(f.msgs)))
+}
+
+// deferredPublish is the part of a TopicPublish that only a backlog's worker sets.
+type deferredPublish struct {
+	user     string
+	at       int64      // time of the original publish
+	seq      Seq        // sequence number on a FIFO topic
+	bindings []*binding // the bindings to serve in this commit
+}
+
+// encodeDeferred encodes what a message's record lacks: four flags as bytes, and four length-prefixed strings.
+func encodeDeferred(user string, p *TopicPublish, m *Message) Attribute {
+	var value []byte
+	for _, flag := range []bool{p.Unreliable, p.SkipFull, p.ownerOnly, m.Delay == Immediately} {
+		value = change.AppendBool(value, flag)
+	}
+	for _, s := range []string{user, p.From, p.About.Queue, p.About.Topic} {
+		value = change.AppendString(value, s)
+	}
+	return Attribute{Kind: AttributeSystem, Name: deferredAttribute, Value: value}
+}
+
+// decodeDeferred rebuilds a publish from a backlog entry. It returns nil if the message is not such an entry.
+func decodeDeferred(entry *Stored) *TopicPublish {
+	var s Stored
+	options, end := slices.Collect(entry.Attributes), len(entry.Body)-SequenceDigits
+	if len(options) != 1 || options[0].Kind != AttributeSystem || options[0].Name != deferredAttribute ||
+		end < 0 || message.Decode(entry.Body[:end], &s) != nil {
+		return nil
+	}
+	m := republished(&s)
+	// A clock reset changes the entry's time but not those in its body, so only their difference is valid.
+	switch ttl := s.ExpiresAt - s.EnqueuedAt; {
+	case s.ExpiresAt == 0:
+	case ttl < 0:
+		m.ExpiresAt = 1
+	case ttl == 0:
+		m.ExpiresAt, m.TTL = 0, TTLImmediate
+	case ttl < math.MaxInt64/int64(time.Millisecond):
+		m.ExpiresAt, m.TTL = 0, time.Duration(ttl)*time.Millisecond
+	}
+	r := change.Reader{Rest: options[0].Value}
+	p := &TopicPublish{Topic: string(s.Topic), Unreliable: r.Byte() == 1, SkipFull: r.Byte() == 1, ownerOnly: r.Byte() == 1}
+	if r.Byte() == 1 {
+		m.Delay = Immediately
+	}
+	seq, err := strconv.ParseUint(string(entry.Body[end:]), 10, 64)
+	p.Messages, p.deferred = []Message{m}, &deferredPublish{user: string(r.Bytes()), at: entry.EnqueuedAt, seq: Seq(seq)}
+	p.From, p.About = string(r.Bytes()), Target{Queue: string(r.Bytes()), Topic: string(r.Bytes())}
+	if err != nil || r.Failed {
+		return nil
+	}
+	return p
+}
+
+// backlogWorker makes the copies for the entries of one backlog, in order.
+type backlogWorker struct {
+	table   *backlogTable
+	backlog *backlog
+	owner   *Owner
+	// progress is set while an entry takes several commits. It holds the entry's sequence number (8 bytes) and the name of
+	// the last queue that has its copy. Each commit stores it in a record, so that a restart repeats no copy.
+	progress []byte
+	loaded   bool // progress has been read from that record
+}
+
+func (w *backlogWorker) run() {
+	t, b := w.table, w.backlog
+	e := t.client.engine
+	w.owner = t.client.NewOwner()
+	ctx, endPause := context.WithCancel(e.life.Hooks)
+	defer endPause()
+	defer func() { _ = t.client.ReleaseOwner(w.owner, nil) }() // after an error, the engine has stopped
+	for behindAt := time.Now(); !e.life.Stopped() && !e.life.IsDraining(); {
+		t.active <- struct{}{}
+		received, finished, err := w.takeTurn(ctx)
+		<-t.active
+		switch {
+		case err != nil && !e.life.Stopped():
+			if t.errorWarning.Allow() {
+				e.life.Log.Warn("cannot make delayed copies; retrying", "queue", b.queue, "error", err)
+			}
+			e.life.Sleep(time.Second, nil)
+			behindAt = time.Now()
+		case finished < received || received == backlogBatch:
+			behindAt = time.Now()
+		case t.removeIfEmpty(b):
+			return
+		case received == 0:
+			e.life.Sleep(time.Second, b.wakeup)
+			e.seq.flush()
+		case time.Since(behindAt) > backlogCaughtUp:
+			pause, cancel := context.WithCancel(ctx)
+			time.AfterFunc(backlogPause, cancel)
+			t.pause(b, pause.Done())
+			behindAt = time.Now()
+		}
+	}
+}
+
+// takeTurn receives a batch of entries, and works on them for about backlogTurn. It returns the others to the queue.
+func (w *backlogWorker) takeTurn(ctx context.Context) (received, finished int, err error) {
+	c, queue := w.table.client, w.backlog.queue
+	if !w.loaded {
+		if w.progress, err = c.Record(ctx, queue); err != nil {
+			return 0, 0, err
+		}
+		w.loaded = true
+	}
+	entries, err := c.Receive(ctx, queue, ReceiveOptions{Max: backlogBatch, MaxBytes: backlogStepBytes, Owner: w.owner}, nil)
+	if errors.Is(err, ErrNoQueue) {
+		return 0, 0, nil
+	}
+	for began := time.Now(); err == nil && finished < len(entries) && time.Since(began) < backlogTurn; {
+		var done bool
+		if done, err = w.step(&entries[finished]); done {
+			finished++
+		}
+	}
+	var rest []Settlement
+	for _, d := range entries[finished:] {
+		rest = append(rest, Settlement{Receipt: d.Receipt, Action: SettleUnseen})
+	}
+	if rest != nil {
+		settleEventually(c, queue, rest...)
+		c.engine.seq.flush() // so that the next receive starts with these entries
+	}
+	return len(entries), finished, err
+}
+
+// step commits the next copies of an entry. If they are the last, it deletes the entry in the same commit and returns true.
+func (w *backlogWorker) step(entry *Delivery) (done bool, err error) {
+	c, queue := w.table.client, w.backlog.queue
+	tx := c.Begin()
+	tx.alreadyStored = true
+	p := decodeDeferred(&entry.Stored)
+	if p == nil {
+		err = settleAndCommit(tx, queue, Settlement{Receipt: entry.Receipt, Action: SettleDeadLetter})
+		return err == nil, err
+	}
+	seq := string(binary.BigEndian.AppendUint64(nil, uint64(entry.Seq)))
+	after, resumed := strings.CutPrefix(string(w.progress), seq)
+	if !resumed {
+		after = ""
+	}
+	last, err := c.engine.chooseDeferred(p, after)
+	if err != nil {
+		return false, err
+	}
+	tx.copies = 1
+	err = tx.add(txOp{topic: p}, 1)
+	var progress []byte
+	var settlements []Settlement
+	if last != "" {
+		progress = []byte(seq + last)
+	} else {
+		settlements = append(settlements, Settlement{Receipt: entry.Receipt})
+	}
+	if progress != nil || w.progress != nil {
+		tx.records = append(tx.records, txRecord{queue, progress})
+	}
+	if err == nil {
+		err = settleAndCommit(tx, queue, settlements...)
+	}
+	if err != nil {
+		return false, err
+	}
+	w.progress = progress
+	return progress == nil, nil
+}
+
+// chooseDeferred sets the bindings that the next commit for a deferred publish serves. It takes them in the order of
+// their queues' names, starting after the given one. It returns the last of those names, or "" if no binding is left.
+func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ error) {
+	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
+		return "", err
+	}
+	d, m := p.deferred, &p.Messages[0]
+	var own []*binding
+	for _, b := range e.servedBindings(e.matchingBindings(nil, p), p) {
+		if b.describesTopic() {
+			d.bindings = append(d.bindings, b)
+		} else if b.deferrable() && b.payer == d.user && b.Queue > after {
+			own = append(own, b)
+		}
+	}
+	slices.SortFunc(own, func(a, b *binding) int { return strings.Compare(a.Queue, b.Queue) })
+	headerBytes := m.CountedBytes() - len(m.Body) + len(p.Topic)
+	var bytes, work int
+	for _, b := range own {
+		if b.Queue != last && (bytes > backlogStepBytes || work > backlogStepWork) {
+			return last, nil
+		}
+		d.bindings, last = append(d.bindings, b), b.Queue
+		bytes += headerBytes + minDetachBytes
+		// A filter's cost assumes values of up to 256 bytes.
+		if b.subscribed != nil {
+			work += b.subscribed.Cost * (1 + (headerBytes+len(m.Body))/256)
+		} else {
+			work += b.sel.Cost() * (1 + headerBytes/256)
+		}
+	}
+	return "", nil
+}
