@@ -104,19 +104,52 @@ func (l *link) prepare(ctx context.Context) error {
 	return err
 }
 
-// declare creates a missing queue as a frontend would. A queue with a binding gets the limits of a durable subscription.
+// queueConfig returns the defaults of a queue that the link creates. A topic link's queue has no size limit, unless
+// auto_create_queue chooses to drop messages: by default, an outage must neither discard messages nor make publishes fail.
+func (l *link) queueConfig(name string) settings.QueueConfig {
+	cfg := settings.ImplicitQueueConfig(name, false)
+	if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
+		l.host.NewQueue(name, &cfg)
+	}
+	if name == l.topicQueue() {
+		if cfg.Overflow != settings.OverflowDropOldest {
+			cfg.MaxMessages, cfg.MaxBytes = 0, 0
+		}
+		cfg.MaxMessageBytes = 0
+		cfg.SaveDefaults()
+	}
+	return cfg
+}
+
+// replaceDefaultLimits gives a stored queue the size limits of from, except those that an operator has set on the queue.
+func replaceDefaultLimits(cfg, from *settings.QueueConfig) {
+	if !slices.Contains(cfg.Explicit, "max_messages") {
+		cfg.MaxMessages = from.MaxMessages
+	}
+	if !slices.Contains(cfg.Explicit, "max_size") {
+		cfg.MaxBytes = from.MaxBytes
+	}
+	if !slices.Contains(cfg.Explicit, "overflow") {
+		cfg.Overflow = from.Overflow
+	}
+	if cfg.Defaults != nil {
+		cfg.Defaults = new(*cfg.Defaults)
+		replaceDefaultLimits(cfg.Defaults, from)
+	}
+}
+
+// declare creates a missing queue as a frontend would. It also keeps a topic link's stored queue from dropping messages
+// because of a default that no longer applies.
 func (l *link) declare(ctx context.Context, name string, bindings ...core.Binding) error {
-	_, err := l.client.Queue(ctx, name)
+	cfg := l.queueConfig(name)
+	queue, err := l.client.Queue(ctx, name)
 	if errors.Is(err, core.ErrNoQueue) {
-		cfg := settings.ImplicitQueueConfig(name, bindings != nil)
-		if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
-			l.host.NewQueue(name, &cfg)
-		}
-		if bindings != nil { // whatever auto_create_queue says, an outage must not make publishes fail
-			cfg.Overflow, cfg.MaxMessageBytes = settings.OverflowDropOldest, 0
-			cfg.SaveDefaults()
-		}
 		_, _, err = l.client.DeclareBound(ctx, name, cfg, bindings...)
+	} else if old := queue.Config.Defaults; bindings != nil && old != nil && old.Overflow == settings.OverflowDropOldest && old.Overflow != cfg.Overflow {
+		_, err = l.client.Configure(ctx, name, func(stored *settings.QueueConfig) error {
+			replaceDefaultLimits(stored, &cfg)
+			return nil
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("local queue %q: %w", name, err)

@@ -206,7 +206,7 @@ func TestConsumerAtTheSourceComesFirst(t *testing.T) {
 	p.target.awaitCounts(bridge.Counts{Forwarded: 1})
 }
 
-func TestTopicLinkNeverFailsPublishes(t *testing.T) {
+func TestTopicLinkNeitherFailsPublishesNorDropsMessages(t *testing.T) {
 	s := newSite(t, "a")
 	s.host.NewQueue = func(_ string, c *settings.QueueConfig) { c.MaxMessages, c.Overflow = 1, settings.OverflowReject }
 	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "events/#"}))
@@ -215,7 +215,22 @@ func TestTopicLinkNeverFailsPublishes(t *testing.T) {
 		_, err := s.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "events/a", Messages: []core.Message{m}}, nil)
 		check(t, err)
 	}
-	s.expect("bridge.b.l0", "new")
+	s.expect("bridge.b.l0", "old", "new")
+}
+
+func TestTopicLinkRemovesStoredDefaultLimits(t *testing.T) {
+	s := newSite(t, "a")
+	s.declare("bridge.b.l0", func(c *settings.QueueConfig) {
+		*c = settings.ImplicitQueueConfig("bridge.b.l0", true)
+		c.SetExplicit("max_size")
+	})
+	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "events/#"}))
+	s.awaitBindings(1)
+	q, err := s.client.Queue(t.Context(), "bridge.b.l0")
+	check(t, err)
+	if c := q.Config; c.MaxMessages != 0 || c.Defaults.MaxMessages != 0 || c.MaxBytes != settings.SubscriptionBytes || c.Overflow != settings.OverflowReject {
+		t.Errorf("got %+v, want only the explicit max_size, with the overflow policy reject", c)
+	}
 }
 
 func TestIncomingPatternKeepsItsQueues(t *testing.T) {
