@@ -94,7 +94,7 @@ func deletion(r core.Receipt) core.Settlement {
 // subscription, such an acknowledgement acts as a NACK: the message is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, reason byte) {
 	s, settlement := d.source, deletion(d.receipt)
-	if wire.Failed(reason) && s.kind == sourceShared && !s.shared.isGroup() {
+	if wire.Failed(reason) && s.isNamedQueue() {
 		settlement.Action = core.SettleReject
 	} else if wire.Failed(reason) {
 		c.Client.CountDiscarded(discard.Rejected, s.queue, 1)

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -17,7 +18,7 @@ type Config struct {
 
 	MaxPacket      int64         `yaml:"max_packet" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a packet from a client. Advertised to MQTT 5 clients."`
 	ReceiveMaximum int           `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client."`
-	SessionExpiry  time.Duration `yaml:"session_expiry" min:"1s" max:"8784h" doc:"Maximum time that an offline session is kept. Persistent MQTT 3 sessions always use this value."`
+	SessionExpiry  time.Duration `yaml:"session_expiry" min:"0s" max:"8784h" doc:"Maximum time that an offline session and its messages are kept. Persistent MQTT 3 sessions always use this value. 0 means no limit."`
 	MaxKeepAlive   time.Duration `yaml:"max_keep_alive" min:"0s" max:"65535s" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK. 0 accepts the client's value."`
 	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topics to hide from MQTT topic subscriptions, given as filters such as internal/#. A subscription that matches only hidden topics is refused."`
 	QueueMessages  int           `yaml:"queue_messages" min:"1" max:"1000000" doc:"Maximum number of messages queued in memory for a connection. On overflow, the oldest QoS 0 messages are dropped; for QoS 1 and 2, a client without a persistent session is disconnected."`
@@ -33,7 +34,6 @@ func defaultConfig() Config {
 		Config:          push.Config{Listen: ":1883", WSListen: ":8083", MaxConnections: 100_000},
 		MaxPacket:       8 << 20,
 		ReceiveMaximum:  1000,
-		SessionExpiry:   7 * 24 * time.Hour,
 		QueueMessages:   10_000,
 		QueueSize:       16 << 20,
 		SessionMessages: 1_000_000,
@@ -45,6 +45,9 @@ func defaultConfig() Config {
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error {
 	errs := []error{c.Check("mqtt")}
+	if c.SessionExpiry > 0 && c.SessionExpiry < time.Second {
+		errs = append(errs, fmt.Errorf("mqtt.session_expiry: %v is too short: use at least 1s, or 0 for no limit", c.SessionExpiry))
+	}
 	for _, filter := range c.DenySubscribe {
 		if err := match.CheckFilterSyntax(filter); err != nil {
 			errs = append(errs, fmt.Errorf("mqtt.deny_subscribe: %w", err))
@@ -64,8 +67,14 @@ func (c *Config) sessionQueueConfig() settings.QueueConfig {
 	return q
 }
 
+// neverExpires is the expiry interval of a session that is kept indefinitely (MQTT 5, section 3.1.2.11.2).
+const neverExpires = math.MaxUint32
+
 // capExpiry limits a session expiry interval to the configured maximum.
 func (c *Config) capExpiry(seconds uint32) uint32 {
+	if c.SessionExpiry == 0 {
+		return seconds
+	}
 	return min(seconds, uint32(c.SessionExpiry/time.Second))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -327,6 +328,7 @@ func (c *conn) closeSession(drained bool) {
 			// returning it to the queue would deliver it to a second subscriber. Delete it instead (MQTT-4.8.2-5).
 			if d.source.kind == sourceShared {
 				c.settleLater(d, packets.CodeSuccess.Code)
+				c.Client.CountDiscarded(discard.SubscriptionEnded, d.source.queue, 1)
 			}
 		}
 		c.flushAcks()

@@ -11,7 +11,16 @@ import (
 // QueueDefaults implements [plugins.QueueDefaulter]. It applies the currently configured session limits to the queue of
 // each stored session. This includes offline sessions and sessions that were created when the limits were different. A
 // limit that an operator set explicitly on a session's queue is not changed.
+//
+// It also removes the default retention period with which a $share group's queue may have been stored.
 func (p *Plugin) QueueDefaults(q *core.Queue) {
+	if cfg := &q.Config; strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults != nil && cfg.Defaults.Retention != 0 {
+		cfg.Defaults = new(*cfg.Defaults)
+		cfg.Defaults.Retention = 0
+		if !slices.Contains(cfg.Explicit, "retention") {
+			cfg.Retention = 0
+		}
+	}
 	if !strings.HasPrefix(q.Name, state.Queue("")) {
 		return
 	}

@@ -70,12 +70,22 @@ func (p *outgoing) apply(sub *state.Sub) (qos byte) {
 
 // convert turns a stored message into a PUBLISH packet, using the QoS with which the message was published. It writes
 // the result to p, which must be empty. The result is valid until the next call.
-func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64) {
+func (e *encoder) convert(p *outgoing, d *core.Delivery, from *source, now int64) {
 	p.Topic, p.Payload, p.QoS, p.Properties = d.Topic, d.Body, 1, e.properties[:0]
-	if len(p.Topic) == 0 { // the message was sent directly to the queue, not to a topic
-		p.Topic = []byte(queue)
+	if from.isNamedQueue() {
+		p.Topic = from.shared.appendTopic(from.shared.topic[:0], d.Topic)
+		if cap(p.Topic) <= maxCachedTopicBytes {
+			from.shared.topic = p.Topic
+		}
+	} else if len(p.Topic) == 0 { // the message was sent directly to the queue, not to a topic
+		p.Topic = []byte(from.queue)
 	}
 	v5 := e.version == wire.V5
+	// The topic replaces a publisher's property of the same name, which may have been copied from another message.
+	addsTopic := v5 && from.isNamedQueue() && len(d.Topic) > 0
+	if addsTopic {
+		p.addUserProperty(userPropertyTopic, d.Topic)
+	}
 	if v5 && len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && wire.ValidText(d.ContentType) {
 		p.Properties = wire.AppendContentType(p.Properties, d.ContentType)
 	}
@@ -86,7 +96,7 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		d.Normalize(&a)
 		if a.Kind == core.AttributeProperty {
 			p.addProperty(&a, v5)
-		} else if a.Kind == core.AttributeUser && v5 {
+		} else if a.Kind == core.AttributeUser && v5 && (!addsTopic || a.Name != userPropertyTopic) {
 			p.addUserProperty(a.Name, a.Value)
 		}
 		return true

@@ -34,7 +34,7 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 			return true // skip a non-persistent session, which has a record only to store its will
 		}
 		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.Key()) != nil
-		if !out.Connected {
+		if !out.Connected && store.expiry(rec) != neverExpires {
 			out.Expires = store.deadline(rec)
 		}
 		for _, sub := range rec.Subs {

@@ -28,6 +28,9 @@ const (
 	propShared = "mqtt.shared"
 )
 
+// userPropertyTopic is the user property in which a $queue subscriber gets the topic to which a message was published.
+const userPropertyTopic = "mqtt.topic"
+
 func property(name string, value []byte) core.Attribute {
 	return core.Attribute{Kind: core.AttributeProperty, Name: name, Value: value}
 }

@@ -43,6 +43,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 		return err
 	}
 	c.server.received.Add(1)
+	c.server.sessions.recovered.beforePublish(c.session, topic)
 	if batchable(topic, &p) {
 		return c.batchQoS0(topic, &p)
 	}

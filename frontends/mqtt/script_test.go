@@ -52,6 +52,7 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 //	advance 10s      advance the clock
 //	restart          restart the node gracefully
 //	crash            restart the node, losing unsynced writes
+//	outage 10s       stop the node for that long
 //	option NAME=V    configure the server; see testNode.option
 //	put QUEUE BODY [NAME=VALUE ...]   send as another protocol, to a queue or to topic:NAME;
 //	                 "refused" expects the queue's forwarding rule to reject the message
@@ -246,6 +247,13 @@ func (w *testNode) line(line string) error {
 		clear(w.peers)
 		w.start()
 		return nil
+	case "outage":
+		span, err := time.ParseDuration(rest)
+		w.stop()
+		time.Sleep(span) // fake time
+		clear(w.peers)
+		w.start()
+		return err
 	case "hold":
 		n, err := strconv.Atoi(rest)
 		w.gate.hold(n)
@@ -326,6 +334,8 @@ func (w *testNode) core(what string, words []string) error {
 				cfg.MaxMessages, _ = strconv.ParseInt(value, 10, 64)
 			case "prefetch":
 				cfg.Prefetch, _ = strconv.Atoi(value)
+			case "dlq":
+				cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = value, 2
 			case "bound":
 				filter = value
 			default:
@@ -342,7 +352,7 @@ func (w *testNode) core(what string, words []string) error {
 	case "delete":
 		return w.client.Delete(ctx, words[0])
 	case "put":
-		refused := false
+		refused, retain := false, false
 		m := core.Message{Body: []byte(words[1]), Origin: core.OriginSQS}
 		for _, word := range words[2:] {
 			name, value, _ := strings.Cut(word, "=")
@@ -351,6 +361,8 @@ func (w *testNode) core(what string, words []string) error {
 				m.Origin = core.OriginSTOMP
 			case "ct":
 				m.ContentType = value
+			case "retain":
+				retain = true
 			case "refused":
 				refused = true
 			default:
@@ -358,7 +370,7 @@ func (w *testNode) core(what string, words []string) error {
 			}
 		}
 		if topic, ok := strings.CutPrefix(words[0], "topic:"); ok {
-			_, err := w.client.PublishTopic(ctx, core.TopicPublish{Topic: topic, Messages: []core.Message{m}}, nil)
+			_, err := w.client.PublishTopic(ctx, core.TopicPublish{Topic: topic, Retain: retain, Messages: []core.Message{m}}, nil)
 			return err
 		}
 		_, err := w.client.Publish(ctx, words[0], []core.Message{m}, nil)

@@ -29,6 +29,7 @@ type server struct {
 	log          *slog.Logger
 	disconnects  *frontends.SampledLogger
 	refusals     *frontends.SampledLogger
+	oversized    *frontends.SampledLogger
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
@@ -42,6 +43,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s := &server{config: config, version: host.Version, broker: b, log: host.Logger.With("frontend", "mqtt")}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
+	s.oversized = frontends.NewSampledLogger("mqtt", "message too large for subscriber", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	if host.Memory != nil {
 		s.sessions.usage.maxSessions = int(host.Memory.Stats().Capacity / budgetPerSession)
@@ -59,6 +61,7 @@ func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) e
 	defer workers.Wait()
 	background, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	logError(s.log, "loading sessions failed", s.sessions.recovered.loadTermEnds(ctx))
 	workers.Go(func() { s.sessions.run(background) })
 	workers.Go(func() { s.publishSystem(background) })
 	return s.push.Serve(ctx, listeners)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"math"
 	"slices"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -33,6 +32,7 @@ type session struct {
 	key        string       // user and client ID; see state.SessionKey
 	openedAt   int64        // Unix milliseconds
 	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
+	resumed    bool         // the session existed before this connection
 	record     state.Session
 }
 
@@ -58,15 +58,16 @@ func (s *session) open(in *wire.Connect) (resumed bool, err error) {
 	}
 	s.record = state.Session{ClientID: s.id, Principal: s.client.Principal().Name, Connected: true, Will: (*state.Will)(in.Will)}
 	if in.Will != nil {
+		s.record.WillAt = s.store.startedAt
 		s.record.Groups, s.record.Listed = s.client.Principal().Groups, s.client.Principal().Listed
 	}
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {
-		s.setExpiry(math.MaxUint32)
+		s.setExpiry(neverExpires)
 	}
 	// A resumed session already has state on disk, so it counts as persistent even if this CONNECT sets the session
 	// expiry interval to 0.
-	s.persistent = s.record.Expiry > 0 || resumed
+	s.persistent, s.resumed = s.record.Expiry > 0 || resumed, resumed
 	if resumed {
 		s.record.Subs, s.record.HasQueue = old.Subs, old.HasQueue
 		if err := s.recoverUnconfirmed(ctx, old); err != nil {

@@ -40,15 +40,18 @@ type sessionStore struct {
 	timers    *timers
 	groups    *groups
 	usage     sessionUsage
+	recovered *recoveredWills
 }
 
 func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessionStore {
 	client, timers := b.Client(core.Principal{Broker: true}), newTimers()
-	return &sessionStore{
+	s := &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
 		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge), sessions: make(map[quota.Account]int)},
 	}
+	s.recovered = newRecoveredWills(s)
+	return s
 }
 
 func (s *sessionStore) now() int64 { return s.broker.Now() }
@@ -98,10 +101,19 @@ func (s *sessionStore) offlineSince(rec *state.Session) int64 {
 	return rec.Deadline - int64(rec.Expiry)*1000
 }
 
+// expiry returns a session's expiry interval in seconds. A maximum that was configured after the client went offline applies
+// only to a session that would otherwise never expire.
+func (s *sessionStore) expiry(rec *state.Session) uint32 {
+	if rec.Expiry == neverExpires {
+		return s.config.capExpiry(rec.Expiry)
+	}
+	return rec.Expiry
+}
+
 // deadline returns the time at which an offline session expires.
 func (s *sessionStore) deadline(rec *state.Session) int64 {
 	since := s.offlineSince(rec)
-	return s.client.Deadline(since, since+int64(rec.Expiry)*1000)
+	return s.client.Deadline(since, since+int64(s.expiry(rec))*1000)
 }
 
 func (s *sessionStore) expired(rec *state.Session) bool { return s.deadline(rec) <= s.now() }
@@ -113,7 +125,7 @@ func (s *sessionStore) dueAt(rec *state.Session) int64 {
 	}
 	will := rec.WillAt
 	if rec.Connected {
-		will = s.startedAt + max(int64(rec.Will.Delay)*1000, willGrace.Milliseconds())
+		will = s.startedAt + max(int64(min(rec.Will.Delay, rec.Expiry))*1000, willGrace.Milliseconds())
 		if rec.Expiry == 0 {
 			return will
 		}
@@ -204,7 +216,7 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
 	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups, Listed: rec.Listed})
 	will := willPublish(rec)
-	will.SkipFull = true
+	will.SkipFull, will.Messages[0].ID = true, s.recovered.messageID(rec)
 	err := tx.PublishTopicAs(user, will)
 	if !errmatch.Any(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
 		return err
@@ -218,20 +230,36 @@ func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
 	s.client.CountDiscarded(discard.Refused, string(rec.Will.Topic), 1)
 }
 
-// publishWill atomically publishes the will, if any, and removes it from the record.
+// publishWill atomically publishes the will, if any, and removes it from the record. A superseded will is only removed.
 func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) error {
 	if rec.Will == nil {
 		return nil
 	}
+	tx := s.client.Begin()
+	superseded, err := s.recovered.superseded(ctx, rec)
+	if err == nil && !superseded {
+		err = s.addWill(tx, rec)
+	}
+	if err != nil {
+		return err
+	}
+	return s.removeWill(ctx, tx, rec)
+}
+
+// removeWill stores the session as offline and without a will, and commits tx.
+func (s *sessionStore) removeWill(ctx context.Context, tx *core.Tx, rec *state.Session) error {
 	next := *rec
 	next.Will, next.WillAt = nil, 0
-	err := transact(ctx, s.client, func(tx *core.Tx) error {
-		return cmp.Or(s.addWill(tx, rec), tx.PutRecord(state.Name(rec.Key()), next.Append(nil)))
-	})
-	if err == nil {
-		*rec = next
+	next.Connected, next.Deadline = false, s.offlineSince(rec)+int64(rec.Expiry)*1000
+	if err := tx.PutRecord(state.Name(rec.Key()), next.Append(nil)); err != nil {
+		return err
 	}
-	return err
+	if _, err := tx.Commit(ctx); err != nil {
+		return err
+	}
+	*rec = next
+	s.recovered.remove(rec.Key())
+	return nil
 }
 
 // erase ends a session. It publishes the will, then deletes the queue and all records.
@@ -266,6 +294,7 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 	}
 	s.usage.set(key, sessionCharge{})
 	s.timers.cancel(key)
+	s.recovered.remove(key)
 	return nil
 }
 
@@ -292,6 +321,7 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 // groups that have expired.
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
+	s.recovered.finishLoading()
 	s.usage.finishLoading()
 	s.timers.run(ctx, s.now, func(t timer) {
 		check := s.check
@@ -306,7 +336,7 @@ func (s *sessionStore) run(ctx context.Context) {
 	})
 }
 
-// scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
+// scan reads the stored sessions to rebuild their timers, wills, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
 	// After startup, publishers are blocked until the core has loaded its topic bindings. Reading the sessions during
 	// that time would slow the loading down. BindingCounts waits until the bindings are loaded, so call it before
@@ -315,6 +345,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	termEnds := map[int64]int64{}
 	var spared, sparedUntil int64 // sessions that only the grace period keeps
 	err = s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
 		rec, err := s.decode(value)
@@ -324,15 +355,21 @@ func (s *sessionStore) scan(ctx context.Context) error {
 		}
 		for _, sub := range rec.Subs {
 			if q, _ := parseShared(sub.Filter); q.isGroup() {
-				s.groups.addMember(q.name, rec.Key())
+				s.groups.addMember(q.name, rec.Key(), 0)
 			}
 		}
 		if key := rec.Key(); rec.Expiry > 0 {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
-		if at := s.deadline(rec); !rec.Connected && at > max(rec.Deadline, s.startedAt) {
+		if at := s.deadline(rec); !rec.Connected && rec.Expiry != neverExpires && at > max(rec.Deadline, s.startedAt) {
 			spared, sparedUntil = spared+1, clock.Earliest(sparedUntil, at)
+		}
+		if s.recovered.covers(rec) {
+			s.recovered.add(rec)
+			if rec.Connected && rec.WillAt != s.startedAt {
+				termEnds[rec.WillAt] = s.recovered.lostAt(rec)
+			}
 		}
 		s.schedule(rec)
 		return ctx.Err() == nil
@@ -344,12 +381,15 @@ func (s *sessionStore) scan(ctx context.Context) error {
 		s.log.Warn("session expiry postponed after a restore or a gap in time", "sessions", spared,
 			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339), "remedy", "check the system clock; a client keeps its session by reconnecting")
 	}
-	return s.groups.scan(ctx)
+	return cmp.Or(s.recovered.saveTermEnds(ctx, termEnds), s.groups.scan(ctx))
 }
 
 // check publishes an offline session's will if the will is due, and deletes the session if it has expired.
 func (s *sessionStore) check(ctx context.Context, key string) error {
 	rec, err := s.load(ctx, key)
+	if err == nil && (!s.recovered.covers(rec) || s.registry.holder(key) != nil) {
+		s.recovered.remove(key) // the client has returned
+	}
 	if rec == nil {
 		return err
 	}
@@ -366,7 +406,6 @@ func (s *sessionStore) check(ctx context.Context, key string) error {
 		if s.expired(rec) {
 			return s.erase(ctx, rec)
 		}
-		rec.Connected, rec.Deadline = false, s.offlineSince(rec)+int64(rec.Expiry)*1000
 		if err := s.publishWill(ctx, rec); err != nil {
 			return err
 		}

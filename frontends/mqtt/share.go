@@ -12,14 +12,15 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
 const (
 	// sharePrefix starts the name of each $share group's queue.
 	sharePrefix = "share/"
-	// groupRetention is the maximum time that a message stays in a $share group's queue. It is also how long the queue
-	// itself is kept after the group's last member has left, if the queue still holds messages.
-	groupRetention     = 24 * time.Hour
+	// groupGrace is how long a $share group's queue is kept after the last member has left, if it still holds messages.
+	// MQTT would delete them at once (MQTT 5, section 4.8.2).
+	groupGrace         = 24 * time.Hour
 	groupSweepInterval = time.Minute
 	maxGroups          = 1000 // shared subscriptions per session
 )
@@ -30,15 +31,17 @@ const queuePrefix = "$queue/"
 // sharedQueue is a queue whose messages are divided among its subscribers. It is either the queue of a $share group, or
 // an ordinary queue that clients subscribe to as $queue/NAME.
 type sharedQueue struct {
-	name   string
-	filter string // the group's topic filter; empty for $queue
+	name      string
+	filter    string // the group's topic filter; empty for $queue
+	subtopics bool   // the filter is $queue/NAME/#, so a delivery's topic can end with that of the message
 }
 
-// parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. It does not check
-// that the parts are well formed; call the result's valid method for that.
+// parseShared parses "$share/GROUP/FILTER", "$queue/NAME" and "$queue/NAME/#". It returns false for other filters.
+// It does not check that the parts are well formed; call the result's valid method for that.
 func parseShared(filter string) (sharedQueue, bool) {
 	if name, ok := strings.CutPrefix(filter, queuePrefix); ok {
-		return sharedQueue{name: name}, true
+		name, subtopics := strings.CutSuffix(name, "/#")
+		return sharedQueue{name: name, subtopics: subtopics}, true
 	}
 	rest, ok := strings.CutPrefix(filter, "$share/")
 	group, topics, _ := strings.Cut(rest, "/")
@@ -49,6 +52,16 @@ func parseShared(filter string) (sharedQueue, bool) {
 }
 
 func (q sharedQueue) isGroup() bool { return q.filter != "" }
+
+// appendTopic appends the topic under which a $queue subscription delivers a message of the given topic, which may be empty.
+// The result matches the subscription's filter (MQTT-3.3.2-3), because client libraries select the handler by topic.
+func (q sharedQueue) appendTopic(b, topic []byte) []byte {
+	b = append(append(b, queuePrefix...), q.name...)
+	if q.subtopics && len(topic) > 0 && len(b)+len(topic) < wire.MaxString {
+		b = append(append(b, '/'), topic...)
+	}
+	return b
+}
 
 func (q sharedQueue) valid(client *core.Client) bool {
 	if q.name == "" || len(q.name) > settings.MaxQueueNameBytes {
@@ -80,47 +93,60 @@ type groups struct {
 	// deleting takes the write lock. Lock lifecycle before mu.
 	lifecycle sync.RWMutex
 
-	mu        sync.Mutex
-	members   map[string]map[string]bool // for each group's queue name, the session keys of the members
-	abandoned map[string]int64           // for each group's queue name, the time when the last member left
+	mu sync.Mutex
+	// members holds, for each group's queue name, the members' maximum packet sizes by session key. A size is 0 if it is
+	// unlimited or unknown.
+	members   map[string]map[string]uint32
+	abandoned map[string]int64 // for each group's queue name, the time when the last member left
 }
 
 func newGroups(client *core.Client, now func() int64, t *timers) *groups {
-	return &groups{client: client, now: now, timers: t, members: map[string]map[string]bool{}, abandoned: map[string]int64{}}
+	return &groups{client: client, now: now, timers: t, members: map[string]map[string]uint32{}, abandoned: map[string]int64{}}
 }
 
 // join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
 // group, so in that case join only checks that the queue exists.
-func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, config *Config) error {
+func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, maxPacket uint32, config *Config) error {
 	if !q.isGroup() {
 		_, err := user.Touch(ctx, q.name)
 		return err
 	}
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
-	cfg := settings.DefaultQueueConfig(settings.KindStandard)
-	cfg.Retention = groupRetention
+	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
 	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err
 	}
 	err := user.Bind(ctx, core.Binding{Filter: q.filter, Queue: q.name, Origin: core.OriginMQTT})
-	g.addMember(q.name, key)
+	g.addMember(q.name, key, maxPacket)
 	if err != nil {
 		g.leave(q, key) // deletes the queue, unless the group has other members
 	}
 	return err
 }
 
-func (g *groups) addMember(queue, key string) {
+func (g *groups) addMember(queue, key string, maxPacket uint32) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.members[queue] == nil {
-		g.members[queue] = make(map[string]bool)
+		g.members[queue] = make(map[string]uint32)
 	}
-	g.members[queue][key] = true
+	g.members[queue][key] = maxPacket
 	delete(g.abandoned, queue)
+}
+
+// accepts reports whether a member of a group, other than the given session, may accept a packet of the given size.
+func (g *groups) accepts(queue, except string, size uint32) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for key, maxPacket := range g.members[queue] {
+		if key != except && (maxPacket == 0 || maxPacket >= size) {
+			return true
+		}
+	}
+	return false
 }
 
 // leave removes a session from a $share group. A subscription to $queue/NAME has no group, so leave then does nothing.
@@ -143,7 +169,7 @@ func (g *groups) checkAbandonedLocked(queue string) {
 
 // sweep deletes the queue of a $share group that has no members.
 //   - An empty queue is deleted at once.
-//   - A queue with messages is deleted once the group has been without members for the groupRetention period. Until
+//   - A queue with messages is deleted once the group has been without members for the groupGrace period. Until
 //     then, sweep sets a timer to check again.
 func (g *groups) sweep(ctx context.Context, queue string) error {
 	g.lifecycle.Lock()
@@ -155,7 +181,7 @@ func (g *groups) sweep(ctx context.Context, queue string) error {
 		return nil
 	}
 	stats, err := g.client.Stats(ctx, queue)
-	if err == nil && stats.Messages > 0 && g.now() < g.client.Deadline(since, since+groupRetention.Milliseconds()) {
+	if err == nil && stats.Messages > 0 && g.now() < g.client.Deadline(since, since+groupGrace.Milliseconds()) {
 		g.timers.add(timer{at: g.now() + groupSweepInterval.Milliseconds(), group: true, name: queue})
 		return nil
 	}

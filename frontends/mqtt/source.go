@@ -17,6 +17,9 @@ import (
 // moveRetryDelay slows down retries after moveToSession fails.
 const moveRetryDelay = 10 * time.Millisecond
 
+// maxOversizedDelay limits how long a message waits after it was too large for a subscriber. Each attempt adds a second.
+const maxOversizedDelay = time.Minute
+
 type sourceKind uint8
 
 const (
@@ -37,7 +40,7 @@ type source struct {
 	matches  matchCache
 
 	// Work that DeliverLocked leaves for AfterDeliver.
-	finished []core.Settlement // messages to delete, because they were sent with QoS 0 or discarded
+	finished []core.Settlement // messages that were sent with QoS 0, discarded or left to other consumers
 	// abandoned lists QoS 2 messages that were sent before but have now been discarded instead of resent, for example
 	// because they expired. The client may still consider their packet IDs to be in use, so the broker must send a
 	// PUBREL for each ID.
@@ -48,8 +51,13 @@ type source struct {
 // sharedSub is a client's $share or $queue subscription.
 type sharedSub struct {
 	sharedQueue
-	sub state.Sub // guarded by the connection's lock
+	// Guarded by the connection's lock.
+	sub   state.Sub
+	topic []byte // scratch buffer
 }
+
+// isNamedQueue reports whether the source is a $queue subscription.
+func (s *source) isNamedQueue() bool { return s.kind == sourceShared && !s.shared.isGroup() }
 
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
@@ -155,18 +163,27 @@ func (s *source) Done(err error) {
 	}
 }
 
-// appendLocked does one of three things with a message:
+// appendLocked does one of four things with a message:
 //   - It appends the message to b as a PUBLISH packet.
 //   - It discards the message.
+//   - It rejects a message that only another consumer can receive.
 //   - It saves the message in s.moves, for moveToSession to transfer to the session's own queue.
 //
 // It returns false if the message must wait because no packet ID is available.
 func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
-	c.encoder.convert(&p, d, s.queue, now)
+	c.encoder.convert(&p, d, s, now)
 	s.applySubscriptionsLocked(&p, d)
 	send := s.admit(d)
+	if send && s.needsOtherConsumer(&p) {
+		c.server.oversized.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "queue", s.queue, "maximum_packet_size", c.encoder.maxPacket)
+		delay := min(time.Duration(max(d.Receipt.Receives, 1))*time.Second, maxOversizedDelay)
+		s.finished = append(s.finished, core.Settlement{
+			Receipt: d.Receipt, Action: core.SettleReject, Delay: delay, Cause: "the message exceeds an MQTT subscriber's maximum packet size",
+		})
+		return true
+	}
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
 	}
@@ -215,6 +232,17 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	return true
 }
 
+// needsOtherConsumer reports whether p exceeds the client's maximum packet size, but another consumer of the queue may
+// accept it. The client's limit must then not discard the message.
+func (s *source) needsOtherConsumer(p *outgoing) bool {
+	c := s.conn
+	if s.kind != sourceShared || c.encoder.maxPacket == 0 {
+		return false
+	}
+	size := uint32(p.Len(c.version))
+	return size > c.encoder.maxPacket && (s.isNamedQueue() || c.server.sessions.groups.accepts(s.queue, c.session.key, size))
+}
+
 // applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of packet p. The values come from the
 // client's subscriptions that match the message.
 func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
@@ -258,7 +286,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 // earlier, the frontend may still have to send a PUBREL so that the client frees the packet ID. The option
 // push.ConsumeOptions.DiscardDenied would delete such a message without telling the frontend.
 func (s *source) admit(d *core.Delivery) bool {
-	if s.kind == sourceShared && !s.shared.isGroup() {
+	if s.isNamedQueue() {
 		return true // a $queue subscription is governed by the ACL's queue rules, not its topic rules
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {

@@ -329,7 +329,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	if !q.valid(c.Client) {
 		return core.ErrInvalidTopic
 	}
-	if config := c.server.config; config.denies(sub.Filter) || q.isGroup() && config.denies(q.filter) {
+	if config := c.server.config; config.denies(sub.Filter) || config.denies(cmp.Or(q.filter, queuePrefix+q.name)) {
 		return errDenied
 	}
 	if err := authorizeFilter(c.Client, sub.Filter); err != nil {
@@ -341,7 +341,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	}
 	var err error
 	if existing == nil {
-		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.server.config)
+		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.encoder.maxPacket, c.server.config)
 	}
 	if err == nil && sub.QoS == 2 && c.session.persistent {
 		err = c.session.declareQueue(c.Context())

@@ -25,6 +25,10 @@ const (
 // Prefix is the name prefix of every session record.
 const Prefix = "mqtt/session/"
 
+// TermEnds is the name of the record that says when the connections of earlier primaries ended. It holds a JSON object that
+// maps the WillAt of a connected [Session] to the time at which the next primary started.
+const TermEnds = "mqtt/term-ends"
+
 // Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and other bytes
 // become %XX. If the result would be too long, "%%" and a hash are used instead.
 func Key(clientID string) string { return escape(clientID, maxNameBytes) }
@@ -112,7 +116,7 @@ type Session struct {
 	Expiry    uint32 // session expiry interval in seconds
 	Connected bool
 	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
-	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
+	WillAt    int64 // time to publish the will, in Unix milliseconds; while connected, when the primary started
 	Will      *Will
 	// Groups lists the user's ACL groups, which decide whether the will may be published. They are stored only if
 	// there is a will.
