@@ -111,6 +111,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/mysql
 	.ci/stompjs
 	.ci/mqtt
+	.ci/node-red
 	.ci/jms
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
