@@ -30,7 +30,7 @@ type Queue struct {
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
-	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."`
+	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."`
 	DeliveryRecords   string         `yaml:"delivery_records" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`

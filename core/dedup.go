@@ -102,6 +102,18 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return waitFor, nil
 }
 
+// countDuplicates counts the messages that findDuplicates has marked. The copies of a duplicate do not count again.
+func (q *queue) countDuplicates(pending []pendingMessage) {
+	for i := range pending {
+		if d := &pending[i]; (d.original != nil || d.sameAs != nil) && d.skip != skipDuplicate {
+			q.engine.duplicates.Add(1)
+		}
+	}
+}
+
+// Duplicates returns how many messages were dropped as duplicates since the engine was opened.
+func (e *Engine) Duplicates() int64 { return e.duplicates.Load() }
+
 // findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an
 // entry that is not durable yet, the second result is the number of the commit batch that will store the entry.
 func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *record.Dedup, batch uint64, err error) {

@@ -96,13 +96,11 @@ func (e *Engine) Refused() Refused {
 func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
 
 // discardReasonLocked returns the reason to report when a message is dropped instead of being dead-lettered.
-func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason, corrupt bool) discard.Reason {
-	switch {
-	case corrupt:
-		return discard.Corrupt
-	case reason == DeadLetterExpired:
+func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason) discard.Reason {
+	switch reason {
+	case DeadLetterExpired:
 		return q.lanes.Expiry().Reason(le.Times)
-	case reason == DeadLetterMaxReceives:
+	case DeadLetterMaxReceives:
 		return discard.MaxReceives
 	}
 	return discard.Rejected

@@ -502,6 +502,9 @@ func TestFIFOTopicDeduplicatesAndNumbersForAllQueues(t *testing.T) {
 		n.crash()
 		second, err := n.try(fifoMessage("a"), fifoMessage("c"))
 		n.ok(err)
+		if got := n.engine.Duplicates(); got != 1 {
+			t.Errorf("counted %d duplicates since the crash, want 1 for all queues together", got)
+		}
 		a, b, c := first[0].Ordered, first[2].Ordered, second[1].Ordered
 		repeated := core.Published{ID: a.ID, Seq: a.Seq, Duplicate: true}
 		if first[0].Matched != 3 || first[1].Ordered != repeated || second[0].Ordered != repeated || a.Seq == 0 || a.Seq >= b.Seq || b.Seq >= c.Seq {

@@ -9,7 +9,7 @@ import (
 // startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
 // settings.OverflowDropOldest.
 func (q *queue) startTrimLocked() {
-	if m := q.memory; m != nil && m.Prefetch == DefaultMemoryMessages &&
+	if m := q.memory; m != nil && m.UnlimitedPrefetch() &&
 		q.journal.state.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
 		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
 		// messages (see lanes.MemoryBuffer.Uncounted). Schedule another check, in case the subscriber stalls.
@@ -76,6 +76,8 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	waiting := q.journal.state.Messages - q.leases.Held() + n
 	if q.memory != nil && waiting > c.MaxMessages {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
+	} else if q.use.prefetch > 0 && c.LimitExcludesPrefetch() {
+		waiting = min(waiting, q.journal.state.Messages+n-q.use.prefetch)
 	}
 	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages ||

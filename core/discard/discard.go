@@ -24,7 +24,6 @@ const (
 	Purged                          // the queue was purged
 	QueueDeleted                    // the stored queue, session or durable subscription was deleted or expired
 	SubscriptionEnded               // the memory queue of a subscription or connection was deleted
-	Corrupt                         // the stored message could not be decoded
 	Deleted                         // an operator deleted the message
 	Retention                       // the queue's retention period ended
 	NumReasons
@@ -34,7 +33,7 @@ const (
 func (r Reason) String() string {
 	return [NumReasons]string{
 		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
-		"queue_deleted", "subscription_ended", "corrupt", "deleted", "retention",
+		"queue_deleted", "subscription_ended", "deleted", "retention",
 	}[r]
 }
 

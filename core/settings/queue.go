@@ -299,6 +299,12 @@ func (c *QueueConfig) OperatorRejects() bool {
 		c.InheritedFrom("overflow") != "" && !slices.Contains(c.Explicit, "max_messages") && !slices.Contains(c.Explicit, "max_size"))
 }
 
+// LimitExcludesPrefetch reports whether a subscription may hold as many messages as its subscribers can prefetch, in
+// addition to MaxMessages. It is false for a limit that was set on the subscription itself.
+func (c *QueueConfig) LimitExcludesPrefetch() bool {
+	return c.Overflow == OverflowDropOldest && !slices.Contains(c.Explicit, "max_messages")
+}
+
 // Exceeded reports whether a queue with that many messages and bytes is over its limits.
 func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
@@ -309,27 +315,20 @@ func ValidQueueName(name string) bool {
 	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
 }
 
-// Default limits of a queue that holds a topic subscription. The auto_create_queue settings override them.
-const (
-	SubscriptionMessages = 1_000_000
-	SubscriptionBytes    = 1 << 30
-)
-
 // ImplicitQueueConfig returns the default settings of a queue that is created on first use. Set subscription if the queue
 // will hold a topic subscription.
 //
-// A name ending in .fifo selects a FIFO queue. Messages never expire, as in ActiveMQ and RabbitMQ.
+// A name ending in .fifo selects a FIFO queue. The queue has no size limit and its messages never expire, as in
+// ActiveMQ and RabbitMQ.
 func ImplicitQueueConfig(name string, subscription bool) QueueConfig {
 	kind := KindStandard
 	if strings.HasSuffix(name, ".fifo") {
 		kind = KindFIFO
 	}
 	c := UnlimitedQueueConfig(kind)
-	c.ContentDedup = kind == KindFIFO
 	if subscription {
-		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
-		// instead of blocking publishers.
-		c.MaxMessages, c.MaxBytes, c.Overflow = SubscriptionMessages, SubscriptionBytes, OverflowDropOldest
+		// If someone gives a subscription a limit, it drops its oldest messages instead of blocking publishers.
+		c.Overflow = OverflowDropOldest
 	}
 	c.SaveDefaults()
 	return c

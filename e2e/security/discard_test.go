@@ -61,9 +61,9 @@ func TestSlowSubscriberLossIsCounted(t *testing.T) {
 	for range 10 {
 		must(t, sender.publish("b/x", "x", false))
 	}
-	f.awaitDiscarded("overflow", 6)
+	f.awaitDiscarded("overflow", 5) // the buffer holds four messages and the prefetched one
 	f.admin("DELETE", "/api/v1/connections?user=bob")
-	f.awaitDiscarded("subscription_ended", 4)
+	f.awaitDiscarded("subscription_ended", 5)
 }
 
 func TestSubscriberQueuesBlockTopicsOnlyByChoice(t *testing.T) {

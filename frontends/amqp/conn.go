@@ -341,6 +341,7 @@ func (c *conn) checkAckTimeout(now int64) {
 	for k := range c.consumers {
 		if timeout > 0 && k.unacked > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.server.counters.ackTimeouts.Add(1)
+			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
 			c.endLocked(fail(wire.ResourceLimitExceeded, "the receiver of %.200q settled no message for %v (amqp.ack_timeout)", k.address, timeout))
 		}

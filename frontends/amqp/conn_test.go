@@ -221,7 +221,11 @@ func TestIdleTimeouts(t *testing.T) {
 
 func TestAckTimeoutCountsFromTheLatestOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, func(_ *fixture, c *amqp.Config) { c.AckTimeout, c.MaxInactivity = time.Minute, 0 })
+		var log strings.Builder
+		f := newFixture(t, func(f *fixture, c *amqp.Config) {
+			c.AckTimeout, c.MaxInactivity = time.Minute, 0
+			f.host.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		})
 		c := connect(t, f.servePipes().Dial(t), amqptest.Options{})
 		defer c.Close()
 		c.send("q", "a", "b", "c")
@@ -232,6 +236,27 @@ func TestAckTimeoutCountsFromTheLatestOutcome(t *testing.T) {
 		time.Sleep(50 * time.Second)
 		f.wantMessages("q", 1, 1)
 		c.wantClose(wire.ResourceLimitExceeded)
+		synctest.Wait()
+		if !strings.Contains(log.String(), `WARN msg="acknowledgement timeout`) {
+			t.Errorf("the log has no warning about the timeout:\n%s", &log)
+		}
+	})
+}
+
+func TestConsumerHasNoAckTimeoutByDefault(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, func(_ *fixture, c *amqp.Config) { c.MaxInactivity = 0 })
+		c := connect(t, f.servePipes().Dial(t), amqptest.Options{})
+		defer c.Close()
+		c.send("q", "a", "b")
+		held := c.expect(c.consume("q", 2), "a", "b")
+		time.Sleep(13 * time.Hour) // longer than any visibility timeout
+		f.wantMessages("q", 2, 2)
+		c.accept(nil, held[0])
+		f.wantMessages("q", 1, 1)
+		c.Close()
+		synctest.Wait()
+		f.wantMessages("q", 1, 0)
 	})
 }
 

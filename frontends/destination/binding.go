@@ -286,8 +286,8 @@ func copyRetained(queue, topic string, m *core.Stored) core.Message {
 		Body: slices.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
-	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {
-		out.Group, out.DedupID = topic[:min(len(topic), 128)], core.NewMessageID().String()
+	if out.Group != "" || strings.HasSuffix(queue, ".fifo") {
+		out.Group, out.DedupID = cmp.Or(out.Group, topic[:min(len(topic), 128)]), core.NewMessageID().String()
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		a.Value = slices.Clone(a.Value)

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/push"
@@ -448,4 +449,28 @@ func TestNewSubscriptionReceivesRetainedMessagesInSeveralBatches(t *testing.T) {
 		must(t, err)
 	}
 	ann.expect(ann.subscribe(topic("news.*"), destination.SubscribeOptions{}), bodies...)
+}
+
+func TestStoredSubscriptionsDiscardNothingByDefault(t *testing.T) {
+	c := newNode(t).connect("", "id")
+	for _, o := range []destination.SubscribeOptions{{Durable: "d"}, {Durable: "d", Global: true}, {Durable: "d.fifo"}, {Queue: "named"}} {
+		cfg, err := c.subscribe(topic("t"), o).QueueConfig()
+		must(t, err)
+		if cfg.MaxMessages != 0 || cfg.MaxBytes != 0 || cfg.Retention != 0 || cfg.IdleExpiry != 0 || cfg.ContentDedup {
+			t.Errorf("the subscription %+v has settings that discard messages: %+v", o, cfg)
+		}
+	}
+}
+
+func TestFIFOQueueKeepsEqualBodiesFromSTOMP(t *testing.T) {
+	n := newNode(t)
+	c, sender := n.connect("", ""), n.dialSTOMP("sender")
+	_, _, err := c.conn.Client.Declare(t.Context(), "hashed.fifo", settings.QueueConfig{Kind: settings.KindFIFO, ContentDedup: true})
+	must(t, err)
+	for _, name := range []string{"new.fifo", "hashed.fifo"} {
+		for range 2 {
+			must(t, sender.Send("/queue/"+name, "", []byte("open"), gostomp.SendOpt.Receipt, gostomp.SendOpt.Header("JMSXGroupID", "door")))
+		}
+		c.expect(c.subscribe(queue(name), destination.SubscribeOptions{}), "open", "open")
+	}
 }

@@ -247,14 +247,14 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (s
 	return cfg, err
 }
 
-// configureDurable applies the default limits and the client's settings to a new durable subscription's queue.
+// configureDurable applies the client's settings to a new durable subscription's queue. Raising a limit of
+// auto_create_queue needs the Manage permission.
 //
-// Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
-// disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
+// Any user who may read a topic can create a durable subscription to it. The user's share of the store keeps a
+// subscription without limits from filling the disk.
 func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
-	messages, bytes := cmp.Or(cfg.MaxMessages, settings.SubscriptionMessages), cmp.Or(cfg.MaxBytes, settings.SubscriptionBytes)
+	messages, bytes := cfg.MaxMessages, cfg.MaxBytes
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = settings.ChargeSubscription, settings.OverflowDropOldest, 0
-	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
 	cfg.SaveDefaults()
 	if err := configure(name, cfg); err != nil {
 		return err
@@ -264,7 +264,7 @@ func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *setti
 	}
 	SetAttribute(cfg, frontendAttribute, c.server.options.Name)
 	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
-	if cfg.MaxMessages <= messages && cfg.MaxBytes <= bytes {
+	if (messages == 0 || cfg.MaxMessages <= messages) && (bytes == 0 || cfg.MaxBytes <= bytes) {
 		return nil
 	}
 	if _, err := c.client.Queue(c.conn.Context(), name); !isNoQueue(err) {

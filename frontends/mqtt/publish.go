@@ -61,6 +61,9 @@ func (c *conn) publish(pk *wire.Packet) error {
 	}
 	c.Lock()
 	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
+	if duplicate {
+		c.Client.CountDuplicates(1)
+	}
 	if duplicate || err != nil {
 		c.flushRepliesLocked()
 		c.Unlock()

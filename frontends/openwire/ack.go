@@ -164,6 +164,7 @@ func (c *conn) checkAckTimeout(now int64) {
 		}
 		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.server.counters.ackTimeouts.Add(1)
+			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
 			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (openwire.ack_timeout)", k.destination, timeout))
 		}

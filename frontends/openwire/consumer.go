@@ -86,7 +86,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 		conn: c, id: info.ConsumerID, destination: info.Destination, optimizedAcks: info.OptimizedAcknowledge,
 		unacked: unackedList{account: c.Account},
 	}
-	if err := k.subscribe(name, sel, info, max(prefetch, 1)); err != nil {
+	if err := k.subscribe(name, sel, info); err != nil {
 		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
 	}
 	c.Account.Add(k.memoryBytes())
@@ -100,7 +100,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 }
 
 // subscribe opens the consumer's subscription and source.
-func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info *wire.ConsumerInfo, prefetch int) error {
+func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info *wire.ConsumerInfo) error {
 	from, err := k.conn.destinations.Source(name)
 	if err != nil {
 		return err
@@ -111,8 +111,8 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
 		Description: event.Consumer{ID: k.id.String(), Selector: info.Selector, Prefetch: int(info.PrefetchSize), PendingLimit: pendingLimit},
 		ConfigureBuffer: func(cfg *settings.QueueConfig) error {
-			// As in ActiveMQ, the limit excludes prefetched messages.
-			if n := int64(pendingLimit + prefetch); pendingLimit > 0 && n <= cfg.MaxMessages {
+			// As in ActiveMQ, the limit excludes prefetched messages; see limitPrefetch.
+			if n := int64(pendingLimit); n > 0 && n <= cfg.MaxMessages {
 				cfg.MaxMessages, cfg.Overflow = n, settings.OverflowDropOldest
 			}
 			return nil
@@ -125,7 +125,7 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 	if k.nonDurable() {
 		var buffer settings.QueueConfig
 		buffer, err = k.subscription.QueueConfig()
-		k.kept = newKeptList(&buffer, pendingLimit, prefetch)
+		k.kept = newKeptList(&buffer)
 	}
 	if err == nil {
 		k.subscription.Options.InOrder = true // the client itself gives up on a message that keeps failing

@@ -29,15 +29,11 @@ type keptMessage struct {
 // keptBytes estimates the memory of a keptMessage.
 const keptBytes = deliveryBytes + 8
 
-// newKeptList returns a list that uses at most half of a subscription's buffer, or the part of the buffer that is
-// reserved for prefetched messages.
-func newKeptList(buffer *settings.QueueConfig, pendingLimit, prefetch int) keptList {
+// newKeptList returns a list that uses at most half of each buffer limit that counts messages in flight.
+func newKeptList(buffer *settings.QueueConfig) keptList {
 	l := keptList{maxMessages: max(int(buffer.MaxMessages)/2, 1), maxBytes: buffer.MaxBytes / 2}
-	switch {
-	case buffer.Overflow == settings.OverflowDropOldest && buffer.InheritedFrom("max_messages") != "":
-		l.maxMessages = core.MaxInFlight / 2 // a policy's limit does not count messages in flight
-	case pendingLimit > 0 && int(buffer.MaxMessages) == pendingLimit+prefetch:
-		l.maxMessages = prefetch
+	if buffer.LimitExcludesPrefetch() {
+		l.maxMessages = core.MaxInFlight / 2
 	}
 	return l
 }

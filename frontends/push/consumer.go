@@ -524,3 +524,9 @@ func (k *Consumer) finish(err error) {
 	c.consumers = slices.DeleteFunc(c.consumers, func(other *Consumer) bool { return other == k })
 	c.changed.Broadcast()
 }
+
+// WarnAckTimeout logs that the connection is being closed because a consumer of the queue has exceeded its acknowledgement
+// timeout. The warning is rate-limited. The caller may hold the connection's lock.
+func (c *Conn) WarnAckTimeout(queue string, timeout time.Duration) {
+	c.server.ackTimeouts.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name, "queue", queue, "timeout", timeout)
+}

@@ -71,7 +71,7 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins, foreignFilters, tooLarge *frontends.SampledLogger
+	refusedOrigins, foreignFilters, tooLarge, ackTimeouts *frontends.SampledLogger
 
 	bytesIn, bytesOut, stalled atomic.Int64
 
@@ -89,6 +89,7 @@ func NewServer(o Options) *Server {
 		conns:   make(map[net.Conn]*Conn),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
+		ackTimeouts:    frontends.NewSampledLogger(o.Name, "acknowledgement timeout; closing the connection", o.Host.Logger),
 		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
 		tooLarge:       frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}

@@ -194,20 +194,16 @@ func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 
 // nackAction returns what a NACK asks the broker to do with the message.
 func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
-	deadLetter := c.server.config.Nack == "dead-letter"
 	switch v, ok := f.Lookup("requeue"); {
-	case !ok:
+	case !ok && c.server.config.Nack == "dead-letter":
+		return core.SettlePoison, nil // the client has not asked to discard the message
+	case !ok, isTrue(v):
+		return core.SettleReject, nil
 	case isFalse(v):
-		deadLetter = true
-	case isTrue(v):
-		deadLetter = false
+		return core.SettleDeadLetter, nil
 	default:
 		return 0, invalidHeader("requeue", v, "true or false")
 	}
-	if deadLetter {
-		return core.SettleDeadLetter, nil
-	}
-	return core.SettleReject, nil
 }
 
 // coveredLocked calls visit for each unacknowledged delivery that an ACK of delivery number seq applies to:

@@ -19,7 +19,7 @@ type Config struct {
 	MaxBody      int64         `yaml:"max_body" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a frame body."`
 	Prefetch     int           `yaml:"prefetch" min:"1" max:"120000" doc:"Default limit on the number of unacknowledged messages per subscription."`
 	PrefetchSize int64         `yaml:"prefetch_size" unit:"bytes" min:"1" max:"1TiB" doc:"Default limit on the total size of unacknowledged messages per subscription. At least one message is always delivered."`
-	Nack         string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"Effect of a NACK without a requeue header: requeue redelivers the message according to the queue's policy; dead-letter rejects it permanently."`
+	Nack         string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"Effect of a NACK without a requeue header: requeue redelivers the message according to the queue's policy; dead-letter moves it to the queue's dead-letter queue, or else to ActiveMQ.DLQ."`
 
 	maxTxMemory int64 // for tests; see dest.Options.MaxTxMemory
 }

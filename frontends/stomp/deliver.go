@@ -1,8 +1,6 @@
 package stomp
 
 import (
-	"time"
-
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -170,8 +168,10 @@ func (c *conn) checkAckTimeout(now int64) {
 		case d == nil || s.mode == ackAuto:
 		case s.ackTimeout > 0 && now-d.at > s.ackTimeout && !c.StoppedLocked():
 			c.server.counters.ackTimeouts.Add(1)
+			timeout := milliseconds(s.ackTimeout)
+			c.WarnAckTimeout(s.Queue, timeout)
 			c.endLocked(fail("Acknowledgement timeout", "A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",
-				s.id, time.Duration(s.ackTimeout)*time.Millisecond), "")
+				s.id, timeout), "")
 			return
 		case s.unsubscribed && now-s.graceStart > unsubscribeGrace.Milliseconds():
 			expired = append(expired, s)

@@ -130,7 +130,14 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 	if bad := c.checkTarget(o, d); bad != nil {
 		return bad
 	}
-	return coreFault(c.dest.CheckSend(&o.Outgoing), d.text)
+	if err := c.dest.CheckSend(&o.Outgoing); err != nil {
+		return coreFault(err, d.text)
+	}
+	if m := &o.Message; m.DedupID == "" && m.Group != "" && d.kind != toTopic {
+		// Without an ID, a FIFO queue would reject the message, or drop it if an earlier one had the same body.
+		m.DedupID = core.NewMessageID().String()
+	}
+	return nil
 }
 
 // appendSentDestination records how the sender named a topic that has no dotted name, such as /exchange/amq.fanout, by

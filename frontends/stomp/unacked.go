@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	dest "github.com/leasemq/broker/frontends/destination"
 )
 
 // deliveryState is the acknowledgement state of a delivery.
@@ -33,6 +34,9 @@ type delivery struct {
 // settlement builds the request that tells the core what to do with d, such as deleting or rejecting it.
 func (d *delivery) settlement(action core.SettleAction) core.Settlement {
 	s := core.Settlement{Receipt: d.receipt, Action: action}
+	if action == core.SettlePoison {
+		s.Fallback = dest.DeadLetterQueue
+	}
 	if action == core.SettleReject && !d.ordered {
 		s.Delay = nackDelay(d.failed)
 	}

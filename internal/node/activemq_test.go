@@ -293,6 +293,18 @@ func TestActiveMQExampleTrimsABurstForAStalledSubscriber(t *testing.T) {
 	})
 }
 
+func TestActiveMQExampleDeliversALargeBurstToAHealthySubscriber(t *testing.T) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
+		c := n.login("app")
+		c.Must(t, "SUBSCRIBE", "", "id", "auto", "destination", "/topic/orders")
+		synctest.Wait()
+		n.publish(15_000)
+		if got := len(readUntilIdle(c)["auto"]); got != 15_000 {
+			t.Errorf("got %d messages, want 15000", got)
+		}
+	})
+}
+
 func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("admin")

@@ -57,4 +57,6 @@ func collectDiscards(ch chan<- prometheus.Metric, e *core.Engine) {
 	for r := range discard.NumReasons {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Discarded(r)), r.String())
 	}
+	desc = prometheus.NewDesc("broker_messages_deduplicated_total", "Messages that were dropped because they repeat an earlier one.", nil, nil)
+	ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Duplicates()))
 }

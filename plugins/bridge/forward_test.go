@@ -131,7 +131,7 @@ func TestFIFOTargetDropsARepeatedMessage(t *testing.T) {
 		// The connection fails at the moment when the target has the message, before the source can learn of that.
 		cut := sync.OnceFunc(network.cut)
 		p.target.accepting.Store(&cut)
-		p.source.send("q.fifo", core.Message{Body: []byte("once"), Group: "g"})
+		p.source.send("q.fifo", core.Message{Body: []byte("once"), Group: "g", DedupID: "1"})
 		p.start()
 		p.local.await("an error", func() bool { links := p.local.links(); return len(links) > 0 && links[0].LastError != "" })
 		network.down.Store(false)

@@ -30,39 +30,44 @@ type MemoryBuffer struct {
 	onOverflow func()                // called once when settings.OverflowClose closes the queue
 	closed     bool                  // the queue overflowed and accepts no more messages
 	Leased     map[change.Seq][]byte // records of messages that have a lease
-	Prefetch   int                   // see core.Attachment.SetPrefetch
+	prefetch   int                   // see core.Attachment.SetPrefetch; 0 until it is set
 	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
 }
 
 // NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of
 // MemoryBuffer.
 func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func()) *MemoryBuffer {
-	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow, Prefetch: DefaultMemoryMessages}
+	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow}
 }
 
 // ReadyGraceMS is how long a subscriber counts as ready after it took a message. The grace period is needed because
 // even a fast subscriber pauses while its write buffer is flushed.
 const ReadyGraceMS = 250
 
-// SetPrefetch sets Prefetch, up to DefaultMemoryMessages.
-func (m *MemoryBuffer) SetPrefetch(messages int) { m.Prefetch = min(messages, DefaultMemoryMessages) }
+// SetPrefetch records the subscriber's prefetch limit, from 1 to MaxInFlight.
+func (m *MemoryBuffer) SetPrefetch(messages int) { m.prefetch = messages }
+
+// UnlimitedPrefetch reports whether the subscriber has no prefetch limit below MaxInFlight.
+func (m *MemoryBuffer) UnlimitedPrefetch() bool { return m.prefetch == 0 || m.prefetch == MaxInFlight }
 
 // NoteTaken records that the subscriber has taken a message.
 func (m *MemoryBuffer) NoteTaken(now int64) { m.TakenAt = now }
 
 // Uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
-// subscriber from losing messages in a burst. It is 0 unless the queue uses settings.OverflowDropOldest and its
-// MaxMessages comes from a policy.
+// subscriber from losing messages in a burst. The messages still count toward MaxBytes and the session's memory.
 //
-// The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with a very large or
-// unlimited prefetch, which could otherwise build up a large backlog. While that subscriber is not ready to receive,
-// its allowance is only the number of leased messages.
+// There is no allowance unless settings.QueueConfig.LimitExcludesPrefetch is true, and either the subscriber has a
+// prefetch limit or MaxMessages comes from a policy.
+//
+// The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with an unlimited prefetch,
+// which could otherwise build up a large backlog. While that subscriber is not ready to receive, its allowance is only
+// the number of leased messages.
 func (m *MemoryBuffer) Uncounted(cfg *settings.QueueConfig, dp *Dispatcher) int {
 	switch {
-	case cfg.Overflow != settings.OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
+	case !cfg.LimitExcludesPrefetch(), m.prefetch == 0 && cfg.InheritedFrom("max_messages") == "":
 		return 0
-	case m.Prefetch < DefaultMemoryMessages || dp.attended() || dp.clock.Now() < m.TakenAt+ReadyGraceMS:
-		return max(len(m.Leased), m.Prefetch)
+	case !m.UnlimitedPrefetch() || dp.attended() || dp.clock.Now() < m.TakenAt+ReadyGraceMS:
+		return max(len(m.Leased), cmp.Or(m.prefetch, MaxInFlight))
 	}
 	return len(m.Leased)
 }
