@@ -96,9 +96,6 @@ type binding struct {
 	id    QID    // permanent ID of the bound queue (Queue.ID)
 	batch uint64 // number of the commit batch that writes the binding to storage
 	sel   *selector.Selector
-	// since is when the binding or the first one that it replaced was created, in Unix milliseconds. It is 0 if that was in
-	// an earlier run.
-	since int64
 	// users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
 	users []access.User
 	// payer is the user who is charged for the binding: the first of users, or the creator of a memory queue. It is empty
@@ -231,9 +228,6 @@ func (t *bindingTable) put(b *binding) {
 	defer t.mu.Unlock()
 	of := t.byQueue[b.id]
 	i, exists := searchBindings(of, b.Filter)
-	if exists {
-		b.since = of[i].since
-	}
 	t.tree.Insert(b.Filter, b)
 	t.charge(b, 1)
 	if exists {
@@ -332,7 +326,7 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker, since: c.engine.clock.Now()}
+		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker}
 		if user := c.User(); user != nil {
 			fresh[i].setUsers([]access.User{*user})
 		}
@@ -405,7 +399,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 		by := &q.creator.principal
 		b.id, b.session, b.payer, b.operator = q.id, q.owner, by.Name, by.Broker
 	}
-	if err := checkBindable(q.rec); err != nil {
+	if err := cmp.Or(checkBindable(q.rec), e.backlogs.checkReplace(old, b)); err != nil {
 		return nil, err
 	}
 	if old == nil || b.weight() > old.weight() || b.Options.Accept != old.Options.Accept {

@@ -26,7 +26,7 @@ const (
 	minShareCopies  = 4
 	largeShareBytes = 1 << 20
 	maxSegmentBytes = 4 << 20
-	// Copies with a message.Insertion share a body only from this size on, because each delivery then reads it from the store.
+	// The copies for Subscriptions are detached from their body only from this size on, because each delivery then reads it from the store.
 	minDetachBytes = 2 << 10
 )
 

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -36,7 +37,8 @@ const (
 	backlogStepWork   = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
 
 	// Under steady traffic a backlog is never empty, because some entries are not durable yet. When a worker has kept up
-	// for backlogCaughtUp, publishers therefore wait up to backlogPause for it to finish.
+	// for backlogCaughtUp, publishers therefore wait up to backlogPause for it to finish. If it does not, it must keep up
+	// twice as long before the next attempt.
 	backlogCaughtUp = 5 * time.Second
 	backlogPause    = 250 * time.Millisecond
 )
@@ -50,7 +52,7 @@ type backlogTable struct {
 
 	deferWarning, errorWarning loglimit.Limiter
 
-	mu      sync.Mutex // no queue is locked while mu is held
+	mu      sync.Mutex // taken after the locks of queues
 	byQueue map[string]*backlog
 }
 
@@ -106,6 +108,33 @@ func (t *backlogTable) leave(b *backlog) {
 	defer t.mu.Unlock()
 	b.left++
 	signal(b.wakeup)
+}
+
+// defers reports whether b's user has a backlog.
+func (t *backlogTable) defers(b *binding) bool {
+	if b == nil || !b.deferrable() || t.count.Load() == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byQueue[userQueueName(backlogQueue, b.payer)] != nil
+}
+
+// checkReplace returns ErrQuota if replacing a binding, which may be nil, would cut its queue off from a backlog.
+func (t *backlogTable) checkReplace(old, b *binding) error {
+	if t.defers(old) && (!b.deferrable() || b.payer != old.payer) {
+		return fmt.Errorf("%w: the subscription cannot change its user while that user's copies are delayed; try again later", ErrQuota)
+	}
+	return nil
+}
+
+// overtakesBacklog reports whether another operation has deferred a user for whom this attempt has made a copy.
+func (l *queueOpsList) overtakesBacklog() bool {
+	t := &l.publisher.engine.backlogs
+	if l.byWorker || l.backlogsStarted == t.started.Load() {
+		return false
+	}
+	return slices.ContainsFunc(l.parts, func(p queueOps) bool { return len(p.pending) > 0 && t.defers(p.pending[0].via) })
 }
 
 // pause makes publishers that would join b wait until the channel is closed.
@@ -213,6 +242,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, topic string) (_ []*bi
 	if e.backlogs.count.Load() == 0 {
 		return bindings, nil
 	}
+	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no backlog can be full, so skip the lookups
 	deferred, current := make(map[string]bool), make(map[string]bool)
 	return slices.DeleteFunc(bindings, func(b *binding) bool {
 		if !b.deferrable() || current[b.payer] {
@@ -222,9 +252,15 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, topic string) (_ []*bi
 			current[b.payer] = true
 			return false
 		}
-		deferred[b.payer] = deferred[b.payer] || b.session == nil && b.mayBlock(e, topic)
+		deferred[b.payer] = deferred[b.payer] || b.session == nil && (b.mayBlock(e, topic) || scarce && e.operatorRejects(b))
 		return true
 	}), deferred
+}
+
+// operatorRejects reports whether the operator wants a publish to fail rather than miss b's internal queue.
+func (e *Engine) operatorRejects(b *binding) bool {
+	rec, err := e.queueRecord(b.Queue)
+	return err == nil && rec.Config.OperatorRejects() && e.reservedQueue(b.Queue)
 }
 
 // addBacklogEntries adds an entry for each message to the backlog of each user in a result of splitDeferred.
@@ -268,6 +304,7 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 type deferredPublish struct {
 	user     string
 	at       int64      // time of the original publish
+	entry    Seq        // position of the backlog entry; a queue with a higher ID was created after the publish
 	seq      Seq        // sequence number on a FIFO topic
 	bindings []*binding // the bindings to serve in this commit
 }
@@ -309,7 +346,7 @@ func decodeDeferred(entry *Stored) *TopicPublish {
 		m.Delay = Immediately
 	}
 	seq, err := strconv.ParseUint(string(entry.Body[end:]), 10, 64)
-	p.Messages, p.deferred = []Message{m}, &deferredPublish{user: string(r.Bytes()), at: entry.EnqueuedAt, seq: Seq(seq)}
+	p.Messages, p.deferred = []Message{m}, &deferredPublish{user: string(r.Bytes()), at: entry.EnqueuedAt, entry: entry.Seq, seq: Seq(seq)}
 	p.From, p.About = string(r.Bytes()), Target{Queue: string(r.Bytes()), Topic: string(r.Bytes())}
 	if err != nil || r.Failed {
 		return nil
@@ -335,9 +372,9 @@ func (w *backlogWorker) run() {
 	ctx, endPause := context.WithCancel(e.life.Hooks)
 	defer endPause()
 	defer func() { _ = t.client.ReleaseOwner(w.owner, nil) }() // after an error, the engine has stopped
-	for behindAt := time.Now(); !e.life.Stopped() && !e.life.IsDraining(); {
+	for behindAt, caughtUp := time.Now(), backlogCaughtUp; !e.life.Stopped() && !e.life.IsDraining(); {
 		t.active <- struct{}{}
-		received, finished, err := w.takeTurn(ctx)
+		received, finished, err := w.work(ctx)
 		<-t.active
 		switch {
 		case err != nil && !e.life.Stopped():
@@ -353,17 +390,17 @@ func (w *backlogWorker) run() {
 		case received == 0:
 			e.life.Sleep(time.Second, b.wakeup)
 			e.seq.flush()
-		case time.Since(behindAt) > backlogCaughtUp:
+		case time.Since(behindAt) > caughtUp:
 			pause, cancel := context.WithCancel(ctx)
 			time.AfterFunc(backlogPause, cancel)
 			t.pause(b, pause.Done())
-			behindAt = time.Now()
+			behindAt, caughtUp = time.Now(), 2*caughtUp
 		}
 	}
 }
 
-// takeTurn receives a batch of entries, and works on them for about backlogTurn. It returns the others to the queue.
-func (w *backlogWorker) takeTurn(ctx context.Context) (received, finished int, err error) {
+// work receives a batch of entries, and works on them for about backlogTurn. It returns the others to the queue.
+func (w *backlogWorker) work(ctx context.Context) (received, finished int, err error) {
 	c, queue := w.table.client, w.backlog.queue
 	if !w.loaded {
 		if w.progress, err = c.Record(ctx, queue); err != nil {

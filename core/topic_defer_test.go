@@ -43,7 +43,7 @@ func (n *serviceNode) discardedNothing() {
 
 func TestCostlySubscriptionDelaysOnlyItsUser(t *testing.T) {
 	withService(t, func(n *serviceNode) {
-		n.declare(settings.QueueConfig{}, "ann", "ann-bound", "ann-late", "bob", "operator")
+		n.declare(settings.QueueConfig{}, "ann", "ann-bound", "bob", "operator")
 		n.add("ann", costly(tagged("ann", "", ""), time.Minute))
 		n.ok(n.as("ann").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "ann-bound"}))
 		n.add("bob", tagged("bob", "", ""))
@@ -56,8 +56,11 @@ func TestCostlySubscriptionDelaysOnlyItsUser(t *testing.T) {
 		n.holds("operator", bodies...)
 		n.holds("ann", "first")
 
-		time.Sleep(time.Second)
-		n.add("ann", tagged("ann-late", "", ""))
+		n.declare(settings.QueueConfig{}, "ann-late")
+		n.ok(n.as("ann").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "ann-late"}))
+		n.fails(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "ann-bound"}), core.ErrQuota)
+		n.ok(n.as("ann").Bind(n.t.Context(), core.Binding{Filter: "svc/#", Queue: "ann-bound"}))
+		n.ok(n.as("ann").Unbind(n.t.Context(), serviceTopic, "ann-bound"))
 		time.Sleep(2 * time.Minute)
 		n.holds("ann", "costly", "last")
 		n.holds("ann-bound", bodies...)

@@ -145,11 +145,10 @@ func (o *Offer) Reserve(n int) bool {
 
 // Copy is one subscriber's copy of a message. The zero value means that the subscriber does not want the message.
 type Copy struct {
-	// Message is stored under an ID that differs from the published message's. Return the same pointer for equal copies, so
-	// that a large message is encoded only once. A body that is the Offer's own is stored once for all queues.
+	// Message is stored under an ID that differs from the published message's. A large body is stored once for
+	// all copies that have the same slice.
 	Message *Message
-	// Insertion is the part of the body that differs between subscribers. If it has text, a large Message.Body is stored
-	// once for all copies that have the same slice. The text must come after SequenceAt's placeholder.
+	// Insertion is the part of the body that differs between subscribers. The text must come after SequenceAt's placeholder.
 	Insertion message.Insertion
 	// Undeliverable sends the copy to the dead-letter queue, because it exceeds a limit of the subscriber.
 	Undeliverable bool
@@ -212,14 +211,13 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 		b.payer = s.User.Name
 	}
 	if !c.principal.Broker {
-		b.since = e.clock.Now()
 		if err := b.subscribed.admit(c, old); err != nil {
 			return nil, err
 		}
 	}
 	if old != nil {
-		if old.Queue != "" || old.Copy == nil {
-			b.since = old.binding.since
+		if err := e.backlogs.checkReplace(old.binding, b); err != nil {
+			return nil, err
 		}
 		old.next.Store(b)
 		defer old.Close()
@@ -311,15 +309,9 @@ type subscriberCopies struct {
 	*fanout
 	list  *queueOpsList
 	parts []queueOps
-	large map[largeCopy]pendingMessage // encoded copies that are too large to encode for each queue
-	// common holds the bodies of copies with insertions, by their first byte. It is nil if there are too few subscribers.
+	// common holds the large bodies that the copies share, by their first byte. It is nil if there are too few subscribers.
 	common map[*byte]*sharedBody
 	bytes  int // size of the encoded copies
-}
-
-type largeCopy struct {
-	*Message
-	group, dedupID string
 }
 
 // encodedBytesPerWork converts the size of a subscriber's copy to work; see queueOpsList.spend.
@@ -374,7 +366,7 @@ func (b *binding) describesTopic() bool { return b.subscribed != nil && b.subscr
 // applyTopic checks the topic's size limit. For a FIFO topic, it adds the entries that deduplicate and number the
 // messages.
 func (c *subscriberCopies) applyTopic(t *Subscribed) error {
-	accepted := c.list.publisher == c.engine.broker || c.list.fromBacklog // a delayed message was checked when it was sent
+	accepted := c.list.publisher == c.engine.broker || c.list.byWorker // a delayed message was checked when it was sent
 	for i := range c.msgs {
 		if size := c.base[i].size; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
 			return fmt.Errorf("%w: %d bytes exceeds the topic's limit of %d", ErrTooLarge, size, t.MaxMessageBytes)
@@ -461,7 +453,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
 	fits := valid && q != nil && misplaced == nil && !made.Undeliverable &&
 		(made.Message.Internal || checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil)
-	if fits && c.list.offer(b) {
+	if fits && c.list.mayFit(b) {
 		return copyDestination{q: q, redirectable: s.DeadLetterQueue != ""}, nil
 	}
 	reason := discard.TooLarge
@@ -486,9 +478,9 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	return copyDestination{}, misplaced
 }
 
-// offer reports whether a subscription's next copy should go to its queue. It returns false once the subscription has
+// mayFit reports whether a subscription's next copy should go to its queue. It returns false once the subscription has
 // made as many copies as that queue accepted in an earlier attempt.
-func (l *queueOpsList) offer(b *binding) bool {
+func (l *queueOpsList) mayFit(b *binding) bool {
 	limit, full := l.accepts[b]
 	if !full {
 		return true
@@ -553,7 +545,7 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	}
 	// Copies differ, so their memory must be limited while they are being made.
 	c.bytes += size
-	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.fromBacklog {
+	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.byWorker {
 		return c.list.deferLargest(slices.Concat(c.list.parts, c.parts))
 	}
 	return c.list.spend(int64(size / encodedBytesPerWork))
@@ -561,13 +553,8 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 
 // encode encodes m, which is made.Message as its queue needs it. It also returns the memory that the copy adds.
 func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessage, size int) {
-	key, inserted := largeCopy{made.Message, m.Group, m.DedupID}, len(made.Insertion.Text) > 0
-	if d, ok := c.large[key]; ok && !inserted {
-		size, _ = d.storedBytes()
-		return d, size
-	}
 	d = pendingMessage{id: NewMessageID(), at: c.base[i].at, copy: true, subscriber: true, op: int32(i)}
-	if inserted && c.common != nil && len(m.Body) >= minDetachBytes {
+	if c.common != nil && len(m.Body) >= minDetachBytes {
 		body := c.common[&m.Body[0]]
 		if body == nil || body.length != len(m.Body) {
 			body = newDetachedBody(m.Body)
@@ -584,12 +571,6 @@ func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessa
 	}
 	if made.SequenceAt > 0 {
 		d.sequenceFromEnd = int32(len(m.Body) - made.SequenceAt)
-	}
-	if len(m.Body) >= largeBodyBytes && !inserted {
-		if c.large == nil {
-			c.large = make(map[largeCopy]pendingMessage)
-		}
-		c.large[key] = d
 	}
 	return d, size + editOverhead + len(d.rec)
 }
