@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/loglimit"
@@ -170,23 +171,25 @@ func (b *binding) deferrable() bool { return !b.operator && (b.users != nil || b
 // deferUser defers a user's subscriptions. The operation must then start again, because it may have made some of their
 // copies already. The reason is for the log.
 func (l *queueOpsList) deferUser(user, reason string) {
-	if l.backlogs[user] != nil {
+	if l.costly[user] {
 		return
 	}
+	if l.costly == nil {
+		l.costly = make(map[string]bool)
+	}
 	e := l.publisher.engine
-	l.restart = true
-	l.joinBacklog(user, true)
+	l.costly[user], l.restart = true, true
 	if e.backlogs.deferWarning.Allow() {
 		e.life.Log.Warn("delaying copies for costly subscriptions", "user", user, "reason", reason)
 	}
 }
 
-// joinBacklog reports whether the operation defers a user's subscriptions. See backlogTable.join for the start argument.
-func (l *queueOpsList) joinBacklog(user string, start bool) bool {
+// joinBacklog reports whether the operation defers a user's subscriptions.
+func (l *queueOpsList) joinBacklog(user string) bool {
 	if l.backlogs[user] != nil {
 		return true
 	}
-	b := l.publisher.engine.backlogs.join(userQueueName(backlogQueue, user), start)
+	b := l.publisher.engine.backlogs.join(userQueueName(backlogQueue, user), l.costly[user])
 	if b == nil {
 		return false
 	}
@@ -237,9 +240,9 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 
 // splitDeferred separates the bindings of deferred users from the others. For each such user, the map says whether one
 // of the bindings may make the publish fail.
-func (l *queueOpsList) splitDeferred(bindings []*binding, topic string) (_ []*binding, deferred map[string]bool) {
+func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []*binding, deferred map[string]bool) {
 	e := l.publisher.engine
-	if e.backlogs.count.Load() == 0 {
+	if e.backlogs.count.Load() == 0 && l.costly == nil {
 		return bindings, nil
 	}
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no backlog can be full, so skip the lookups
@@ -248,11 +251,18 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, topic string) (_ []*bi
 		if !b.deferrable() || current[b.payer] {
 			return false
 		}
-		if !l.joinBacklog(b.payer, false) {
+		if b.session != nil && strings.HasPrefix(p.Topic, replyTopicPrefix) {
+			// A temporary topic needs no permission, so it must store nothing. Its subscriptions are never durable.
+			for i := 0; i < len(p.Messages) && l.costly[b.payer]; i++ {
+				l.miss(discard.Overflow, b.Queue)
+			}
+			return l.costly[b.payer]
+		}
+		if !l.joinBacklog(b.payer) {
 			current[b.payer] = true
 			return false
 		}
-		deferred[b.payer] = deferred[b.payer] || b.session == nil && (b.mayBlock(e, topic) || scarce && e.operatorRejects(b))
+		deferred[b.payer] = deferred[b.payer] || b.session == nil && (b.mayBlock(e, p.Topic) || scarce && e.operatorRejects(b))
 		return true
 	}), deferred
 }
