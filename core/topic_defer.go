@@ -295,6 +295,9 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 				l.deferredBytes += bodies[i].length
 			}
 			m := Message{Attributes: []Attribute{encodeDeferred(user, f.publish, &f.msgs[i])}}
+			if f.engine.reservedTopic(f.publish.Topic) {
+				m.Topic = f.publish.Topic // an entry for an event must not cause further events
+			}
 			d := pendingMessage{
 				id: base.id, at: base.at, op: base.op, sequenceFromEnd: SequenceDigits,
 				copy: true, subscriber: true, optional: !mayBlock || f.publish.SkipFull,
