@@ -379,7 +379,7 @@ func (b *target) checkStored(user string, before map[string]int) (err error) {
 		after, err = b.queues()
 		for name, count := range after {
 			old, existed := before[name]
-			common := existed || strings.HasPrefix(name, "$scheduled") || strings.HasPrefix(name, "ActiveMQ.DLQ")
+			common := existed || strings.HasPrefix(name, "$scheduled/topics") || strings.HasPrefix(name, "ActiveMQ.DLQ")
 			if common && count > old || !common && user != reader {
 				err = errors.Join(err, fmt.Errorf("the user %s has left the queue %q with %d messages", user, name, count))
 			}
