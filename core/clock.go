@@ -43,6 +43,14 @@ func (c *Client) Deadline(since, at int64) int64 {
 	return c.engine.clock.GraceDeadline(since, at)
 }
 
+// SenderTime returns the time to subtract from a sender's absolute delivery time to get [Message.Delay], in Unix milliseconds.
+// It is the earlier of the broker's time and the wall clock. Either may be wrong, and a message must not arrive early.
+func (c *Client) SenderTime() int64 {
+	now := c.engine.clock.Now()
+	offset, _ := c.engine.clock.Offset()
+	return now - max(offset, 0)
+}
+
 // adjustExpiry corrects the expiry time of a message that leaves its queue. Frontends and clients compare it with their
 // clocks, and must not discard a message that the engine considers alive.
 func (e *Engine) adjustExpiry(s *Stored) {

@@ -26,12 +26,24 @@ type wallClocks struct {
 	mu       sync.Mutex
 	nodes    int // number of nodes, including unreachable ones; 0 if unknown
 	readings map[string]clockReading
+	database clockReading // of the server that stores the log, if that is a database
 }
 
 // A clockReading is the wall clock of another node, in Unix milliseconds.
 type clockReading struct {
 	wall     int64
 	received time.Time
+}
+
+func (r clockReading) stale() bool { return time.Since(r.received) > readingLifetime }
+
+func (r clockReading) now() int64 { return r.wall + time.Since(r.received).Milliseconds() }
+
+// observeDatabase records a reading of the database's clock that has just arrived.
+func (w *wallClocks) observeDatabase(wall int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.database = clockReading{wall, time.Now()}
 }
 
 // observe records the clock in a status that has just arrived.
@@ -51,13 +63,17 @@ func (w *wallClocks) observe(s peers.Status, roundTrip time.Duration) {
 func (w *wallClocks) vote() (byNode map[string]int64, wall int64, agreed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	maps.DeleteFunc(w.readings, func(_ string, r clockReading) bool { return time.Since(r.received) > readingLifetime })
+	maps.DeleteFunc(w.readings, func(_ string, r clockReading) bool { return r.stale() })
 	byNode = make(map[string]int64)
 	for name, r := range w.readings {
-		byNode[name] = r.wall + time.Since(r.received).Milliseconds()
+		byNode[name] = r.now()
 	}
 	byNode[w.self] = time.Now().UnixMilli()
 	wall, agreed = clock.Agree(slices.Collect(maps.Values(byNode)), max(w.nodes, len(byNode)))
+	if !agreed && !w.database.stale() {
+		// A database lets any number of brokers serve, so those that are down do not count.
+		wall, agreed = clock.Agree(append(slices.Collect(maps.Values(byNode)), w.database.now()), len(byNode)+1)
+	}
 	if distance(byNode[w.self], wall) <= readingPrecision.Milliseconds() {
 		wall = byNode[w.self] // it has no network delay
 	}

@@ -36,3 +36,30 @@ func TestNodeWithAWrongClockIsOutvotedAndNamed(t *testing.T) {
 		check(false, "the clock of w is 10m0s behind that of b, and no majority agrees on the time")
 	})
 }
+
+func TestDatabaseVotesIfTheBrokersHaveNoMajority(t *testing.T) {
+	const hour = 3_600_000
+	for name, c := range map[string]struct {
+		nodes          int
+		peers          []int64 // all times are relative to this node's clock
+		database, want int64
+		agreed         bool
+	}{
+		"one of two brokers":    {nodes: 2, agreed: true},
+		"one of three brokers":  {nodes: 3, agreed: true},
+		"a lone broker differs": {nodes: 2, database: -hour},
+		"two brokers differ":    {nodes: 2, peers: []int64{hour}, database: hour, want: hour, agreed: true},
+		"the database is wrong": {nodes: 3, peers: []int64{0}, database: hour, agreed: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w, now := wallClocks{self: "a", nodes: c.nodes}, time.Now().UnixMilli()
+			for _, offset := range c.peers {
+				w.observe(peers.Status{Node: "b", Wall: now + offset}, 0)
+			}
+			w.observeDatabase(now + c.database)
+			if wall, agreed := w.wall(now); wall-now != c.want || agreed != c.agreed {
+				t.Errorf("%s: got the offset %d with agreement %t, want %d and %t", name, wall-now, agreed, c.want, c.agreed)
+			}
+		})
+	}
+}

@@ -105,6 +105,17 @@ func (b *databaseBackend) problem() string {
 	return ""
 }
 
+// readClock reports the database's time to clocks, unless the query fails or is slow.
+func (b *databaseBackend) readClock(ctx context.Context, clocks *wallClocks) {
+	log, asked := b.latest.Load(), time.Now()
+	if log == nil {
+		return
+	}
+	if wall, err := log.Now(ctx); err == nil && time.Since(asked) <= readingPrecision {
+		clocks.observeDatabase(wall)
+	}
+}
+
 // routes returns the addresses of the brokers' embedded NATS servers.
 func (b *databaseBackend) routes() (routes []string) {
 	for _, m := range b.members.nodes() {

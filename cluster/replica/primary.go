@@ -39,7 +39,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 		return err
 	}
 	r.endpoint.Store(uint64(r.meta.get().Generation)<<32 | uint64(lease.Epoch()))
-	if byNode, _, agreed := r.clocks.vote(); !agreed && len(byNode) < len(r.members.alive()) {
+	if byNode, _, agreed := r.clocks.vote(); !agreed && (len(byNode) < len(r.members.alive()) || r.log.database != nil) {
 		r.Status(ctx) // this node has just started, and has not read every clock yet
 	}
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{

@@ -37,7 +37,12 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	wg.Go(func() { st.Log = r.log.status(ctx) })
+	wg.Go(func() {
+		st.Log = r.log.status(ctx)
+		if r.log.database != nil {
+			r.log.database.readClock(ctx, &r.clocks)
+		}
+	})
 	responses, err := r.peerStatuses(ctx)
 	if !slices.ContainsFunc(responses, func(s peers.Status) bool { return s.Node == self.Node }) {
 		responses = append(responses, self)

@@ -286,7 +286,7 @@ func (id *identity) save(confirm bool) error {
 		clear(s.Missing)
 	}
 	if stamped {
-		next.Term, next.Count, next.Time = id.term, next.Count+1, time.Now().UnixMilli()
+		next.Term, next.Count, next.Time = id.term, next.Count+1, id.router.wallTime()
 		s.History = s.History.with(next)
 	} else if !unsaved {
 		return nil

@@ -130,6 +130,19 @@ func TestSuspensionReasonDependsOnWhenAnEmptyShardIsChecked(t *testing.T) {
 	}
 }
 
+func TestStampsUseTheAgreedWallClock(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard(1))
+		s.send(0, "q", "a")
+		s.empty(1)
+		if err := s.Shard(1).Router.Suspended(); err == nil || !strings.Contains(err.Error(), "until 1999-") {
+			s.t.Errorf("got %v, want a suspension that names the agreed time", err)
+		}
+	}, func(o *core.Options) {
+		o.Wall = func(int64) (int64, bool) { return time.Now().Add(-time.Hour).UnixMilli(), true } // fake time starts in 2000
+	})
+}
+
 func TestShardThatLostDataIsSuspendedUntilItsDataReturnsOrTheLossIsConfirmed(t *testing.T) {
 	for name, test := range map[string]struct {
 		shard int

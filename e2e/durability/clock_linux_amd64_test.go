@@ -1,6 +1,7 @@
 package durability
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -17,7 +18,10 @@ import (
 
 	"github.com/eclipse/paho.golang/paho"
 
+	"github.com/leasemq/broker/cluster/mysqltest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/tier"
 )
 
@@ -31,10 +35,13 @@ func TestWrongClocksLoseNothing(t *testing.T) {
 	for name, run := range map[string]func(*clockRun){
 		"primary is briefly ahead": briefErrorOfPrimary, "promoted standby is ahead": promoteOutlier,
 		"all nodes are ahead": promoteWithAllAhead, "standalone node starts ahead": startStandaloneAhead,
+		"reset with shards": resetShards, "reset of a large store": resetLargeStore,
+		"PostgreSQL": func(r *clockRun) { useDatabase(r, "--cluster-postgres", postgrestest.Start(r.t).URL()) },
+		"MySQL":      func(r *clockRun) { useDatabase(r, "--cluster-mysql", mysqltest.Start(r.t).URL()) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := &clockRun{t: t}
-			r.shift(0, "a0", "b0", "w0", "standalone")
+			r.shift(0, "a0", "b0", "w0", "a1", "b1", "w1", "standalone")
 			run(r)
 		})
 	}
@@ -140,6 +147,95 @@ func startStandaloneAhead(r *clockRun) {
 	}
 	if code := n.Stop(); code != 0 {
 		r.t.Errorf("the broker exited with %d:\n%s", code, n.Log.String())
+	}
+}
+
+// startAhead restarts a shard with all its clocks ahead, sends ten messages to each queue, and corrects the clocks.
+func (r *clockRun) startAhead(c *harness.Cluster, s *harness.Shard, queues ...string) {
+	s.Kill()
+	for _, m := range s.Members {
+		r.shift(beyondRetention, m.Name)
+	}
+	s.Start()
+	c.AwaitActive(c.Shards...)
+	r.awaitTime(s.Primary().Node, beyondRetention, beyondRetention)
+	for _, queue := range queues {
+		r.send(s.Primary().Node, queue)
+	}
+	for _, m := range s.Members {
+		r.shift(0, m.Name)
+	}
+	r.awaitTime(s.Primary().Node, beyondRetention, 0)
+}
+
+// awaitTime waits until the broker time and the agreed wall clock are ahead of the true time by about the given amounts.
+func (r *clockRun) awaitTime(n *harness.Node, broker, wall time.Duration) {
+	r.t.Helper()
+	var st admin.Clock
+	err := harness.Eventually(time.Minute, func() (bool, error) {
+		out, _ := exec.Command(os.Getenv(harness.BrokerVariable), "clock", "status", "-o", "json", "--admin", n.Admin).Output() // fails if they differ
+		return json.Unmarshal(out, &st) == nil && st.Agreed && max((time.Until(st.Time)-broker).Abs(), (time.Until(st.Wall)-wall).Abs()) < time.Hour, nil
+	})
+	if err != nil {
+		r.t.Fatalf("got %+v, want the broker time %v and the agreed wall clock %v ahead", st, broker, wall)
+	}
+}
+
+func resetShards(r *clockRun) {
+	c, queues := harness.StartShards(r.t, 2), []string{"a", "b", "c", "d", "e", "f"}
+	for _, s := range c.Shards {
+		for _, queue := range queues {
+			r.send(s.Primary().Node, queue)
+		}
+		r.startAhead(c, s, queues...)
+		harness.CLI(r.t, s.Primary().Node, "clock", "reset", "--yes")
+		s.AwaitHealthy()
+		c.AwaitActive(c.Shards...)
+	}
+	for _, queue := range queues {
+		r.drain(c.Shards[0].Primary().Node, queue, 40)
+	}
+}
+
+// useDatabase resets the time while one of two brokers is down, which needs the vote of the database.
+func useDatabase(r *clockRun, args ...string) {
+	c := harness.StartShards(r.t, 1, args...)
+	s := c.Shards[0]
+	r.send(s.Primary().Node, "q")
+	r.startAhead(c, s, "q")
+	s.Kill()
+	alone := s.Members[0]
+	alone.Start()
+	r.awaitTime(alone.Node, beyondRetention, 0)
+	harness.CLI(r.t, alone.Node, "clock", "reset", "--yes")
+	r.drain(alone.Node, "q", 20)
+}
+
+// resetLargeStore makes a reset rewrite more bytes than the replication log holds.
+func resetLargeStore(r *clockRun) {
+	const messages, batch = 24_000, 100
+	c := harness.StartShards(r.t, 1, "--cluster-log-size", "64MiB")
+	s := c.Shards[0]
+	r.send(s.Primary().Node, "q")
+	r.startAhead(c, s)
+	sender := harness.DialSTOMP(r.t, s.Primary().STOMP)
+	body := strings.Repeat("x", 4096)
+	frames := bytes.Repeat(harness.EncodeSTOMP("SEND", body, "destination", "/queue/large"), batch-1)
+	for range messages / batch {
+		r.ok(sender.Write(frames))
+		sender.Must(r.t, "SEND", body, "destination", "/queue/large")
+	}
+	began := time.Now()
+	harness.CLI(r.t, s.Primary().Node, "clock", "reset", "--yes")
+	r.t.Logf("the reset took %v", time.Since(began))
+	s.AwaitHealthy()
+	harness.CLI(r.t, s.Primary().Node, "cluster", "verify")
+	receiver := harness.DialSTOMP(r.t, s.Primary().STOMP)
+	receiver.Subscribe(r.t, "large", "auto")
+	for range messages {
+		if sent, _ := strconv.ParseInt(receiver.Next(r.t).Headers["timestamp"], 10, 64); time.Since(time.UnixMilli(sent)).Abs() > time.Hour {
+			r.t.Fatalf("a message was sent at %v", time.UnixMilli(sent))
+		}
 	}
 }
 

@@ -294,7 +294,7 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	if err != nil {
 		return err
 	}
-	settings := convert.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.server.broker.Now()}
+	settings := convert.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.Client.SenderTime()}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {
 		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user", claimed)

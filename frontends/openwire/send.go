@@ -117,7 +117,7 @@ func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, 
 	if inTx { // the transaction outlives the read buffer
 		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
 	}
-	options := jms.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.server.broker.Now(), Reserve: c.reserve}
+	options := jms.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.Client.SenderTime(), Reserve: c.reserve}
 	if m.Compressed {
 		options.TakeTurn = func() func() { return c.Account.TakeTurn(c.Context()) }
 	}

@@ -252,7 +252,7 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
-		ms = max(ms-c.server.broker.Now(), 0)
+		ms = max(ms-c.Client.SenderTime(), 0)
 	}
 	if err != nil || ms < 0 || milliseconds(ms) > settings.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")

@@ -64,6 +64,12 @@ func (s *session) Generations(ctx context.Context) (found []uint32, err error) {
 	return found, err
 }
 
+// Now avoids UNIX_TIMESTAMP(NOW(3)), which is ambiguous when daylight saving time ends.
+func (s *session) Now(ctx context.Context) (now int64, err error) {
+	err = s.query(ctx, "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000").scan(&now)
+	return now, err
+}
+
 func (s *session) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error) {
 	// The procedure checks durability itself, but it cannot name the variables that only some servers have.
 	if time.Since(s.checked) > s.o.AckTimeout {

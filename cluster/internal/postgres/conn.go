@@ -43,6 +43,11 @@ func (s session) Generations(ctx context.Context) (found []uint32, err error) {
 	return found, err
 }
 
+func (s session) Now(ctx context.Context) (now int64, err error) {
+	err = s.conn.QueryRow(ctx, "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint").Scan(&now)
+	return now, err
+}
+
 func (s session) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error) {
 	err = s.call(ctx, "_append($1, $2, $3, $4, $5, NULL)", s.o.MaxBytes, prev, records, known).Scan(&last)
 	return last, cmp.Or(err, checkReplicated(s.conn))

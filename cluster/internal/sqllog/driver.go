@@ -57,12 +57,19 @@ type Pool interface {
 // Operation is a function that uses one connection. It must stop when ctx ends.
 type Operation func(ctx context.Context, conn Conn) error
 
-// Conn calls the procedures of one generation of a log. It is not safe for concurrent use.
-type Conn interface {
+// Database holds the operations of a Conn that work before its generation exists.
+type Database interface {
 	// Create creates the tables, the procedures and the generation, unless they exist.
 	Create(ctx context.Context) error
 	// Generations lists the generations that the database holds.
 	Generations(ctx context.Context) ([]uint32, error)
+	// Now returns the server's wall-clock time in Unix milliseconds.
+	Now(ctx context.Context) (int64, error)
+}
+
+// Conn calls the procedures of one generation of a log. It is not safe for concurrent use.
+type Conn interface {
+	Database
 	// Append stores the records if the log ends at prev. It returns where the log ended before the call, and confirms
 	// the whole log even if it stores nothing. The caller knows that the records up to known are confirmed.
 	Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error)

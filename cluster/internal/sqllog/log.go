@@ -140,6 +140,15 @@ func (l *Log) Info(ctx context.Context) (cluster.LogInfo, error) {
 	return info, err
 }
 
+// Now returns the database server's wall-clock time in Unix milliseconds.
+func (l *Log) Now(ctx context.Context) (now int64, err error) {
+	err = l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
+		now, err = conn.Now(ctx)
+		return err
+	})
+	return now, err
+}
+
 // Trim implements cluster.Log. The disk space of the removed records may not be reclaimed until a later call.
 func (l *Log) Trim(ctx context.Context, seq uint64) error {
 	var blocked bool

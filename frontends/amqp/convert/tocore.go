@@ -142,7 +142,7 @@ func (s *Sections) Durable() bool {
 type Options struct {
 	UserID       string // becomes the message's JMSXUserID, unless it is empty
 	MaxBodyBytes int
-	Now          int64 // the broker's time in Unix milliseconds
+	Now          int64 // the result of core.Client.SenderTime
 }
 
 // ToCore converts the message. The result points into the encoded message. The caller must not change the result's ID,

@@ -17,7 +17,7 @@ type Options struct {
 	UserID string
 	// MaxBodyBytes limits the body after decompression. If it is 0, the limit is core.MaxBodyBytes.
 	MaxBodyBytes int
-	// Now is the broker's time in Unix milliseconds. If it is 0, ToCore reads the system clock when necessary.
+	// Now is the result of core.Client.SenderTime. If it is 0, ToCore reads the system clock when necessary.
 	Now int64
 	// Reserve, if set, is called before ToCore allocates much memory. ToCore returns its error.
 	Reserve func(bytes int) error
