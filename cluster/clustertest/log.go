@@ -25,6 +25,9 @@ type Faults struct {
 type Server struct {
 	// Timeout is how long a request waits for a response.
 	Timeout time.Duration
+	// Instant turns off the network latency. Set it if a mutex can be held during a commit, because fake time stops while a
+	// goroutine waits for a mutex.
+	Instant bool
 
 	mu       sync.Mutex
 	rng      *rand.Rand
@@ -295,6 +298,9 @@ func (s *Server) chance(percent int) bool { return percent > 0 && s.rng.IntN(100
 
 // delay returns a random network latency.
 func (s *Server) delay() time.Duration {
+	if s.Instant {
+		return 0
+	}
 	return time.Duration(int64(time.Millisecond)/2 + s.rng.Int64N(int64(5*time.Millisecond)))
 }
 
@@ -315,7 +321,7 @@ func (c *Conn) send(r *request) {
 		return
 	}
 	at := r.sent.Add(delay)
-	if !at.After(c.arrived) {
+	if !at.After(c.arrived) && !s.Instant {
 		at = c.arrived.Add(time.Nanosecond)
 	}
 	c.arrived = at

@@ -109,7 +109,9 @@ func (n *Node) serveAdmin() (stop func() error) {
 	listeners := adminListeners(n.config.Admin)
 	errs := make([]error, len(listeners))
 	var wg sync.WaitGroup
-	wg.Go(func() { n.admin.RecordHistory(ctx) })
+	if n.opts.listen == nil { // on fake time, the samples would take most of the CPU time
+		wg.Go(func() { n.admin.RecordHistory(ctx) })
+	}
 	for i, l := range listeners {
 		serve := n.admin.Serve
 		if l.Name == metricsListener {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"net"
 
 	"github.com/leasemq/broker/cluster/replica"
@@ -21,9 +20,7 @@ func (n *Node) Replica() *replica.Replica { return n.replica }
 
 // WithListen is a broker.Option that makes the node get its listeners from the given function instead of the network.
 func WithListen(listen func(address string) net.Listener) func(*Options) {
-	return func(o *Options) {
-		o.listen = func(_ context.Context, _, address string) (net.Listener, error) { return listen(address), nil }
-	}
+	return Simulation{Listen: listen}.Apply
 }
 
 // Limits returns the limits that the node's components enforce.

@@ -170,6 +170,9 @@ func (n *Node) open() error {
 		n.updateDigests(n.config.Admin)
 		return n.openReplica()
 	}
+	if n.opts.simulation.Replicate != nil {
+		return nil
+	}
 	boot, err := n.store.openStandalone()
 	if err != nil {
 		return err
@@ -210,9 +213,12 @@ func (n *Node) serve() {
 	defer n.memory.start(n.store.setMemoryFull)()
 	stopAdmin, stopWatching := n.serveAdmin(), n.watchFiles()
 	var cause error
-	if n.replica != nil {
+	switch {
+	case n.replica != nil:
 		cause = n.replica.Run(n.ctx)
-	} else {
+	case n.opts.simulation.Replicate != nil:
+		cause = n.opts.simulation.Replicate(n.ctx, replicaHost{n}, n.store)
+	default:
 		cause = n.serveStandalone()
 	}
 	stopWatching()
@@ -224,7 +230,7 @@ func (n *Node) serve() {
 }
 
 func (n *Node) startStandalone(boot core.Boot) error {
-	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot})
+	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall})
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,9 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
@@ -27,7 +29,22 @@ type Options struct {
 
 	editStorage func(*storage.Options) // lets tests inject faults
 	// listen lets tests with fake time replace the sockets.
-	listen func(ctx context.Context, network, address string) (net.Listener, error)
+	listen     func(ctx context.Context, network, address string) (net.Listener, error)
+	simulation Simulation
+}
+
+// Simulation replaces the parts of a node that cannot run on fake time. It is for tests.
+type Simulation struct {
+	Listen func(address string) net.Listener
+	Wall   clock.Wall // the wall clock of a standalone node
+	// Replicate, if set, takes the place of package replica. It opens the store, and starts terms until the context ends.
+	Replicate func(context.Context, replica.Host, replica.Storage) error
+}
+
+// Apply is an option for broker.Run.
+func (s Simulation) Apply(o *Options) {
+	o.simulation = s
+	o.listen = func(_ context.Context, _, address string) (net.Listener, error) { return s.Listen(address), nil }
 }
 
 func (o *Options) config() (configs.Config, error) {
