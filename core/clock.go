@@ -59,6 +59,16 @@ func (e *Engine) adjustExpiry(s *Stored) {
 	}
 }
 
+// ExpiresAt returns inspect.Status.ExpiresAt for a message that was received from a queue with the given settings.
+func (e *Engine) ExpiresAt(cfg *settings.QueueConfig, d *Delivery) int64 {
+	var due int64
+	if p := d.Receipt.Ref.Place; p.Kind == PlaceDelayed {
+		due = int64(p.N)
+	}
+	t := lanes.Times{EnqueuedAt: d.EnqueuedAt, DueAt: due}
+	return clock.Earliest(d.ExpiresAt, e.clock.ToClient(lanes.Expiry{Config: cfg, Clock: e.clock}.At(t)))
+}
+
 // storeTime is called at shutdown. It keeps the next start from mistaking an idle period for an outage.
 func (e *Engine) storeTime() {
 	if e.clock.Now()-e.seq.storedTime.Load() >= clock.LongGap/2 && e.confirmLease == nil { // a cluster's heartbeats carry the time

@@ -5,8 +5,10 @@ import (
 	"math"
 	"strings"
 
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -15,7 +17,7 @@ import (
 // returns false if the message is being deleted. It must not read storage, because a search calls it for every message.
 func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 	now := q.engine.clock.Now()
-	v.Status = inspect.Status{State: inspect.Ready}
+	v.Status = inspect.Status{State: inspect.Ready, ExpiresAt: v.Status.ExpiresAt}
 	_, le := q.leases.Find(v.Seq)
 	switch {
 	case le == nil && v.Place.Kind == PlaceDelayed:
@@ -89,10 +91,12 @@ func (e *Engine) countBlocked(name string) (n int64) {
 }
 
 // Explain reports what keeps the messages in this shard's partition of a queue from moving. It leases nothing, examines
-// a bounded number of leases and groups, and reads at most one message for each example.
+// a bounded number of leases and groups, and reads at most one message for each example and examined lane.
 func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 	var refs []Ref
 	var qid QID
+	var st record.QueueState
+	var expiry lanes.Expiry
 	delayed := false
 	err = e.withQueue(name, func(q *queue) error {
 		n, err := q.countDelayedLocked()
@@ -104,7 +108,7 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		}
 		f.PolledAt, f.Poller, f.AckedAt = q.backlog.polledAt.Load(), q.backlog.poller.Load(), q.backlog.ackedAt
 		refs, qid, delayed = q.dispatch.Explain(&f), q.journal.qid, n > 0 && !q.lanes.FIFO()
-		st := &q.journal.state
+		st, expiry = q.journal.state, q.lanes.Expiry()
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
 		refusal := e.producersBlocked()
 		if q.memory == nil {
@@ -117,6 +121,12 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		}
 		return nil
 	})
+	if st.Messages > 0 {
+		visitHeads(e.store, qid, &st, math.MaxUint64, func(t lanes.Times) bool {
+			f.NextExpiry = clock.Earliest(f.NextExpiry, e.clock.ToClient(expiry.At(t)))
+			return true
+		})
+	}
 	if delayed {
 		err = e.store.Delayed(qid, uint64(e.Now())+1, 0, lanes.MaxDueTime, func(due uint64, _ Seq, _ []byte) bool {
 			f.NextDue = int64(due)

@@ -57,6 +57,7 @@ type mMessage struct {
 	priority uint8
 	due      int64 // when the message's own delay ends; 0 if it has none
 	sentAt   int64
+	renewed  bool // dead-lettering has replaced sentAt with a time that the model has not seen yet
 	expires  int64
 	prior    uint32
 	dead     core.DeadLetter

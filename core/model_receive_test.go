@@ -3,6 +3,7 @@ package core_test
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
@@ -323,8 +324,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 			r.failf("message %s has dead-letter time %d, want a time between the last verification and now (%d)", m.body, at, now)
 		}
 	}
-	if to.fifo() {
-		m.sentAt = s.EnqueuedAt
+	if to.fifo() || m.renewed {
+		m.sentAt, m.renewed = s.EnqueuedAt, false
 		if m.sentAt > now || m.sentAt < r.verifiedAt {
 			r.failf("dead-lettered message %s has enqueue time %d, want a time between the last verification and now (%d)", m.body, m.sentAt, now)
 		}
@@ -339,6 +340,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 // deadLetter moves m to a dead-letter queue in the model. The message's new sequence number is filled in later, when
 // the test sees the message in that queue.
 func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, now int64) {
+	likeSQS := m.q.cfg().Retention > 0 && reason == core.DeadLetterMaxReceives && m.due-m.sentAt <= (15*time.Minute).Milliseconds()
+	m.renewed = m.renewed || to.cfg().Retention > 0 && !likeSQS
 	r.forgetReceipts(m)
 	from := m.q
 	r.remove(m)

@@ -324,7 +324,8 @@ func (s *search) annotateLocked(q *queue) error {
 		if c.damaged {
 			continue
 		}
-		c.Expired = q.lanes.Expiry().Expired(lanes.TimesOf(c.rec, c.Place), now)
+		expiry, times := q.lanes.Expiry(), lanes.TimesOf(c.rec, c.Place)
+		c.Expired, c.Status.ExpiresAt = expiry.Expired(times, now), s.engine.clock.ToClient(expiry.At(times))
 		if c.gone = q.journal.qid != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
 		}

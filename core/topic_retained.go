@@ -167,7 +167,7 @@ func (e *Engine) DeleteRetained(ctx context.Context, topics []string) error {
 	if err != nil {
 		return err
 	}
-	e.discards.Add(discard.Purged, topics[0], int64(len(topics)))
+	e.discards.AddRequested(discard.Purged, topics[0], int64(len(topics)))
 	return wait(ctx, done)
 }
 

@@ -61,6 +61,20 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	}
 }
 
+// AddRequested is like Add for a request such as a purge, whose count must be in the log. Beyond the rate limit of
+// warnings, it logs at the info level.
+func (c *Counter) AddRequested(reason Reason, destination string, n int64) {
+	if n <= 0 {
+		return
+	}
+	log := c.log.Info
+	if c.warnings[reason].Allow() {
+		log = c.log.Warn
+	}
+	log("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
+		"count", n, "total", c.totals[reason].Add(n))
+}
+
 // WarnFull logs a rate-limited warning when a publish to a topic or forwarding rule fails because a queue is full. No message is
 // discarded in that case. The warning exists to name the full queue, which the publisher may be unable to identify.
 func (c *Counter) WarnFull(queue string) {

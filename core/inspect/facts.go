@@ -53,6 +53,7 @@ type Facts struct {
 	Backoff      int   // number of messages that were released with a delay
 	BackoffUntil int64 // when the first of those delays ends
 	NextDue      int64 // when the next delayed message is due; 0 if there is none
+	NextExpiry   int64 // the earliest Status.ExpiresAt among the first messages of a bounded number of lanes, or 0
 
 	Unmatched []string  // selectors with which consumers wait, and that match no ready message
 	Exclusive *Receiver // the consumer that has exclusive access, or nil

@@ -25,6 +25,8 @@ type Status struct {
 	State State
 	// DueAt is when the message's delay or visibility timeout ends, in Unix milliseconds. It is 0 if none is pending.
 	DueAt int64
+	// ExpiresAt is when the message's TTL or retention period ends, whichever is first. It is 0 if it has neither.
+	ExpiresAt int64
 	// BlockedBy is the earlier message of its FIFO group that a Blocked message waits for. It is zero if the message waits
 	// for the consumer that its group is assigned to.
 	BlockedBy message.ID

@@ -310,6 +310,26 @@ func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
 	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
 }
 
+// DropsOldest reports whether the queue has a limit that it keeps by dropping messages.
+func (c *QueueConfig) DropsOldest() bool {
+	return c.Overflow == OverflowDropOldest && (c.MaxMessages > 0 || c.MaxBytes > 0)
+}
+
+// Excess estimates how many messages OverflowDropOldest drops from a backlog, and names the limit that causes it. It
+// assumes that all messages have the same size.
+func (c *QueueConfig) Excess(messages, inFlight, bytes int64) (setting string, n int64) {
+	if c.MaxMessages > 0 {
+		n = max(messages-inFlight-c.MaxMessages, 0)
+	}
+	if c.MaxBytes > 0 && bytes > c.MaxBytes {
+		kept := max(int64(float64(messages)*float64(c.MaxBytes)/float64(bytes)), inFlight+1)
+		if messages-kept > n {
+			return "max_size", messages - kept
+		}
+	}
+	return "max_messages", n
+}
+
 // ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8, without control characters.
 func ValidQueueName(name string) bool {
 	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
@@ -31,6 +32,9 @@ type Queue struct {
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
 	Config  *settings.QueueConfig `json:"config"`
 	Creator *string               `json:"creator,omitzero"` // see core.Queue
+	// KeepDefaults is set if the record has neither a Creator nor Config.Defaults. Such a record without it dates from
+	// when an operator's queues had the retention of SQS, which DecodeQueue removes.
+	KeepDefaults bool `json:"keep_defaults,omitzero"`
 	// Grants lists the destinations in Config that a client chose. It is never modified.
 	Grants []*Grant `json:"grants,omitzero"`
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
@@ -118,7 +122,24 @@ func DecodeQueue(b []byte) (*Queue, error) {
 	if r.Config == nil {
 		return nil, fmt.Errorf("decode queue record: %w: no configuration", change.ErrCorrupt)
 	}
+	if c := r.Config; r.Creator == nil && c.Defaults == nil && !r.KeepDefaults && c.Charge == settings.ChargeQueue {
+		removeDefaultRetention(c)
+	}
 	return r, nil
+}
+
+// removeDefaultRetention gives c the defaults of settings.UnlimitedQueueConfig, and keeps what someone has chosen.
+func removeDefaultRetention(c *settings.QueueConfig) {
+	if !slices.Contains(c.Explicit, "retention") {
+		if c.Retention != settings.DefaultRetention {
+			return // the value is explicit only because it differs from the present default
+		}
+		c.Retention = 0
+	}
+	c.Defaults = settings.UnlimitedQueueConfig(c.Kind).Defaults
+	if !slices.Contains(c.Explicit, "retention_from") {
+		c.RetentionFrom = settings.RetentionFromArrival
+	}
 }
 
 // QueueState holds a queue's counters and cursors. Every Change that modifies the queue also stores its up-to-date
