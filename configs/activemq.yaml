@@ -39,7 +39,6 @@ policies:
   - match: ActiveMQ.DLQ
     apply_to: [queues]
     retention: 3d
-    retention_from: arrival
 
   - match: ">"
     apply_to: [queues, durable]
@@ -54,7 +53,6 @@ policies:
   - match: ">"
     apply_to: [queues]
     prefetch: 1000
-    retention: 0s   # keep messages until they are consumed
 
   - match: ">"
     apply_to: [durable]

@@ -183,7 +183,7 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 }
 
 func newBackupRemoveCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", func(cmd *cobra.Command, name string) error {
+	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodDelete, backupsPath+"/"+url.PathEscape(name), nil, nil)
 	})
 }

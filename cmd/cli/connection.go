@@ -169,7 +169,7 @@ func newSessionCommand(std streams) *cobra.Command {
 		return c.do(cmd.Context(), http.MethodDelete, "/api/v1/sessions/"+url.PathEscape(id), nil, nil)
 	}
 	cmd.AddCommand(newSessionListCommand(std, c),
-		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", remove))
+		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", announceBacklog(std, c), remove))
 	return cmd
 }
 

@@ -34,6 +34,9 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 			}
 			codes, paragraphs = append(codes, f.Code), append(paragraphs, text)
 		}
+		if !x.ExpiresAt.IsZero() {
+			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+x.ExpiresAt.Format(time.RFC3339)+".\n")
+		}
 		if out.format == "table" {
 			return out.exact(strings.Join(paragraphs, "\n"))
 		}
@@ -81,8 +84,8 @@ func deliveryText(q admin.Queue) string {
 	return strings.Join(reasons, ", ")
 }
 
-// deliveryNote names a peeked message's group, and says what the message waits for. It returns "" if there is nothing to
-// add to its state.
+// deliveryNote names a peeked message's group, and says what the message waits for and when it expires. It returns ""
+// if there is nothing to add to its state.
 func deliveryNote(m admin.Message) string {
 	var parts []string
 	if m.Group != "" {
@@ -99,6 +102,9 @@ func deliveryNote(m admin.Message) string {
 		parts = append(parts, "waiting for "+m.Receiver.String())
 	case !m.VisibleAt.IsZero():
 		parts = append(parts, "due at "+m.VisibleAt.Format(time.RFC3339))
+	}
+	if !m.ExpiresAt.IsZero() {
+		parts = append(parts, "expires at "+m.ExpiresAt.Format(time.RFC3339))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -66,7 +66,7 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 		m.req.Filter, m.wait = m.filter, m.wait || !cmd.Flags().Changed("wait")
 	}
 	ctx, path := cmd.Context(), admin.QueuePath(source, "moves")
-	// A move loses no message, so a script needs no --yes for it.
+	// A script needs no --yes for a move, unless the destination would drop messages.
 	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
 		var preview admin.MovePreview
 		dryRun := m.req
@@ -89,6 +89,11 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 			if !preview.Partial {
 				m.req.Count = preview.Matched // never take more than the user has confirmed
 			}
+		}
+	}
+	if !m.yes && !m.req.Delete {
+		if err := confirmDiscards(ctx, m.std, m.c, path, m.req); err != nil {
+			return err
 		}
 	}
 	var move admin.Move
@@ -117,12 +122,7 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 
 // describe says what the task would do.
 func (m *mover) describe(source string, preview admin.MovePreview) string {
-	n := fmt.Sprintf("%d messages", preview.Matched)
-	if preview.Partial {
-		n = "at least " + n
-	} else if preview.Matched == 1 {
-		n = "1 message"
-	}
+	n := messagesText(preview.Matched, preview.Partial)
 	switch {
 	case m.req.Delete:
 		return fmt.Sprintf("delete %s from %s", n, source)

@@ -131,6 +131,7 @@ func showQueue(std streams, out *output, q admin.Queue) error {
 	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
+	t.add("kept for", retentionText(q))
 	t.add("published", fmt.Sprint(q.Stats.Published))
 	t.add("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
 	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired", q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
@@ -144,6 +145,14 @@ func showQueue(std streams, out *output, q admin.Queue) error {
 		}
 	}
 	return out.show(q, t, q.Name)
+}
+
+// retentionText says how long a queue keeps a message that has no TTL.
+func retentionText(q admin.Queue) string {
+	if d, _ := q.Settings["retention"].(time.Duration); d > 0 {
+		return configs.DurationText(d)
+	}
+	return "unlimited"
 }
 
 // countsText formats a number of messages, followed by the number in each state.
@@ -219,6 +228,7 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	settings := addQueueFlags(cmd)
+	yes := addDiscardFlag(cmd)
 	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(*unset) > 0 {
@@ -234,6 +244,11 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 			}
 			if q.Settings["dead_letter.queue"] == "" {
 				return failf(exitConflict, "%s has no dead-letter queue, so --dead-letter-max-receives requires --dead-letter-queue", args[0])
+			}
+		}
+		if !*yes {
+			if err := confirmDiscards(cmd.Context(), std, c, admin.QueuePath(args[0]), settings); err != nil {
+				return err
 			}
 		}
 		if err := c.do(cmd.Context(), http.MethodPatch, admin.QueuePath(args[0]), settings, &q); err != nil {
@@ -258,24 +273,30 @@ func parsePairs(flag string, list []string) (map[string]string, error) {
 }
 
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", func(cmd *cobra.Command, name string) error {
+	return newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(name), nil, nil)
 	})
 }
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", func(cmd *cobra.Command, name string) error {
+	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodPost, admin.QueuePath(name, "purge"), nil, nil)
 	})
 }
 
 // newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.
-func newDestructiveCommand(std streams, use, short, verb string, do func(*cobra.Command, string) error) *cobra.Command {
+// Before it asks, it calls announce, which may be nil, for each argument.
+func newDestructiveCommand(std streams, use, short, verb string, announce, do func(*cobra.Command, string) error) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.MinimumNArgs(1)}
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if !yes {
+			for i := 0; announce != nil && i < len(args); i++ {
+				if err := announce(cmd, args[i]); err != nil {
+					return err
+				}
+			}
 			if err := confirm(std, fmt.Sprintf("%s %s", verb, strings.Join(args, ", "))); err != nil {
 				return err
 			}

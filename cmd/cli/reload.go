@@ -20,7 +20,13 @@ func newReloadCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "table")
+	yes := addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		if !*yes {
+			if err := confirmDiscards(cmd.Context(), std, c, "/api/v1/reload", nil); err != nil {
+				return err
+			}
+		}
 		var res admin.Reloaded
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/reload", nil, &res); err != nil {
 			return err

@@ -97,7 +97,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	b := thisBuild()
 	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log}
 	running, err := broker.Run(ctx,
-		func(o *node.Options) { o.Reload = reloads.reload },
+		func(o *node.Options) { o.Reload, o.PlanReload = reloads.reload, reloads.plan },
 		broker.FromConfig(cfg),
 		broker.WithPlugins(list...),
 		broker.WithLogger(log),
@@ -161,6 +161,16 @@ func (r reloader) onSignal(ctx context.Context, signals <-chan os.Signal) {
 		case <-ctx.Done():
 			return
 		}
+	}
+}
+
+func (r reloader) plan(ctx context.Context) (admin.ReloadPlan, error) {
+	select {
+	case n := <-r.idle:
+		defer func() { r.idle <- n }()
+		return n.PlanReload(r.load)
+	case <-ctx.Done():
+		return admin.ReloadPlan{}, ctx.Err()
 	}
 }
 

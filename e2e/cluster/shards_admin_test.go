@@ -64,6 +64,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	requireContains(t, runOn(t, node, "topic", "ls"), "news/#")
 	runOn(t, node, "pub", "jobs", "hello")
 	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 .*\s+on shard 0 +0 .*\s+on shard 1 +1 `, "queue", "show", "jobs")
+	awaitOutput(t, home, "would discard about 1 message;", "queue", "set", "jobs", "--retention", "2ms")
 	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_info{number="1",shard="1",state="active"} 1`)
 	requireContains(t, metricsOf(t, c.Shards[0].Primary()), `broker_shard_link_up{peer="1"} 1`)
 

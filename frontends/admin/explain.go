@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/explain"
@@ -22,6 +23,8 @@ type Explanation struct {
 	// Pollers lists clients without a subscription, such as those of SQS: the last one that asked for messages, and up to
 	// five per shard that have messages in flight.
 	Pollers []Poller `json:"pollers"`
+	// ExpiresAt is when a message at the front of the queue expires, by its TTL or the retention period.
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
 }
 
 // Finding is one reason in an [Explanation].
@@ -100,7 +103,11 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 			in.Unreachable = append(in.Unreachable, shard)
 		}
 	}
-	return http.StatusOK, Explanation{Findings: explain.Explain(in), Pollers: pollers(in)}, nil
+	var expiresAt int64
+	for i := range shards {
+		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
+	}
+	return http.StatusOK, Explanation{Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt)}, nil
 }
 
 // shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -40,6 +41,11 @@ func newShardClient(shards Shards) *http.Client {
 // fanOut repeats r, which must have no body, on the primary of every other shard. It returns the successful responses,
 // and the shards that failed or are unreachable. A shard that responds with 404 appears in neither list.
 func fanOut[T any](a *backend, r *http.Request) (responses []T, missing []int) {
+	return fanOutBody[T](a, r, nil)
+}
+
+// fanOutBody is like fanOut for a request with the given JSON body.
+func fanOutBody[T any](a *backend, r *http.Request, body []byte) (responses []T, missing []int) {
 	if isRepeated(r) {
 		return nil, nil
 	}
@@ -49,7 +55,7 @@ func fanOut[T any](a *backend, r *http.Request) (responses []T, missing []int) {
 	var wg sync.WaitGroup
 	for i, shard := range shards {
 		if peers[shard] {
-			wg.Go(func() { statuses[i] = a.repeat(r, shard, &bodies[i]) })
+			wg.Go(func() { statuses[i] = a.repeat(r, body, shard, &bodies[i]) })
 		}
 	}
 	wg.Wait()
@@ -69,14 +75,15 @@ func fanOut[T any](a *backend, r *http.Request) (responses []T, missing []int) {
 func isRepeated(r *http.Request) bool { return r.Header.Get(oneShardHeader) != "" }
 
 // repeat sends r to another shard on behalf of r's client. It returns the HTTP status, or 0 after a failure.
-func (a *backend) repeat(r *http.Request, shard int, out any) (status int) {
-	req, err := http.NewRequestWithContext(r.Context(), r.Method, fmt.Sprint("http://", shard, r.URL.RequestURI()), nil)
+func (a *backend) repeat(r *http.Request, body []byte, shard int, out any) (status int) {
+	req, err := http.NewRequestWithContext(r.Context(), r.Method, fmt.Sprint("http://", shard, r.URL.RequestURI()), bytes.NewReader(body))
 	if err != nil {
 		return 0
 	}
 	req.Host = "localhost" // passes the check against DNS rebinding
 	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
 	req.Header.Set(oneShardHeader, "1")
+	req.Header.Set("Content-Type", "application/json")
 	res, err := a.shardClient.Do(req)
 	if err != nil {
 		return 0

@@ -232,12 +232,14 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+	q, _ := a.client.Queue(r.Context(), r.PathValue("queue")) // after a failure, only the TTLs are known
 	list := MessageList{Messages: make([]Message, len(got))}
 	for i := range got {
 		d := &got[i]
 		m := apiMessage(&d.Stored, d.State)
 		m.Receipt = string(a.client.AppendHandle(nil, d.Receipt))
 		m.Redelivered = d.Redelivered
+		m.ExpiresAt = fromMillis(a.engine.ExpiresAt(&q.Config, d))
 		list.Messages[i] = m
 	}
 	return http.StatusOK, list, nil
@@ -291,6 +293,7 @@ func (a *backend) peekedMessage(p *core.Peeked) Message {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
 	m.State, m.VisibleAt = string(p.Status.State), fromMillis(p.Status.DueAt)
+	m.ExpiresAt = fromMillis(p.Status.ExpiresAt)
 	m.Receiver, m.ReceivedAt = p.Status.Receiver, fromMillis(p.Status.ReceivedAt)
 	if id := p.Status.BlockedBy; id != (core.MessageID{}) {
 		m.BlockedBy = id.String()

@@ -28,12 +28,7 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	o := core.MoveOptions{
-		Source: r.PathValue("queue"), Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
-	}
-	if req.Filter != nil {
-		o.Filter = req.Filter.filter()
-	}
+	o := req.options(r.PathValue("queue"))
 	auditMove(r, &req)
 	var err error
 	switch {
@@ -62,6 +57,16 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	return http.StatusCreated, apiMove(&t), nil
+}
+
+func (req *MoveRequest) options(source string) core.MoveOptions {
+	o := core.MoveOptions{
+		Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
+	}
+	if req.Filter != nil {
+		o.Filter = req.Filter.filter()
+	}
+	return o
 }
 
 // checkSelection refuses a request whose body has an empty condition, such as the "id": [] of a script whose search

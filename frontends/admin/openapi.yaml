@@ -239,6 +239,26 @@ paths:
         <<: *errors
         "204": {description: The queue was deleted.}
         "404": *notFound
+  /api/v1/queues/{queue}/preview:
+    parameters: [*queue]
+    post:
+      operationId: previewQueueUpdate
+      tags: [queues]
+      x-required-role: operator
+      summary: Estimate what a change of settings would discard
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/QueueSettingsUpdate"}
+            example: {retention: 1h}
+      responses:
+        <<: *errors
+        "200":
+          description: The estimate. Nothing was changed.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
+        "404": *notFound
+        "413": *tooLarge
   /api/v1/queues/{queue}/purge:
     parameters: [*queue]
     post:
@@ -476,6 +496,26 @@ paths:
         "409": *conflict
         "413": *tooLarge
         "429": *overLimit
+  /api/v1/queues/{queue}/moves/preview:
+    parameters: [*queue]
+    post:
+      operationId: previewMove
+      tags: [moves]
+      x-required-role: operator
+      summary: Estimate what the destinations of a move would discard
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/MoveRequest"}
+            example: {destination: orders}
+      responses:
+        <<: *errors
+        "200":
+          description: The estimate. Nothing was changed.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
+        "404": *notFound
+        "413": *tooLarge
   /api/v1/queues/{queue}/moves/{move}:
     parameters:
       - *queue
@@ -794,6 +834,17 @@ paths:
           description: The configuration was reloaded, except for what `errors` lists.
           content: {application/json: {schema: {$ref: "#/components/schemas/Reloaded"}}}
         "404": *notFound
+  /api/v1/reload/preview:
+    post:
+      operationId: previewReload
+      tags: [node]
+      x-required-role: admin
+      summary: Estimate what a reload of this node would discard
+      responses:
+        <<: *errors
+        "200":
+          description: The estimate. Nothing was changed.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
   /api/v1/backups:
     get:
       operationId: listBackups
@@ -1631,7 +1682,7 @@ components:
         content_type: {type: string, description: MIME type of the body.}
         priority: {type: integer, minimum: 0, maximum: 9}
         enqueued_at: {type: string, format: date-time}
-        expires_at: {type: string, format: date-time}
+        expires_at: {type: string, format: date-time, description: "The end of the TTL or of the queue's retention, whichever is first."}
         receives: {type: integer, format: int64, description: How often the message has been received.}
         first_received: {type: string, format: date-time}
         dead_letter: {$ref: "#/components/schemas/DeadLetter"}
@@ -1959,6 +2010,7 @@ components:
           type: array
           items: {$ref: "#/components/schemas/Poller"}
           description: The last client that polled, and up to five polling clients per shard that have messages in flight.
+        expires_at: {type: string, format: date-time, description: When a message at the front of the queue expires.}
     Finding:
       type: object
       description: One reason why messages are not moving.
@@ -2061,6 +2113,22 @@ components:
           format: int64
           description: Total file size in bytes, including hard links shared with the store.
         shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
+    DiscardEstimate:
+      type: object
+      description: How many stored messages a request would discard.
+      required: [messages, queues]
+      properties:
+        messages: {type: integer, format: int64}
+        queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
+        partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
+    Loss:
+      type: object
+      description: What one queue would lose.
+      required: [queue, setting, messages]
+      properties:
+        queue: {type: string}
+        setting: {type: string, description: The setting that discards the most., example: retention}
+        messages: {type: integer, format: int64}
     Reloaded:
       type: object
       required: [changed, queue_changes, need_restart, warnings, errors]

@@ -156,6 +156,7 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		Identity{},
 		Node{},
 		Reloaded{},
+		DiscardEstimate{},
 		BackupRequest{},
 		BackupList{},
 		status.Cluster{},

@@ -193,3 +193,33 @@ func TestIdentityNamesTheHighestRole(t *testing.T) {
 		t.Errorf("identity = %s, want the user admin with the role admin", body)
 	}
 }
+
+func TestPreviewsChangeNothingAndMessagesShowTheirExpiry(t *testing.T) {
+	n := start(t)
+	n.expect(201, `POST /api/v1/queues {"name":"q","settings":{"retention":"1h"}}`)
+	n.expect(201, `POST /api/v1/queues {"name":"small","settings":{"max_messages":1,"overflow":"drop-oldest"}}`)
+	n.expect(200, `POST /api/v1/queues/q/messages {"messages":[{"body":"a","ttl":"2h"},{"body":"b","ttl":"1m"}]}`)
+	for _, c := range []struct {
+		path, body string
+		want       int64
+	}{
+		{"queues/q", `{"max_messages":1,"overflow":"drop-oldest"}`, 1},
+		{"queues/q/moves", `{"destination":"small"}`, 1},
+		{"queues/q/moves", `{"destination":"small","filter":{"text":"a"}}`, 0},
+		{"reload", "", 0},
+	} {
+		var got admin.DiscardEstimate
+		n.want(200, "POST", "/api/v1/"+c.path+"/preview", c.body, &got)
+		if got.Messages != c.want {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+	var peeked, received admin.MessageList
+	n.want(200, "GET", "/api/v1/queues/q/messages", "", &peeked)
+	n.want(200, "POST", "/api/v1/queues/q/receive", `{}`, &received)
+	for i, want := range []time.Duration{time.Hour, time.Minute, time.Hour} {
+		if m := slices.Concat(peeked.Messages, received.Messages)[i]; m.ExpiresAt.Sub(m.EnqueuedAt) != want {
+			t.Errorf("message %d expires after %v, want %v", i, m.ExpiresAt.Sub(m.EnqueuedAt), want)
+		}
+	}
+}

@@ -75,6 +75,8 @@ type Options struct {
 	Backups Backups
 	// Reload serves /api/v1/reload. It is nil if the node has no configuration source to read again.
 	Reload func(context.Context) (Reloaded, error)
+	// PlanReload reads the configuration that Reload would apply. The function is optional.
+	PlanReload func(context.Context) (ReloadPlan, error)
 	// Declared describes the queues that the configuration declares. It may be nil.
 	Declared DeclaredQueues
 	// Node serves /api/v1/node. If nil, the response has only zero values.

@@ -40,6 +40,7 @@ func (n *Node) openAdmin() (err error) {
 		Profiles:      c.Dev,
 		Node:          n.describe,
 		Reload:        n.opts.Reload,
+		PlanReload:    n.opts.PlanReload,
 		Console:       c.Admin.Console,
 		SetAttributes: n.plugins.policy().SetAttributes,
 		Access:        c.Admin,

@@ -26,6 +26,8 @@ type Options struct {
 	Version, Revision string
 	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.
 	Reload func(context.Context) (admin.Reloaded, error)
+	// PlanReload is like Reload, but calls Node.PlanReload.
+	PlanReload func(context.Context) (admin.ReloadPlan, error)
 
 	editStorage func(*storage.Options) // lets tests inject faults
 	// listen lets tests with fake time replace the sockets.

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/filewatch"
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -127,14 +128,37 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Re
 	return result, err
 }
 
+// PlanReload returns the policies and declarations that ReloadFrom would apply. It changes nothing.
+func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.ReloadPlan, err error) {
+	loaded, err := load()
+	if err != nil {
+		return plan, err
+	}
+	c, setAttributes := loaded.Config.With(), n.plugins.policy().SetAttributes
+	if err := checkReloaded(c, n.plugins); err != nil {
+		return plan, loaded.Locate(err)
+	}
+	if t := n.queues.term.Load(); t != nil && t.provisions() {
+		plan.Queues = map[string]*queuesettings.Declaration{}
+		for _, q := range c.Queues {
+			plan.Queues[q.Name], _ = queuesettings.Declare(q, setAttributes) // checkQueues has reported any error
+		}
+	}
+	plan.Policies, err = queuesettings.CompilePolicies(c.Policies, setAttributes)
+	return plan, err
+}
+
+func checkReloaded(c configs.Config, s *pluginSet) error {
+	return errors.Join(c.Check(s.frontends), checkQueues(c, s.policy()), checkPolicies(c, s), checkReservedNames(c, s))
+}
+
 func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	for _, p := range n.plugins.all {
 		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
 			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
 		}
 	}
-	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
-		checkReservedNames(c, n.plugins)); err != nil {
+	if err := checkReloaded(c, n.plugins); err != nil {
 		return result, err
 	}
 	defer n.accessChanged() // even a reload that partly fails may have removed credentials

@@ -104,6 +104,23 @@ async function checkCharts() {
   await page.unroute(history);
 }
 
+// checkDiscards declines and then accepts a setting that discards messages.
+async function checkDiscards() {
+  await api("queues", { name: "bounded", settings: { overflow: "drop-oldest" } });
+  await api("queues/bounded/messages", { messages: [{ body: "a" }, { body: "b" }, { body: "c" }] });
+  await page.goto(`${url}/console/#/queues/bounded/settings`);
+  await page.getByText("Retention is unlimited.").waitFor();
+  await page.getByLabel("Max messages", { exact: true }).fill("1");
+  for (const [choice, outcome, limit] of [["Cancel", "Nothing was changed", 0], ["Discard messages", "Saved the settings", 1]]) {
+    await button("Save").click();
+    await page.getByText("Discard about 2 messages?").waitFor();
+    await submit(choice, "discard");
+    await page.getByText(outcome).waitFor();
+    assert.equal((await api("queues/bounded")).settings.max_messages, limit);
+  }
+  assert.ok((await fetch(`${url}/api/v1/queues/bounded/purge`, { method: "POST" })).ok);
+}
+
 // checkSelection deletes a waiting message from a FIFO group, and moves the in-flight message that blocks the group.
 async function checkSelection() {
   await api("queues", { name: "steps.fifo" });
@@ -454,6 +471,9 @@ async function checkAllPages() {
 
   await checkSelection();
   step("waiting FIFO message deleted");
+
+  await checkDiscards();
+  step("discard confirmed");
 
   await checkCharts();
   step("charts show an hour of history");

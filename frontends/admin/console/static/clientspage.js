@@ -47,7 +47,7 @@ const sessions = {
   action: 'Delete',
   confirm: (s) => ({
     title: `Delete ${s.id}`, typed: s.id,
-    about: 'The client will be disconnected, and the session\'s subscriptions and messages will be deleted. This cannot be undone.',
+    about: `The client will be disconnected, and the session's subscriptions and messages (${count(s.messages)} now) will be deleted. This cannot be undone.`,
     command: () => cli('session rm', [s.id]),
   }),
 };

@@ -154,6 +154,7 @@ export function dialog({ title, about = [], run, ...rest }) {
   }));
   document.body.append(box);
   box.showModal();
+  return box;
 }
 
 // notice shows a status message, which screen readers also announce.

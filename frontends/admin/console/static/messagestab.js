@@ -13,7 +13,7 @@ import { age, bytes, count, plural, timestamp, pretty } from './format.js';
 const perPage = 20;
 const maxBodyChars = 64 << 10; // longer bodies are truncated for display
 const maxPrettyChars = 1 << 20; // longer JSON bodies are not pretty-printed
-const columns = ['Message', 'State', 'Group', '#Receives', '#Age', '#Size'];
+const columns = ['Message', 'State', 'Group', '#Receives', '#Age', '#Size', 'Expires'];
 
 export function messagesTab(name, app, queue, query) {
   const list = table('Messages', columns);
@@ -138,7 +138,7 @@ function messageRow(queue, m, refresh) {
     open.setAttribute('aria-expanded', String(!!details));
   } }, preview);
   const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${m.id}` });
-  const r = row([el('div', { class: 'pick' }, box, open), '', m.group ?? '', count(m.receives), '', bytes(size)], columns);
+  const r = row([el('div', { class: 'pick' }, box, open), '', m.group ?? '', count(m.receives), '', bytes(size), timestamp(m.expires_at) || 'never'], columns);
   return { id: m.id, box, node: r.node, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
 }
 

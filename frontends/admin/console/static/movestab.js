@@ -1,6 +1,7 @@
 // The Moves tab lists tasks that move messages to another queue, redrive them to their source queues or delete them.
 
 import { request, get, path } from './api.js';
+import { confirmDiscards } from './discards.js';
 import { el, set, sync } from './dom.js';
 import { button, choice, dialog, empty, field, notice, problem, queueHash, queueLink, row, table, text } from './components.js';
 import { age, cli, count } from './format.js';
@@ -73,7 +74,9 @@ export function moveDialog(name, back = false) {
       return to.value && cli('queue move', [name, to.value], flags());
     },
     async run() {
-      await request('POST', path('queues', name, 'moves'), { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) });
+      const task = { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
+      await confirmDiscards(path('queues', name, 'moves'), task);
+      await request('POST', path('queues', name, 'moves'), task);
       location.hash = queueHash(name, 'moves');
     },
   });

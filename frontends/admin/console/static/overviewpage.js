@@ -2,6 +2,7 @@
 
 import { get, ready, request } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
+import { confirmDiscards } from './discards.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { button, dialog, link, metric, partialWarning, queueLink, row, table } from './components.js';
 import { age, atLeast, count, plural, rate } from './format.js';
@@ -104,6 +105,7 @@ function reloadDialog(node) {
     label: 'Reload',
     command: () => 'broker reload',
     async run() {
+      await confirmDiscards('reload');
       const r = await request('POST', 'reload');
       const outcome = [
         `Reloaded ${r.errors.length ? 'only part of ' : ''}the configuration${r.node ? ` of node ${r.node}` : ''}`,

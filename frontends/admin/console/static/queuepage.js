@@ -54,10 +54,11 @@ export function queuePage(name, at = '', query, app) {
     setText(pauseButton, q.paused_at ? 'Resume delivery' : 'Pause delivery');
     incomplete.hidden = !stats.partial;
     const dead = deadLetterQueue(q);
-    const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives + q.dead_letter_sources;
+    const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives + q.dead_letter_sources + settings.retention;
     if (about.key !== key) {
       about.key = key;
-      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
+      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '. '],
+        settings.retention === '0s' ? 'Retention is unlimited.' : `Messages expire after ${settings.retention}.`);
     }
     await Promise.all([charts.length > 0 && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }

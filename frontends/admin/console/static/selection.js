@@ -1,6 +1,7 @@
 // Deletes, moves or redrives selected messages. A selection is a filter; see filter.js.
 
 import { request, get, path } from './api.js';
+import { confirmDiscards } from './discards.js';
 import { el, setText } from './dom.js';
 import { button, dialog, field, link, notice, queueHash, reason, text } from './components.js';
 import { filterFlags } from './filter.js';
@@ -44,7 +45,9 @@ function act(verb, queue, filter, refresh) {
       const { matched, partial } = await preview;
       if (!matched && !partial) throw new Error('No message matches.');
       // The count keeps the task from taking more messages than the dialog has announced.
-      let task = await request('POST', moves, { filter, ...(!partial && { count: matched }), delete: verb === 'Delete', ...(to && { destination: to.value }) });
+      const body = { filter, ...(!partial && { count: matched }), delete: verb === 'Delete', ...(to && { destination: to.value }) };
+      if (!body.delete) await confirmDiscards(moves, body);
+      let task = await request('POST', moves, body);
       for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
         await new Promise((resolve) => { setTimeout(resolve, 50); });
         task = (await get(moves)).moves.find(({ id }) => id === task.id) ?? task;

@@ -1,6 +1,7 @@
 // The Settings tab has a form for common queue settings and a read-only list of all settings.
 
 import { identity, request, path } from './api.js';
+import { confirmDiscards } from './discards.js';
 import { el, fill } from './dom.js';
 import { choice, field, form, link, notice, pairs, row, table, text } from './components.js';
 import { cli, flatten, timestamp } from './format.js';
@@ -78,6 +79,7 @@ function edit(q, app) {
       }
       if (tagged.value !== tags) next.tags = Object.fromEntries(pairs(tagged.value));
       if (!Object.keys(next).length) return;
+      await confirmDiscards(path('queues', q.name), next);
       await request('PATCH', path('queues', q.name), next);
       notice(`Saved the settings of ${q.name}.`);
       app.refresh();

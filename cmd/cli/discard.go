@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// addDiscardFlag adds --yes to a command that asks only if it would discard messages.
+func addDiscardFlag(cmd *cobra.Command) *bool {
+	return cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation if messages would be discarded")
+}
+
+// confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages.
+func confirmDiscards(ctx context.Context, std streams, c *client, path string, body any) error {
+	var estimate admin.DiscardEstimate
+	err := c.do(ctx, http.MethodPost, path+"/preview", body, &estimate)
+	if hasExitCode(err, exitUsage) {
+		return nil // the request is invalid, and its own failure is more precise
+	}
+	if err != nil || estimate.Messages == 0 && !estimate.Partial {
+		return err
+	}
+	for _, loss := range estimate.Queues {
+		printEscaped(std.err, "%s: %s would discard about %s\n", loss.Queue, loss.Setting, messagesText(loss.Messages, false))
+	}
+	what := "discard about " + messagesText(estimate.Messages, false)
+	if estimate.Partial {
+		what += ", and possibly more that cannot be counted now"
+	}
+	return confirm(std, what)
+}
+
+// announceBacklog returns a function that prints how many messages are lost with a queue or a session.
+func announceBacklog(std streams, c *client) func(*cobra.Command, string) error {
+	return func(cmd *cobra.Command, name string) error {
+		var q admin.Queue
+		switch err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(name), nil, &q); {
+		case err == nil:
+			printEscaped(std.err, "%s: %s would be discarded\n", name, messagesText(q.Stats.Messages, q.Stats.Partial))
+		case !hasExitCode(err, exitNotFound): // a session need not have a queue
+			return fmt.Errorf("cannot count the messages of %s (--yes skips the count): %w", name, err)
+		}
+		return nil
+	}
+}
+
+// messagesText formats a number of messages, which is a lower bound if partial is set.
+func messagesText(n int64, partial bool) string {
+	switch {
+	case partial:
+		return fmt.Sprintf("at least %d messages", n)
+	case n == 1:
+		return "1 message"
+	}
+	return fmt.Sprintf("%d messages", n)
+}

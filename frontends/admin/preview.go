@@ -1,0 +1,181 @@
+package admin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/queuesettings"
+)
+
+// maxListedLosses limits DiscardEstimate.Queues.
+const maxListedLosses = 20
+
+// DiscardEstimate says how many stored messages a request would discard.
+type DiscardEstimate struct {
+	Messages int64          `json:"messages"`
+	Queues   []inspect.Loss `json:"queues"`           // those that lose the most
+	Partial  bool           `json:"partial,omitzero"` // some messages could not be counted, so more may be discarded
+}
+
+// newDiscardEstimate adds up losses, of which several may belong to one queue.
+func newDiscardEstimate(losses []inspect.Loss, partial bool) DiscardEstimate {
+	out, byQueue := DiscardEstimate{Partial: partial}, map[string]inspect.Loss{}
+	for _, loss := range losses {
+		if loss.Messages > 0 {
+			out.Messages += loss.Messages
+			loss.Messages += byQueue[loss.Queue].Messages
+			byQueue[loss.Queue] = loss
+		}
+	}
+	out.Queues = slices.SortedFunc(maps.Values(byQueue), func(a, b inspect.Loss) int {
+		return cmp.Or(cmp.Compare(b.Messages, a.Messages), cmp.Compare(a.Queue, b.Queue))
+	})[:min(len(byQueue), maxListedLosses)]
+	return out
+}
+
+// previewSettings estimates what patchQueue would discard.
+func (a *backend) previewSettings(r *http.Request, b []byte) (int, any, error) {
+	callerOf(r).dryRun = true
+	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
+	if err != nil {
+		return 0, nil, err
+	}
+	own, others, partial, err := a.previewPatch(r, q, b)
+	return http.StatusOK, newDiscardEstimate(append(others, own), partial), err
+}
+
+// previewPatch estimates what the settings in b would discard on this shard and on the others.
+func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own inspect.Loss, others []inspect.Loss, partial bool, err error) {
+	patch, err := parseSettings(b)
+	if err != nil {
+		return own, nil, false, err
+	}
+	cfg := q.Config
+	if err := patch.Apply(&cfg, a.setAttributes); err != nil {
+		return own, nil, false, err
+	}
+	own, err = a.engine.PreviewConfigure(q.Name, func(c *settings.QueueConfig) error { return patch.Apply(c, a.setAttributes) })
+	resharded := q.Config.DropsOldest() && !cfg.Shards.Equal(q.Config.Shards) // only the home shard knows its new share of the limits
+	elsewhere := errors.Is(err, core.ErrNoQueue)                              // only the home shard has the internal queues
+	if !elsewhere && (err != nil || own.Setting == "" && !resharded) {
+		return own, nil, false, err
+	}
+	r = r.Clone(r.Context())
+	if r.URL, err = url.Parse(QueuePath(q.Name, "preview")); err != nil {
+		return own, nil, false, err
+	}
+	responses, missing := fanOutBody[DiscardEstimate](a, r, b)
+	for _, response := range responses {
+		others = append(others, response.Queues...)
+	}
+	partial = slices.ContainsFunc(missing, func(shard int) bool { return slices.Contains(q.Placement.Partitions, shard) })
+	return own, others, partial || resharded && !q.Placement.HomeOnly(), nil
+}
+
+// ReloadPlan holds the parts of a configuration that can discard messages.
+type ReloadPlan struct {
+	Policies settings.Policies
+	Queues   map[string]*queuesettings.Declaration
+}
+
+// previewReload estimates what reloading this node would discard. A standby's reload discards nothing.
+func (s *Server) previewReload(w http.ResponseWriter, r *http.Request) {
+	callerOf(r).dryRun = true
+	if s.backend.Load() == nil || s.options.PlanReload == nil {
+		s.respond(w, r, http.StatusOK, DiscardEstimate{}, checkNoBody(r))
+		return
+	}
+	s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) {
+		plan, err := s.options.PlanReload(r.Context())
+		if err != nil {
+			return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
+		}
+		return http.StatusOK, a.previewPlan(r, plan), nil
+	}).ServeHTTP(w, r)
+}
+
+// previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
+func (a *backend) previewPlan(r *http.Request, plan ReloadPlan) DiscardEstimate {
+	var remote []inspect.Loss
+	partial := false
+	edits := map[string]func(*settings.QueueConfig) error{}
+	for name, declared := range plan.Queues {
+		q, err := a.client.Queue(r.Context(), name)
+		if err != nil {
+			continue // the reload creates the queue, or cannot change it
+		}
+		patch := declared.For(q.Config)
+		maps.DeleteFunc(patch, func(key string, _ any) bool { return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO) })
+		edits[name] = func(c *settings.QueueConfig) error { return patch.Apply(c, nil) }
+		if !q.Placement.HomeOnly() {
+			b, encodeErr := json.Marshal(patch)
+			_, others, missing, err := a.previewPatch(r, q, b)
+			remote, partial = append(remote, others...), partial || missing || cmp.Or(encodeErr, err) != nil
+		}
+	}
+	own, err := a.engine.PreviewPolicies(r.Context(), plan.Policies, edits)
+	return newDiscardEstimate(append(own, remote...), partial || err != nil)
+}
+
+// previewOverflow estimates what the destinations of a move would drop to make room. It reads the source only if all
+// of its messages together would overflow a destination.
+func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
+	callerOf(r).dryRun = true
+	var req MoveRequest
+	if err := decode(b, &req); err != nil {
+		return 0, nil, err
+	}
+	ctx, o := r.Context(), req.options(r.PathValue("queue"))
+	source, err := a.describeQueue(ctx, o.Source)
+	names := []string{o.Destination}
+	if err == nil && o.Destination == "" {
+		names, err = a.client.Sources(ctx, o.Source, "", maxListedSources)
+	}
+	if err != nil || o.Delete {
+		return http.StatusOK, DiscardEstimate{}, err
+	}
+	var losses []inspect.Loss
+	partial := false
+	for _, name := range names {
+		q, err := a.client.Queue(ctx, name)
+		if err != nil || !q.Config.DropsOldest() || o.Destination == "" && cmp.Or(o.Filter.Source, name) != name {
+			continue // startMove reports a missing destination
+		}
+		st, err := a.client.Stats(ctx, name)
+		if err != nil {
+			return 0, nil, err
+		}
+		excess := func(added int64) inspect.Loss {
+			setting, n := q.Config.Excess(st.Messages+added, st.InFlight, st.Bytes+added*(source.Stats.Bytes/max(source.Stats.Messages, 1)))
+			return inspect.Loss{Queue: name, Setting: setting, Messages: n}
+		}
+		if excess(source.Stats.Messages).Messages == 0 {
+			continue
+		}
+		moved, part := MovePreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
+		if o.Destination == "" {
+			part.Filter.Source, part.Filter.IDs = name, nil
+			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewMove fails for the ID of another source's message
+		}
+		if !part.Filter.IsZero() {
+			if moved, err = a.previewMove(ctx, &part, true); err != nil {
+				return 0, nil, err
+			}
+		}
+		losses, partial = append(losses, excess(moved.Matched)), moved.Partial
+		if partial {
+			break
+		}
+	}
+	return http.StatusOK, newDiscardEstimate(losses, partial), nil
+}
