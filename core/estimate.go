@@ -106,7 +106,7 @@ func (e *Engine) PreviewConfigure(name string, edit func(*settings.QueueConfig) 
 		return inspect.Loss{}, err
 	}
 	after, err := editedRecord(before, edit)
-	if err == nil && e.shard == HomeShard {
+	if err == nil && e.shard == HomeShard && !after.Config.Shards.Equal(before.WithoutPolicies().Config.Shards) {
 		err = e.place(after, before) // the partitions share the limits
 	}
 	if err != nil {

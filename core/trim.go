@@ -77,7 +77,7 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	if q.memory != nil && waiting > c.MaxMessages {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
 	} else if q.use.prefetch > 0 && c.LimitExcludesPrefetch() {
-		waiting = min(waiting, q.journal.state.Messages+n-q.use.prefetch)
+		waiting = min(waiting, q.journal.state.Messages+n-min(q.use.prefetch, MaxInFlight))
 	}
 	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages ||

@@ -230,14 +230,16 @@ func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
 	s.client.CountDiscarded(discard.Refused, string(rec.Will.Topic), 1)
 }
 
-// publishWill atomically publishes the will, if any, and removes it from the record. A superseded will is only removed.
+// publishWill atomically publishes the will, if any, and removes it from the record. A superseded will is discarded.
 func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) error {
 	if rec.Will == nil {
 		return nil
 	}
 	tx := s.client.Begin()
 	superseded, err := s.recovered.superseded(ctx, rec)
-	if err == nil && !superseded {
+	if superseded {
+		s.client.CountDiscarded(discard.Refused, rec.Will.Topic, 1)
+	} else if err == nil {
 		err = s.addWill(tx, rec)
 	}
 	if err != nil {
@@ -362,7 +364,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
-		if at := s.deadline(rec); !rec.Connected && rec.Expiry != neverExpires && at > max(rec.Deadline, s.startedAt) {
+		if at := s.deadline(rec); !rec.Connected && s.expiry(rec) != neverExpires && at > max(s.offlineSince(rec)+int64(s.expiry(rec))*1000, s.startedAt) {
 			spared, sparedUntil = spared+1, clock.Earliest(sparedUntil, at)
 		}
 		if s.recovered.covers(rec) {

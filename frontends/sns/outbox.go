@@ -64,8 +64,8 @@ type outboxRunner struct {
 	group   sync.WaitGroup
 }
 
-// declareOutbox creates the queue of an outbox. Like the queue of a durable subscription, it does not make publishers wait
-// when its user runs out of space. It has no retention period, because only the delivery policy may end the attempts.
+// declareOutbox creates the queue of an outbox. It has no retention period, because only the delivery policy may end the
+// attempts.
 func declareOutbox(ctx context.Context, c *core.Client, name string) error {
 	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
 	cfg.Overflow, cfg.Charge = settings.OverflowDropOldest, settings.ChargeNone

@@ -32,8 +32,8 @@ type Queue struct {
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
 	Config  *settings.QueueConfig `json:"config"`
 	Creator *string               `json:"creator,omitzero"` // see core.Queue
-	// KeepDefaults is set if the record has neither a Creator nor Config.Defaults. Such a record without it dates from
-	// when an operator's queues had the retention of SQS, which DecodeQueue removes.
+	// KeepDefaults marks a record whose defaults DecodeQueue must not change. An unmarked record that looks the same
+	// was written when some defaults discarded messages; see HasDiscardingDefaults.
 	KeepDefaults bool `json:"keep_defaults,omitzero"`
 	// Grants lists the destinations in Config that a client chose. It is never modified.
 	Grants []*Grant `json:"grants,omitzero"`
@@ -122,10 +122,37 @@ func DecodeQueue(b []byte) (*Queue, error) {
 	if r.Config == nil {
 		return nil, fmt.Errorf("decode queue record: %w: no configuration", change.ErrCorrupt)
 	}
-	if c := r.Config; r.Creator == nil && c.Defaults == nil && !r.KeepDefaults && c.Charge == settings.ChargeQueue {
+	switch c := r.Config; {
+	case r.KeepDefaults || !r.HasDiscardingDefaults():
+	case c.Defaults == nil:
 		removeDefaultRetention(c)
+	default:
+		removeDefaultLimits(c)
 	}
 	return r, nil
+}
+
+// HasDiscardingDefaults reports whether r looks like one of these records of an earlier format:
+//   - an operator's queue, or an internal one that drops its oldest messages, with the retention of SQS
+//   - a subscription with a limit of 1,000,000 messages and 1 GiB
+func (r *Queue) HasDiscardingDefaults() bool {
+	c := r.Config
+	if d := c.Defaults; d != nil {
+		return d.Overflow == settings.OverflowDropOldest && d.MaxMessages == 1_000_000 && d.MaxBytes == 1<<30
+	}
+	return r.Creator == nil && c.Charge == settings.ChargeQueue ||
+		c.Charge == settings.ChargeNone && c.Overflow == settings.OverflowDropOldest && c.Retention == settings.DefaultRetention
+}
+
+// removeDefaultLimits removes the size limits of c that nobody has chosen.
+func removeDefaultLimits(c *settings.QueueConfig) {
+	if c.MaxMessages == c.Defaults.MaxMessages && !slices.Contains(c.Explicit, "max_messages") {
+		c.MaxMessages = 0
+	}
+	if c.MaxBytes == c.Defaults.MaxBytes && !slices.Contains(c.Explicit, "max_size") {
+		c.MaxBytes = 0
+	}
+	c.Defaults.MaxMessages, c.Defaults.MaxBytes = 0, 0
 }
 
 // removeDefaultRetention gives c the defaults of settings.UnlimitedQueueConfig, and keeps what someone has chosen.
