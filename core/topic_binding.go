@@ -354,6 +354,9 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	if err := e.awaitBindings(b.Queue); err != nil {
 		return err
 	}
+	if err := e.backlogs.awaitBinding(ctx, b.Queue, b.Filter, &b); err != nil {
+		return err
+	}
 	var done *commit
 	err = e.withQueue(b.Queue, func(q *queue) (err error) {
 		old, _ := e.bindings.find(q.id, b.Filter)
@@ -440,6 +443,9 @@ func (b *binding) same(o *Binding) bool {
 // unbind removes a binding that c is authorized to remove.
 func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) error {
 	if err := e.bindings.awaitLoaded(); err != nil {
+		return err
+	}
+	if err := e.backlogs.awaitBinding(ctx, name, filter, nil); err != nil {
 		return err
 	}
 	var done *commit

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/loglimit"
@@ -33,6 +34,7 @@ const (
 
 	maxActiveBacklogs = 4                     // workers that may hold messages at the same time
 	backlogTurn       = 50 * time.Millisecond // after this time, a worker lets the others run
+	maxBacklogWait    = 10 * time.Second      // see backlogTable.await
 	backlogBatch      = 256
 	backlogStepBytes  = 2 << 20 // estimated size of the copies in one of a worker's commits
 	backlogStepWork   = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
@@ -129,6 +131,65 @@ func (t *backlogTable) checkReplace(old, b *binding) error {
 	return nil
 }
 
+// await waits until the bindings, of which some may be nil, have their copies of all earlier publishes. A worker uses the
+// current bindings, so call await before changing or removing one. It returns ErrQuota after maxBacklogWait.
+func (t *backlogTable) await(ctx context.Context, bindings ...*binding) error {
+	e, deadline, awaited := t.client.engine, time.Now().Add(maxBacklogWait), make(map[string]bool)
+	for _, b := range bindings {
+		if !t.defers(b) || awaited[b.payer] {
+			continue
+		}
+		if _, err := e.queueRecord(b.Queue); err == ErrNoQueue {
+			continue
+		}
+		awaited[b.payer] = true
+		queue := userQueueName(backlogQueue, b.payer)
+		st, err := t.state(queue)
+		for added := st.Ordinal; err == nil && st.Messages > 0 && st.Ordinal-uint64(st.Messages) < added; st, err = t.state(queue) {
+			if time.Now().After(deadline) {
+				return fmt.Errorf("%w: copies for the queue %q are still delayed; try again later, or delete the queue", ErrQuota, b.Queue)
+			}
+			e.life.Sleep(backlogTurn, ctx.Done())
+			if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil {
+				return err
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitBinding calls await for the binding of an ordinary queue, unless it equals the optional replacement. A client that
+// changes the subscriptions of an internal queue gives up what that queue has not got yet.
+func (t *backlogTable) awaitBinding(ctx context.Context, queue, filter string, replacement *Binding) error {
+	e := t.client.engine
+	if t.count.Load() == 0 || e.reservedQueue(queue) {
+		return nil
+	}
+	rec, err := e.queueRecord(queue)
+	if err != nil {
+		return err
+	}
+	if b, _ := e.bindings.find(rec.ID, filter); b != nil && (replacement == nil || !b.same(replacement)) {
+		return t.await(ctx, b)
+	}
+	return nil
+}
+
+// state returns the counters of a backlog queue. They are zero if it does not exist.
+func (t *backlogTable) state(name string) (st record.QueueState, err error) {
+	err = t.client.engine.withQueue(name, func(q *queue) error {
+		st = q.journal.state
+		return nil
+	})
+	if err == ErrNoQueue {
+		err = nil
+	}
+	return st, err
+}
+
 // overtakesBacklog reports whether another operation has deferred a user for whom this attempt has made a copy.
 func (l *queueOpsList) overtakesBacklog() bool {
 	t := &l.publisher.engine.backlogs
@@ -150,14 +211,10 @@ func (t *backlogTable) removeIfEmpty(b *backlog) bool {
 	t.mu.Lock()
 	left := b.left
 	t.mu.Unlock()
-	var entries int64
-	err := t.client.engine.withQueue(b.queue, func(q *queue) error {
-		entries = q.journal.state.Messages
-		return nil
-	})
+	st, err := t.state(b.queue)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if entries > 0 || err != nil && err != ErrNoQueue || b.joined != left {
+	if st.Messages > 0 || err != nil || b.joined != left {
 		return false
 	}
 	delete(t.byQueue, b.queue)

@@ -60,6 +60,8 @@ func TestCostlySubscriptionDelaysOnlyItsUser(t *testing.T) {
 		n.ok(n.as("ann").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "ann-late"}))
 		n.fails(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "ann-bound"}), core.ErrQuota)
 		n.ok(n.as("ann").Bind(n.t.Context(), core.Binding{Filter: "svc/#", Queue: "ann-bound"}))
+		n.fails(n.as("ann").Unbind(n.t.Context(), serviceTopic, "ann-bound"), core.ErrQuota)
+		time.Sleep(45 * time.Second)
 		n.ok(n.as("ann").Unbind(n.t.Context(), serviceTopic, "ann-bound"))
 		time.Sleep(2 * time.Minute)
 		n.holds("ann", "costly", "last")

@@ -266,6 +266,17 @@ func (s *Subscribed) Close() {
 	}
 }
 
+// AwaitCopies waits until the subscriptions have their copies of all earlier publishes, which are delayed if a user's
+// subscriptions are costly. Call it before replacing or closing subscriptions whose queues must get those copies. It returns
+// ErrQuota if that takes more than ten seconds.
+func (c *Client) AwaitCopies(ctx context.Context, subscriptions ...*Subscribed) error {
+	bindings := make([]*binding, len(subscriptions))
+	for i, s := range subscriptions {
+		bindings[i] = s.binding
+	}
+	return c.engine.backlogs.await(ctx, bindings...)
+}
+
 // subscriberQueue looks up the named queue. It returns nil if there is no stored queue of that name.
 func subscriberQueue(lookup func(name string) (*queue, error), name string) (*queue, error) {
 	if name == "" {

@@ -41,6 +41,7 @@ func (r Reason) String() string {
 type Counter struct {
 	log          *slog.Logger
 	totals       [NumReasons]atomic.Int64
+	unlogged     [NumReasons]atomic.Int64 // discards whose warnings the rate limit has suppressed
 	warnings     [NumReasons]loglimit.Limiter
 	fullWarnings loglimit.Limiter
 }
@@ -55,9 +56,22 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 		return
 	}
 	total := c.totals[reason].Add(n)
-	if reason != Expired && c.warnings[reason].Allow() {
+	switch {
+	case reason == Expired:
+	case !c.warnings[reason].Allow():
+		c.unlogged[reason].Add(n)
+	default:
 		c.log.Warn("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
 			"count", n, "total", total)
+	}
+}
+
+// LogSuppressed logs how many discards the rate limit has kept out of the log since the last call.
+func (c *Counter) LogSuppressed() {
+	for reason := range NumReasons {
+		if n := c.unlogged[reason].Swap(0); n > 0 {
+			c.log.Warn("further discards were not logged", "reason", reason.String(), "count", n, "total", c.Total(reason))
+		}
 	}
 }
 

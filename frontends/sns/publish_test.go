@@ -206,19 +206,17 @@ func TestEveryValidPolicyAndMessageIsDelivered(t *testing.T) {
 				}
 				b.call("Publish", topic, `Message={"skus":[`+tc.body+`]}`)
 				b.call("Publish", topic, "Message="+body)
+				b.call("Unsubscribe", "SubscriptionArn="+subs[0]) // delayed copies must arrive first
 				for i, sub := range subs {
 					queue := fmt.Sprint("q", i)
-					var got []core.Delivery
-					b.eventually("a copy in "+queue, func() bool {
-						got = b.drain(queue)
-						return got != nil
-					})
+					got := b.drain(queue)
+					b.equal("copies in "+queue, len(got), 1)
 					if i%50 > 0 {
 						continue
 					}
 					var e envelope
 					b.ok(json.Unmarshal(got[0].Body, &e))
-					if len(got) > 1 || e.Message != body || !strings.HasSuffix(e.UnsubscribeURL, sub) {
+					if e.Message != body || !strings.HasSuffix(e.UnsubscribeURL, sub) {
 						t.Errorf("%s got %d bytes and the URL %s, want the message for its subscription", queue, len(e.Message), e.UnsubscribeURL)
 					}
 				}

@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -55,16 +56,20 @@ func findAction(name string) action {
 	case "ConfirmSubscription":
 		return action{run: confirmSubscription, public: true}
 	case "Unsubscribe":
-		return action{run: unsubscribe, public: true}
+		return action{run: unsubscribe, prepare: awaitSubscription, public: true}
+	case "SetSubscriptionAttributes":
+		return action{run: setSubscriptionAttributes, prepare: awaitSubscription}
+	case "DeleteTopic":
+		return action{run: deleteTopic, prepare: awaitTopic}
 	}
 	return action{run: map[string]func(*request) error{
-		"CreateTopic": createTopic, "DeleteTopic": deleteTopic, "ListTopics": listTopics,
+		"CreateTopic": createTopic, "ListTopics": listTopics,
 		"GetTopicAttributes": getTopicAttributes, "SetTopicAttributes": setTopicAttributes,
 		"TagResource": tagResource, "UntagResource": untagResource, "ListTagsForResource": listTags,
 		"AddPermission": addPermission, "RemovePermission": removePermission,
 		"GetDataProtectionPolicy": getDataProtectionPolicy, "PutDataProtectionPolicy": putDataProtectionPolicy,
 		"ListSubscriptions": listSubscriptions, "ListSubscriptionsByTopic": listSubscriptionsByTopic,
-		"GetSubscriptionAttributes": getSubscriptionAttributes, "SetSubscriptionAttributes": setSubscriptionAttributes,
+		"GetSubscriptionAttributes": getSubscriptionAttributes,
 	}[name]}
 }
 
@@ -130,6 +135,34 @@ func (r *request) locked(run func(*request) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return run(r)
+}
+
+// awaitSubscription lets a subscription get its delayed copies before it changes. The action reports an invalid request.
+func awaitSubscription(r *request) error {
+	var active []*core.Subscribed
+	_ = r.locked(func(r *request) error {
+		if sub, _ := r.findSubscription(); sub != nil && !r.Public && r.owns(sub) {
+			active = append(active, sub.active)
+		}
+		return nil
+	})
+	return overLimit("Throttled", r.caller.AwaitCopies(r.ctx, active...))
+}
+
+// awaitTopic is like awaitSubscription for all subscriptions of a topic.
+func awaitTopic(r *request) error {
+	var active []*core.Subscribed
+	_ = r.locked(func(r *request) error {
+		arn := r.params["TopicArn"]
+		name := arn[strings.LastIndexByte(arn, ':')+1:]
+		if t := r.topic(name); t != nil && r.caller.CheckTopic(access.Manage, prefix+name) == nil {
+			for _, sub := range t.subscriptions {
+				active = append(active, sub.active)
+			}
+		}
+		return nil
+	})
+	return overLimit("Throttled", r.caller.AwaitCopies(r.ctx, active...))
 }
 
 // failure is an SNS error that the client has caused.
