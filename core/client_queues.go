@@ -59,7 +59,7 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 // Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
 // stores the result. The copy does not include the settings that policies supply.
 //
-// The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
+// The callback is called more than once, and may run under the queue lock. It must not change the queue's kind.
 //
 // Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {

@@ -2,6 +2,8 @@ package core_test
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"testing/synctest"
@@ -104,7 +106,9 @@ func (c *call) configure(cfg *settings.QueueConfig) {
 }
 
 func configure(c *call) string {
+	set, args := maps.Clone(c.set), slices.Clone(c.args)
 	_, err := c.s.n.client.Configure(c.ctx, c.arg(0), func(cfg *settings.QueueConfig) error {
+		c.set, c.args = maps.Clone(set), slices.Clone(args) // each call consumes them
 		c.configure(cfg)
 		return nil
 	})

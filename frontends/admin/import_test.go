@@ -78,7 +78,7 @@ func TestImportRestoresEveryStoredField(t *testing.T) {
 	want, got := n.stored("from"), n.stored("to")
 	last := len(msgs) - 1 // the delayed message
 	for field, value := range reflect.ValueOf(want[last].Stored).Fields() {
-		if value.IsZero() && field.Name != "ref" { // which says only where the body is stored
+		if value.IsZero() && field.Name != "ref" && field.Name != "insertion" { // which say only how the body is stored
 			t.Errorf("Stored.%s is not set in this test, so it may be missing from exports", field.Name)
 		}
 	}

@@ -87,6 +87,8 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Unsupported header", "a FIFO queue cannot delay individual messages; set the queue's delay instead"
 	case errors.Is(err, core.ErrMissingGroup):
 		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
+	case errors.Is(err, core.ErrMissingDedupID):
+		message, detail = "Missing header", "the queue needs '_AMQ_DUPL_ID' on every message"
 	case errors.Is(err, core.ErrInvalidName):
 		message, detail = "Invalid destination", "the queue name is not valid"
 	case errors.Is(err, core.ErrInvalidTopic):

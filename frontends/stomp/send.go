@@ -133,7 +133,7 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 	if err := c.dest.CheckSend(&o.Outgoing); err != nil {
 		return coreFault(err, d.text)
 	}
-	if m := &o.Message; m.DedupID == "" && m.Group != "" && d.kind != toTopic {
+	if m := &o.Message; m.DedupID == "" && m.Group != "" && d.kind != toTopic && strings.Contains(d.text, ".fifo") {
 		// Without an ID, a FIFO queue would reject the message, or drop it if an earlier one had the same body.
 		m.DedupID = core.NewMessageID().String()
 	}
