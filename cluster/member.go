@@ -37,6 +37,10 @@ const (
 	maxRank          = 64
 )
 
+// GraceLeases is the number of lease durations for which a primary waits for a log that acknowledges nothing. A Log must
+// not give up on an Append before it has made no progress for that long.
+const GraceLeases = 3
+
 // Timing, relative to the lease duration.
 const (
 	validityPerMille = 800 // an acknowledged record keeps the lease valid for 0.8 * Lease
