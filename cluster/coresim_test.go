@@ -180,7 +180,7 @@ func (n *coreNode) broadcast(gate *clustertest.Gate) func(cluster.Report) {
 // makes it available to the simulated clients.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
-		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, ConfirmLease: l.Confirm, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
+		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Held, ConfirmLease: l.Confirm, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
 		if errors.Is(err, core.ErrStopped) {
 			return nil // the node stopped being the primary while the core was opening
 		}

@@ -20,17 +20,12 @@ const CoverRecord = "lease-cover"
 // error wraps change.ErrNotPrimary.
 //
 // For a short time after each acknowledged record (the cover), Confirm returns at once. At other times, it has the
-// primary write a heartbeat record, and waits until the log acknowledges it. Concurrent calls share one heartbeat. To
-// avoid a deadlock, never call Confirm from a commit callback, or while holding a lock that such a callback needs.
+// primary write a heartbeat record, and waits until the log acknowledges it or the lease ends. Concurrent calls share
+// one heartbeat. Never call Confirm from a commit callback, or while holding a lock that such a callback needs.
 func (l *Lease) Confirm() error {
 	if l.covered() {
 		return nil
 	}
-	// Bound the wait in case this node itself stalls, for example on its disk. A slow log does not need the timeout,
-	// because it makes the lease expire, which ends the wait earlier. The timeout is twice the time for which the lease
-	// is valid: once for the records already in flight, and once for the heartbeat that follows them.
-	timeout := time.NewTimer(2 * l.member.validity())
-	defer timeout.Stop()
 	l.mu.Lock()
 	// To prove that this node is still the primary, use a record that has not been sent yet. If the log accepts that
 	// record, no failover happened before this call, however late the acknowledgement arrives.
@@ -39,7 +34,7 @@ func (l *Lease) Confirm() error {
 	// record can still end the wait below in another way. Its acknowledgement starts a new cover, measured from when
 	// the record was sent. If that cover has not ended yet, no proof is needed.
 	proof := l.seq + 1
-	if l.member.o.confirmEarly && l.inFlight > 0 {
+	if l.member.o.confirmEarly && len(l.inFlight) > 0 {
 		proof--
 	}
 	for l.renewedBy < proof && !l.covered() {
@@ -49,15 +44,11 @@ func (l *Lease) Confirm() error {
 		}
 		if l.renewed == nil {
 			l.renewed = make(chan struct{})
-			l.wakeMember()
+			signal(l.renewNeeded)
 		}
 		renewed := l.renewed
 		l.mu.Unlock()
-		select {
-		case <-renewed:
-		case <-timeout.C:
-			return fmt.Errorf("%w: %w", change.ErrNotPrimary, ErrUnknown)
-		}
+		<-renewed
 		l.mu.Lock()
 	}
 	l.mu.Unlock()
@@ -66,9 +57,10 @@ func (l *Lease) Confirm() error {
 
 func (l *Lease) covered() bool { return int64(l.member.clock()) < l.coveredUntil.Load() }
 
-// setExpiryLocked sets when the lease expires and when its cover ends, and wakes the callers of Confirm. The cover is
+// setExpiryLocked sets when the grace period, the lease and its cover end, and wakes the callers of Confirm. The cover is
 // the first part of the lease, during which the primary responds without waiting for the log.
-func (l *Lease) setExpiryLocked(valid, covered time.Duration) {
+func (l *Lease) setExpiryLocked(held, valid, covered time.Duration) {
+	l.heldUntil.Store(int64(held))
 	l.validUntil.Store(int64(valid))
 	l.coveredUntil.Store(int64(covered))
 	if l.renewed != nil {

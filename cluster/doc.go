@@ -32,6 +32,8 @@
 //     could be in flight. In addition, nodes skip records from a lower epoch.
 //   - The primary responds to clients at once only within its cover: 12% of the lease duration after it sent its
 //     latest acknowledged record. Any other response waits for the log; see [Lease.Confirm].
+//   - Load never ends a lease. The bytes in flight follow the log's progress, and only a log that acknowledges nothing
+//     for [GraceLeases], a rejected record or news of a later epoch deposes the primary.
 //   - No standby takes over during the primary's cover. The primary announces the length of its cover atomically with
 //     its epoch record. After receiving a record, a standby waits at least 1.25 times that length before taking over.
 //     If no cover was announced, it waits a full lease duration. Each node uses its own clock. Clock rates must agree
@@ -52,9 +54,10 @@
 //
 // # Concurrency
 //
-// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the Chain and all
+// The goroutine of [Member.Run] follows the log, promotes the node and commits its records. It owns the Chain and all
 // writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine, and
-// may read the store until Lead returns. On the primary, a third goroutine trims the log. When it changes the trim set,
+// may read the store until Lead returns. On the primary, a goroutine that never uses the disk renews the lease, and
+// another trims the log. When it changes the trim set,
 // it commits the change through the Lease, just as the core does. Calls to Lease.Submit must not be concurrent.
 // [Lease.Valid], [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be
 // called from any goroutine except the one that runs Member.Run.

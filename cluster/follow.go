@@ -51,6 +51,8 @@ func (m *Member) follow(ctx context.Context) error {
 		switch {
 		case m.failover.remaining() > 0:
 			// A record arrived at the last moment and extended the deadline. The primary is alive, so keep following.
+		case m.primaryAwaitsLog():
+			m.failover.expireIn(m.o.Lease / retryDivisor)
 		case postponedAt != at && m.degraded():
 			postponedAt = at
 			m.failover.expireIn(degradedDelayLeases * m.o.Lease)

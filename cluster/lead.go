@@ -10,10 +10,6 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// heartbeatRetry is how soon the primary tries again when it could not send a heartbeat. This short delay is used when
-// responses to clients are being held until a heartbeat confirms that this node is still the primary.
-const heartbeatRetry = 2 * time.Millisecond
-
 // lead runs for as long as this node is the primary. It runs Options.Lead, and renews the lease until the lease is lost
 // or handed over. It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
@@ -28,6 +24,10 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()
 	var background sync.WaitGroup
+	background.Go(func() {
+		l.renew()
+		cancel() // the loop below may be waiting for the store
+	})
 	background.Go(func() { m.relocateLogLeader(leading, l) })
 	background.Go(func() { m.trimLoop(submitting, l) })
 	background.Go(func() { m.handOverIfDegraded(leading) })
@@ -60,54 +60,32 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 			stopping = nil
 			cancel()
 		case err := <-returned:
+			if l.failure() != nil { // Lead has returned because of that
+				returned <- err
+				return m.endLease(l, returned, h, nil)
+			}
 			cancelTrim()
 			return m.resign(l, h, err)
 		}
 	}
 }
 
-// advance commits acknowledged records in order and sends a heartbeat if one is due. It returns how soon it must be
-// called again. If a record was not stored at its expected sequence number, advance ends the lease.
+// advance commits acknowledged records in order, and returns how soon it must be called again. If a record was not stored
+// at its expected sequence number, advance ends the lease.
 func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	for {
 		p, bad := l.popCompleted()
 		if bad != nil {
-			m.log.Warn("this node is no longer the primary", "epoch", l.epoch, "error", bad)
-			l.fail(bad)
+			l.depose(bad)
 			return 0, nil
 		}
 		if p == nil {
-			break
+			return m.ackReplicated(l), nil
 		}
 		if err := m.commit(l, p); err != nil {
 			return 0, err
 		}
 	}
-	late := m.ackReplicated(l)
-	defer func() { next = min(next, late) }()
-	now := m.clock()
-	l.mu.Lock()
-	sentAt, inFlight, awaited := l.sentAt, l.inFlight, l.renewed != nil
-	if inFlight > 0 {
-		sentAt = l.queue[0].sentAt
-	}
-	l.mu.Unlock()
-	if inFlight > 0 {
-		if next = sentAt + m.validity() - now; next <= 0 {
-			m.log.Warn("this node is no longer the primary: log acknowledgement timed out", "epoch", l.epoch)
-			l.fail(ErrUnknown)
-		}
-		return next, nil
-	}
-	every := m.o.Lease / heartbeatsPerLease
-	if next = sentAt + every - now; next > 0 && !awaited {
-		return next, nil
-	}
-	l.heartbeat()
-	if awaited && l.idle() {
-		return heartbeatRetry, nil
-	}
-	return every, nil
 }
 
 // popCompleted removes and returns the oldest entry of l.queue if that entry is finished. An entry is finished once the
@@ -124,10 +102,6 @@ func (l *Lease) popCompleted() (*pending, error) {
 	if p := l.queue[0]; p.acked || p.seq == 0 {
 		l.queue[0] = nil
 		l.queue = l.queue[1:]
-		if p.acked {
-			l.inFlight--
-			l.spaceFreed.Broadcast()
-		}
 		return p, nil
 	}
 	for _, p := range l.queue {
@@ -144,7 +118,8 @@ func (m *Member) commit(l *Lease, p *pending) error {
 		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
 		return nil
 	}
-	l.extend(p.seq, p.sentAt)
+	l.applyingSince.Store(max(int64(m.clock()), 1))
+	defer l.applyingSince.Store(0)
 	if _, err := m.apply(Entry{Seq: p.seq, Data: p.data}, p); err != nil {
 		if p.done != nil {
 			p.done(0, fmt.Errorf("%w: %w", change.ErrStopped, err))
@@ -235,7 +210,7 @@ func (l *Lease) failPending() {
 		p.done(0, l.err)
 		l.mu.Lock()
 	}
-	l.inFlight = 0
+	l.inFlight, l.inFlightBytes = nil, 0
 }
 
 // close fails all pending changes. After close, the goroutine of Member.Run no longer processes l.queue. A later call
@@ -273,8 +248,6 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 	if l.epoch >= maxEpoch {
 		return errors.New("epoch numbers are exhausted")
 	}
-	t := time.NewTimer(m.validity())
-	defer t.Stop()
 	var last *pending
 	for {
 		p, bad := l.popCompleted()
@@ -300,8 +273,8 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 		}
 		select {
 		case <-l.wake:
-		case <-t.C:
-			return ErrUnknown
+		case <-l.done:
+			return l.failure()
 		}
 	}
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,12 +28,15 @@ type Lease struct {
 	prev   Hash
 	seq    uint64 // sequence number of the last record sent
 
-	mu         sync.Mutex
-	spaceFreed sync.Cond  // signaled when inFlight drops, log space is freed or the lease ends
-	queue      []*pending // oldest first
-	inFlight   int        // how many entries of l.queue have been sent to the log
-	sentAt     time.Duration
-	err        error // why the lease ended; nil while it is held
+	mu            sync.Mutex
+	spaceFreed    sync.Cond  // signaled when inFlight shrinks, log space is freed or the lease ends
+	queue         []*pending // entries that have not been applied, oldest first
+	inFlight      []*pending // the sent records from the oldest unacknowledged one on
+	inFlightBytes int
+	window        sendWindow
+	sentAt        time.Duration // when the last record was sent
+	ackedAt       time.Duration // when the log last made progress
+	err           error         // why the lease ended; nil while it is held
 	// leaving is set once a handover has begun. From then on, the only record that may be sent is the epoch record that
 	// announces the handover.
 	leaving   bool
@@ -48,15 +52,17 @@ type Lease struct {
 	trimNeeded chan struct{} // wakes the goroutine that trims the log; capacity 1
 
 	// notifyMu serializes calls to the OnFull callback, which reports a full log. Acquire it before mu.
-	notifyMu sync.Mutex
-	// coveredUntil is the time, on Member.clock, until which the primary may respond to clients without waiting for
-	// another log write. This period is called the cover; see Confirm.
+	notifyMu     sync.Mutex
 	notifiedFull bool
 
-	validUntil   atomic.Int64  // when the lease expires, according to Member.clock
-	coveredUntil atomic.Int64  // when the cover ends (see Confirm), according to Member.clock
-	wake         chan struct{} // wakes Member.lead; capacity 1
-	ended        chan struct{} // closed once the lease has shut down completely
+	validUntil    atomic.Int64  // when the lease expires, according to Member.clock
+	coveredUntil  atomic.Int64  // when the cover ends (see Confirm), according to Member.clock
+	heldUntil     atomic.Int64  // when the grace period ends, according to Member.clock
+	applyingSince atomic.Int64  // when the member began to apply its current record, or 0
+	wake          chan struct{} // wakes Member.lead; capacity 1
+	renewNeeded   chan struct{} // wakes renew; capacity 1
+	done          chan struct{} // closed when err is set
+	ended         chan struct{} // closed once the lease has shut down completely
 }
 
 // pending is an entry in a Lease's queue. There are two kinds:
@@ -68,6 +74,7 @@ type pending struct {
 	record    Record // decoded form of data
 	hash      Hash   // set for epoch and batch records
 	sentAt    time.Duration
+	alone     bool          // no other record was in flight when this one was sent
 	appliedAt time.Duration // when this node applied the record
 	// internal is set for a record that updates the trim set. Such a record waits neither for the standbys nor for free
 	// space in the log.
@@ -95,13 +102,14 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	l := &Lease{
 		member: m, epoch: at.Epoch,
 		boot: change.Boot{LastTime: m.time.now(), Clean: clean},
-		prev: at.Hash, seq: at.Seq, sentAt: sent,
+		prev: at.Hash, seq: at.Seq, sentAt: sent, window: sendWindow{lease: m.o.Lease, at: sent},
+		renewNeeded: make(chan struct{}, 1), done: make(chan struct{}),
 		sendMu: make(chanMutex, 1), wake: make(chan struct{}, 1), trimNeeded: make(chan struct{}, 1), ended: make(chan struct{}),
 	}
 	l.trimSet.Store(&set)
 	l.committed.Store(at.Seq)
 	l.spaceFreed.L = &l.mu
-	l.extend(at.Seq, sent)
+	l.extendLocked(at.Seq, sent)
 	return l, nil
 }
 
@@ -111,20 +119,26 @@ func (l *Lease) Epoch() uint32 { return l.epoch }
 // Boot returns the parameters for opening the core.
 func (l *Lease) Boot() change.Boot { return l.boot }
 
-// Valid reports whether this node should accept requests. It does not block.
+// Held reports whether this node should accept requests. It stays true for [GraceLeases] after the log's last
+// acknowledgement, unless the node learns of a successor. The responses wait in [Lease.Confirm]. Held does not block.
+func (l *Lease) Held() bool { return int64(l.member.clock()) < l.heldUntil.Load() }
+
+// Done returns a channel that is closed when the lease ends, even if the store has stalled.
+func (l *Lease) Done() <-chan struct{} { return l.done }
+
+// Valid reports whether the lease is held and has been renewed in time. It does not block.
 //
 // A valid lease does not prove that no other node has been promoted. Call [Lease.Confirm] before responding to a
 // client.
 func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Load() }
 
-// extend renews the lease when the log acknowledges a record. The new validity period counts from the time at which
+// extendLocked renews the lease when the log acknowledges a record. The new validity period counts from the time at which
 // that record was sent.
-func (l *Lease) extend(seq uint64, sent time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (l *Lease) extendLocked(seq uint64, sent time.Duration) {
+	l.ackedAt = l.member.clock()
 	if l.err == nil && !l.leaving {
 		l.renewedBy = seq
-		l.setExpiryLocked(sent+l.member.validity(), sent+l.member.leaseShare(l.member.o.coverPerMille))
+		l.setExpiryLocked(l.ackedAt+l.member.grace(), sent+l.member.validity(), sent+l.member.leaseShare(l.member.o.coverPerMille))
 	}
 }
 
@@ -170,8 +184,8 @@ func newBody(bytes int) []byte {
 // whole batch.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
-	limit, flags := l.member.o.partBytes, byte(partFirst)
-	for len(body)-head > limit {
+	flags := byte(partFirst)
+	for limit := l.partBytes(); len(body)-head > limit; limit = l.partBytes() {
 		part := append(newBody(limit), body[head:head+limit]...)
 		part[head-1] = flags
 		if !l.send(KindBatch, part, &pending{}) {
@@ -185,8 +199,15 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 	return l.send(KindBatch, body, p)
 }
 
-// send sends one record, after waiting until fewer than Options.Depth records are in flight. It returns false if the
-// lease has ended.
+// partBytes returns how many bytes of changes the next record may hold.
+func (l *Lease) partBytes() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return min(l.member.o.partBytes, l.window.partBytes(l.member.clock()))
+}
+
+// send sends one record, after waiting until fewer than Options.Depth records are in flight and the window has room.
+// It returns false if the lease has ended.
 //
 // The caller must hold sendMu and leave room for the record header at the start of body.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
@@ -200,7 +221,7 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	p.data = p.record.seal(body)
 	l.mu.Lock()
 	over := func() bool { return l.err != nil || l.leaving && kind != KindEpoch }
-	for l.inFlight >= l.member.o.Depth && !over() {
+	for (len(l.inFlight) >= l.member.o.Depth || l.inFlightBytes >= l.window.limit(l.member.clock())) && !over() {
 		l.spaceFreed.Wait()
 	}
 	if over() {
@@ -211,7 +232,9 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	p.seq, p.sentAt = l.seq, l.member.clock()
 	l.sentAt = p.sentAt
 	l.queue = append(l.queue, p)
-	l.inFlight++
+	p.alone = len(l.inFlight) == 0
+	l.inFlight = append(l.inFlight, p)
+	l.inFlightBytes += len(p.data)
 	l.usage.add(p.seq, len(p.data))
 	due, becameFull := l.usage.due(), l.usage.exceeds(l.usage.used(), rejectPercent) && !l.usage.rejecting
 	l.mu.Unlock()
@@ -234,29 +257,15 @@ func (l *Lease) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leaving = true
-	l.setExpiryLocked(0, 0)
+	l.setExpiryLocked(0, 0, 0)
 	l.spaceFreed.Broadcast()
-}
-
-// heartbeat sends a heartbeat record to renew the lease. It does nothing if another record is in flight or being sent,
-// because that record renews the lease too.
-func (l *Lease) heartbeat() {
-	if !l.sendMu.tryLock() {
-		return
-	}
-	defer l.sendMu.unlock()
-	// Send the heartbeat only if no records are in flight. With records in flight, l.send might wait for an
-	// acknowledgement. That wait would never end, because this goroutine processes the acknowledgements.
-	if l.idle() {
-		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{})
-	}
 }
 
 // idle reports whether no records are in flight.
 func (l *Lease) idle() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.inFlight == 0
+	return len(l.inFlight) == 0
 }
 
 // handleAck records the result of appending p. Only the first result counts.
@@ -274,21 +283,27 @@ func (l *Lease) handleAck(p *pending, seq uint64, err error) {
 		p.acked = true
 		l.usage.acked += uint64(len(p.data)) + EntryOverhead
 	}
+	for len(l.inFlight) > 0 && l.inFlight[0].acked {
+		first := l.inFlight[0]
+		l.inFlight = slices.Delete(l.inFlight, 0, 1)
+		l.inFlightBytes -= len(first.data)
+		l.extendLocked(first.seq, first.sentAt)
+		l.window.acknowledged(first, l.ackedAt)
+		l.spaceFreed.Broadcast()
+	}
 	l.wakeMember()
 }
 
 // wakeMember wakes Member.lead.
-func (l *Lease) wakeMember() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *Lease) wakeMember() { signal(l.wake) }
 
 // wakeTrimmer wakes the goroutine that deletes old log records.
-func (l *Lease) wakeTrimmer() {
+func (l *Lease) wakeTrimmer() { signal(l.trimNeeded) }
+
+// signal wakes the receiver of a channel with capacity 1, without blocking.
+func signal(c chan<- struct{}) {
 	select {
-	case l.trimNeeded <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -310,9 +325,10 @@ func (l *Lease) reject(done func(change.Pos, error)) {
 func (l *Lease) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.setExpiryLocked(0, 0)
+	l.setExpiryLocked(0, 0, 0)
 	if l.err == nil {
 		l.err = fmt.Errorf("%w: the outcome is unknown: %w", change.ErrNotPrimary, err)
+		close(l.done)
 	}
 	l.spaceFreed.Broadcast()
 	l.wakeMember()

@@ -24,6 +24,8 @@ type Report struct {
 	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
 	Primary  bool // the node holds a lease
+	// AwaitsLog means that the primary has been waiting unusually long for the log to acknowledge a record.
+	AwaitsLog bool
 }
 
 // peerReport is the latest report from another node. Times are on the member's clock.
@@ -55,6 +57,9 @@ func (m *Member) HandleReport(r Report) {
 	h := peerReport{Report: r, at: now, last: now}
 	if l != nil {
 		h.target = l.committed.Load()
+		if r.Generation == m.o.Log.Generation() {
+			l.observeEpoch(r.Epoch, r.Node)
+		}
 	}
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
@@ -105,6 +110,22 @@ func (m *Member) isStopping(node string) bool {
 	return h.Stopping && m.clock()-h.last <= m.o.Lease
 }
 
+// primaryAwaitsLog reports whether the primary is alive, and silent only because a log that elects its leader has stalled.
+// A takeover would have to wait for the same log, and then disconnect every client. The primary's grace period bounds the
+// delay.
+func (m *Member) primaryAwaitsLog() bool {
+	if _, elects := m.o.Log.(LeaderMover); !elects {
+		return false // the primary may be the only node that cannot reach the log
+	}
+	at := m.chain.At()
+	for _, h := range m.peerReports() {
+		if h.AwaitsLog && h.Generation == at.Generation && h.Epoch >= at.Epoch && m.clock()-h.last < m.o.Lease/2 {
+			return !m.vacant()
+		}
+	}
+	return false
+}
+
 // peerReports returns a copy of the latest reports from other nodes. It first forgets removed brokers.
 func (m *Member) peerReports() map[string]peerReport {
 	m.reportsMu.Lock()
@@ -142,7 +163,8 @@ func (m *Member) report(stopping bool) {
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()
 	}
-	r.Degraded, r.Primary = m.degraded(), m.lease.Load() != nil
+	l := m.lease.Load()
+	r.Degraded, r.Primary, r.AwaitsLog = m.degraded(), l != nil, l != nil && l.awaitsLog()
 	m.o.Broadcast(r)
 }
 
@@ -162,12 +184,29 @@ func (m *Member) syncLoop(ctx context.Context) error {
 		case <-m.syncNeeded:
 		}
 		if m.stored.Load() > m.durable.Load() {
-			if _, err := m.syncApplied(); err != nil {
+			if err := m.syncReporting(every); err != nil {
 				return err
 			}
 		}
 		m.report(false)
 		t.Reset(every)
+	}
+}
+
+// syncReporting syncs the store, and keeps broadcasting reports while the disk is slow.
+func (m *Member) syncReporting(every time.Duration) error {
+	synced := make(chan error)
+	go func() {
+		_, err := m.syncApplied()
+		synced <- err
+	}()
+	for wait := every / 4; ; wait = every {
+		select {
+		case err := <-synced:
+			return err
+		case <-time.After(wait):
+			m.report(false)
+		}
 	}
 }
 

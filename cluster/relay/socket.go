@@ -2,7 +2,9 @@ package relay
 
 import (
 	"net"
+	"slices"
 	"sync"
+	"weak"
 )
 
 // Socket keeps a listening socket bound while the node switches between primary and standby.
@@ -18,6 +20,11 @@ type Socket struct {
 
 	mu       sync.Mutex // keeps requeue from starting a goroutine after the socket is closed
 	requeued sync.WaitGroup
+
+	connsMu sync.Mutex
+	// conns holds the connections that listeners have returned. Wrapping them to learn when they close would hide their
+	// vectored writes and splicing.
+	conns []weak.Pointer[net.TCPConn]
 }
 
 type acceptResult struct {
@@ -68,6 +75,37 @@ func (s *Socket) requeue(c net.Conn) {
 		_ = c.Close()
 	default:
 		s.requeued.Go(func() { s.offer(c, nil) })
+	}
+}
+
+// track remembers a connection, which may be nil, for CloseAccepted.
+func (s *Socket) track(c net.Conn) {
+	if proxied, ok := c.(interface{ NetConn() net.Conn }); ok {
+		c = proxied.NetConn()
+	}
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return
+	}
+	s.connsMu.Lock()
+	defer s.connsMu.Unlock()
+	if len(s.conns) == cap(s.conns) {
+		s.conns = slices.DeleteFunc(s.conns, func(p weak.Pointer[net.TCPConn]) bool { return p.Value() == nil })
+		s.conns = slices.Grow(s.conns, len(s.conns))
+	}
+	s.conns = append(s.conns, weak.Make(tcp))
+}
+
+// CloseAccepted closes the connections that the socket's listeners have returned so far, without waiting for their users.
+func (s *Socket) CloseAccepted() {
+	s.connsMu.Lock()
+	conns := s.conns
+	s.conns = nil
+	s.connsMu.Unlock()
+	for _, p := range conns {
+		if c := p.Value(); c != nil {
+			_ = c.Close() // most are closed already
+		}
 	}
 }
 
@@ -129,6 +167,7 @@ func (l *socketListener) Accept() (net.Conn, error) {
 	}
 	select {
 	case a := <-l.socket.accepted:
+		l.socket.track(a.conn)
 		return a.conn, a.err
 	case c := <-l.merged:
 		return c, nil

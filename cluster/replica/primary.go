@@ -11,11 +11,16 @@ import (
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // commitDelay is how long a change may wait to share a log record with later changes. Batching matters because each
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 6 * time.Millisecond
+
+// disconnectAfter is how long the frontends have to close their connections after the lease has ended. They cannot do so
+// while they wait for a stalled disk.
+const disconnectAfter = 500 * time.Millisecond
 
 // lead serves clients while this node is the primary. Afterward, the node goes back to relaying clients, unless it is
 // shutting down.
@@ -23,10 +28,24 @@ const commitDelay = 6 * time.Millisecond
 // ctx is canceled when the node stops being the primary. nodeCtx is canceled when the node shuts down.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
+	stopped := make(chan struct{})
+	var relaying sync.WaitGroup
+	relaying.Go(func() {
+		select {
+		case <-stopped:
+		case <-lease.Done():
+			if wait.For(stopped, disconnectAfter) {
+				r.logger.Warn("the term is slow to end; closing client connections")
+				r.relay.closeClients()
+			}
+		}
+		if nodeCtx.Err() == nil {
+			r.relay.start()
+		}
+	})
 	err := r.serveTerm(ctx, lease)
-	if nodeCtx.Err() == nil {
-		r.relay.start()
-	}
+	close(stopped)
+	relaying.Wait()
 	if errors.Is(err, core.ErrNotPrimary) {
 		return nil // not a failure: the lease has ended, which cluster.Member detects by itself
 	}
@@ -43,7 +62,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 		r.Status(ctx) // this node has just started, and has not read every clock yet
 	}
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
-		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, ConfirmLease: lease.Confirm,
+		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Held, ConfirmLease: lease.Confirm,
 		AsyncCommit: r.opts.async(), CommitDelay: commitDelay, Wall: r.clocks.wall,
 	})
 	if err != nil {
@@ -76,7 +95,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	r.members.setLeading(lease.Epoch())
 	err = term.Wait(ctx)
 	r.members.setLeading(0)
-	return term.Stop(err, lease.Valid())
+	return term.Stop(err, lease.Held())
 }
 
 // Handover promotes the named standby, or any standby if the name is empty. It may be called on any node.

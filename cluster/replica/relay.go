@@ -99,6 +99,16 @@ func (c *clientRelay) stop() {
 	c.running.Wait()
 }
 
+// closeClients closes the direct and the relayed connections that this node has accepted as the primary.
+func (c *clientRelay) closeClients() {
+	c.inbound.CloseAccepted()
+	for name, socket := range c.opts.Sockets {
+		if !slices.Contains(c.opts.HomeListeners, name) {
+			socket.CloseAccepted()
+		}
+	}
+}
+
 func (c *clientRelay) close() {
 	if c.inbound != nil {
 		c.inbound.Close()

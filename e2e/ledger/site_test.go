@@ -126,7 +126,7 @@ func (s *site) replicate(ctx context.Context, m *machine, host replica.Host, sto
 			}
 		},
 		Lead: func(ctx context.Context, l *cluster.Lease) error {
-			term, err := host.OpenTerm(ctx, core.Options{Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, ConfirmLease: l.Confirm, Wall: s.wall})
+			term, err := host.OpenTerm(ctx, core.Options{Committer: l, Boot: l.Boot(), LeaseValid: l.Held, ConfirmLease: l.Confirm, Wall: s.wall})
 			if err == nil {
 				err = term.Stop(errors.Join(term.Start(nil), term.Wait(ctx)), l.Valid())
 			}

@@ -14,11 +14,13 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Retransmission settings.
+// A record is resent only if the leader is known to lack it, because a second copy would slow a slow link further. To find
+// out, the Log sends a probe: an empty append that the leader rejects with its last sequence number. The probe takes the
+// same route as the records, so it cannot overtake them.
 const (
-	resendDivisor = 8                     // resend after AckTimeout/8 without a response
-	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
-	maxResend     = 200 * time.Millisecond
+	probeDivisor  = 8 // probe after AckTimeout/8 without progress, in addition to the usual latency
+	probeInterval = 50 * time.Millisecond
+	probeMark     = "-" // precedes the number in a probe's reply subject
 	// maxGapTries is how often the server may reject a record because the previous record is missing from the log.
 	// After that many rejections, the append fails.
 	maxGapTries = 3
@@ -36,7 +38,9 @@ type pendingAppend struct {
 	since time.Time
 	timer *time.Timer
 
-	needsResend bool // the record may not have reached a leader
+	sent     uint64 // value of Log.last at the latest transmission
+	doubtful bool   // the record may not have reached the current leader
+	reads    int    // reads of resolveConflict that timed out; only resendLoop uses it
 	// conflict is set if the server says that sequence number prev+1 is taken. The record stored there may be this one,
 	// from an earlier attempt.
 	conflict error
@@ -45,7 +49,8 @@ type pendingAppend struct {
 	gaps int
 }
 
-// Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
+// Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one. Appends
+// fail after the log has acknowledged nothing for cluster.GraceLeases times AckTimeout.
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
 	r := &pendingAppend{
 		prev: prev, done: done, since: time.Now(),
@@ -58,9 +63,9 @@ func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error))
 		return
 	}
 	l.last++
-	r.reply = l.last
+	r.reply, r.sent = l.last, l.last
 	r.m.Reply = l.inbox + strconv.FormatUint(r.reply, 36)
-	r.timer = time.AfterFunc(l.o.AckTimeout/resendDivisor, func() { l.handleTimeout(r) })
+	r.timer = time.AfterFunc(l.o.AckTimeout/probeDivisor, l.wakeResendLoop)
 	l.appends = append(l.appends, r)
 	l.mu.Unlock()
 	l.transmit(r)
@@ -72,37 +77,33 @@ func (l *Log) transmit(r *pendingAppend) {
 	case errors.Is(err, nats.ErrMaxPayload), errors.Is(err, nats.ErrConnectionClosed):
 		l.complete(r, 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err))
 	case err != nil:
-		l.scheduleResend(r)
+		l.doubt(r)
 	}
 }
 
-// handleTimeout schedules a resend of an unacknowledged record. Once AckTimeout has passed, the append fails instead.
-func (l *Log) handleTimeout(r *pendingAppend) {
-	left := l.o.AckTimeout - time.Since(r.since)
-	if left <= 0 {
-		l.complete(r, 0, cluster.ErrUnknown)
-		return
-	}
+// doubt makes resendLoop find out what has become of r.
+func (l *Log) doubt(r *pendingAppend) {
 	l.mu.Lock()
-	if slices.Contains(l.appends, r) {
-		r.timer.Reset(left)
-	}
+	r.doubtful = true
 	l.mu.Unlock()
-	l.scheduleResend(r)
+	l.wakeResendLoop()
 }
 
-func (l *Log) scheduleResend(r *pendingAppend) {
-	l.mu.Lock()
-	r.needsResend = true
-	l.mu.Unlock()
+func (l *Log) wakeResendLoop() {
 	select {
 	case l.resend <- struct{}{}:
 	default:
 	}
 }
 
-// resendNow triggers an immediate resend of the pending records. It is called when a new log leader is elected.
+// resendNow asks a newly elected leader which of the pending records it lacks.
 func (l *Log) resendNow() {
+	l.mu.Lock()
+	for _, r := range l.appends {
+		r.doubtful = true
+	}
+	l.mu.Unlock()
+	l.wakeResendLoop()
 	select {
 	case l.leaderElected <- struct{}{}:
 	default:
@@ -117,6 +118,10 @@ func (l *Log) complete(r *pendingAppend, seq uint64, err error) {
 		l.appends = slices.Delete(l.appends, i, i+1)
 		r.timer.Stop()
 	}
+	if i >= 0 && err == nil {
+		l.progressAt = time.Now()
+		l.latency += (l.progressAt.Sub(r.since) - l.latency) / 4
+	}
 	l.mu.Unlock()
 	if i >= 0 {
 		r.done(seq, err)
@@ -130,14 +135,14 @@ func (l *Log) handleAck(r *pendingAppend, a *ack, err error) {
 	case err == nil:
 		l.complete(r, a.Seq, nil)
 	case errors.Is(err, errLeaderUnavailable):
-		l.scheduleResend(r)
+		l.doubt(r)
 	case !errors.As(err, &wrong):
 		l.complete(r, 0, err)
 	case wrong.Last > r.prev:
 		l.mu.Lock()
 		r.conflict = err
 		l.mu.Unlock()
-		l.scheduleResend(r)
+		l.doubt(r)
 	default:
 		l.mu.Lock()
 		if len(l.appends) > 0 && l.appends[0] == r {
@@ -149,11 +154,19 @@ func (l *Log) handleAck(r *pendingAppend, a *ack, err error) {
 			l.complete(r, 0, err)
 			return
 		}
-		l.scheduleResend(r)
+		l.doubt(r)
 	}
 }
 
-// resendLoop retransmits pending records with backoff until the Log is closed.
+// silenceLocked returns how long pending records have been waiting without an acknowledgement of any record.
+func (l *Log) silenceLocked(now time.Time) time.Duration {
+	if len(l.appends) == 0 {
+		return 0
+	}
+	return min(now.Sub(l.appends[0].since), now.Sub(l.progressAt))
+}
+
+// resendLoop watches overdue records until the Log is closed.
 func (l *Log) resendLoop() {
 	for {
 		select {
@@ -161,60 +174,90 @@ func (l *Log) resendLoop() {
 		case <-l.ended:
 			return
 		}
-		for pause := minResend; l.resendPending(); pause = min(2*pause, maxResend) {
+		for l.checkPending() {
 			select {
-			case <-time.After(pause):
+			case <-time.After(probeInterval):
 			case <-l.leaderElected:
 			case <-l.ended:
 				return
-			}
-			select {
-			case <-l.resend:
-				// Another resend was requested during the pause. That suggests that the server is responding, so reset
-				// the backoff.
-				pause = minResend / 2
-			default:
 			}
 		}
 	}
 }
 
-// resendPending resends all pending records, oldest first, if any of them may have failed to reach a leader. It reports
-// whether a resend was needed.
-func (l *Log) resendPending() (needed bool) {
+// checkPending sends a probe if a record may have been lost, resolves conflicts, and fails the records that have timed
+// out. It reports whether any record is overdue.
+func (l *Log) checkPending() (overdue bool) {
 	l.mu.Lock()
-	all := slices.Clone(l.appends)
+	all, silence, patience := slices.Clone(l.appends), l.silenceLocked(time.Now()), l.o.AckTimeout/probeDivisor
+	doubtful := silence >= patience+min(2*l.latency, l.o.AckTimeout)
 	conflicts := make([]error, len(all))
 	for i, r := range all {
-		needed = needed || r.needsResend
+		doubtful = doubtful || r.doubtful
 		r.conflict, conflicts[i] = nil, r.conflict
 	}
+	l.last++
+	reply := l.inbox + probeMark + strconv.FormatUint(l.last, 36)
 	l.mu.Unlock()
+	if silence >= cluster.GraceLeases*l.o.AckTimeout {
+		for _, r := range all {
+			l.complete(r, 0, cluster.ErrUnknown)
+		}
+		return true
+	}
+	if doubtful {
+		probe := &nats.Msg{Subject: l.subject, Reply: reply, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}}}
+		_ = l.nc.PublishMsg(probe) // another one follows
+	}
 	for i, r := range all {
-		switch {
-		case !needed:
-		case conflicts[i] != nil:
-			l.resolveConflict(r, conflicts[i])
-		default:
-			l.transmit(r)
+		if conflicts[i] != nil && !l.resolveConflict(r, conflicts[i]) {
+			break
 		}
 	}
-	return needed
+	return doubtful || len(all) > 0 && time.Since(all[0].since) >= patience
+}
+
+// handleProbe processes a response to probe number n. It resends the earlier records that the leader lacks. The leader may
+// not acknowledge the others, if it got them from its predecessor, so they count as conflicts.
+func (l *Log) handleProbe(n uint64, err error) {
+	wrong, ok := errors.AsType[*cluster.WrongLastError](err)
+	if !ok {
+		return
+	}
+	var lost []*pendingAppend
+	l.mu.Lock()
+	for _, r := range l.appends {
+		switch {
+		case r.prev < wrong.Last:
+			r.conflict = wrong
+		case r.sent < n || lost != nil: // the leader also rejects the records that follow a lost one
+			r.sent, r.doubtful, lost = l.last, false, append(lost, r)
+		}
+	}
+	l.mu.Unlock()
+	for _, r := range lost {
+		l.transmit(r)
+	}
 }
 
 // resolveConflict is called when the server rejects r because its sequence number is taken. The record stored there may
 // be r itself, from an earlier attempt, so resolveConflict reads that record:
 //   - If the record equals r, the append succeeds.
 //   - If the record differs, the append fails with the given error.
-//   - If the record cannot be read, r stays pending and is resent.
-func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
-	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
+//   - If the record cannot be read, r stays pending, and the result is false.
+func (l *Log) resolveConflict(r *pendingAppend, wrong error) bool {
+	// A short timeout skips a replica that does not respond. It grows, in case the link is slow.
+	ctx, cancel := context.WithTimeout(context.Background(), min(moveTryWait<<min(r.reads, 5), l.o.AckTimeout/2))
 	defer cancel()
-	switch m, err := l.stream.GetMsg(ctx, r.prev+1); {
+	m, err := l.stream.GetMsg(ctx, r.prev+1)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		r.reads++
 	case err != nil:
 	case bytes.Equal(m.Data, r.m.Data):
 		l.complete(r, r.prev+1, nil)
 	default:
 		l.complete(r, 0, wrong)
 	}
+	return err == nil
 }

@@ -9,7 +9,7 @@
 //     It does so without a quorum, so after a partition, a deposed leader can report an old end for up to 20 s.
 //   - Reads are not linearizable, because a lagging replica or deposed leader may serve them. A read is
 //     retried until it returns the records that are known to exist.
-//   - Records are published as plain NATS messages with this package's own reply inbox. Unacknowledged
+//   - Records are published as plain NATS messages with this package's own reply inbox. Lost
 //     records are resent in order to the current leader. That is safe, because a record can be stored only at
 //     its expected sequence number. Records have no message ID, because JetStream would acknowledge a
 //     duplicate without appending it.

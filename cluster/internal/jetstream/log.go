@@ -49,6 +49,9 @@ type Log struct {
 	last    uint64                   // counter that gives each request its own NATS reply subject
 	closed  bool
 
+	progressAt time.Time     // when an Append last succeeded; guarded by mu
+	latency    time.Duration // moving average of the time that an Append takes; guarded by mu
+
 	// stallReportedAt is when another broker last reported that the log leader had stopped responding; see
 	// reportStalls. It is guarded by mu.
 	stallReportedAt time.Time
@@ -179,11 +182,16 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 
 // handleReply dispatches a message received on the reply inbox.
 func (l *Log) handleReply(m *nats.Msg) {
-	n, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, l.inbox), 36, 64)
+	number, isProbe := strings.CutPrefix(strings.TrimPrefix(m.Subject, l.inbox), probeMark)
+	n, err := strconv.ParseUint(number, 36, 64)
 	if err != nil {
 		return
 	}
 	a, err := decodeAck(m, l.name)
+	if isProbe {
+		l.handleProbe(n, err)
+		return
+	}
 	l.mu.Lock()
 	var r *pendingAppend
 	if i := slices.IndexFunc(l.appends, func(r *pendingAppend) bool { return r.reply == n }); i >= 0 {

@@ -74,7 +74,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	if o.Server != nil {
 		l.background.Go(func() { o.Server.Elect(l.ended, info.Cluster.RaftGroup, l.stalled, l.signalLeading, l.resendNow) })
 		l.background.Go(l.receiveStalls)
-	} else if o.Remote {
+	}
+	if o.Server != nil || o.Remote {
 		l.background.Go(l.reportStalls)
 	}
 	return l, nil

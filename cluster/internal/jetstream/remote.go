@@ -11,8 +11,10 @@ const (
 	stallSuffix         = ".stalled" // stall reports use the subject Log.tail + stallSuffix
 	stallPollInterval   = 100 * time.Millisecond
 	stallReportLifetime = 2 * stallPollInterval
-	// The log leader counts as stalled once an append has had no response for AckTimeout/stallDivisor.
-	stallDivisor = 6
+	// The log leader counts as stalled once it has acknowledged nothing for AckTimeout/stallDivisor, in addition to the
+	// time that its usual latency and the transfer of the pending records at 1 MB/s explain.
+	stallDivisor     = 6
+	stallTimePerByte = time.Microsecond
 )
 
 // ConnectRemote lets a broker without an embedded NATS server use the servers of other nodes. The dialer must return
@@ -26,29 +28,42 @@ func ConnectRemote(dialer nats.CustomDialer, silence time.Duration) (*nats.Conn,
 		nats.CustomReconnectDelay(func(int) time.Duration { return remoteReconnectWait }))
 }
 
-// stalled reports whether the oldest pending append has waited so long that the log leader is presumed stuck.
+// stalled reports whether this broker or another one presumes that the log leader is stuck.
 func (l *Log) stalled(now time.Time) bool {
+	if l.stallTime(now) > 0 {
+		return true
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	since := now
-	if len(l.appends) > 0 {
-		since = l.appends[0].since
-	}
-	for _, w := range l.batches {
-		if w.since.Before(since) {
-			since = w.since
-		}
-	}
-	return now.Sub(since) > l.o.AckTimeout/stallDivisor || now.Sub(l.stallReportedAt) < stallReportLifetime
+	return now.Sub(l.stallReportedAt) < stallReportLifetime
 }
 
-// reportStalls asks the other nodes to start an election when the log leader stops responding. It runs only on a broker
-// that has no NATS server and therefore cannot start an election itself. It returns when the Log is closed.
+// stallTime returns for how long this broker's appends have suggested a stall. It is negative if they do not.
+func (l *Log) stallTime(now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	silence, explained := l.silenceLocked(now), time.Duration(0)
+	for _, w := range l.batches {
+		silence = max(silence, now.Sub(w.since))
+	}
+	for _, r := range l.appends {
+		explained = max(explained, 3*l.latency) + time.Duration(len(r.m.Data))*stallTimePerByte
+	}
+	return silence - l.o.AckTimeout/stallDivisor - min(explained, l.o.AckTimeout)
+}
+
+// reportStalls asks the other nodes to start an election when the log leader stops responding. A broker with a NATS
+// server first gives that server time to do so, but the server may be the leader, or have a stalled disk. reportStalls returns when
+// the Log is closed.
 func (l *Log) reportStalls() {
+	var delay time.Duration
+	if l.o.Server != nil {
+		delay = l.o.AckTimeout / 2
+	}
 	for poll := time.Tick(stallPollInterval); ; {
 		select {
 		case now := <-poll:
-			if l.stalled(now) {
+			if l.stallTime(now) > delay {
 				_ = l.nc.Publish(l.tail+stallSuffix, nil) // on failure, the next poll reports the stall again
 			}
 		case <-l.ended:

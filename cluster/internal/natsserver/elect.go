@@ -19,7 +19,7 @@ const (
 	electStagger    = 200 * time.Millisecond // the remaining servers start their first elections this far apart
 	electRetry      = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
-	stallCooldown   = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
+	stallCooldown   = 2 * time.Second        // after an election, slow appends do not trigger another one for this long
 	pauseThreshold  = time.Second            // a longer gap between checks means this process was paused
 	peersInterval   = time.Second            // the cached list of connected peers expires after this long
 	metaGroup       = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers

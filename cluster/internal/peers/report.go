@@ -22,6 +22,7 @@ type report struct {
 	Stopping   bool    `json:"stopping,omitempty"`
 	Degraded   bool    `json:"degraded,omitempty"`
 	Primary    bool    `json:"primary,omitempty"`
+	AwaitsLog  bool    `json:"awaits_log,omitempty"`
 }
 
 func decodeReport(b []byte) (cluster.Report, error) {

@@ -1,0 +1,140 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/core/change"
+)
+
+// slowLog passes appends through a link of limited bandwidth, which can also stall.
+type slowLog struct {
+	cluster.Log
+	link *slowLink
+}
+
+type slowLink struct {
+	perByte time.Duration
+
+	mu       sync.Mutex
+	freeAt   time.Time
+	maxQueue time.Duration
+}
+
+// occupy uses the link for d, and returns how soon that is over.
+func (k *slowLink) occupy(d time.Duration) time.Duration {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	d += max(time.Until(k.freeAt), 0) + time.Microsecond
+	k.freeAt, k.maxQueue = time.Now().Add(d), max(k.maxQueue, d)
+	return d
+}
+
+func (l slowLog) Append(prev uint64, data []byte, done func(uint64, error)) {
+	time.AfterFunc(l.link.occupy(time.Duration(len(data))*l.link.perByte), func() { l.Log.Append(prev, data, done) })
+}
+
+// electingLog is a log with an elected leader, which is not on a broker.
+type electingLog struct {
+	cluster.Log
+	cluster.LeaderMover
+}
+
+func (electingLog) Leader(context.Context) (string, error) { return "", nil }
+func (electingLog) Leading() <-chan struct{}               { return nil }
+
+func TestSlowLinkSlowsProducersAndKeepsTheLease(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
+		link := &slowLink{perByte: 2 * time.Microsecond}
+		w.tune = func(o *cluster.Options) { o.Log = slowLog{o.Log, link} }
+		w.add(0)
+		w.add(1)
+		l, _ := w.nextPrimary()
+		const size = 8 << 20
+		began := time.Now()
+		if _, err := submit(l, putRecord("k", strings.Repeat("x", size))); err != nil || !l.Valid() {
+			t.Fatalf("Submit returned %v, and Valid is %v", err, l.Valid())
+		}
+		link.mu.Lock()
+		defer link.mu.Unlock()
+		if took := time.Since(began); took > size*link.perByte*11/10 || link.maxQueue > testLease/2 {
+			t.Errorf("the change took %v, and a record up to %v; want a busy link with a short queue", took, link.maxQueue)
+		}
+	})
+}
+
+// The standby could reach the log first when the stall ends, so it must wait for the primary.
+func TestStalledLogPausesThePrimaryForAGracePeriod(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
+		link := new(slowLink)
+		w.tune = func(o *cluster.Options) { o.Log = electingLog{Log: slowLog{o.Log, link}} }
+		w.add(0)
+		w.add(1)
+		l, _ := w.nextPrimary()
+		end := time.Now().Add(link.occupy(2 * testLease))
+		time.Sleep(testLease)
+		if l.Valid() || !l.Held() {
+			t.Errorf("during a stall, Valid is %v and Held is %v", l.Valid(), l.Held())
+		}
+		if err := l.Confirm(); err != nil || time.Now().Before(end) {
+			t.Fatalf("Confirm returned %v, %v before the end of the stall", err, time.Until(end))
+		}
+		end = time.Now().Add(link.occupy((cluster.GraceLeases + 1) * testLease))
+		if _, err := submit(l, putRecord("k", "v")); !errors.Is(err, change.ErrNotPrimary) || l.Held() || !time.Now().Before(end) {
+			t.Errorf("Submit returned %v, want the lease to end before a long stall does", err)
+		}
+		time.Sleep(time.Until(end) + testLease)
+	})
+}
+
+// stallingStore blocks writes while its gate is paused.
+type stallingStore struct {
+	cluster.Store
+	gate *clustertest.Gate
+}
+
+func (s stallingStore) Apply(at change.LogPosition, changes []*change.Change) error {
+	return errors.Join(s.gate.Pass(), s.Store.Apply(at, changes))
+}
+
+func TestLeaseEndsWhileTheStoreHangs(t *testing.T) {
+	for nodes, within := range map[int]time.Duration{1: (cluster.GraceLeases + 1) * testLease, 2: cluster.GraceLeases * testLease} {
+		withCluster(t, 0, func(t *testing.T, w *testCluster) {
+			var disk clustertest.Gate
+			var stopped atomic.Bool
+			w.tune = func(o *cluster.Options) {
+				lead := o.Lead
+				o.Store = stallingStore{o.Store, &disk}
+				o.Lead = func(ctx context.Context, l *cluster.Lease) error {
+					defer stopped.Store(true)
+					return lead(ctx, l)
+				}
+			}
+			w.add(0)
+			l, _ := w.nextPrimary()
+			w.tune = nil
+			if nodes > 1 {
+				w.add(1)
+			}
+			disk.Pause()
+			time.AfterFunc(testLease*11/10, disk.Resume)
+			if _, err := submit(l, putRecord("k", "v")); err != nil || l.Confirm() != nil {
+				t.Fatalf("a short stall of the store has ended the lease: %v", err)
+			}
+			disk.Pause()
+			defer disk.Resume()
+			l.Submit(putRecord("k", "w"), func(change.Pos, error) {})
+			time.Sleep(within)
+			if !stopped.Load() || l.Held() || l.Confirm() == nil {
+				t.Errorf("%d nodes: the primary still runs %v after its store has stalled", nodes, within)
+			}
+		})
+	}
+}
