@@ -612,7 +612,7 @@ func TestNodeHaltsIfShortLogChanges(t *testing.T) {
 				w.add(0)
 				_, n := w.nextPrimary()
 				n.conn.Partition(3 * testLease)
-				w.nextPrimary() // in epoch 2
+				<-w.began // in epoch 2; the partition may have delayed the claim beyond the lease's validity
 				w.server.Regress(2)
 				time.Sleep(5 * testLease)
 				then(t, n)

@@ -62,10 +62,22 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
+// hideEpochs keeps a node's reports from telling a primary that it has been deposed. Safety must not depend on them.
+func hideEpochs(o *cluster.Options) {
+	broadcast := o.Broadcast
+	o.Broadcast = func(r cluster.Report) {
+		r.Epoch = 0
+		broadcast(r)
+	}
+}
+
 // mixedCovers varies the options at random: some simulated processes announce no cover, and some get a longer
 // one. The cover is the part of the lease during which a primary responds without waiting for the log.
 func mixedCovers(o *cluster.Options) {
 	parts(o)
+	if o.Instance[13]%4 > 0 {
+		hideEpochs(o)
+	}
 	switch o.Instance[14] % 6 { // this byte is random
 	case 0:
 		cluster.NoCover(o)
@@ -157,7 +169,7 @@ func TestSimulationCanFail(t *testing.T) {
 		"reads wait for an earlier record": {cluster.ConfirmEarly, "stale read:"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := clustertest.Sim{Seed: 1, Stale: true, Tune: func(o *cluster.Options) { parts(o); c.tune(o) }}
+			s := clustertest.Sim{Seed: 1, Stale: true, Tune: func(o *cluster.Options) { parts(o); hideEpochs(o); c.tune(o) }}
 			if c.want == "stale read:" {
 				s.Stale = false
 			}
