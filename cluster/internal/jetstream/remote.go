@@ -56,14 +56,13 @@ func (l *Log) stallTime(now time.Time) time.Duration {
 // server first gives that server time to do so, but the server may be the leader, or have a stalled disk. reportStalls returns when
 // the Log is closed.
 func (l *Log) reportStalls() {
-	var delay time.Duration
-	if l.o.Server != nil {
-		delay = l.o.AckTimeout / 2
-	}
 	for poll := time.Tick(stallPollInterval); ; {
 		select {
 		case now := <-poll:
-			if l.stallTime(now) > delay {
+			l.mu.Lock()
+			primary := len(l.appends) > 0 // a standby's claims also stall when only that standby is cut off
+			l.mu.Unlock()
+			if stall := l.stallTime(now); stall > 0 && l.o.Server == nil || primary && stall > l.o.AckTimeout/2 {
 				_ = l.nc.Publish(l.tail+stallSuffix, nil) // on failure, the next poll reports the stall again
 			}
 		case <-l.ended:
