@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,6 +22,8 @@ import (
 // Password is the password in the URLs of a Server and its proxies.
 const Password = "database-test-password"
 
+const loopback = "127.0.0.1"
+
 // Server is a PostgreSQL server. Its methods fail the test on errors, and must not be called concurrently.
 type Server struct {
 	dbtest.Server
@@ -34,10 +37,17 @@ type Server struct {
 // If PostgreSQL is not installed, Start skips or fails the test; see [tier.Missing].
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
-	s := newServer(t)
+	return StartAt(t, loopback, settings...)
+}
+
+// StartAt is like Start, but listens on the given IP address of a virtual network.
+func StartAt(t testing.TB, host string, settings ...string) *Server {
+	t.Helper()
+	s := newServer(t, host)
 	s.Run("sh", "-c", "echo "+Password+" >password")
 	s.Run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
 		"--no-sync", "--no-locale", "--encoding=UTF8")
+	s.Run("sh", "-c", "echo host all all samenet md5 >>data/pg_hba.conf")
 	s.Check(os.WriteFile(filepath.Join(s.Dir, "data", "postgresql.conf"), []byte(strings.Join(settings, "\n")), 0o600))
 	s.Start()
 	return s
@@ -45,7 +55,7 @@ func Start(t testing.TB, settings ...string) *Server {
 
 // StartReplica starts a synchronous replica of the server, as Follow does.
 func (s *Server) StartReplica() (*Server, *clustertest.Proxy) {
-	replica := newServer(s.T)
+	replica := newServer(s.T, loopback)
 	return replica, replica.Follow(s)
 }
 
@@ -70,9 +80,9 @@ func (s *Server) Promote() {
 	s.Await("NOT pg_is_in_recovery()")
 }
 
-func newServer(t testing.TB) *Server {
+func newServer(t testing.TB, host string) *Server {
 	t.Helper()
-	s := &Server{bin: findBinaries(t), Addr: clustertest.FreeAddresses(t, 1)[0]}
+	s := &Server{bin: findBinaries(t), Addr: strings.Replace(clustertest.FreeAddresses(t, 1)[0], loopback, host, 1)}
 	s.Server = dbtest.Server{T: t, Driver: "pgx", DataSource: s.URL(), Launch: s.launch, StopSignal: syscall.SIGINT, CrashSignal: syscall.SIGQUIT}
 	s.createDir()
 	t.Cleanup(func() {
@@ -132,7 +142,15 @@ func (s *Server) launch() *exec.Cmd {
 	host, port, _ := net.SplitHostPort(s.Addr)
 	cmd := s.Command(filepath.Join(s.bin, "postgres"), "-D", "data", "-h", host, "-p", port, "-k", "")
 	cmd.Stderr = log
-	s.Check(cmd.Start())
+	// The server exits when the thread that started it ends, so keep that thread from goroutines that would end it.
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		started <- cmd.Start()
+		<-s.T.Context().Done()
+	}()
+	s.Check(<-started)
 	return cmd
 }
 

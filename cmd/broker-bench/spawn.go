@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/internal/slowdisk"
 )
 
 const freePort = "127.0.0.1:0"
@@ -73,7 +74,9 @@ func startBroker(ctx context.Context, o *options, args []string, portsFile strin
 	cmd.Env = append(os.Environ(), o.brokerEnv...)
 	start := cmd.Start
 	if o.FsyncDelay > 0 {
-		start = func() error { return startWithSlowFsync(cmd, o.FsyncDelay) }
+		var disk slowdisk.Disk
+		disk.SetDelay(o.FsyncDelay)
+		start = func() error { return disk.Start(cmd) }
 	}
 	s, err := servers.Start(cmd, start)
 	if err != nil {

@@ -119,7 +119,7 @@ func (f target) damage(t *testing.T, damage string, offset int) {
 	}
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

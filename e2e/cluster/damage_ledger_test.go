@@ -172,7 +172,7 @@ func (l *ledger) requireNoLoss() {
 const slowPollInterval = 250 * time.Millisecond
 
 // retry calls f until it succeeds. After clusterTimeout, it fails the test with the last error.
-func retry(t *testing.T, what string, f func() error) {
+func retry(t testing.TB, what string, f func() error) {
 	t.Helper()
 	for deadline := time.Now().Add(clusterTimeout); ; time.Sleep(slowPollInterval) {
 		if err := f(); err == nil {

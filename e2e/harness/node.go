@@ -116,10 +116,15 @@ func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 // SpawnCommand starts a broker from a complete command line, without waiting for it.
 func SpawnCommand(t testing.TB, command []string) *Node {
 	t.Helper()
+	return spawnWith(t, (*exec.Cmd).Start, command)
+}
+
+func spawnWith(t testing.TB, start func(*exec.Cmd) error, command []string) *Node {
+	t.Helper()
 	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
 	n.Cmd = exec.Command(command[0], command[1:]...)
 	n.Cmd.Stdout, n.Cmd.Stderr = n.Log, n.Log
-	if err := n.Cmd.Start(); err != nil {
+	if err := start(n.Cmd); err != nil {
 		t.Fatalf("start the broker: %v", err)
 	}
 	go func() { n.Err = n.Cmd.Wait(); close(n.Exited) }()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/slowdisk"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -27,18 +29,20 @@ const (
 	statusPollInterval = 100 * time.Millisecond
 )
 
-// Cluster is a sharded cluster of broker processes. Test cleanup kills them. If the test has failed, their logs are
-// saved in its artifact directory.
+// Cluster is a sharded cluster of broker processes. Test cleanup kills them. Their logs are saved in the
+// test's artifact directory.
 //
-// Only the test's own goroutine may call the methods of Cluster, Shard and Member, except for [Member.Addr] and
-// [Member.Status].
+// Only the test's own goroutine may call the methods of Cluster, Shard and Member, except for [Member.Addr],
+// [Member.Get] and [Member.Status].
 type Cluster struct {
 	Shards []*Shard // indexed by shard number
 
-	t       *testing.T
+	t       testing.TB
 	args    []string
 	network network // nil on loopback
 	members []*Member
+
+	slowDisks bool // whether the members have a Disk
 }
 
 // network gives each node its own address. The nodes are numbered in the order of their creation.
@@ -66,10 +70,11 @@ type Member struct {
 	*Node   // the latest process; Start replaces it
 	Name    string
 	Witness bool
-	Dir     string   // data directory
-	Args    []string // arguments for the next start
+	Dir     string         // data directory
+	Args    []string       // arguments for the next start
+	Disk    *slowdisk.Disk // nil unless the cluster is from StartShardsWithFaults
 
-	t       *testing.T
+	t       testing.TB
 	index   int
 	prefix  []string
 	addrs   map[string]string
@@ -80,20 +85,21 @@ type Member struct {
 
 // StartShards starts a cluster on loopback and waits until each shard is healthy and active. Shard 0 registers the shards by
 // itself (cluster.shards). Every node gets the extra arguments.
-func StartShards(t *testing.T, shards int, args ...string) *Cluster {
+func StartShards(t testing.TB, shards int, args ...string) *Cluster {
 	t.Helper()
-	return startShards(t, nil, shards, args)
+	return (&Cluster{t: t}).start(shards, args)
 }
 
-func startShards(t *testing.T, on network, shards int, args []string) *Cluster {
+func (c *Cluster) start(shards int, args []string) *Cluster {
+	t := c.t
 	t.Helper()
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("shared secret for the test cluster"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := &Cluster{t: t, network: on, args: append([]string{
+	c.args = append([]string{
 		"--cluster-secret-file", secret, "--cluster-shards", strconv.Itoa(shards), "--cluster-log-size", "256MiB", "--log-level", "info",
-	}, args...)}
+	}, args...)
 	t.Cleanup(c.saveLogs)
 	for range shards {
 		c.NewShard().Start()
@@ -111,7 +117,7 @@ func (c *Cluster) AwaitActive(shards ...*Shard) {
 	for _, s := range shards {
 		s.await("the shards to be active", func() error {
 			var list admin.ShardList
-			err := s.Primary().get("/api/v1/shards", &list)
+			err := s.Primary().Get("/api/v1/shards", &list)
 			for _, other := range shards {
 				active := func(e admin.Shard) bool {
 					return e.Shard == other.Number && e.State == admin.ShardActive && e.Reachable
@@ -153,6 +159,9 @@ func (c *Cluster) StartShard() *Shard {
 	return s
 }
 
+// Members returns the nodes of all shards, running or not.
+func (c *Cluster) Members() []*Member { return slices.Clone(c.members) }
+
 // Brokers returns the brokers of all shards, running or not.
 func (c *Cluster) Brokers() []*Member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *Member) bool { return m.Witness })
@@ -177,7 +186,7 @@ func (c *Cluster) Isolate(members ...*Member) (heal func()) {
 
 func (c *Cluster) saveLogs() {
 	for _, m := range c.members {
-		if c.t.Failed() && m.Node != nil {
+		if m.Node != nil {
 			if err := os.WriteFile(filepath.Join(c.t.ArtifactDir(), m.Name+".log"), []byte(m.earlier+m.Log.String()), 0o600); err != nil {
 				c.t.Log(err)
 			}
@@ -190,6 +199,9 @@ func (s *Shard) newMember(letter string) *Member {
 	m := &Member{
 		Name: letter + strconv.Itoa(s.Number), Witness: letter == "w", Dir: filepath.Join(dir, "data"),
 		t: c.t, index: len(c.members), addrs: map[string]string{}, ports: filepath.Join(dir, "ports.json"),
+	}
+	if c.slowDisks {
+		m.Disk = new(slowdisk.Disk)
 	}
 	host := "127.0.0.1"
 	if c.network != nil {
@@ -267,7 +279,7 @@ func (s *Shard) Primary(excluded ...*Member) *Member {
 			if m.Witness || !m.Running() || m.paused || slices.Contains(excluded, m) {
 				continue
 			}
-			if err = m.get("/primaryz", nil); err == nil {
+			if err = m.Get("/primaryz", nil); err == nil {
 				found = m
 				return nil
 			}
@@ -297,7 +309,7 @@ func (s *Shard) AwaitHealthy() {
 			if err != nil || len(st.Nodes) != len(s.Members) || len(st.Problems) > 0 {
 				return fmt.Errorf("status %+v, error %v", st, err)
 			}
-			return m.get("/readyz", nil)
+			return m.Get("/readyz", nil)
 		})
 	}
 }
@@ -317,6 +329,9 @@ func (s *Shard) await(what string, check func() error) {
 // Addr returns the address of a listener, such as "sqs" or "admin". It is safe for concurrent use, also during restarts.
 func (m *Member) Addr(listener string) string { return m.addrs[listener] }
 
+// Index returns the number of the node in its LAN.
+func (m *Member) Index() int { return m.index }
+
 // Start starts or restarts the node and waits for its listeners.
 func (m *Member) Start() {
 	m.t.Helper()
@@ -330,7 +345,11 @@ func (m *Member) spawn() {
 	if m.Node != nil {
 		m.earlier += m.Log.String() + "--- restart ---\n"
 	}
-	m.Node, m.paused = SpawnWithPrefix(m.t, m.prefix, m.Args...), false
+	start := (*exec.Cmd).Start
+	if m.Disk != nil {
+		start = m.Disk.Start
+	}
+	m.Node, m.paused = spawnWith(m.t, start, slices.Concat(m.prefix, []string{os.Getenv(BrokerVariable), "serve"}, m.Args)), false
 }
 
 // Running reports whether the process exists. A paused process counts as running.
@@ -361,12 +380,12 @@ func (m *Member) signal(s syscall.Signal) {
 
 // Status returns the node's view of its shard.
 func (m *Member) Status() (st status.Cluster, err error) {
-	err = m.get("/api/v1/cluster", &st)
+	err = m.Get("/api/v1/cluster", &st)
 	return st, err
 }
 
-// get requests a path from the node's admin API. If out is not nil, the JSON response is decoded into out.
-func (m *Member) get(path string, out any) error {
+// Get requests a path from the node's admin API. If out is not nil, the JSON response is decoded into out.
+func (m *Member) Get(path string, out any) error {
 	client := http.Client{Timeout: statusTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	res, err := client.Get("http://" + m.Addr("admin") + path)
 	if err != nil {

@@ -9,7 +9,13 @@ import (
 // works. The network needs three namespaces for each shard, including later ones, and one for each added broker.
 func StartShardsOnLAN(t *testing.T, l *LAN, shards int, args ...string) *Cluster {
 	t.Helper()
-	return startShards(t, l, shards, append([]string{"--dev"}, args...))
+	return (&Cluster{t: t, network: l}).start(shards, append([]string{"--dev"}, args...))
+}
+
+// StartShardsWithFaults is like [StartShardsOnLAN], but also gives each member a Disk.
+func StartShardsWithFaults(t testing.TB, l *LAN, shards int, args ...string) *Cluster {
+	t.Helper()
+	return (&Cluster{t: t, network: l, slowDisks: true}).start(shards, append([]string{"--dev"}, args...))
 }
 
 func (l *LAN) host(i int) (address string, prefix []string) {

@@ -117,6 +117,7 @@ func importRules() []importRule {
 		{"internal/loglimit", nil, nil},
 		{"internal/metric", nil, nil},
 		{"internal/printable", nil, nil},
+		{"internal/slowdisk", nil, nil},
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},

@@ -1,21 +1,22 @@
-package main
+package slowdisk
 
 import (
 	"fmt"
 	"os/exec"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// startWithSlowFsync starts cmd and delays each fsync and fdatasync call of the new process and its children.
+// start starts cmd and intercepts each fsync and fdatasync call of the new process and its children.
 //
 // A seccomp filter makes the kernel suspend those calls and notify this process, which lets them continue after the
 // delay. See seccomp_unotify(2). Unlike strace, the filter never stops the process for other system calls or signals.
-func startWithSlowFsync(cmd *exec.Cmd, delay time.Duration) error {
+func (d *Disk) start(cmd *exec.Cmd) error {
 	started := make(chan error)
 	go func() {
 		// A child inherits the filter from the thread that starts it. A filter cannot be removed, so the thread stays
@@ -23,10 +24,10 @@ func startWithSlowFsync(cmd *exec.Cmd, delay time.Duration) error {
 		runtime.LockOSThread()
 		listener, err := interceptFsync()
 		if err != nil {
-			started <- fmt.Errorf("install the seccomp filter for --fsync-delay: %w", err)
+			started <- fmt.Errorf("install the seccomp filter that delays fsync: %w", err)
 			return
 		}
-		go delayCalls(listener, delay)
+		go d.delayCalls(listener)
 		started <- cmd.Start()
 	}()
 	return <-started
@@ -55,16 +56,21 @@ func interceptFsync() (listener uintptr, err error) {
 }
 
 // delayCalls resumes each intercepted call after the delay. It returns when no process uses the filter anymore.
-func delayCalls(listener uintptr, delay time.Duration) {
+func (d *Disk) delayCalls(listener uintptr) {
 	defer unix.Close(int(listener))
 	var pending sync.WaitGroup // At most one goroutine per thread of the broker.
 	defer pending.Wait()
+	var exited atomic.Bool
+	defer exited.Store(true)
 	for {
 		poll := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}}
 		if _, err := unix.Poll(poll, -1); err == unix.EINTR {
 			continue
-		} else if err != nil || poll[0].Revents&unix.POLLIN == 0 {
+		} else if err != nil || poll[0].Revents&unix.POLLHUP != 0 {
 			return
+		}
+		if poll[0].Revents&unix.POLLIN == 0 {
+			continue // The kernel reports POLLERR if a signal arrives while it waits for the filter's lock.
 		}
 		var call struct { // struct seccomp_notif
 			id uint64
@@ -73,18 +79,39 @@ func delayCalls(listener uintptr, delay time.Duration) {
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
 			continue // The call was interrupted, or its process has exited.
 		}
+		if d.delay.Load() == 0 {
+			resume(listener, call.id)
+			continue
+		}
 		pending.Go(func() {
-			// Go's timers can be a millisecond late, so sleep in the kernel.
-			left := unix.NsecToTimespec(delay.Nanoseconds())
-			for unix.Nanosleep(&left, &left) == unix.EINTR {
-			}
-			response := struct { // struct seccomp_notif_resp
-				id    uint64
-				_     [12]byte
-				flags uint32
-			}{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
-			// This fails only if the call is no longer waiting.
-			_, _, _ = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&response)))
+			d.wait(&exited)
+			resume(listener, call.id)
 		})
+	}
+}
+
+// wait returns when the delay has passed or the processes have exited.
+func (d *Disk) wait(exited *atomic.Bool) {
+	const pollInterval = 20 * time.Millisecond
+	for began := time.Now(); !exited.Load(); {
+		left := time.Duration(d.delay.Load()) - time.Since(began)
+		if left <= 0 {
+			return
+		}
+		// Go's timers can be a millisecond late, so sleep in the kernel. After an interruption, the loop sleeps again.
+		_ = unix.Nanosleep(new(unix.NsecToTimespec(min(left, pollInterval).Nanoseconds())), nil)
+	}
+}
+
+// resume lets an intercepted call continue.
+func resume(listener uintptr, id uint64) {
+	response := struct { // struct seccomp_notif_resp
+		id    uint64
+		_     [12]byte
+		flags uint32
+	}{id: id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+	// Any other error means that the call is no longer waiting.
+	for errno := unix.EINTR; errno == unix.EINTR; {
+		_, _, errno = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&response)))
 	}
 }
