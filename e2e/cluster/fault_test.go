@@ -258,7 +258,7 @@ func TestClusterSurvivesRandomFaults(t *testing.T) {
 const defaultFaults = 4
 
 // faultCount returns the value of LEASEMQ_KILLS, or the fallback if it is not set.
-func faultCount(t *testing.T, fallback int) int {
+func faultCount(t testing.TB, fallback int) int {
 	t.Helper()
 	n, err := strconv.Atoi(cmp.Or(os.Getenv("LEASEMQ_KILLS"), strconv.Itoa(fallback)))
 	if err != nil {

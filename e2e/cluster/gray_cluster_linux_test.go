@@ -71,11 +71,13 @@ func (g *grayCluster) logf(format string, args ...any) {
 	g.t.Log(time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
-// status returns the primary's view of the cluster.
-func (g *grayCluster) status() (s status.Cluster) {
+func (g *grayCluster) status() status.Cluster { return g.statusOf(g.Shard) }
+
+// statusOf returns the primary's view of a shard.
+func (g *grayCluster) statusOf(shard *harness.Shard) (s status.Cluster) {
 	g.t.Helper()
 	retry(g.t, "get the status", func() (err error) {
-		s, err = g.Primary().Status()
+		s, err = shard.Primary().Status()
 		return err
 	})
 	return s
@@ -157,10 +159,16 @@ func (g *grayCluster) cutOneWay(m *harness.Member, outbound bool) (heal func()) 
 func (g *grayCluster) stallDisks(span time.Duration, nodes ...*harness.Member) {
 	for _, m := range nodes {
 		g.logf("stalling the disk of %s for %v", m.Name, span)
-		m.Disk.SetDelay(slowdisk.Hung)
-		defer m.Disk.SetDelay(0)
 	}
+	defer delayDisks(slowdisk.Hung, nodes...)()
 	time.Sleep(span)
+}
+
+func delayDisks(delay time.Duration, nodes ...*harness.Member) (heal func()) {
+	for _, m := range nodes {
+		m.Disk.SetDelay(delay)
+	}
+	return func() { delayDisks(0, nodes...) }
 }
 
 // keepConnected runs session on a STOMP connection to the node, and reconnects until it returns nil or stop is called.
@@ -199,6 +207,7 @@ func (g *grayCluster) keepConnected(m *harness.Member, session func(*harness.STO
 type probe struct {
 	g     *grayCluster
 	epoch uint64 // at the last report
+	stops []func()
 
 	mu        sync.Mutex
 	last      time.Time // of the latest receipt
@@ -218,7 +227,7 @@ func (g *grayCluster) startProbe() *probe {
 	g.t.Helper()
 	p := &probe{g: g, epoch: g.status().Epoch, last: time.Now()}
 	for _, m := range g.Brokers() {
-		g.keepConnected(m, func(c *harness.STOMPClient) error {
+		stop := g.keepConnected(m, func(c *harness.STOMPClient) error {
 			for ; ; time.Sleep(probePause) {
 				began := time.Now()
 				err := c.Do("SEND", "x", "destination", "/queue/probe")
@@ -228,9 +237,16 @@ func (g *grayCluster) startProbe() *probe {
 				}
 			}
 		})
+		p.stops = append(p.stops, stop)
 	}
 	p.report("at the start")
 	return p
+}
+
+func (p *probe) stop() {
+	for _, stop := range p.stops {
+		stop()
+	}
 }
 
 func (p *probe) record(began time.Time, err error) {

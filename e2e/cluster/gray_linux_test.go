@@ -57,13 +57,9 @@ func TestGrayFaultsTakeEffect(t *testing.T) {
 	}
 	c := harness.DialSTOMP(t, m.STOMP)
 	send := func() { c.Must(t, "SEND", string(floodBody()), "destination", floodQueue) }
-	for _, m := range g.Shard.Members {
-		m.Disk.SetDelay(100 * time.Millisecond)
-	}
+	heal := delayDisks(100*time.Millisecond, g.Shard.Members...)
 	atLeast("a send to slow disks", 100*time.Millisecond, send)
-	for _, m := range g.Shard.Members {
-		m.Disk.SetDelay(0)
-	}
+	heal()
 	g.lan.SetLink(m.Index(), harness.Link{Mbits: 10})
 	atLeast("sending 512 KiB at 10 Mbit/s", 300*time.Millisecond, func() {
 		for range 8 {
