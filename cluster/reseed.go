@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -52,6 +54,35 @@ func Newest(all []NodePosition) (NodePosition, error) {
 
 func comparePositions(a, b change.LogPosition) int {
 	return cmp.Or(compareEpochs(a, b), cmp.Compare(a.Seq, b.Seq))
+}
+
+// MinSealRecords is the length of a seal that also blocks the records that a primary may have in flight.
+const MinSealRecords = maxDepth
+
+// SealRecord returns a record that continues no history. A member that reads it stops with ErrDiverged.
+func SealRecord() []byte {
+	r := Record{Kind: KindPad, Epoch: maxEpoch}
+	return r.Append(nil)
+}
+
+// Seal keeps every broker from becoming the primary on a log that is about to be replaced. It fills the sequence numbers
+// after last, up to and including end, with [SealRecord]. It fails and stores nothing unless the log ends at last.
+//
+// A log that has no room for the seal counts as sealed, because a promotion needs room too.
+func Seal(ctx context.Context, log Log, last, end uint64) error {
+	_, err := log.AppendAtomic(ctx, last, slices.Repeat([][]byte{SealRecord()}, int(end-last)))
+	if err == nil {
+		return nil
+	}
+	if _, moved := errors.AsType[*WrongLastError](err); !moved {
+		// No error identifies a full log on every backend. A stored record takes much less space than this.
+		const maxStoredBytes = 1 << 10
+		info, infoErr := log.Info(ctx)
+		if infoErr == nil && info.Last == last && info.MaxBytes > 0 && info.Bytes+(end-last)*maxStoredBytes > info.MaxBytes {
+			return nil
+		}
+	}
+	return fmt.Errorf("seal the log after record %d: %w", last, err)
 }
 
 // Reseed makes the store's state the starting point of a new log generation. It returns the store's new position:

@@ -205,6 +205,57 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 	})
 }
 
+// Of a promotion and a seal that assume the same end of the log, only the first succeeds.
+func TestSealExcludesAPromotion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &reseedCluster{t: t}
+		w.newLog()
+		db := w.open(vfs.NewMem(), "data")
+		defer db.Close()
+		log := w.log.Connect(&clustertest.Gate{}, clustertest.Faults{})
+		w.write(db, 1)
+		if err := cluster.Seal(t.Context(), log, 0, cluster.MinSealRecords); err == nil {
+			t.Fatal("Seal succeeded after a promotion")
+		}
+		w.write(db, 1)
+		last, err := cluster.LastSeq(t.Context(), log)
+		if err := errors.Join(err, cluster.Seal(t.Context(), log, last, last+cluster.MinSealRecords)); err != nil {
+			t.Fatal(err)
+		}
+		m, err := w.member(db, 0, func(context.Context, *cluster.Lease) error { return errors.New("promoted") })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Run(t.Context()); !errors.Is(err, cluster.ErrDiverged) {
+			t.Errorf("on a sealed log, Run = %v, want ErrDiverged", err)
+		}
+	})
+}
+
+// refusingLog refuses every append.
+type refusingLog struct {
+	cluster.Log
+	info cluster.LogInfo
+}
+
+func (l refusingLog) Info(context.Context) (cluster.LogInfo, error) { return l.info, nil }
+
+func (refusingLog) AppendAtomic(context.Context, uint64, [][]byte) (uint64, error) {
+	return 0, cluster.ErrRefused
+}
+
+func TestOnlyAFullLogNeedsNoSeal(t *testing.T) {
+	for info, want := range map[cluster.LogInfo]error{
+		{Last: 5, Bytes: 1<<20 - 10, MaxBytes: 1 << 20}: nil,
+		{Last: 6, Bytes: 1<<20 - 10, MaxBytes: 1 << 20}: cluster.ErrRefused,
+		{Last: 5, Bytes: 1 << 10, MaxBytes: 1 << 20}:    cluster.ErrRefused,
+	} {
+		if err := cluster.Seal(t.Context(), refusingLog{info: info}, 5, 13); !errors.Is(err, want) {
+			t.Errorf("Seal of %+v = %v, want %v", info, err, want)
+		}
+	}
+}
+
 func TestReseedIsRefused(t *testing.T) {
 	w := &reseedCluster{t: t}
 	db := w.open(vfs.NewMem(), "data")

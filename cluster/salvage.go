@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"iter"
@@ -66,8 +67,11 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 // The at argument is the store's position in the log. The record that directly follows that position must link to the
 // last record that the store applied. Otherwise the log conflicts with the store, and walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
-	chain := NewChain(at)
+	chain, seal := NewChain(at), SealRecord()
 	for seq, data := range records {
+		if bytes.Equal(data, seal) { // left by an interrupted reseed
+			break
+		}
 		anchored := seq == at.Seq+1 && at != change.LogPosition{}
 		if anchored {
 			chain = NewChain(at)

@@ -21,6 +21,7 @@ func TestSalvageReplaysOnlyRecordsThatFitTheState(t *testing.T) {
 		log[seq] = r.Append(nil)
 		at[seq] = change.LogPosition{Epoch: 1, Seq: uint64(seq), Hash: HashOf(log[seq])}
 	}
+	log = append(log, SealRecord())
 	other := change.LogPosition{Epoch: 1, Seq: 3, Hash: Hash{1}}
 	for name, c := range map[string]struct {
 		at   change.LogPosition
@@ -30,6 +31,7 @@ func TestSalvageReplaysOnlyRecordsThatFitTheState(t *testing.T) {
 	}{
 		"state is lost":         {at[0], []uint64{1, 2, 3}, "[2 3] {3 []}", nil},
 		"log is trimmed":        {at[4], []uint64{3, 4, 5}, "[3 4 5] {5 []}", nil},
+		"log is sealed":         {at[6], []uint64{5, 6, 7}, "[5 6] {6 []}", nil},
 		"log is behind":         {at[5], []uint64{1, 2, 3}, "[] {5 []}", nil},
 		"gap before the state":  {at[5], []uint64{1, 2, 4, 5, 6}, "[4 5 6] {6 []}", nil},
 		"gap after the state":   {at[2], []uint64{3, 5, 6}, "[3 5 6] {6 [5]}", nil},

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -51,7 +52,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		o: o, nc: o.Conn, batches: map[uint64]*pendingBatch{}, inbox: o.Conn.NewInbox() + ".",
 		resend: make(chan struct{}, 1), leading: make(chan struct{}), leaderElected: make(chan struct{}, 1), ended: make(chan struct{}),
 		name:    streamName(o.Name, o.Generation),
-		subject: fmt.Sprintf("lease.log.%s.g%d", o.Name, o.Generation),
+		subject: appendSubject(o.Name, o.Generation),
 		tail:    fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
 	}
 	if err := l.whileConnected(ctx, l.nc, l.checkServer); err != nil {
@@ -84,6 +85,11 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 // streamName returns the stream name for a log generation.
 func streamName(cluster string, generation uint32) string {
 	return fmt.Sprintf("%s%d", streamPrefix(cluster), generation)
+}
+
+// appendSubject returns the subject on which a generation's stream receives records.
+func appendSubject(cluster string, generation uint32) string {
+	return fmt.Sprintf("lease.log.%s.g%d", cluster, generation)
 }
 
 func streamPrefix(cluster string) string { return "LEASE_" + cluster + "_g" }
@@ -264,14 +270,8 @@ func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	for _, g := range found {
 		name := streamName(l.o.Name, g)
 		if !l.o.ReplaceEarlier {
-			s, err := l.js.Stream(ctx, name)
-			if err != nil {
+			if err := l.sealEmpty(ctx, g); err != nil {
 				return err
-			}
-			if info := s.CachedInfo(); info.Cluster == nil || info.Cluster.Leader == "" {
-				return errNoLeader
-			} else if info.State.LastSeq > 0 {
-				return fmt.Errorf("the log servers are at generation %d, but this node's data is at generation %d: check whether the data belongs to another cluster", g, l.o.Generation)
 			}
 		}
 		if err := l.js.DeleteStream(ctx, name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -279,6 +279,32 @@ func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 		}
 	}
 	return nil
+}
+
+// sealEmpty fails if a broker has written to a generation's stream. Otherwise it takes the first sequence number, so that
+// no broker can become the primary on that stream before it is deleted.
+func (l *Log) sealEmpty(ctx context.Context, generation uint32) error {
+	s, err := l.js.Stream(ctx, streamName(l.o.Name, generation))
+	if err != nil {
+		return err
+	}
+	switch info := s.CachedInfo(); {
+	case info.Cluster == nil || info.Cluster.Leader == "":
+		return errNoLeader
+	case info.State.LastSeq == 0:
+		_, err := l.js.Publish(ctx, appendSubject(l.o.Name, generation), cluster.SealRecord(), jetstream.WithExpectLastSequence(0))
+		if err != nil {
+			// Do not wrap the error. A conflict is not permanent, because another node may have sealed the stream.
+			return fmt.Errorf("seal generation %d: %s", generation, err.Error())
+		}
+		return nil
+	case info.State.LastSeq == 1:
+		if m, err := s.GetMsg(ctx, 1); err != nil || bytes.Equal(m.Data, cluster.SealRecord()) {
+			return err
+		}
+	}
+	return fmt.Errorf("the log servers are at generation %d, but this node's data is at generation %d: check whether the data belongs to another cluster",
+		generation, l.o.Generation)
 }
 
 // checkConfig compares the stream's settings with the required ones.

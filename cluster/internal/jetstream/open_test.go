@@ -10,6 +10,9 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // outage refuses connections while down is set. As a log destination, it ends once Open reports that it is waiting.
@@ -30,6 +33,59 @@ func (o *outage) Write(line []byte) (int, error) {
 		o.down.Store(false)
 	}
 	return len(line), nil
+}
+
+// lookupHook calls a function after each stream lookup.
+type lookupHook struct {
+	jetstream.JetStream
+	after func()
+}
+
+func (js lookupHook) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	defer js.after()
+	return js.JetStream.Stream(ctx, name)
+}
+
+// A broker writes the first record just after a node of a later generation has found the stream empty.
+func TestStreamThatIsNoLongerEmptyIsKept(t *testing.T) {
+	tier.Integration(t)
+	skipIfShort(t)
+	t.Parallel()
+	first, ctx := startServers(t).open(0), testContext(t)
+	later := &Log{o: first.o, js: lookupHook{first.js, func() {
+		if _, err := first.AppendAtomic(ctx, 0, [][]byte{[]byte("record")}); err != nil {
+			t.Fatal(err)
+		}
+	}}}
+	if err := later.removeEarlier(ctx, []uint32{1}); err == nil || isPermanent(err) {
+		t.Errorf("removeEarlier = %v, want a temporary error", err)
+	}
+	if info, err := first.Info(ctx); err != nil || info.Last != 1 {
+		t.Errorf("Info = %+v, %v; want the acknowledged record", info, err)
+	}
+}
+
+// A node stops after it has sealed an empty stream. The stream takes no first record, and still counts as empty.
+func TestSealedEmptyStreamIsRemoved(t *testing.T) {
+	tier.Integration(t)
+	skipIfShort(t)
+	t.Parallel()
+	l, ctx := startServers(t).open(0), testContext(t)
+	if err := l.sealEmpty(ctx, 1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := l.AppendAtomic(ctx, 0, [][]byte{[]byte("record")}); err == nil {
+		t.Error("the sealed stream took a first record")
+	}
+	o := l.o
+	o.Generation = 2
+	next, err := Open(ctx, o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := next.Close(); err != nil {
+		t.Error(err)
+	}
 }
 
 // The supervisor can restart the embedded server at any time, which drops both connections.
