@@ -27,7 +27,9 @@ const (
 
 // identityState is what a shard stores about its own history and those of the others.
 type identityState struct {
-	History    history       `json:"history"`
+	History history `json:"history"`
+	// Overridden holds the numbers of the latest confirmations that are known to precede this store's own.
+	Overridden []uint64      `json:"overridden,omitempty"`
 	Generation uint32        `json:"generation"` // see Options.Generation
 	Epoch      uint32        `json:"epoch"`
 	Seen       map[int]stamp `json:"seen"` // the latest stamp of each other shard
@@ -59,6 +61,7 @@ type identity struct {
 	state     identityState // History is durable; the other fields may be ahead of the record
 	unsaved   bool
 	checked   bool // another shard has checked this one in this term
+	confirmed bool // a loss was confirmed in this term, so no other confirmation can be later
 	resuming  bool // Router.Confirm has cleared Missing, but clients must still wait
 	suspended bool // the latest result of Suspended was an error
 }
@@ -230,10 +233,24 @@ func (id *identity) check(shard int, seen stamp) {
 		old := s.Missing[shard]
 		later := cmp.Or(cmp.Compare(seen.Confirmed, old.Confirmed), cmp.Compare(seen.Time, old.Time)) >= 0
 		id.checked = true
-		if later && !s.History.succeeds(seen) {
+		lower := seen.Confirmed < s.History.last().Confirmed
+		if lower && id.confirmed {
+			s.override(seen)
+		}
+		// Only a clock says that an unknown confirmation with a lower number was earlier. A store without the list was
+		// confirmed by a build that kept none.
+		unordered := lower && seen.Confirmed > 0 && s.Overridden != nil && !slices.Contains(s.Overridden, seen.Confirmed)
+		if later && (unordered || !s.History.succeeds(seen)) {
 			s.Missing[shard] = seen
 		}
 	})
+}
+
+// override records that the confirmation in a stamp precedes this store's own.
+func (s *identityState) override(earlier stamp) {
+	if list := s.Overridden; !slices.Contains(list, earlier.Confirmed) {
+		s.Overridden = append(slices.Clone(list[max(0, len(list)+1-maxHistory):]), earlier.Confirmed)
+	}
 }
 
 // record remembers a stamp of another shard, which has passed the check on the link that the stamp came from.
@@ -278,11 +295,13 @@ func (id *identity) save(confirm bool) error {
 	next := s.History.last()
 	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)
 	if confirm {
+		s.override(next)
 		for _, missing := range s.Missing {
+			s.override(missing)
 			next.Confirmed = max(next.Confirmed, missing.Confirmed)
 		}
 		// The lost history may hold confirmations that no shard has reported yet. Using the current time outranks them.
-		next.Confirmed = max(next.Confirmed+1, uint64(time.Now().UnixMilli()))
+		next.Confirmed = max(next.Confirmed+1, uint64(r.wallTime()))
 		clear(s.Missing)
 	}
 	if stamped {
@@ -299,6 +318,9 @@ func (id *identity) save(confirm bool) error {
 	id.unsaved = id.unsaved || err != nil
 	if err == nil {
 		id.state.History = s.History
+		if confirm {
+			id.state.Overridden, id.confirmed = s.Overridden, true
+		}
 	}
 	id.mu.Unlock()
 	if err != nil {

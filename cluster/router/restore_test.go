@@ -570,6 +570,39 @@ func TestOperatorCanRemoveOrphanedPartitionFromDrainingShard(t *testing.T) {
 	})
 }
 
+// The clock is set back between two confirmations that do not know of each other. The volumes of the first have the
+// higher number, but lack the writes that followed the second.
+func TestClockThatIsSetBackDoesNotHideALoss(t *testing.T) {
+	var behind atomic.Int64
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard(1))
+		s.settle()
+		s.Stop(0)
+		s.Stop(1)
+		first, second := s.Backup(1), s.Backup(1)
+		s.Start(1)
+		s.Shard(1).Epoch += 1000 // as a restore does
+		s.replace(1, first)
+		s.confirm(1, 1)
+
+		behind.Store(time.Hour.Milliseconds())
+		s.Shard(1).Epoch += 1000
+		earlier := s.replace(1, second)
+		s.confirm(1, 1)
+		s.Start(0)
+		s.settle()
+		s.send(0, "q", "only on the second volumes")
+		s.settle()
+
+		s.replace(1, earlier)
+		s.wantSuspended(1, "q")
+		s.confirm(0, 1)
+		s.wantHealthy()
+	}, func(o *core.Options) {
+		o.Wall = func(int64) (int64, bool) { return time.Now().UnixMilli() - behind.Load(), true }
+	})
+}
+
 // A backup does not know that an earlier restore of it was confirmed. The second confirmation must still be the newer one.
 func TestConfirmationOfASecondRestoreHoldsForAShardThatWasDown(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
