@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 )
 
 // staleLog has records, but its Info comes from a replica that has not copied them yet.
@@ -17,10 +18,8 @@ func (staleLog) AppendAtomic(context.Context, uint64, [][]byte) (uint64, error) 
 }
 
 func TestEmptyReplicaIsNotMistakenForALostLog(t *testing.T) {
-	r, _ := replicaWithPrimaries(t, "", "Aab", "b")
-	r.log = &logClient{}
-	r.log.current.Store(&openedLog{staleLog{}})
-	if pending, err := r.checkBootstrap(t.Context()); pending != "" || err != nil {
-		t.Errorf("checkBootstrap = %q, %v; want permission to follow the log", pending, err)
+	all := []recovery.Peer{{Node: "b", Role: recovery.Primary, Opened: true, At: historyOf("Aab").At}}
+	if step := planBootstrap(t.Context(), recovery.State{Node: "a", Generation: 1}, staleLog{}, all); step.Action != recovery.Follow {
+		t.Errorf("planBootstrap = %+v, want permission to follow the log", step)
 	}
 }

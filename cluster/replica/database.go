@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/mysql"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -201,11 +202,6 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w", log.Generation(), known, cluster.ErrDiverged)
 	}
 	all := r.contactBrokers(ctx)
-	if slices.ContainsFunc(all, func(s peers.Status) bool { return s.Role == peers.RolePrimary }) {
-		// A primary is already serving, so ignore the other brokers' positions. Compare only this node's store with the
-		// database.
-		all = nil
-	}
 	// Query the database after the brokers, so that the result covers every record that the brokers reported as
 	// applied.
 	info, err := log.Info(ctx)
@@ -214,12 +210,5 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 		// ends before it promotes this node.
 		return nil
 	}
-	for _, s := range append(all, own) {
-		if s.Generation > log.Generation() && s.Applied > 0 ||
-			s.Generation == log.Generation() && s.Epoch >= own.Epoch && s.Applied > info.Last {
-			return fmt.Errorf("the database has lost commits: its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
-				info.Last, log.Generation(), s.Node, s.Applied, s.Generation, cluster.ErrDiverged)
-		}
-	}
-	return nil
+	return recovery.CheckCommits(recoveryPeer(own), log.Generation(), info.Last, recoveryPeers(all))
 }

@@ -22,7 +22,7 @@ import (
 
 const (
 	// generationPollInterval is how often a node checks whether a reseed has started a new log generation. Witnesses
-	// check, and so do brokers that are waiting for a reseed.
+	// check, and so do brokers that are waiting for a reseed or receive no records.
 	generationPollInterval = 2 * time.Second
 	stepDownTimeout        = time.Second
 	stepDownPollInterval   = 20 * time.Millisecond
@@ -30,8 +30,8 @@ const (
 
 // logClient owns the NATS connections, the embedded log server and the log that is currently open.
 //
-// Any goroutine may call the methods updateRoutes, problem and status. Only the goroutine of [Replica.Run] calls the
-// others.
+// Any goroutine may call the methods updateRoutes, problem, status and awaitSuperseded. Only the goroutine of
+// [Replica.Run] calls the others.
 type logClient struct {
 	opts   *Options
 	meta   *metadataFile
@@ -142,15 +142,29 @@ func (l *logClient) newestGeneration(ctx context.Context) (uint32, error) {
 
 // superseded reports whether the servers are known to have a newer generation than this node.
 func (l *logClient) superseded(ctx context.Context) bool {
-	return l.reached(ctx, l.meta.get().Generation+1)
+	return l.knownGeneration(ctx) > l.meta.get().Generation
 }
 
-// reached reports whether a log of the given generation, or a newer one, is known to have been created.
-func (l *logClient) reached(ctx context.Context, generation uint32) bool {
+// awaitSuperseded returns true once the servers have a newer generation, and false when ctx ends. It asks them only while
+// the log has been silent for longer than a lease.
+func (l *logClient) awaitSuperseded(ctx context.Context, silence func() time.Duration) bool {
+	for wait.For(ctx.Done(), generationPollInterval) {
+		if silence() > l.opts.Lease && l.superseded(ctx) {
+			return true
+		}
+	}
+	return false
+}
+
+// knownGeneration is like newestGeneration, but returns 0 unless the servers respond promptly.
+func (l *logClient) knownGeneration(ctx context.Context) uint32 {
 	ctx, cancel := context.WithTimeout(ctx, generationPollInterval)
 	defer cancel()
 	newest, err := l.newestGeneration(ctx)
-	return err == nil && newest >= generation
+	if err != nil {
+		return 0
+	}
+	return newest
 }
 
 // open switches to the newest generation of the log.

@@ -13,13 +13,14 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
-	logMemberCount = 3        // number of nodes that store the log
+	logMemberCount = recovery.LogMemberCount
 	roleBroker     = "broker" // gossip role of nodes that store queues
 )
 
@@ -154,11 +155,11 @@ func (m *membership) notify() {
 }
 
 // withAddresses returns a copy of the list, updated with the current address and role of each live member.
-func withAddresses(list []logMember, members []gossip.Member) []logMember {
+func withAddresses(list []recovery.LogMember, members []gossip.Member) []recovery.LogMember {
 	list = slices.Clone(list)
 	for i := range list {
 		for _, peer := range members {
-			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && list[i].heldBy(peer) && n.Route != "" {
+			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.Route != "" {
 				list[i].Route, list[i].Witness = n.Route, !isBroker(peer)
 			}
 		}
@@ -211,7 +212,7 @@ func (m *membership) primary() (p relay.Primary) {
 	holder := m.leaseHolder()
 	for _, peer := range members {
 		switch n := peer.Node; {
-		case n.Relay == "", !findMember(m.meta.get().Log, n.Name).heldBy(peer):
+		case n.Relay == "", !heldBy(recovery.FindMember(m.meta.get().Log, n.Name), peer):
 		case holder.epoch > 0 && n.PrimaryEpoch <= holder.epoch:
 			if n.Name == holder.node {
 				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}

@@ -9,10 +9,8 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -25,6 +23,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
 )
@@ -46,14 +45,14 @@ const metadataVersion = 4
 
 // metadata is the node's persistent identity and its record of the cluster.
 type metadata struct {
-	Version    int         `json:"version"`
-	Cluster    string      `json:"cluster"`
-	Node       string      `json:"node"`
-	Shard      int         `json:"shard,omitzero"`
-	Backend    string      `json:"backend,omitempty"` // where the log is stored; empty until the log is first opened
-	ID         string      `json:"id"`                // random identifier of the data directory
-	Generation uint32      `json:"generation"`
-	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
+	Version    int                  `json:"version"`
+	Cluster    string               `json:"cluster"`
+	Node       string               `json:"node"`
+	Shard      int                  `json:"shard,omitzero"`
+	Backend    string               `json:"backend,omitempty"` // where the log is stored; empty until the log is first opened
+	ID         string               `json:"id"`                // random identifier of the data directory
+	Generation uint32               `json:"generation"`
+	Log        []recovery.LogMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
 
 	Created   birthtime.Time `json:"created,omitzero"`     // distinguishes the data directory from a copy of it
 	ClusterID string         `json:"cluster_id,omitempty"` // random; lists of log members are merged only if it is the same
@@ -65,58 +64,20 @@ type metadata struct {
 	Brokers peers.Roster `json:"brokers,omitempty"`
 }
 
-// logMember is a node that stores the log.
-type logMember struct {
-	Node    string `json:"node"`
-	Route   string `json:"route"` // last known address of its log server
-	Witness bool   `json:"witness,omitempty"`
-
-	// The remaining fields say who holds the name. They are zero until the node that saves the list has been admitted,
-	// and on added brokers.
-	ID      string         `json:"id,omitempty"`     // the holder's data directory
-	Version uint64         `json:"version,omitzero"` // increases when ID changes
-	Address netip.AddrPort `json:"address,omitzero"` // the holder's gossip address
-	Moves   uint64         `json:"moves,omitzero"`   // increases when only Address changes
-}
-
-// newer reports whether l supersedes old. The order is total, so all nodes that merge the same entries agree.
-func (l logMember) newer(old logMember) bool {
-	return cmp.Or(cmp.Compare(l.Version, old.Version), cmp.Compare(l.ID, old.ID), cmp.Compare(l.Moves, old.Moves), l.Address.Compare(old.Address)) > 0
-}
-
-// heldBy reports whether peer holds the name, as far as is known.
-func (l logMember) heldBy(peer gossip.Member) bool {
+// heldBy reports whether peer holds the name of l, as far as is known.
+func heldBy(l recovery.LogMember, peer gossip.Member) bool {
 	return l.ID == "" || l.ID == peer.OriginalID() && l.Address == peer.Address
 }
 
-// findMember returns the entry with the given name, or the zero value.
-func findMember(list []logMember, name string) logMember {
-	if i := slices.IndexFunc(list, func(l logMember) bool { return l.Node == name }); i >= 0 {
-		return list[i]
-	}
-	return logMember{}
-}
-
-// mergeMembers returns a copy of list, updated with the entries that are newer.
-func mergeMembers(list, entries []logMember) []logMember {
-	list = slices.Clone(list)
-	for i, l := range list {
-		if e := findMember(entries, l.Node); e.newer(l) {
-			list[i] = e
-		}
-	}
-	return list
-}
-
-func namedMembers(names []string) (list []logMember) {
+func namedMembers(names []string) (list []recovery.LogMember) {
 	for _, name := range names {
-		list = append(list, logMember{Node: name})
+		list = append(list, recovery.LogMember{Node: name})
 	}
 	return list
 }
 
 // recorded reports whether this data directory holds a log member's name according to its own list.
-func (md *metadata) recorded() bool { return findMember(md.Log, md.Node).ID == md.ID }
+func (md *metadata) recorded() bool { return recovery.FindMember(md.Log, md.Node).ID == md.ID }
 
 // refusal returns an error if this data directory must never be used again.
 func (md *metadata) refusal() error {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -20,7 +21,7 @@ func savedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
 	if err == nil {
 		err = f.update(func(md *metadata) {
-			md.Log = []logMember{{Node: "a", Route: "h:1"}, {Node: "b", Route: "h:2"}, {Node: "w", Route: "h:3", Witness: true}}
+			md.Log = []recovery.LogMember{{Node: "a", Route: "h:1"}, {Node: "b", Route: "h:2"}, {Node: "w", Route: "h:3", Witness: true}}
 		})
 	}
 	if err == nil {

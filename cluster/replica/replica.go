@@ -12,8 +12,8 @@
 // A cluster may consist of several shards, each with its own nodes, log and primary. Except for [Replica.Shards] and
 // [Replica.DialShard], everything in this package concerns only the node's own shard.
 //
-// The replication protocol itself is in package cluster. The store and the frontends are reached through [Storage] and
-// [Host].
+// The replication protocol itself is in package cluster, and the decisions about whose data is kept are in package
+// recovery. The store and the frontends are reached through [Storage] and [Host].
 package replica
 
 import (
@@ -32,13 +32,14 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.
-var ErrState = errors.New("invalid cluster state")
+var ErrState = recovery.ErrState
 
 // retryInterval is the pause between attempts to reach a server or peer.
 const retryInterval = 250 * time.Millisecond
@@ -260,7 +261,7 @@ func (r *Replica) runBroker(ctx context.Context) error {
 			return err
 		case r.closeIfDamaged() != nil:
 			err = r.restoreSnapshot(ctx)
-		case errors.Is(err, sqllog.ErrSuperseded):
+		case errors.Is(err, sqllog.ErrSuperseded), errors.Is(err, jetstream.ErrSuperseded):
 			err = r.openLog(ctx)
 		case errors.Is(err, cluster.ErrTrimmed), errors.Is(err, cluster.ErrGeneration):
 			r.logger.Warn("cannot catch up from the log; fetching a snapshot", "reason", err)
@@ -293,12 +294,7 @@ func (r *Replica) prepareStore(ctx context.Context) error {
 			return err
 		}
 	}
-	if r.store().Applied().Generation > r.meta.get().Generation {
-		if err := r.resumeReseed(ctx); err != nil {
-			return err
-		}
-	}
-	if err := r.awaitBootstrap(ctx); err != nil {
+	if err := r.awaitStart(ctx); err != nil {
 		return err
 	}
 	if primary, ok := r.RemotePrimary(); ok {
@@ -338,6 +334,12 @@ func (r *Replica) follow(ctx context.Context) error {
 	defer watcher.Wait()
 	defer cancel(nil)
 	watcher.Go(func() { r.relay.forwarder.Watch(runCtx, o.Node, member.SuspectPrimary) })
+	watcher.Go(func() {
+		// Unlike a database, a stream that a reseed has deleted only looks unavailable to its readers.
+		if r.log.database == nil && r.log.awaitSuperseded(runCtx, member.SinceLastRecord) {
+			cancel(jetstream.ErrSuperseded)
+		}
+	})
 	go func() {
 		select {
 		case <-store.Failed():

@@ -1,15 +1,12 @@
 package replica
 
 import (
-	"errors"
 	"log/slog"
 	"reflect"
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/internal/peers"
-	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 )
 
 func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
@@ -23,7 +20,7 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	}
 	before := f.get()
 	if err := f.update(func(md *metadata) {
-		md.Generation, md.Log = 2, []logMember{{Node: "w", Route: "host:1", Witness: true}}
+		md.Generation, md.Log = 2, []recovery.LogMember{{Node: "w", Route: "host:1", Witness: true}}
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -61,46 +58,5 @@ func TestReseedForgetsTheLeaseHolder(t *testing.T) {
 	}
 	if err := meta.update(func(md *metadata) { md.Generation++ }); err != nil || m.leaseHolder() != (leaseHolder{}) {
 		t.Errorf("lease holder in the next generation = %+v (error %v), want none", m.leaseHolder(), err)
-	}
-}
-
-func peerAt(node string, role peers.Role, seq uint64) peers.Status {
-	s := peers.Status{Node: node, Role: role}
-	s.SetApplied(change.LogPosition{Generation: 1, Epoch: 1, Seq: seq, Hash: [len(change.LogPosition{}.Hash)]byte{1}})
-	return s
-}
-
-func TestSnapshotSources(t *testing.T) {
-	all := []peers.Status{
-		peerAt("halted", peers.RoleStarting, 9), peerAt("behind the log", peers.RoleStandby, 1), peerAt("b", peers.RoleStandby, 2),
-		peerAt("primary", peers.RolePrimary, 3), peerAt("c", peers.RoleStandby, 5),
-		{Node: "empty", Role: peers.RoleStandby},
-	}
-	var got []string
-	for _, s := range snapshotSources(all, 1, 3) {
-		got = append(got, s.Node)
-	}
-	if want := []string{"primary", "c", "b"}; !reflect.DeepEqual(got, want) {
-		t.Errorf("sources = %q, want %q", got, want)
-	}
-}
-
-func TestReseedPreconditions(t *testing.T) {
-	witness := peers.Status{Node: "w", Role: peers.RoleWitness}
-	for name, c := range map[string]struct {
-		other   peers.Status
-		confirm string
-		want    error
-	}{
-		"older peer":               {peerAt("b", peers.RoleStarting, 4), "a", nil},
-		"newer peer":               {peerAt("b", peers.RoleStarting, 6), "a", ErrState},
-		"peer follows the log":     {peerAt("b", peers.RoleStandby, 4), "a", ErrState},
-		"absent peer, unconfirmed": {witness, "a", core.ErrInvalidArgument},
-		"absent peer, confirmed":   {witness, "a without b", nil},
-	} {
-		all := []peers.Status{peerAt("a", peers.RoleStarting, 5), c.other}
-		if err := checkReseed("a", c.confirm, []string{"a", "b"}, all); !errors.Is(err, c.want) {
-			t.Errorf("%s: error = %v, want %v", name, err, c.want)
-		}
 	}
 }

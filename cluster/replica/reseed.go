@@ -3,13 +3,11 @@ package replica
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/internal/peers"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 )
 
 // haltedReportInterval is how often a node broadcasts its position while it waits for a reseed.
@@ -87,7 +85,7 @@ func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bo
 		case <-report:
 		case <-poll:
 			if r.log.superseded(ctx) {
-				return true, r.openLog(ctx)
+				return true, r.openLogAt(ctx, 0) // whatever the store's generation, do not replace that log
 			}
 		}
 	}
@@ -97,90 +95,74 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 	if err := r.storeDamage(); err != nil {
 		return fmt.Errorf("%w: %w", ErrState, err)
 	}
-	all, err := r.peerStatuses(ctx)
-	if err != nil {
+	step := r.planReseed(ctx, &recovery.LogView{}, func(self recovery.State, log recovery.LogView, all []recovery.Peer) recovery.Step {
+		return recovery.ConfirmReseed(self, log, all, confirm)
+	})
+	if step.Action != recovery.Reseed {
+		return step.Reason
+	}
+	if err := r.beginReseed(ctx, step, confirm); err != nil {
 		return err
 	}
-	if err := checkReseed(r.opts.Node, confirm, r.members.brokers(), all); err != nil {
-		return err
-	}
-	newest, err := r.log.newestGeneration(ctx)
-	if err != nil {
-		return err
-	}
-	generation := max(newest, r.store().Applied().Generation) + 1
-	at, err := cluster.Reseed(r.store(), generation)
-	if err != nil {
-		return err
-	}
-	r.logger.Warn("reseeding the log from this node's store", "generation", generation, "epoch", at.Epoch, "confirmed", confirm)
 	return r.openLog(ctx)
 }
 
-// checkReseed allows a reseed from this node only if all of these hold:
-//   - No broker is following the log.
-//   - No reachable broker has newer data.
-//   - The operator's confirmation names every unreachable broker.
-func checkReseed(self, confirm string, brokers []string, all []peers.Status) error {
-	responded := map[string]bool{}
-	var positions []cluster.NodePosition
-	for _, s := range all {
-		responded[s.Node] = s.Opened()
-		if followsLog(s) {
-			return fmt.Errorf("%w: %s is following log generation %d; to reseed from this node and discard newer writes on %[2]s, "+
-				"stop %[2]s, run 'broker cluster reseed --confirm \"%[4]s without %[2]s\"' on %[4]s, "+
-				"and start %[2]s again while that command is waiting", ErrState, s.Node, s.Generation, self)
+// planReseed gathers the reports for a decision about a reseed. If the decision asks about the log, planReseed updates
+// the view and repeats the decision with new reports.
+func (r *Replica) planReseed(ctx context.Context, log *recovery.LogView, decide func(recovery.State, recovery.LogView, []recovery.Peer) recovery.Step) recovery.Step {
+	for {
+		all, err := r.peerStatuses(ctx) // an error means that no broker responded
+		step := decide(r.recoveryState(), *log, recoveryPeers(all))
+		if step.Action == recovery.Wait {
+			step.Reason = cmp.Or(err, step.Reason)
 		}
-		if s.Role != peers.RoleWitness && s.HasState() {
-			positions = append(positions, cluster.NodePosition{Node: s.Node, At: s.Position()})
+		if step.Action != recovery.ProbeLog && step.Action != recovery.WatchLog {
+			return step
+		}
+		*log = r.log.observe(ctx, step.Action)
+	}
+}
+
+// beginReseed seals the old log and moves the store to the new generation, whose log the caller must then open. It changes
+// nothing if the store or the log is no longer where the step assumes.
+func (r *Replica) beginReseed(ctx context.Context, step recovery.Step, confirm string) error {
+	if err := step.CheckStore(r.store().Applied()); err != nil {
+		return err
+	}
+	if step.SealEnd > 0 {
+		if err := cluster.Seal(ctx, r.log.current.Load(), step.LogEnd, step.SealEnd); err != nil {
+			return fmt.Errorf("%w: another broker may have become the primary; check 'broker cluster status' and try again: %w", ErrState, err)
 		}
 	}
-	want := self
-	for _, name := range brokers {
-		if !responded[name] {
-			want += " without " + name
-		}
+	at, err := cluster.Reseed(r.store(), step.Generation)
+	if err != nil {
+		return err
 	}
-	switch newest, err := cluster.Newest(positions); {
-	case err != nil:
-		return fmt.Errorf("%w: %w", ErrState, err)
-	case newest.Node != self:
-		return fmt.Errorf("%w: %s has a newer state than this node (%s); run the reseed there", ErrState, newest.Node, self)
-	case confirm != want:
-		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers; confirm with %q", core.ErrInvalidArgument, want)
-	}
+	r.logger.Warn("reseeding the log from this node's store", "generation", step.Generation, "epoch", at.Epoch, "confirmed", confirm)
 	return nil
 }
 
-// resumeReseed finishes a reseed that was interrupted after it updated the store but before it created the new log.
-//
-// A peer may have become the primary on the old log in the meantime. In that case, resumeReseed returns
-// cluster.ErrGeneration, which makes this node fetch a snapshot instead.
-//
-// The operator's confirmation does not cover later writes. This node therefore halts until checkReseed passes with every
-// broker present, or until an operator confirms another reseed.
+// resumeReseed finishes a reseed that was interrupted after it updated the store but before it created the new log. It
+// halts until recovery.Resume allows that, or until an operator confirms another reseed. If this node must fetch a
+// snapshot instead, the error wraps cluster.ErrGeneration.
 func (r *Replica) resumeReseed(ctx context.Context) error {
 	defer r.activity.Store("")
-	at := r.store().Applied()
-	for inUse := false; ; {
-		all, _ := r.peerStatuses(ctx) // an error means that no broker responded
-		for _, s := range all {
-			if s.Generation < at.Generation && s.Epoch > at.Epoch {
-				return fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
+	var log recovery.LogView
+	for {
+		log = recovery.LogView{Newest: r.log.knownGeneration(ctx), InUse: log.InUse}
+		step := r.planReseed(ctx, &log, recovery.Resume)
+		err := step.Reason
+		switch step.Action {
+		case recovery.Fetch:
+			return err
+		case recovery.OpenLog:
+			return r.openLog(ctx)
+		case recovery.Reseed:
+			if err = r.beginReseed(ctx, step, r.opts.Node); err == nil {
+				return r.openLog(ctx)
 			}
 		}
-		if at.Seq > 0 || r.log.reached(ctx, at.Generation) { // the new log has already been created
-			return r.openLog(ctx)
-		}
-		err := checkReseed(r.opts.Node, r.opts.Node, r.members.brokers(), all)
-		if err == nil && !inUse { // do not ask again, because an idle log may only mean that its primary is paused
-			inUse, err = r.logInUse(ctx)
-		}
-		if err == nil && !inUse {
-			return r.openLog(ctx)
-		}
-		r.activity.Store(fmt.Sprintf("a reseed was interrupted; start every broker, or run 'broker cluster reseed' again: %v",
-			cmp.Or(err, errors.New("a running cluster is using the old log, and a reseed would discard its writes"))))
+		r.activity.Store(fmt.Sprintf("a reseed was interrupted; start every broker, or run 'broker cluster reseed' again: %v", err))
 		if resume, err := r.halt(ctx, time.After(retryInterval)); resume || err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -22,8 +23,6 @@ import (
 const statusTimeout = time.Second
 
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
-
-const replacementHint = " (replace a permanently lost node with an empty node of the same name)"
 
 func followsLog(s peers.Status) bool {
 	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby
@@ -90,7 +89,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
 			n.Lag = primaryApplied - n.Applied
 		}
-		n.LogMember = findMember(r.meta.get().Log, name).Node != ""
+		n.LogMember = recovery.FindMember(r.meta.get().Log, name).Node != ""
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
@@ -219,7 +218,7 @@ func (r *Replica) logWarning() string {
 	if len(absent) == 0 {
 		return "waiting for the log" + problem
 	}
-	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem + replacementHint
+	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem + recovery.ReplacementHint
 }
 
 // durabilityWarning returns a warning if the node's settings or state weaken durability, and "" otherwise.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -101,14 +102,10 @@ func (r *Replica) checkFork(ctx context.Context, name string) error {
 	defer cancel()
 	if s, err := r.peers.Load().Status(ctx, name); err == nil && s.Role == peers.RolePrimary && s.Generation == local.At.Generation {
 		if theirs, err := r.peers.Load().History(ctx, name); err == nil && cluster.Forked(local, theirs) {
-			return divergedFrom(name, local.At)
+			return recovery.DivergedFrom(name, local.At)
 		}
 	}
 	return nil
-}
-
-func divergedFrom(node string, at change.LogPosition) error {
-	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s", cluster.ErrDiverged, at.Seq, at.Epoch, node)
 }
 
 // history returns the local store's log position and past epoch changes.

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -30,7 +30,7 @@ var errNoSource = errors.New("no broker with an intact, current store is reachab
 type snapshot struct {
 	source string
 	at     change.LogPosition
-	keep   string // why to quarantine the old store; empty if the old store can be deleted
+	step   recovery.Step // what to do with the old store: Delete or Quarantine
 }
 
 // restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
@@ -80,26 +80,6 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	}
 }
 
-// snapshotSources returns the brokers to ask for a snapshot. The primary comes first, followed by the standbys from
-// most to least up to date.
-//
-// The caller passes the log's generation and the sequence number of its oldest record. A broker is left out if its
-// store is too old to catch up from that log.
-func snapshotSources(all []peers.Status, generation uint32, first uint64) []peers.Status {
-	var primaries, standbys []peers.Status
-	for _, s := range all {
-		switch {
-		case s.Generation < generation, s.Generation == generation && s.Applied+1 < first:
-		case s.Role == peers.RolePrimary:
-			primaries = append(primaries, s)
-		case s.Role == peers.RoleStandby:
-			standbys = append(standbys, s)
-		}
-	}
-	slices.SortFunc(standbys, func(a, b peers.Status) int { return cmp.Compare(b.Applied, a.Applied) })
-	return append(primaries, standbys...)
-}
-
 // fetchSnapshot downloads a peer's snapshot. The snapshot must be recent enough for this node to catch up from the log.
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
@@ -112,11 +92,11 @@ func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	if err != nil {
 		return snapshot{}, err
 	}
-	return r.fetchFromAny(ctx, snapshotSources(all, log.Generation(), info.First))
+	return r.fetchFromAny(ctx, recovery.Sources(recoveryPeers(all), log.Generation(), info.First))
 }
 
 // fetchFromAny tries each source in turn until one delivers an intact snapshot.
-func (r *Replica) fetchFromAny(ctx context.Context, sources []peers.Status) (snapshot, error) {
+func (r *Replica) fetchFromAny(ctx context.Context, sources []recovery.Peer) (snapshot, error) {
 	var failures error
 	for _, source := range sources {
 		s, err := r.fetchFrom(ctx, source)
@@ -134,7 +114,7 @@ func (r *Replica) fetchFromAny(ctx context.Context, sources []peers.Status) (sna
 	return snapshot{}, cmp.Or(failures, errNoSource)
 }
 
-func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapshot, err error) {
+func (r *Replica) fetchFrom(ctx context.Context, source recovery.Peer) (s snapshot, err error) {
 	if _, err := r.checkReplace(ctx, source); err != nil {
 		return s, err
 	}
@@ -159,45 +139,28 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	}
 	// Call checkReplace again, because the peer's own store may have been replaced since the call at the top of this
 	// function.
-	s.keep, err = r.checkReplace(ctx, source)
+	s.step, err = r.checkReplace(ctx, source)
 	return s, err
 }
 
-// checkReplace returns a nil error if the source broker's snapshot may replace the local store.
-//
-// A local store that may hold writes missing from the snapshot must be moved to quarantine. In that case, the returned
-// string gives the reason. If the string is empty, the local store can be deleted.
-func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
+// checkReplace fails unless the source broker's snapshot may replace the local store. The step says whether to delete
+// or to quarantine that store.
+func (r *Replica) checkReplace(ctx context.Context, source recovery.Peer) (step recovery.Step, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {
-		return "it is damaged", nil
+		return recovery.Step{Action: recovery.Quarantine, Reason: errors.New("it is damaged")}, nil
 	} else if err != nil {
-		return "", err
+		return step, err
 	}
 	theirs, err := r.peers.Load().History(ctx, source.Node)
 	if err != nil {
-		return "", err
+		return step, err
 	}
-	return decideReplace(local, theirs, source)
-}
-
-// decideReplace compares the history of an undamaged local store with that of the source broker. It returns an error if
-// the source's snapshot must not replace the store. Otherwise, the returned string is the reason to keep the old store
-// in quarantine, or "" if the old store can be deleted.
-func decideReplace(local, theirs change.History, source peers.Status) (keep string, err error) {
-	switch relation := cluster.CompareHistories(local, theirs); {
-	case relation == cluster.Prefix:
-		return "", nil
-	case theirs.At.Generation > local.At.Generation:
-		// The source has a later generation, so an operator has confirmed a reseed. The reseed overrides the local
-		// store, even if that store has other writes.
-		return "a reseed has overridden it, and it may have writes that the cluster lacks", nil
-	case relation == cluster.Undecided:
-		return "too little history is recorded to prove that the cluster has all of its writes", nil
-	case source.Role != peers.RolePrimary && !cluster.Forked(local, theirs):
-		return "", fmt.Errorf("standby %s is behind this node", source.Node)
+	step = recovery.Install(local, theirs, source)
+	if step.Action == recovery.Wait || step.Action == recovery.Halt {
+		return step, step.Reason
 	}
-	return "", divergedFrom(source.Node, local.At)
+	return step, nil
 }
 
 // installSnapshot replaces the store with the downloaded snapshot.
@@ -205,15 +168,21 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 // If the old store must be kept, it is first moved to quarantine. A crash right after that move leaves the node with no
 // store. The node then recovers in the same way as a new node.
 func (r *Replica) installSnapshot(s snapshot) error {
+	if r.storeDamage() == nil { // a damaged store is closed, and is always kept
+		local, err := r.history()
+		if err := cmp.Or(err, s.step.CheckStore(local.At)); err != nil {
+			return fmt.Errorf("install the snapshot from node %s: %w", s.source, err)
+		}
+	}
 	if err := r.opts.Storage.Close(); err != nil {
 		return fmt.Errorf("close the outdated store: %w", err)
 	}
-	if s.keep != "" {
+	if s.step.Action != recovery.Delete {
 		path, err := quarantine(r.opts.Dir, storeDir)
 		if err != nil {
 			return err
 		}
-		r.logger.Warn("moved the previous store to quarantine; delete it once you no longer need it", "path", path, "reason", s.keep)
+		r.logger.Warn("moved the previous store to quarantine; delete it once you no longer need it", "path", path, "reason", s.step.Reason)
 	}
 	store := storePath(r.opts.Dir)
 	if err := peers.Replace(store, store+stagingSuffix); err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -70,21 +71,14 @@ func TestStoreIsDeletedOnlyIfItIsAPrefix(t *testing.T) {
 		{"standby is behind", "Aabc", "Aa", "retry"},
 		{"standby has forked", "Aabc", "AaBx", "diverged"},
 	} {
-		source := peers.Status{Node: "b", Role: peers.RolePrimary}
+		source := recovery.Peer{Node: "b", Role: recovery.Primary}
 		if strings.HasPrefix(c.name, "standby") {
-			source.Role = peers.RoleStandby
+			source.Role = recovery.Standby
 		}
-		got := "delete"
-		switch keep, err := decideReplace(historyOf(c.local), historyOf(c.source), source); {
-		case errors.Is(err, cluster.ErrDiverged):
-			got = "diverged"
-		case err != nil:
-			got = "retry"
-		case keep != "":
-			got = "quarantine"
-		}
-		if got != c.want {
-			t.Errorf("%s: decision = %s, want %s", c.name, got, c.want)
+		step := recovery.Install(historyOf(c.local), historyOf(c.source), source)
+		got := map[recovery.Action]string{recovery.Delete: "delete", recovery.Quarantine: "quarantine", recovery.Wait: "retry", recovery.Halt: "diverged"}[step.Action]
+		if got != c.want || errors.Is(step.Reason, cluster.ErrDiverged) != (got == "diverged") {
+			t.Errorf("%s: decision = %s (%v), want %s", c.name, got, step.Reason, c.want)
 		}
 	}
 }
@@ -96,6 +90,7 @@ type historyStore struct {
 }
 
 func (s historyStore) History() (change.History, error) { return historyOf(s.steps), nil }
+func (s historyStore) Applied() change.LogPosition      { return historyOf(s.steps).At }
 func (historyStore) Damage() error                      { return nil }
 
 // markerStorage is a Storage that considers a snapshot damaged if it contains a file named "damaged".
@@ -118,7 +113,7 @@ func (markerStorage) Verify(_ context.Context, dir string) error {
 // Each peer claims to be the primary, and serves a snapshot with a single file named after that peer.
 //
 // The replica's store has localHistory, and each peer's store has peerHistory. See historyOf for the notation.
-func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names ...string) (r *Replica, all []peers.Status) {
+func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names ...string) (r *Replica, all []recovery.Peer) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -149,7 +144,7 @@ func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names 
 		t.Cleanup(func() { must(peer.Close()) })
 		s, err := client.Status(t.Context(), name)
 		must(err)
-		all = append(all, s)
+		all = append(all, recoveryPeer(s))
 	}
 	r = &Replica{opts: &Options{Dir: t.TempDir(), Storage: markerStorage{store: historyStore{steps: localHistory}}}, logger: slog.New(slog.DiscardHandler)}
 	r.peers.Store(client)
@@ -164,7 +159,7 @@ func TestDamagedSnapshotIsRejectedAndNextPeerIsTried(t *testing.T) {
 	if left, err := os.ReadDir(r.opts.Dir); err != nil || len(left) > 0 {
 		t.Errorf("the rejected snapshot left %v behind (error %v)", left, err)
 	}
-	if s, err := r.fetchFromAny(t.Context(), sources); err != nil || s.source != "intact" || s.keep != "" {
+	if s, err := r.fetchFromAny(t.Context(), sources); err != nil || s.source != "intact" || s.step.Action != recovery.Delete {
 		t.Errorf("fetchFromAny = %+v, %v; want the intact snapshot", s, err)
 	}
 }
@@ -184,7 +179,7 @@ func TestRepeatedDamageStopsRestores(t *testing.T) {
 		for range maxRepairs {
 			r.markDamaged(change.ErrCorrupt)
 			store := storePath(r.opts.Dir)
-			if err := errors.Join(os.MkdirAll(store, 0o700), os.Mkdir(store+stagingSuffix, 0o700), r.installSnapshot(snapshot{keep: "damaged"})); err != nil {
+			if err := errors.Join(os.MkdirAll(store, 0o700), os.Mkdir(store+stagingSuffix, 0o700), r.installSnapshot(snapshot{step: recovery.Step{Action: recovery.Quarantine}})); err != nil {
 				t.Fatal(err)
 			}
 			// Advance the clock, so that the next quarantined store gets a different timestamp in its name.
@@ -197,4 +192,30 @@ func TestRepeatedDamageStopsRestores(t *testing.T) {
 			t.Errorf("status = %q, want advice to replace the disk", got)
 		}
 	})
+}
+
+func TestStoreThatHasChangedIsNotReplaced(t *testing.T) {
+	r, sources := replicaWithPrimaries(t, "Aa", "Aabc", "b")
+	s, err := r.fetchFromAny(t.Context(), sources)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.opts.Storage = markerStorage{store: historyStore{steps: "AaXx"}}
+	if err := r.installSnapshot(s); !errors.Is(err, ErrState) {
+		t.Errorf("installSnapshot = %v, want ErrState", err)
+	}
+}
+
+// The fake store panics if the reseed writes to it.
+func TestReseedFailsIfAPositionHasChanged(t *testing.T) {
+	r := &Replica{opts: &Options{Storage: markerStorage{store: historyStore{steps: "Aa"}}}, log: &logClient{}}
+	r.log.current.Store(&openedLog{staleLog{}}) // ends at record 3
+	for name, step := range map[string]recovery.Step{
+		"store": {Generation: 2, Store: historyOf("A").At},
+		"log":   {Generation: 2, Store: historyOf("Aa").At, LogEnd: 1, SealEnd: 9},
+	} {
+		if err := r.beginReseed(t.Context(), step, "a"); !errors.Is(err, ErrState) {
+			t.Errorf("after the %s has changed, beginReseed = %v, want ErrState", name, err)
+		}
+	}
 }

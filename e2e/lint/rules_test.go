@@ -52,6 +52,15 @@ func sharedLeaves() []string {
 	return []string{"internal/connlimit", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/tier", "internal/wait"}
 }
 
+// pureFolder holds decisions that a simulation drives, so its code must not use a network, a clock or a file system.
+const pureFolder = "cluster/internal/recovery"
+
+// pureImports returns all that the code in pureFolder may import. It uses package cluster only to compare positions and
+// histories.
+func pureImports() []string {
+	return []string{"cmp", "errors", "fmt", "net/netip", "slices", "strings", module + "/cluster", module + "/core/change"}
+}
+
 // importRules returns the rules from most to least specific. The first match applies.
 func importRules() []importRule {
 	anything := []string{"..."}
@@ -70,6 +79,7 @@ func importRules() []importRule {
 		{"core/event", []string{"core/message"}, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
+		{pureFolder, []string{"cluster", "core/change"}, nil},
 		{"cluster/internal/link", []string{"cluster/internal/natsserver"}, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
@@ -179,6 +189,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"storage imports a frontend":      {"storage/a.go", imports("/frontends/sqs"), "storage/a.go: imports frontends/sqs"},
 		"cluster imports storage":         {"cluster/a.go", imports("/storage"), "cluster/a.go: imports storage"},
 		"the log imports nats-server":     {"cluster/a.go", doc + `import _ "github.com/nats-io/nats-server/v2/server"`, "cluster/a.go: imports nats-server"},
+		"a decision reads the clock":      {pureFolder + "/a.go", doc + `import _ "time"`, pureFolder + "/a.go: imports time"},
 		"the relay imports frontends":     {"cluster/relay/a.go", imports("/frontends"), "cluster/relay/a.go: imports frontends"},
 		"a frontend imports another":      {"frontends/sqs/a.go", imports("/frontends/stomp"), "frontends/sqs/a.go: imports frontends/stomp"},
 		"a frontend imports storage":      {"frontends/sqs/a.go", imports("/storage"), "frontends/sqs/a.go: imports storage"},
@@ -390,6 +401,9 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 		imported, err := strconv.Unquote(spec.Path.Value)
 		if !test && strings.HasPrefix(imported, "github.com/nats-io/nats-server/") && path.Dir(p) != "cluster/internal/natsserver" {
 			in.reportf("%s: imports nats-server, which only cluster/internal/natsserver may import", p)
+		}
+		if !test && path.Dir(p) == pureFolder && !slices.Contains(pureImports(), imported) {
+			in.reportf("%s: imports %s, which pureImports forbids", p, imported)
 		}
 		if err != nil || imported != module && !strings.HasPrefix(imported, module+"/") {
 			continue
