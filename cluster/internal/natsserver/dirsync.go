@@ -2,87 +2,177 @@ package natsserver
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/nats-io/nats-server/v2/server"
-
-	"github.com/leasemq/broker/internal/fsync"
-	"github.com/leasemq/broker/internal/loglimit"
 )
 
-// syncDirectories makes the directories and block files that NATS creates durable. NATS fsyncs a new block, but not
+// dirSyncer makes the directories and block files that one NATS server creates durable. NATS fsyncs a new block, but not
 // the directory that lists it, so some file systems can lose the whole block in a power failure.
 //
-// When a Raft log or stream has been opened, syncDirectories makes it sync its future blocks, and then syncs all that
-// exists so far.
-func (v *supervisor) syncDirectories(groups map[string]server.RaftzGroup) (err error) {
-	open, added := map[server.StreamStore]bool{}, false
-	for _, store := range v.s.fileStores(groups) {
-		open[store] = true
-		if !v.stores[store] {
-			added = true
-			log := loglimit.New(v.s.o.Logger)
-			syncNewBlocks(store, func(dir string) error {
-				err := fsync.Dir(dir)
-				if err != nil {
-					log.Error("failed to sync a log directory; a power failure may lose this replica's newest records", "error", err)
-				}
-				return err
-			})
-		}
-	}
-	v.stores = open
-	if !added {
-		return nil
-	}
-	return filepath.WalkDir(v.s.o.Dir, func(path string, entry fs.DirEntry, err error) error {
+// If a sync fails, the Raft group stops, and the supervisor restarts the server once syncTree succeeds.
+type dirSyncer struct {
+	nats    *server.Server
+	root    string // Options.Dir
+	syncDir func(string) error
+	failure atomic.Pointer[error] // the first failed sync; may be nil
+}
+
+// syncTree syncs every directory of a log that is not running. A replica acknowledges the records that it finds at
+// startup, and a crash or a failed sync may have left them in a block that is not durable.
+func syncTree(root string, syncDir func(string) error) error {
+	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.IsDir() {
-			err = fsync.Dir(path)
-		}
-		if errors.Is(err, fs.ErrNotExist) { // NATS has removed it meanwhile
-			return nil
+			err = syncDir(path)
 		}
 		return err
 	})
 }
 
-// fileStores returns the NATS objects that write the given Raft groups' logs and the streams.
-func (s *Server) fileStores(groups map[string]server.RaftzGroup) (stores []server.StreamStore) {
-	for name := range groups {
-		if node := s.raftNode(name); node != nil {
-			stores = append(stores, (*field[server.WAL](node, "wal")).(server.StreamStore))
+// observe receives the debug messages of NATS. They are its only calls into this package between opening a store and
+// writing to it.
+func (d *dirSyncer) observe(format string, args []any) {
+	switch {
+	case format == "Starting metadata monitor":
+		d.watchGroup(metaGroup)
+	case strings.HasPrefix(format, "Starting stream monitor"): // the monitor is the goroutine that writes to the stream
+		stream, group := args[1].(string), args[2].(string)
+		d.watchGroup(group)
+		d.watchStream(stream, group)
+	case strings.HasSuffix(format, "] Switching to candidate"), strings.HasSuffix(format, "] AppendEntry updating leader to %q"):
+		// A group runs before its monitor does, but stores no entry until it has logged one of these messages. They
+		// start with "RAFT [ID - GROUP]", and are logged with the node's lock held.
+		_, rest, _ := strings.Cut(format, " - ")
+		group, _, _ := strings.Cut(rest, "]")
+		if node := lookupRaftNode(d.nats, group); node != nil {
+			d.watchNodeLocked(node)
 		}
 	}
-	for _, stream := range accountStreams(s.nats().GlobalAccount()) {
-		stores = append(stores, streamStore(stream))
-	}
-	return stores
 }
 
-// syncNewBlocks makes a store sync its directories whenever it has written the first record to a new block. That
-// happens once per several megabytes, and before NATS can acknowledge the record. The callback cannot return an error,
-// so after a failed sync the record is still acknowledged, and the sync is repeated with the next record.
-func syncNewBlocks(store server.StreamStore, syncDir func(string) error) {
-	mu, lastBlock := field[sync.RWMutex](store, "mu"), field[unsafe.Pointer](store, "lmb")
-	mu.Lock()
-	defer mu.Unlock()
-	dir, onUpdate := field[server.FileStoreConfig](store, "fcfg").StoreDir, field[server.StorageUpdateHandler](store, "scb")
-	next, synced := *onUpdate, unsafe.Pointer(nil)
-	*onUpdate = func(records, bytes int64, seq uint64, subject string) {
-		if records > 0 { // NATS stores one record at a time, and reports it without holding mu
-			mu.RLock()
-			block := *lastBlock
-			mu.RUnlock()
-			// Sync the parent too, because a purge replaces the directory of the blocks.
-			if block != synced && errors.Join(syncDir(filepath.Join(dir, "msgs")), syncDir(dir)) == nil {
-				synced = block
+// watchGroup syncs the directories of a Raft log now and for each new block, unless the log is already watched.
+func (d *dirSyncer) watchGroup(group string) {
+	if node := lookupRaftNode(d.nats, group); node != nil {
+		mu := node.(sync.Locker)
+		mu.Lock()
+		defer mu.Unlock()
+		d.watchNodeLocked(node)
+	}
+}
+
+func (d *dirSyncer) watchNodeLocked(node server.RaftNode) {
+	wal := field[server.WAL](node, "wal")
+	store, unwatched := (*wal).(server.StreamStore)
+	if !unwatched {
+		return
+	}
+	blocks := d.blocksOf(store)
+	*wal = &syncedWAL{*wal, blocks}
+	if blocks.sync() != nil {
+		node.Stop()
+	}
+}
+
+// syncedWAL is a Raft log whose writes fail unless their block is durable. After such a failure, a follower does not
+// acknowledge the entry, a leader neither sends nor counts it, and both stop.
+type syncedWAL struct {
+	server.WAL
+	blocks *storeBlocks
+}
+
+// StoreMsg implements server.WAL.
+func (w *syncedWAL) StoreMsg(subject string, header, data []byte, ttl int64) (seq uint64, timestamp int64, err error) {
+	seq, timestamp, err = w.WAL.StoreMsg(subject, header, data, ttl)
+	if err == nil {
+		err = w.blocks.sync()
+	}
+	return seq, timestamp, err
+}
+
+// watchStream syncs the directories of a stream now and for each new block. A record reaches the stream only once it is
+// durable in the Raft logs, so after a failure it is enough to stop the group before it compacts its log.
+func (d *dirSyncer) watchStream(name, group string) {
+	node := lookupRaftNode(d.nats, group)
+	for _, stream := range accountStreams(d.nats.GlobalAccount()) {
+		store := streamStore(stream)
+		if node == nil || store == nil {
+			continue
+		}
+		blocks := d.blocksOf(store)
+		if filepath.Base(blocks.dir) != name {
+			continue
+		}
+		if blocks.sync() != nil {
+			node.Stop()
+		}
+		blocks.mu.Lock()
+		onUpdate := field[server.StorageUpdateHandler](store, "scb")
+		next := *onUpdate
+		*onUpdate = func(records, bytes int64, seq uint64, subject string) {
+			if records > 0 && blocks.sync() != nil { // NATS stores one record at a time, and reports it without holding mu
+				node.Stop()
+			}
+			if next != nil {
+				next(records, bytes, seq, subject)
 			}
 		}
-		if next != nil {
-			next(records, bytes, seq, subject)
+		blocks.mu.Unlock()
+	}
+}
+
+// storeBlocks tracks which blocks of a NATS file store are durable. Only the store's writer uses it.
+type storeBlocks struct {
+	syncer *dirSyncer
+	dir    string
+	mu     *sync.RWMutex   // the store's lock
+	last   *unsafe.Pointer // the store's last block; guarded by mu
+	synced unsafe.Pointer  // the last block at the time of the latest sync; nil before the first
+}
+
+func (d *dirSyncer) blocksOf(store server.StreamStore) *storeBlocks {
+	return &storeBlocks{
+		syncer: d, dir: field[server.FileStoreConfig](store, "fcfg").StoreDir,
+		mu: field[sync.RWMutex](store, "mu"), last: field[unsafe.Pointer](store, "lmb"),
+	}
+}
+
+// sync syncs the store's directories if it has a new block, which happens once per several megabytes. It always fails after
+// any sync of this server has failed.
+func (b *storeBlocks) sync() error {
+	d := b.syncer
+	if err := d.err(); err != nil {
+		return err
+	}
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	if *b.last == b.synced {
+		return nil
+	}
+	dirs := []string{filepath.Join(b.dir, "msgs"), b.dir} // a purge replaces the directory of the blocks
+	for dir := b.dir; b.synced == nil && dir != d.root && dir != filepath.Dir(dir); {
+		dir = filepath.Dir(dir) // the store itself may be new
+		dirs = append(dirs, dir)
+	}
+	for _, dir := range dirs {
+		if err := d.syncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) { // a reseed deletes stores
+			d.failure.CompareAndSwap(nil, new(fmt.Errorf("sync a log directory: %w", err)))
+			return d.err()
 		}
 	}
+	b.synced = *b.last
+	return nil
+}
+
+// err returns the first failure, or nil.
+func (d *dirSyncer) err() error {
+	if err := d.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
 }

@@ -1,43 +1,58 @@
 package natsserver
 
 import (
+	"crypto/rand"
+	"errors"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/internal/tier"
 )
 
-func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
+// startSyncCluster starts a cluster in which syncDir replaces the directory syncs of server i.
+func startSyncCluster(t *testing.T, syncDir func(i int, dir string) error) *damageCluster {
 	tier.Integration(t)
-	c := startDamageCluster(t)
-	s := c.running[0]
-	stores := s.fileStores(s.groups())
-	if len(stores) != 3 {
-		t.Fatalf("found %d stores, want two Raft logs and a stream", len(stores))
-	}
+	skipIfShort(t)
+	t.Parallel()
+	c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
+		o.syncDir = func(dir string) error { return syncDir(i, dir) }
+	})}
+	c.append(5)
+	return c
+}
+
+func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
 	var mu sync.Mutex
 	listed, syncs := map[string]bool{}, 0 // listed holds the blocks that existed when their directory was synced
-	for _, store := range stores {
-		lock := field[sync.RWMutex](store, "mu")
-		c.await("the supervisor to watch the store", func() bool {
-			lock.RLock()
-			defer lock.RUnlock()
-			return *field[server.StorageUpdateHandler](store, "scb") != nil
-		})
-		syncNewBlocks(store, func(dir string) error {
-			mu.Lock()
-			defer mu.Unlock()
+	c := startSyncCluster(t, func(i int, dir string) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if i == 0 {
 			syncs++
-			blocks, err := filepath.Glob(filepath.Join(dir, "*.blk"))
-			for _, path := range blocks {
-				listed[path] = true
+		}
+		blocks, err := filepath.Glob(filepath.Join(dir, "*.blk"))
+		for _, path := range blocks {
+			if name := filepath.Base(path); name == "1.blk" && !listed[path] {
+				if b, _ := readOptional(dir, name); len(b) > 0 {
+					t.Errorf("%s was written before its store was watched", path)
+				}
 			}
-			return err
-		})
-	}
+			listed[path] = true
+		}
+		return err
+	})
+	mu.Lock()
+	syncs = 0
+	mu.Unlock()
+	s := c.running[0]
 	const records = 20
 	l := c.open(2)
 	for range records {
@@ -57,5 +72,68 @@ func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
 	}
 	if syncs >= records {
 		t.Errorf("%d directory syncs for %d records, want them only for new blocks", syncs, records)
+	}
+}
+
+// Only two servers run, so every acknowledgement needs the one whose sync fails.
+func TestFailedDirectorySyncStopsAcknowledgements(t *testing.T) {
+	for name, test := range map[string]struct {
+		leader bool
+		blocks string
+	}{"leader": {true, raftBlock}, "follower": {false, raftBlock}, "stream": {true, streamBlock}} {
+		t.Run(name, func(t *testing.T) {
+			var broken atomic.Pointer[string] // pattern of the directory that cannot be synced
+			var failed atomic.Bool
+			c := startSyncCluster(t, func(_ int, dir string) error {
+				if pattern := broken.Load(); pattern != nil {
+					if match, _ := filepath.Match(*pattern, dir); match {
+						failed.Store(true)
+						return syscall.EIO
+					}
+				}
+				return nil
+			})
+			leader := 0
+			c.await("a leader", func() bool {
+				leader = (leader + 1) % replicas
+				return c.running[leader].groups()[c.group(leader)].State == server.Leader.String()
+			})
+			victim, healthy, spare := leader, (leader+1)%replicas, (leader+2)%replicas
+			if !test.leader {
+				victim, healthy = healthy, victim
+			}
+			l := c.open(healthy)
+			c.stop(spare)
+			broken.Store(new(filepath.Join(c.options[victim].Dir, filepath.Dir(test.blocks))))
+			data := make([]byte, 512<<10)
+			_, _ = rand.Read(data)
+			c.await("the sync to fail", func() bool {
+				got := make(chan error, 1)
+				l.Append(c.last, data, func(_ uint64, err error) { got <- err })
+				select {
+				case err := <-got:
+					if err == nil && failed.Load() && test.blocks == raftBlock {
+						t.Fatal("a record was acknowledged although its block is not durable")
+					}
+					if wrong, ok := errors.AsType[*cluster.WrongLastError](err); ok {
+						c.last = wrong.Last
+					} else if err == nil {
+						c.last++
+					}
+				case <-time.After(5 * time.Second):
+				}
+				return failed.Load()
+			})
+			_ = l.Close() // an append may still be pending
+			c.await("the restart to be refused", func() bool { return strings.Contains(c.running[victim].Problem(), "cannot restart") })
+			if test.leader {
+				return // the server must also shut down in this state
+			}
+			broken.Store(nil)
+			c.await("the replica to resume", func() bool {
+				g := c.running[victim].groups()[c.group(victim)]
+				return c.running[victim].Problem() == "" && g.Leader != "" && g.Applied == g.PIndex
+			})
+		})
 	}
 }

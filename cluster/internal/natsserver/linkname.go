@@ -64,7 +64,7 @@ func campaignAfter(node server.RaftNode, delay time.Duration) {
 	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
 }
 
-// accountStreams, streamStore and field give syncNewBlocks access to the objects that write the log's files. NATS has no
+// accountStreams, streamStore and field give dirSyncer access to the objects that write the log's files. NATS has no
 // option to sync the directory of a new block.
 //
 //go:linkname accountStreams github.com/nats-io/nats-server/v2/server.(*Account).streams

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server/ats"
 	"github.com/nats-io/nats.go"
 
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -62,6 +64,8 @@ type Options struct {
 	stuckWait    time.Duration // overrides the constant stuckWait
 	version      string        // overrides the NATS version
 	skipObserver bool          // fences the replica with route permissions alone
+
+	syncDir func(string) error // overrides fsync.Dir
 }
 
 // Server is an embedded NATS server that stores only the log and fsyncs every write.
@@ -80,6 +84,8 @@ type Server struct {
 	running sync.WaitGroup
 
 	tickerStart time.Time // see untilPoll
+
+	dirs *dirSyncer // of the current NATS server; only the supervisor uses this field
 
 	ranOut    atomic.Bool // the log has run out of disk space since it was last started
 	suspended bool        // the server runs without its log, because the disk is full; only the supervisor sets it
@@ -111,6 +117,9 @@ func Start(o Options) (*Server, error) {
 			version, testedVersion, "github.com/nats-io/nats-server/v2")
 	}
 	o.Logger, o.stuckWait = cmp.Or(o.Logger, slog.Default()), cmp.Or(o.stuckWait, stuckWait)
+	if o.syncDir == nil {
+		o.syncDir = fsync.Dir
+	}
 	s := &Server{o: o, secret: rand.Text()}
 	s.acceptor.slots.Max = maxHandshakes
 	s.accepted.Store(&acceptedIDs{ids: routeIDs(o.Routes)})
@@ -207,7 +216,8 @@ func (s *Server) start(fenced bool) error {
 	if err != nil {
 		return fmt.Errorf("create log server: %w", err)
 	}
-	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger), s.guardSpace}, false, false, false)
+	s.dirs = &dirSyncer{nats: ns, root: filepath.Clean(o.Dir), syncDir: o.syncDir}
+	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger), s.guardSpace, s.dirs.observe}, so.JetStream, false, false)
 	ns.Start()
 	s.server.Store(ns)
 	if so.JetStream && s.ranOut.Load() { // do not wait for a server that has given up
@@ -287,6 +297,7 @@ func (s *Server) Close() {
 type serverLog struct {
 	log   *slog.Logger
 	guard func(format string, v []any) // receives each warning and error after it is logged
+	debug func(format string, v []any) // receives the debug messages, which are not logged
 }
 
 func (s serverLog) write(level slog.Level, format string, v []any) {
@@ -328,7 +339,7 @@ func (s serverLog) Errorf(format string, v ...any) {
 }
 
 // Debugf implements server.Logger.
-func (s serverLog) Debugf(format string, v ...any) { s.write(slog.LevelDebug, format, v) }
+func (s serverLog) Debugf(format string, v ...any) { s.debug(format, v) }
 
 // Tracef implements server.Logger.
 func (s serverLog) Tracef(string, ...any) {}

@@ -44,7 +44,6 @@ type supervisor struct {
 	system   *nats.Conn
 	progress progress
 	fence    *fence
-	stores   map[server.StreamStore]bool // the open Raft logs and streams; see syncDirectories
 
 	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
@@ -140,7 +139,7 @@ func (v *supervisor) prepare(damage string) error {
 	for name, g := range p.Groups {
 		err = errors.Join(err, restoreTerm(filepath.Join(o.Dir, groupsDir, name), g.Term))
 	}
-	return err
+	return errors.Join(err, syncTree(o.Dir, o.syncDir))
 }
 
 // restoreTerm raises the Raft term stored in dir to at least the given value. A rebuilt replica has forgotten its term.
@@ -175,12 +174,20 @@ func (v *supervisor) run(ctx context.Context) {
 		// the two calls.
 		v.trackPeers()
 		groups := v.s.groups()
-		syncErr := v.syncDirectories(groups) // first, so that the progress file lists nothing that could still vanish
+		for name := range groups {
+			if _, listed := v.progress.Groups[name]; !listed {
+				v.s.dirs.watchGroup(name) // the progress file must list nothing that could still vanish
+			}
+		}
+		if err := v.s.dirs.err(); err != nil {
+			v.restartAfterSync(ctx, err)
+			continue
+		}
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
 			err = v.updateFence(groups)
 		}
-		if err = errors.Join(err, syncErr); err != nil {
+		if err != nil {
 			logger.Warn("supervising the log server failed", "error", err)
 		}
 		if v.progress.Fence == "" {
@@ -255,7 +262,7 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 // discard committed entries. If a committed entry is missing, record saves nothing and returns a description of the
 // damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
-	if v.s.ranOut.Load() {
+	if v.s.ranOut.Load() || v.s.dirs.err() != nil {
 		return "", nil // after a failed write, the positions in memory can be ahead of the files
 	}
 	next := v.progress
@@ -421,6 +428,16 @@ func (v *supervisor) restart(ctx context.Context, damage string) {
 	v.s.problem.Store("this node's log server has stopped replicating and is being restarted")
 	v.s.o.Logger.Error("log server has stopped replicating; restarting it", "reason", cmp.Or(damage, v.s.nats().Healthz(nil).Error))
 	v.relaunch(ctx, damage)
+}
+
+// restartAfterSync restarts a server that has failed to sync a directory.
+func (v *supervisor) restartAfterSync(ctx context.Context, cause error) {
+	v.s.problem.Store("this node's log server is being restarted; check its disk: " + cause.Error())
+	v.s.o.Logger.Error("failed to sync a log directory; restarting the log server", "error", cause)
+	v.s.stopRaft() // a shutdown would compact the logs
+	v.stop()
+	_ = wait.Sleep(ctx, resumeDelay) // relaunch checks ctx
+	v.relaunch(ctx, "")
 }
 
 // relaunch stops the server and starts it again. It retries until that succeeds or ctx is canceled.
