@@ -70,7 +70,7 @@ func (q *queue) trimBatchLocked() bool {
 // applies only once their sizes are known.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := q.rec.Config
-	if c.Overflow != settings.OverflowDropOldest {
+	if c.Overflow != settings.OverflowDropOldest || q.lanes.DiscardsHeld {
 		return false
 	}
 	waiting := q.journal.state.Messages - q.leases.Held() + n

@@ -2,7 +2,10 @@ package router
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -10,29 +13,49 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
+// PreviewID identifies the consequences that [Router.Confirm] has returned. It is empty if there are none.
+func PreviewID(effects []string) string {
+	if len(effects) == 0 {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(strings.Join(effects, "\n")))
+	return hex.EncodeToString(sum[:8])
+}
+
 // Confirm accepts that a suspended shard has lost data, and makes the shard resume with the data that it has. It returns
 // the consequences, or none if the shard is not suspended. If apply is false, Confirm changes nothing. It may be called
 // on any shard.
-func (r *Router) Confirm(ctx context.Context, shard int, apply bool) ([]string, error) {
+//
+// The preview is the [PreviewID] of the consequences that the operator has accepted. It may be empty unless the confirmation
+// discards messages. If it is missing or the consequences have changed, the error wraps [ErrState].
+func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview string) ([]string, error) {
 	if shard == r.shard {
-		return r.confirm(ctx, apply)
+		return r.confirm(ctx, apply, preview)
 	}
 	p := r.peers.all()[shard]
 	if p == nil {
 		return nil, fmt.Errorf("%w: shard %d is not in use; see 'broker shard ls'", ErrState, shard)
 	}
 	k := p.suspended.Load()
+	var effects []string
+	var err error
 	if k == nil {
-		return confirmMethod.call(ctx, r, shard, r.broker, apply)
+		if k, err = r.peers.await(ctx, shard); err != nil {
+			return nil, err
+		}
 	}
-	effects, err := confirmMethod.callOn(ctx, k, r.broker, apply)
+	if apply && preview != "" {
+		effects, err = confirmPreviewMethod.callOn(ctx, k, r.broker, preview)
+	} else {
+		effects, err = confirmMethod.callOn(ctx, k, r.broker, apply)
+	}
 	// Wait for the next link, so that the caller's next request finds the shard in use.
 	for began := time.Now(); apply && err == nil && !r.Reaches(shard) && time.Since(began) < r.options.Patience && r.sleep(ctx, minRedialPause); {
 	}
 	return effects, err
 }
 
-func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err error) {
+func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effects []string, err error) {
 	if _, complete := r.identity.history(); complete {
 		return nil, nil
 	}
@@ -43,23 +66,31 @@ func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err
 		return nil, err
 	}
 	var names []string
-	for name := range deleted {
-		names = append(names, strconv.Quote(name))
+	for name, q := range deleted {
+		if r.isHome() || q.hasMessages {
+			names = append(names, strconv.Quote(name))
+		}
 	}
-	list := strings.Join(abridge(names, "queues"), ", ")
+	slices.Sort(names)
 	if r.isHome() {
 		effects = append(effects, "it takes newer queue definitions back from the other shards, but not bindings, retained messages or sessions")
 		if names != nil {
-			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+list)
+			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+
+				strings.Join(abridge(names, "queues"), ", "))
 		}
 	} else if !asked {
-		effects = append(effects, "shard 0 is unavailable, so the queues to discard are unknown: if it returns before the confirmation, "+
-			"this shard discards its messages of every queue that shard 0 no longer has; otherwise it keeps and reports them")
+		effects = append(effects, "shard 0 is unavailable, so the queues to discard are unknown: "+
+			"this shard keeps its messages of the queues that shard 0 no longer has, and reports them")
 	} else if names != nil {
-		effects = append(effects, "shard 0 no longer has these queues, so their messages on this shard are discarded: "+list)
+		effects = append(effects, "shard 0 no longer has these queues, so their messages on this shard are discarded: "+strings.Join(names, ", "))
 	}
-	if !apply {
+	switch {
+	case !apply:
 		return effects, nil
+	case preview == "" && names != nil && !r.isHome():
+		return nil, fmt.Errorf("%w: the confirmation would discard messages, so it needs the ID of a preview; run 'broker shard confirm %d' without --yes", ErrState, r.shard)
+	case preview != "" && preview != PreviewID(effects):
+		return nil, fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard confirm %d' without --yes to see them", ErrState, preview, r.shard)
 	}
 	if err := r.identity.save(true); err != nil {
 		return nil, err
@@ -72,20 +103,26 @@ func (r *Router) confirm(ctx context.Context, apply bool) (effects []string, err
 		_ = r.catalog.confirmAll(ctx, core.HomeShard)
 		return effects, nil
 	}
-	for name, uid := range deleted {
-		if _, err := r.definitions.Remove(name, func(own core.QID, _ int64) bool { return own == uid }); err != nil {
+	for name, q := range deleted {
+		if _, err := r.definitions.Remove(name, func(own core.QID, messages int64) bool { return own == q.uid && (q.hasMessages || messages == 0) }); err != nil {
 			return nil, err
 		}
 	}
 	return effects, r.definitions.Sync(ctx)
 }
 
-// deletedSince runs on a suspended shard. It returns the UIDs of its queues that have been deleted, by name, as far as the
+// deletedQueue describes a suspended shard's copy of a queue that has been deleted.
+type deletedQueue struct {
+	uid         core.QID
+	hasMessages bool
+}
+
+// deletedSince runs on a suspended shard. It returns its queues that have been deleted, by name, as far as the
 // reachable shards know. On the home shard, the result may include queues that another shard has not received yet.
 // The result asked is false if no shard could be asked.
-func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]core.QID, asked bool, err error) {
+func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQueue, asked bool, err error) {
 	r := c.router
-	deleted = map[string]core.QID{}
+	deleted = map[string]deletedQueue{}
 	for shard, p := range r.peers.all() {
 		k := p.usable.Load()
 		if k == nil || !r.isHome() && shard != core.HomeShard {
@@ -94,13 +131,13 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]core.QID
 		theirs, h, err := fetchInventory(ctx, k, func() {})
 		if err == nil {
 			err = c.eachName(ctx, func(name string) error {
-				d, _, err := r.definitions.Get(name)
+				d, messages, err := r.definitions.Get(name)
 				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
 				e, found := theirs[name]
 				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)
 				// If the home shard has lost the copy's history, it never knew the queue.
 				if err == nil && d.UID != 0 && (!found || replaced) && (r.isHome() || h.includes(d.Copied)) {
-					deleted[name] = d.UID
+					deleted[name] = deletedQueue{d.UID, messages > 0}
 				}
 				return err
 			})

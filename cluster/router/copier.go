@@ -74,6 +74,8 @@ type copier struct {
 	wake    chan struct{} // capacity 1
 	steps   atomic.Uint64 // rises while definitions are being compared, sorted or copied
 	failing atomic.Int32  // number of steps that are being repeated after an error
+	synced  atomic.Bool   // in this term, every difference that a comparison found has been copied or taken back
+	skipped bool          // takeBack has left a definition for the next pass; used only by run
 
 	mu       sync.Mutex        // taken under engine locks
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
@@ -201,8 +203,22 @@ func (x *copier) run(k *conn) {
 	comparing.Go(func() { x.retry(k, x.compare) })
 	again := time.NewTicker(problemRetryInterval)
 	defer again.Stop()
-	for open := true; open; {
+	r := x.catalog.router
+	for open, announced := true, false; open; {
+		x.mu.Lock()
+		compared := x.compared
+		x.mu.Unlock()
+		held := r.hold.active() // read first, so that this pass sends whatever was taken back during the hold
+		x.skipped = false
 		x.retry(k, x.copyPending)
+		if !announced && compared && !x.skipped && k.link.Err() == nil {
+			x.synced.Store(true)
+			r.hold.update()
+			if !held {
+				_, err := catalogCurrentMethod.callOn(r.ctx, k, r.broker, none{})
+				announced = err == nil // otherwise the next pass tries again
+			}
+		}
 		select {
 		case <-x.wake:
 		case <-again.C: // consumers may have emptied a partition that had a problem
@@ -353,11 +369,12 @@ func (x *copier) takeBack(out copyResult, pending map[string]uint64) error {
 		x.mu.Lock()
 		changed := x.pending[d.Name] != pending[d.Name]
 		x.mu.Unlock()
+		x.skipped = x.skipped || changed
 		if changed || c.deleting(d.Name) {
 			continue
 		}
 		d.Copied = [2]uint64{}
-		if err := c.store(d, func(bool) bool { return true }); errmatch.Any(err, core.ErrQueueExists, core.ErrCorrupt) {
+		if err := c.store(d, func(_, _ bool) bool { return true }); errmatch.Any(err, core.ErrQueueExists, core.ErrCorrupt) {
 			continue
 		} else if err != nil {
 			return err
@@ -427,6 +444,7 @@ func handleCatalog(h handlers) {
 	adoptMethod.handleBlocking(h, serveAdopt)
 	inventoryMethod.handleBlocking(h, serveInventory)
 	copyMethod.handleBlocking(h, serveCopy)
+	catalogCurrentMethod.handleBlocking(h, serveCatalogCurrent)
 }
 
 func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (out inventory, err error) {
@@ -507,14 +525,14 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
 	}
 	next.Copied = home.last().point()
-	// A client can declare a queue by chance, with settings that discard an orphan's messages. An operator names the shard,
-	// which is impossible while it is draining.
-	intended := change.Named || r.shards.state(r.shard) == Draining
-	err = c.store(next, func(sameSettings bool) bool {
+	// A client can declare a queue by chance, with settings that discard an orphan's messages. An operator names the shard.
+	// That is impossible while the shard is draining, so it then accepts any settings that keep the messages.
+	draining := r.shards.state(r.shard) == Draining
+	err = c.store(next, func(sameSettings, discardsMore bool) bool {
 		if lost {
 			return sameSettings
 		}
-		return own.UID == 0 || idOf(own) == idOf(next) || orphan && (sameSettings || intended)
+		return own.UID == 0 || idOf(own) == idOf(next) || orphan && (change.Named || !discardsMore && (sameSettings || draining))
 	})
 	switch {
 	case err != core.ErrQueueExists:
@@ -527,12 +545,15 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	case lost:
 		return "it keeps settings that shard 0 has lost, because the catalog's might discard its messages; " +
 			"give the queue the settings that 'broker queue show' prints on that shard and unset those that it marks as default, or consume the messages there", nil
+	case orphan && draining:
+		return "its messages belong to an earlier queue of this name, and the new queue's settings might discard them; consume them through that shard's nodes, " +
+			"or give the queue the retention, limits and dead-letter settings that 'broker queue show' prints on that shard", nil
 	}
 	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or delete the new queue first", nil
 }
 
 // store is like core.Definitions.Copy, but also replaces an empty queue of another kind.
-func (c *catalog) store(d core.Definition, accept func(sameSettings bool) bool) error {
+func (c *catalog) store(d core.Definition, accept func(sameSettings, discardsMore bool) bool) error {
 	definitions := c.router.definitions
 	err := definitions.Copy(d, accept)
 	if err == core.ErrQueueExists {

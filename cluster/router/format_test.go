@@ -73,6 +73,8 @@ func operations() map[string]operation {
 		"runMove":           runMoveMethod,
 		"queueReports":      queueReportsMethod,
 		"digests":           digestsMethod,
+		"catalogCurrent":    catalogCurrentMethod,
+		"confirmPreview":    confirmPreviewMethod,
 		"confirm":           confirmMethod,
 		"demand":            demandMethod,
 		"stampEvent":        stampEvent,

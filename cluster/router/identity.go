@@ -36,6 +36,8 @@ type identityState struct {
 	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
 	// means that the log was reseeded, and no other shard has checked the store since.
 	Missing map[int]stamp `json:"missing"`
+	// Recovering is set on the home shard from a confirmed loss until it has compared its catalog with every other shard.
+	Recovering bool `json:"recovering,omitzero"`
 }
 
 // hello is exchanged when a link opens. The caller sets only Yours.
@@ -209,6 +211,13 @@ func (id *identity) history() (h history, complete bool) {
 	return id.state.History, len(id.state.Missing) == 0
 }
 
+// recovering returns identityState.Recovering.
+func (id *identity) recovering() bool {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.state.Recovering
+}
+
 // greeting returns the hello for another shard. A shard that holds no partitions has nothing to lose, and is not checked.
 func (id *identity) greeting(shard int) hello {
 	r := id.router
@@ -272,6 +281,7 @@ func (id *identity) run() {
 		case <-r.ctx.Done():
 			return
 		}
+		r.hold.update()
 		if r.Sharded() && id.save(false) != nil {
 			poke(id.wake)
 		}
@@ -289,6 +299,7 @@ func (id *identity) save(confirm bool) error {
 	id.saving <- struct{}{}
 	defer func() { <-id.saving }()
 	id.mu.Lock()
+	id.state.Recovering = id.state.Recovering || confirm && r.isHome()
 	s, unsaved := id.state, id.unsaved
 	s.Seen, s.Missing, id.unsaved = maps.Clone(s.Seen), maps.Clone(s.Missing), false
 	id.mu.Unlock()

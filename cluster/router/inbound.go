@@ -52,7 +52,10 @@ func newHandlers() handlers {
 		return none{}, s.router.Add(ctx, shard)
 	})
 	confirmMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, apply bool) ([]string, error) {
-		return s.router.confirm(ctx, apply)
+		return s.router.confirm(ctx, apply, "")
+	})
+	confirmPreviewMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, preview string) ([]string, error) {
+		return s.router.confirm(ctx, true, preview)
 	})
 	publishMethod.handle(h, servePublish)
 	awaitStoreMethod.handleBlocking(h, serveAwaitStore)
@@ -104,6 +107,7 @@ func (s *inbound) Handle(r *link.Request) error {
 func (s *inbound) Close() {
 	s.router.callers.remove(s.peer)
 	s.running.Wait()
+	s.router.hold.linkClosed(s)
 	s.watches.cancelAll()
 	for id := range s.owners {
 		_ = s.releaseOwner(id, nil) // fails only if the engine has stopped, which also ends every lease

@@ -37,22 +37,24 @@ const (
 
 // Methods for monitoring, and for operations on a whole partition. Any shard serves them.
 const (
-	reportMethod       method[none, report]                 = 176
-	statsMethod        method[queueRef, core.QueueStats]    = 179
-	preparePurgeMethod method[queueRef, purgeCall]          = 180
-	purgeMethod        method[purgeCall, none]              = 181
-	searchMethod       method[searchCall, searchResult]     = 182
-	runMoveMethod      method[runMoveCall, core.MoveTask]   = 186
-	queueReportsMethod method[[]string, []core.QueueReport] = 200
-	digestsMethod      method[none, map[string]string]      = 201
-	confirmMethod      method[bool, []string]               = 202 // see Router.Confirm
-	demandMethod       method[string, []string]             = 203
+	reportMethod         method[none, report]                 = 176
+	statsMethod          method[queueRef, core.QueueStats]    = 179
+	preparePurgeMethod   method[queueRef, purgeCall]          = 180
+	purgeMethod          method[purgeCall, none]              = 181
+	searchMethod         method[searchCall, searchResult]     = 182
+	runMoveMethod        method[runMoveCall, core.MoveTask]   = 186
+	queueReportsMethod   method[[]string, []core.QueueReport] = 200
+	digestsMethod        method[none, map[string]string]      = 201
+	confirmMethod        method[bool, []string]               = 202 // see Router.Confirm
+	confirmPreviewMethod method[string, []string]             = 204 // like confirmMethod, for a confirmation with a preview ID
+	demandMethod         method[string, []string]             = 203
 )
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.
 const (
 	inventoryMethod         method[string, inventory]    = 9
 	copyMethod              method[copyCall, copyResult] = 10
+	catalogCurrentMethod    method[none, none]           = 122 // the shard has every definition; see discardHold
 	announceMethod          method[announcement, none]   = 120
 	directoryCompleteMethod method[none, none]           = 121
 )

@@ -41,10 +41,18 @@ func (s *simulation) empty(shard int) (original func()) {
 	return s.replace(shard, func() { s.Empty(shard) })
 }
 
+// preview returns the ID of a confirmation's preview.
+func (s *simulation) preview(via, shard int) string {
+	s.t.Helper()
+	effects, err := s.Shard(via).Router.Confirm(s.t.Context(), shard, false, "")
+	s.must(err)
+	return router.PreviewID(effects)
+}
+
 // confirm confirms a loss, and returns the consequences.
 func (s *simulation) confirm(via, shard int) string {
 	s.t.Helper()
-	effects, err := s.Shard(via).Router.Confirm(s.t.Context(), shard, true)
+	effects, err := s.Shard(via).Router.Confirm(s.t.Context(), shard, true, s.preview(via, shard))
 	if err != nil || len(effects) == 0 {
 		s.t.Fatalf("confirm shard %d: got %q, %v", shard, effects, err)
 	}
@@ -160,7 +168,7 @@ func TestShardThatLostDataIsSuspendedUntilItsDataReturnsOrTheLossIsConfirmed(t *
 				s.send(shard, "q", "b")
 				original := s.replace(shard, lose)
 				s.wantSuspended(shard, "q")
-				if effects, err := s.Shard(2).Router.Confirm(s.t.Context(), shard, false); err != nil || len(effects) == 0 {
+				if effects, err := s.Shard(2).Router.Confirm(s.t.Context(), shard, false, ""); err != nil || len(effects) == 0 {
 					s.t.Fatalf("preview: got %q, %v", effects, err)
 				}
 				s.wantSuspended(shard, "q")
@@ -458,7 +466,7 @@ func TestConfirmationKeepsQueuesThatTheHomeShardHasLostToo(t *testing.T) {
 		s.confirm(0, 0)
 		s.Start(1)
 		s.settle()
-		_, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, true)
+		_, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, true, "")
 		s.must(err)
 		s.settle()
 		s.consume(0, "q", 1)
@@ -483,7 +491,7 @@ func TestPartitionsOfDeletedQueuesAreReportedIfTheHomeShardMissedTheConfirmation
 		s.Stop(0)
 		s.Shard(1).Generation++
 		s.replace(1, restore)
-		if effects, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, false); !strings.Contains(strings.Join(effects, ""), "queues to discard are unknown") {
+		if effects, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, false, ""); !strings.Contains(strings.Join(effects, ""), "queues to discard are unknown") {
 			s.t.Errorf("preview without shard 0: got %q, %v, want a warning", effects, err)
 		}
 		s.confirm(1, 1)
@@ -563,6 +571,17 @@ func TestOperatorCanRemoveOrphanedPartitionFromDrainingShard(t *testing.T) {
 		s.restart(0)
 		s.awaitProblem(`"q"`, "no such queue")
 		s.must(s.tryDrain(0, 1))
+		// A queue whose settings could discard the message must not take it over.
+		for name, edit := range discardingSettings() {
+			cfg := standard(0)
+			edit(&cfg)
+			s.declare("q", cfg)
+			s.settle()
+			s.must(s.Client(0).Delete(s.t.Context(), "q"))
+			if _, n, err := s.Shard(1).Engine.Definitions().Get("q"); n != 1 {
+				s.t.Fatalf("%s: the orphaned partition has %d messages (error %v), want 1", name, n, err)
+			}
+		}
 		s.declare("q", standard(0))
 		s.wantPlacement(0, "q", []int{0}, []int{0, 1})
 		s.must(s.Client(0).Delete(s.t.Context(), "q"))
@@ -629,5 +648,37 @@ func TestConfirmationOfASecondRestoreHoldsForAShardThatWasDown(t *testing.T) {
 		s.wantHealthy()
 		s.send(1, "q", "kept")
 		s.wantStored("q", 1, 0)
+	})
+}
+
+func TestConfirmationDiscardsOnlyWhatItsPreviewNamed(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		names := numbered("q", 12)
+		for _, name := range names {
+			s.declare(name, standard(1))
+			s.send(1, name, "a")
+		}
+		restore := s.backUp(1)
+		for _, name := range names {
+			s.must(s.Client(0).Delete(s.t.Context(), name))
+		}
+		s.replace(1, restore)
+		s.stop(0)
+		withoutHome := s.preview(1, 1)
+		s.Start(0)
+		s.settle()
+		for via := range 2 {
+			for _, preview := range []string{withoutHome, ""} {
+				_, err := s.Shard(via).Router.Confirm(s.t.Context(), 1, true, preview)
+				if _, n, _ := s.Shard(1).Engine.Definitions().Get(names[0]); n != 1 {
+					s.t.Fatalf("preview %q: the confirmation discarded a message", preview)
+				}
+				s.wantError(err, router.ErrState)
+			}
+		}
+		if effects := s.confirm(0, 1); !strings.Contains(effects, strings.Join(names, `", "`)) {
+			s.t.Errorf("the confirmation does not name every queue:\n%s", effects)
+		}
+		s.wantHealthy()
 	})
 }

@@ -24,7 +24,7 @@ const retryInterval = 250 * time.Millisecond
 
 // Options configures a Router.
 type Options struct {
-	Engine *core.Engine
+	Engine *core.Engine // must have been opened with core.Options.HoldDiscards
 	// Generation and Epoch identify the engine's term within its shard. Other shards prefer links from later terms.
 	Generation, Epoch uint32
 	// Dial connects to the listener that another shard's primary has passed to [Router.Serve].
@@ -71,6 +71,7 @@ type Router struct {
 	callers     callerSet
 	catalog     *catalog
 	identity    *identity
+	hold        discardHold
 	drainer     drainer
 	mover       mover
 	subscribers subscriberRouter
@@ -125,7 +126,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	r.producers, r.callers.links = newProducers(r), map[*link.Peer]struct{}{}
 	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
-	r.identity = newIdentity(r)
+	r.identity, r.hold.router = newIdentity(r), r
 	err := cmp.Or(r.identity.load(ctx), r.catalog.loadTombstones(ctx))
 	if err == nil {
 		err = r.shards.load(ctx)
@@ -135,6 +136,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 		return nil, fmt.Errorf("load the list of shards: %w", err)
 	}
 	r.identity.start(ctx)
+	r.hold.edit(func() { r.hold.started = true })
 	return r, nil
 }
 

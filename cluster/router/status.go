@@ -109,9 +109,9 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 		case responded:
 			s.Contents, s.Problems = &own.Contents, own.Problems
 		case s.State == Draining:
-			s.Problems = []string{fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns", s.Shard)}
+			s.Problems = []string{fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns%s", s.Shard, r.hold.note(s.Shard))}
 		case s.State == Active:
-			s.Problems = []string{fmt.Sprintf("shard %d does not respond", s.Shard)}
+			s.Problems = []string{fmt.Sprintf("shard %d does not respond%s", s.Shard, r.hold.note(s.Shard))}
 		}
 		status.Problems = append(status.Problems, s.Problems...)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -153,20 +154,23 @@ func newShardConfirmCommand(std streams, c *client) *cobra.Command {
 		Short: "Accept that a shard has lost data, and use it again",
 		Long: "A shard that returns empty or with older data, as after a restore, is suspended. It resumes by itself if you\n" +
 			"start it with its latest volumes. If those are lost, this command makes it resume with the data that it has.\n" +
-			"Without --yes, the command only says what would be lost, and exits with 2. It is safe to repeat.",
+			"Without --yes, the command only says what would be lost, and exits with 2. It is safe to repeat.\n" +
+			"If the confirmation discards the messages of deleted queues, also pass --preview with the ID that this prints.",
 		Args: cobra.ExactArgs(1),
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "accept the loss")
+	preview := cmd.Flags().String("preview", "", "with --yes, accept only the effects of the preview with this `ID`")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		shard, err := parseShard(args[0])
 		if err != nil {
 			return err
 		}
 		method, out := http.MethodGet, admin.ShardConfirmation{}
+		path := fmt.Sprint(shardsPath, "/", shard, "/confirm")
 		if *yes {
-			method = http.MethodPost
+			method, path = http.MethodPost, path+"?preview="+url.QueryEscape(*preview)
 		}
-		if err := c.do(cmd.Context(), method, fmt.Sprint(shardsPath, "/", shard, "/confirm"), nil, &out); err != nil {
+		if err := c.do(cmd.Context(), method, path, nil, &out); err != nil {
 			return err
 		}
 		for _, effect := range out.Effects {
@@ -178,7 +182,7 @@ func newShardConfirmCommand(std streams, c *client) *cobra.Command {
 		case len(out.Effects) == 0:
 			printEscaped(std.out, "shard %d is not suspended, so there is nothing to confirm\n", shard)
 		case !*yes:
-			return failf(exitUsage, "nothing was changed; pass --yes to accept the loss")
+			return failf(exitUsage, "nothing was changed; pass --yes --preview %s to accept the loss", out.Preview)
 		default:
 			printEscaped(std.out, "the loss on shard %d is confirmed\n", shard)
 		}

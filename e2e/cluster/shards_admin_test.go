@@ -133,6 +133,9 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned`, "shard", "ls")
 	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_suspended{shard="1"} 1`)
 	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
+	if _, err := runBroker(t, "shard", "confirm", "1", "--yes", "--preview", "other", "--admin", home.Addr("admin")); err == nil {
+		t.Error("a confirmation with the ID of another preview succeeded")
+	}
 	if out, err := runBroker(t, "shard", "confirm", "1", "--admin", home.Addr("admin")); err == nil || !strings.Contains(out, "are lost") {
 		t.Errorf("without --yes: got %v, want a failure that describes the loss:\n%s", err, out)
 	}

@@ -1066,6 +1066,11 @@ paths:
       x-required-role: admin
       summary: Accept that a suspended shard has lost data, and use it again
       description: The request does nothing if the shard is not suspended.
+      parameters:
+        - name: preview
+          in: query
+          description: The ID that previewShardConfirmation returned. Required if the confirmation discards messages. The response is 409 if the effects have changed.
+          schema: {type: string}
       responses: *shardConfirmation
   /api/v1/cluster/replace:
     post:
@@ -2295,6 +2300,7 @@ components:
       required: [effects]
       properties:
         effects: {type: array, items: {type: string}, description: Empty if the shard is not suspended.}
+        preview: {type: string, description: Identifies the effects. Pass it to confirmShard.}
     ShardBacklog:
       type: object
       description: The message counts of one queue on one shard.

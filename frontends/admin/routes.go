@@ -175,6 +175,8 @@ func queryParameters(action string) []string {
 	switch action {
 	case "overview", "move.list":
 		return []string{"limit"}
+	case "shard.confirm":
+		return []string{"preview"}
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":

@@ -32,8 +32,9 @@ type Shards interface {
 	Add(ctx context.Context, shard int) error
 	Drain(ctx context.Context, shard int) error
 	// Confirm returns the consequences of accepting that a suspended shard has lost data, or none if the shard is not
-	// suspended. If apply is set, it also makes the shard resume.
-	Confirm(ctx context.Context, shard int, apply bool) (effects []string, err error)
+	// suspended. If apply is set, it also makes the shard resume, provided that the consequences are those of the given
+	// preview; see ShardConfirmation.Preview.
+	Confirm(ctx context.Context, shard int, apply bool, preview string) (ShardConfirmation, error)
 	// Suspended reports whether this shard has returned empty or older. It must not block.
 	Suspended() bool
 	// Peers reports, for each other shard that is in use, whether it is reachable. It must not block.
@@ -85,6 +86,9 @@ type ShardBacklog struct {
 // ShardConfirmation describes what it means to confirm that a shard has lost data.
 type ShardConfirmation struct {
 	Effects []string `json:"effects"` // empty if the shard is not suspended
+	// Preview identifies the effects. A confirmation that passes it is refused if they have changed, and a confirmation that
+	// discards messages must pass it.
+	Preview string `json:"preview,omitempty"`
 }
 
 // AddShardRequest names the shard to add.
@@ -121,7 +125,7 @@ func (a *backend) drainShard(r *http.Request) (int, any, error) {
 func (a *backend) confirmShard(r *http.Request) (int, any, error) {
 	var out ShardConfirmation
 	_, _, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
-		out.Effects, err = s.Confirm(ctx, shard, r.Method == http.MethodPost)
+		out, err = s.Confirm(ctx, shard, r.Method == http.MethodPost, r.URL.Query().Get("preview"))
 		return err
 	})
 	return http.StatusOK, out, err

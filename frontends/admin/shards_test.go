@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
@@ -50,8 +51,10 @@ func (v shardView) Drain(_ context.Context, shard int) error {
 	return nil
 }
 
-func (v shardView) Confirm(ctx context.Context, shard int, apply bool) ([]string, error) {
-	return v.Shard(v.shard).Router.Confirm(ctx, shard, apply)
+func (v shardView) Confirm(ctx context.Context, shard int, apply bool, preview string) (admin.ShardConfirmation, error) {
+	v.changes = append(v.changes, "confirm "+preview)
+	effects, err := v.Shard(v.shard).Router.Confirm(ctx, shard, apply, preview)
+	return admin.ShardConfirmation{Effects: effects, Preview: router.PreviewID(effects)}, err
 }
 
 func (v shardView) Suspended() bool { return v.Shard(v.shard).Router.Suspended() != nil }
@@ -123,6 +126,7 @@ func TestSuspendedShardReportsPartialCountsUntilItIsConfirmed(t *testing.T) {
 	c.Stop(0)
 	c.Start(1)
 	n := serve(t, c.Shard(1).Engine, func(o *admin.Options) { o.Shard, o.Shards = 1, shardView{c, 1} })
+	query := ""
 	for _, step := range []struct {
 		method    string
 		suspended bool
@@ -130,10 +134,14 @@ func TestSuspendedShardReportsPartialCountsUntilItIsConfirmed(t *testing.T) {
 		var q admin.Queue
 		var out admin.ShardConfirmation
 		n.want(200, "GET", "/api/v1/queues/q", "", &q)
-		n.want(200, step.method, "/api/v1/shards/1/confirm", "", &out)
+		n.want(200, step.method, "/api/v1/shards/1/confirm"+query, "", &out)
+		query = "?preview=" + out.Preview
 		if q.Stats.Partial != step.suspended || (len(out.Effects) > 0) != step.suspended {
 			t.Errorf("%+v: got partial = %v and the effects %q", step, q.Stats.Partial, out.Effects)
 		}
+	}
+	if c.changes[1] == "confirm " {
+		t.Error("the confirmation did not carry the ID of its preview")
 	}
 }
 

@@ -116,12 +116,13 @@ func (a shardAdmin) Drain(ctx context.Context, shard int) error {
 	return a.change(ctx, shard, (*router.Router).Drain)
 }
 
-func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool) (effects []string, err error) {
+func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool, preview string) (out admin.ShardConfirmation, err error) {
 	err = a.change(ctx, shard, func(r *router.Router, ctx context.Context, shard int) (err error) {
-		effects, err = r.Confirm(ctx, shard, apply)
+		out.Effects, err = r.Confirm(ctx, shard, apply, preview)
 		return err
 	})
-	return effects, err
+	out.Preview = router.PreviewID(out.Effects)
+	return out, err
 }
 
 func (a shardAdmin) Suspended() bool {

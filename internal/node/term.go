@@ -38,6 +38,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
+	o.HoldDiscards = n.replica != nil // until the router knows that the queue settings are current
 	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
 	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
 	o.Configured = n.queues.review

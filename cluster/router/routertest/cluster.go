@@ -103,7 +103,7 @@ func (c *Cluster) Start(shard int) {
 	})
 	c.check(err)
 	s.db, s.Epoch = db, s.Epoch+1
-	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Shard: shard}
+	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Shard: shard, HoldDiscards: true}
 	for _, f := range c.tune {
 		f(&o)
 	}

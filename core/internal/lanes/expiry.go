@@ -30,8 +30,9 @@ func (e *entry) times() Times {
 
 // Expiry decides when the messages of a queue expire.
 type Expiry struct {
-	Config *settings.QueueConfig
-	Clock  *clock.Clock
+	Config  *settings.QueueConfig
+	Clock   *clock.Clock
+	ttlOnly bool // see Set.DiscardsHeld
 }
 
 // At returns when a message exceeds its TTL or the queue's retention period, or 0 if it never does.
@@ -54,6 +55,9 @@ func (x Expiry) Reason(t Times) discard.Reason {
 func (x Expiry) ttlEnd(t Times) int64 { return x.Clock.Deadline(t.EnqueuedAt, t.ExpiresAt) }
 
 func (x Expiry) retentionEnd(t Times) int64 {
+	if x.ttlOnly {
+		return 0
+	}
 	end := t.RetentionEnd(x.Config)
 	if end == 0 || x.Config.Retention == settings.RetentionImmediate {
 		return end
@@ -75,7 +79,7 @@ func (t Times) RetentionEnd(cfg *settings.QueueConfig) int64 {
 }
 
 // Expiry returns the queue's rules for expiry.
-func (ls *Set) Expiry() Expiry { return Expiry{ls.Config, ls.clock} }
+func (ls *Set) Expiry() Expiry { return Expiry{ls.Config, ls.clock, ls.DiscardsHeld} }
 
 // uncachedHead describes the message at which a lane's next page starts. It is kept after an eviction, so that an expiry scan
 // need not read the message again. It is valid only while seq equals the lane's read position.

@@ -31,6 +31,7 @@ type Set struct {
 	DurableTail    change.Seq             // newest durable message; later ones are invisible to receives
 	lastWasDelayed bool                   // the last message taken came from the delayed lane
 	Closed         bool                   // the queue was deleted or evicted
+	DiscardsHeld   bool                   // Config may be outdated, so it must not discard messages
 
 	// unattended marks which messages with a time to live of zero (TTLImmediate) have expired: those with this Seq or a
 	// lower one. Such a message expires unless a consumer is ready for it. So whenever the queue finds that no consumer

@@ -48,12 +48,13 @@ const add = (shard, refresh) => dialog({
 
 async function confirm(shard, refresh) {
   const route = path('shards', shard, 'confirm');
-  const about = await get(route).then(({ effects }) => `${effects.join('; ')}. This cannot be undone.`, (e) => e.message);
+  const { effects, preview = '', error } = await get(route).catch((e) => ({ error: e.message }));
+  const about = error ?? `${effects.join('; ')}. This cannot be undone.`;
   dialog({
     title: `Confirm the loss on shard ${shard}`, label: 'Confirm loss', danger: true, typed: String(shard), about,
-    command: () => `${cli('shard confirm', [String(shard)])} --yes`,
+    command: () => `${cli('shard confirm', [String(shard)])} --yes${preview && ` --preview ${preview}`}`,
     async run() {
-      await request('POST', route);
+      await request('POST', `${route}?preview=${preview}`);
       refresh();
     },
   });

@@ -1,0 +1,90 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/leasemq/broker/core"
+)
+
+// discardHold keeps this shard's queue settings from discarding messages while another shard may have newer ones. See
+// core.Definitions.HoldDiscards and ADR 23.
+type discardHold struct {
+	router *Router
+
+	mu       sync.Mutex
+	started  bool     // Open has loaded the state that the decision depends on
+	released bool     // the settings are known to be current
+	source   *inbound // the open link on which the home shard has sent every definition; may be nil
+}
+
+// edit runs f under the lock, and then starts or ends the hold.
+func (h *discardHold) edit(f func()) {
+	r := h.router
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	f()
+	was := h.released
+	h.released = h.started && r.Suspended() == nil && (h.source != nil || r.isHome() && h.catalogChecked())
+	if h.released == was {
+		return
+	}
+	r.definitions.HoldDiscards(!h.released)
+	if h.released && r.isHome() {
+		for _, p := range r.peers.all() {
+			poke(p.copier.wake)
+		}
+	}
+}
+
+// update starts or ends the hold after the state of the router has changed.
+func (h *discardHold) update() { h.edit(func() {}) }
+
+// catalogChecked reports whether the home shard has taken back the definitions that it may have lost. One other shard is
+// enough to reveal a loss. After a loss, any of them may have the latest definition.
+func (h *discardHold) catalogChecked() bool {
+	r, some, all := h.router, false, true
+	for shard, p := range r.peers.all() {
+		if r.shards.state(shard).inUse() {
+			synced := p.copier.synced.Load()
+			some, all = some || synced, all && synced
+		}
+	}
+	if !r.identity.recovering() {
+		return some || all
+	}
+	if all {
+		r.identity.edit(func() { r.identity.state.Recovering = false })
+	}
+	return all
+}
+
+func (h *discardHold) active() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !h.released
+}
+
+// linkClosed starts the hold if the home shard's changes can no longer arrive.
+func (h *discardHold) linkClosed(s *inbound) {
+	h.edit(func() {
+		if h.source == s {
+			h.source = nil
+		}
+	})
+}
+
+// note returns a clause to add to the report that a shard does not respond, or "" if that does not cause a hold here.
+func (h *discardHold) note(shard int) string {
+	if r := h.router; h.active() && (r.isHome() || shard == core.HomeShard) {
+		return fmt.Sprintf("; it may have newer queue settings, so retention and drop-oldest limits are paused on shard %d", r.shard)
+	}
+	return ""
+}
+
+func serveCatalogCurrent(_ context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
+	h := &s.router.hold
+	h.edit(func() { h.source = s })
+	return none{}, nil
+}
