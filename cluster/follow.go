@@ -51,8 +51,6 @@ func (m *Member) follow(ctx context.Context) error {
 		switch {
 		case m.failover.remaining() > 0:
 			// A record arrived at the last moment and extended the deadline. The primary is alive, so keep following.
-		case m.primaryAwaitsLog():
-			m.failover.expireIn(m.o.Lease / retryDivisor)
 		case postponedAt != at && m.degraded():
 			postponedAt = at
 			m.failover.expireIn(degradedDelayLeases * m.o.Lease)
@@ -69,6 +67,9 @@ func (m *Member) tail(ctx context.Context) error {
 	var watch sync.WaitGroup
 	watch.Go(func() {
 		m.failover.wait(tailing.Done())
+		for m.primaryAwaitsLog() && wait.For(tailing.Done(), m.o.Lease/retryDivisor) {
+			m.failover.wait(tailing.Done())
+		}
 		cancel()
 	})
 	defer watch.Wait()

@@ -60,7 +60,7 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 			stopping = nil
 			cancel()
 		case err := <-returned:
-			if l.failure() != nil { // Lead has returned because of that
+			if l.failure() != nil { // the end of the lease has made Lead return
 				returned <- err
 				return m.endLease(l, returned, h, nil)
 			}

@@ -136,9 +136,13 @@ func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Loa
 // that record was sent.
 func (l *Lease) extendLocked(seq uint64, sent time.Duration) {
 	l.ackedAt = l.member.clock()
-	if l.err == nil && !l.leaving {
+	switch held, valid := l.ackedAt+l.member.grace(), sent+l.member.validity(); {
+	case l.err != nil || l.leaving:
+	case l.storeBehind(l.ackedAt):
+		l.setExpiryLocked(held, valid, 0)
+	default:
 		l.renewedBy = seq
-		l.setExpiryLocked(l.ackedAt+l.member.grace(), sent+l.member.validity(), sent+l.member.leaseShare(l.member.o.coverPerMille))
+		l.setExpiryLocked(held, valid, sent+l.member.leaseShare(l.member.o.coverPerMille))
 	}
 }
 

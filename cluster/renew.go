@@ -46,9 +46,20 @@ func (l *Lease) renew() {
 
 // storeStalled reports whether the member has been applying one record for half a lease. The primary then stops renewing
 // its lease, so that a standby takes over. Until then it continues, because the stall may be short or affect all nodes.
-func (l *Lease) storeStalled(now time.Duration) bool {
-	since := time.Duration(l.applyingSince.Load())
-	return since != 0 && now-since > l.member.o.Lease/2
+func (l *Lease) storeStalled(now time.Duration) bool { return l.applyTime(now) > l.member.o.Lease/2 }
+
+// storeBehind reports whether the member has been applying one record for longer than the cover. Responses then wait,
+// because a core that acknowledges writes before their commit could not pass them to the log.
+func (l *Lease) storeBehind(now time.Duration) bool {
+	return l.applyTime(now) > l.member.leaseShare(coverPerMille)
+}
+
+// applyTime returns how long the member has been applying its current record, or 0.
+func (l *Lease) applyTime(now time.Duration) time.Duration {
+	if since := time.Duration(l.applyingSince.Load()); since != 0 {
+		return now - since
+	}
+	return 0
 }
 
 // heartbeatIfDue sends a heartbeat record, unless another record renews the lease. It returns when to call it again.
@@ -60,7 +71,7 @@ func (l *Lease) heartbeatIfDue(now time.Duration) (next time.Duration) {
 	switch {
 	case next > 0 && !awaited:
 		return next
-	case !l.idle() || l.storeStalled(now):
+	case !l.idle(), l.storeStalled(now), next > 0 && l.storeBehind(now):
 		return every / 4
 	case !l.sendMu.tryLock():
 		return heartbeatRetry

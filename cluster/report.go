@@ -111,16 +111,19 @@ func (m *Member) isStopping(node string) bool {
 }
 
 // primaryAwaitsLog reports whether the primary is alive, and silent only because a log that elects its leader has stalled.
-// A takeover would have to wait for the same log, and then disconnect every client. The primary's grace period bounds the
-// delay.
+// A takeover would have to wait for the same log, and then disconnect every client. A primary that makes no progress gives
+// up after its grace period.
 func (m *Member) primaryAwaitsLog() bool {
 	if _, elects := m.o.Log.(LeaderMover); !elects {
 		return false // the primary may be the only node that cannot reach the log
 	}
-	at := m.chain.At()
+	epoch := m.failover.coveredEpoch.Load()
+	if epoch == 0 || epoch == m.failover.suspected.Load() {
+		return false
+	}
 	for _, h := range m.peerReports() {
-		if h.AwaitsLog && h.Generation == at.Generation && h.Epoch >= at.Epoch && m.clock()-h.last < m.o.Lease/2 {
-			return !m.vacant()
+		if h.AwaitsLog && h.Generation == m.o.Log.Generation() && h.Epoch >= epoch && m.clock()-h.last < m.o.Lease/2 {
+			return true
 		}
 	}
 	return false

@@ -246,6 +246,12 @@ func (l *Log) handleProbe(n uint64, err error) {
 //   - If the record differs, the append fails with the given error.
 //   - If the record cannot be read, r stays pending, and the result is false.
 func (l *Log) resolveConflict(r *pendingAppend, wrong error) bool {
+	l.mu.Lock()
+	pending := slices.Contains(l.appends, r)
+	l.mu.Unlock()
+	if !pending {
+		return true
+	}
 	// A short timeout skips a replica that does not respond. It grows, in case the link is slow.
 	ctx, cancel := context.WithTimeout(context.Background(), min(moveTryWait<<min(r.reads, 5), l.o.AckTimeout/2))
 	defer cancel()
