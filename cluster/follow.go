@@ -105,7 +105,7 @@ func (m *Member) recordActivity(s *Step) {
 	case vacant && s.Epoch.Node == m.o.Node:
 		m.failover.expireIn(0)
 	case vacant && s.Epoch.Node == "":
-		m.failover.expireIn(m.failover.jitter)
+		m.failover.expireIn(m.failover.jitter + m.handoverDelay())
 	default:
 		m.failover.restart()
 	}

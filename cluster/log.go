@@ -65,9 +65,11 @@ type LeaderMover interface {
 	// Leading returns a channel that signals repeatedly for as long as this node is the log leader. An implementation
 	// that has no such signal may return a nil channel.
 	Leading() <-chan struct{}
-	// MoveLeader moves leadership away from a node and waits for the new leader. Concurrent appends may be
+	// NextLeader chooses a node that could replace the current leader and is not among those to avoid. It fails if there is none.
+	NextLeader(ctx context.Context, from string, avoid []string) (node string, err error)
+	// MoveLeader moves leadership from one node to another and waits for the new leader. Concurrent appends may be
 	// rejected.
-	MoveLeader(ctx context.Context, from string) error
+	MoveLeader(ctx context.Context, from, to string) error
 }
 
 // Errors returned by a Log.

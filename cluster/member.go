@@ -50,7 +50,7 @@ const (
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
 	jitterDivisor       = 8    // a standby delays its takeover by Options.Rank * Lease/8
-	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
+	moveLeaderDivisor   = 2    // moving the log leader times out after Lease/2
 	retryDivisor        = 8    // failed operations are retried after Lease/8
 	degradedDelayLeases = 2    // a degraded node waits an extra 2 * Lease before taking over
 )
@@ -99,6 +99,9 @@ type Options struct {
 	// Degraded, if set, reports whether this node is impaired, for example by a full disk. A degraded standby
 	// is promoted only as a last resort, and a degraded primary hands over to a healthy standby.
 	Degraded func() bool
+	// Unfit, if set, returns the nodes that are not Fit, which may include this one and witnesses. It must not block.
+	// Fitness never delays a failover.
+	Unfit func() map[string]Fitness
 	// Instance distinguishes this process from earlier runs of the node. It defaults to a random value.
 	Instance [16]byte
 	// Clock measures elapsed time for the lease. It must keep counting while the machine is suspended, as the default
@@ -144,6 +147,7 @@ type Member struct {
 	lease    atomic.Pointer[Lease]
 	handover chan handover
 	appends  appendMeter
+	lag      lagTracker
 
 	applied atomic.Uint64 // highest log sequence number applied or skipped
 	// stored is the highest log sequence number written to the store. The write may not have been synced to disk yet.
@@ -249,6 +253,7 @@ func (m *Member) Run(ctx context.Context) error {
 	}
 	m.failover.restart()
 	if info, err := m.o.Log.Info(ctx); err == nil {
+		m.lag.mark(m.clock(), info.Last)
 		m.maxUnsyncedBytes = max(maxUnsynced, int(info.MaxBytes/maxSamples))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
 			m.failover.expireIn(m.failover.jitter) // the log is new, so there is no earlier primary whose lease must expire

@@ -358,7 +358,9 @@ func (l *movingLog) Leader(context.Context) (string, error) {
 
 func (l *movingLog) Leading() <-chan struct{} { return l.leading }
 
-func (l *movingLog) MoveLeader(_ context.Context, from string) error {
+func (*movingLog) NextLeader(context.Context, string, []string) (string, error) { return "other", nil }
+
+func (l *movingLog) MoveLeader(_ context.Context, from, _ string) error {
 	if from != l.leader {
 		return fmt.Errorf("%s is not the log leader", from)
 	}
@@ -543,9 +545,11 @@ type deposedLog struct {
 	stale *atomic.Bool
 }
 
-func (deposedLog) Leader(context.Context) (string, error)   { return "", nil }
-func (deposedLog) Leading() <-chan struct{}                 { return nil }
-func (deposedLog) MoveLeader(context.Context, string) error { return nil }
+func (deposedLog) Leader(context.Context) (string, error)           { return "", nil }
+func (deposedLog) Leading() <-chan struct{}                         { return nil }
+func (deposedLog) MoveLeader(context.Context, string, string) error { return nil }
+
+func (deposedLog) NextLeader(context.Context, string, []string) (string, error) { return "", nil }
 
 func (l deposedLog) Append(prev uint64, data []byte, done func(uint64, error)) {
 	if l.stale.Load() {

@@ -22,6 +22,7 @@ type Report struct {
 	// snapshot needs them to catch up.
 	Pinned   *uint64
 	Stopping bool // the node is shutting down
+	Behind   bool // see Member.Lag
 	Degraded bool // see Options.Degraded
 	Primary  bool // the node holds a lease
 	// AwaitsLog means that the primary has been waiting unusually long for the log to acknowledge a record.
@@ -76,6 +77,7 @@ func (m *Member) HandleReport(r Report) {
 		m.reports[r.Node] = h
 	}
 	m.reportsMu.Unlock()
+	m.trackLag(r)
 	if r.Stopping {
 		select {
 		case m.peerStopping <- struct{}{}:
@@ -168,6 +170,8 @@ func (m *Member) report(stopping bool) {
 	}
 	l := m.lease.Load()
 	r.Degraded, r.Primary, r.AwaitsLog = m.degraded(), l != nil, l != nil && l.awaitsLog()
+	m.trackLag(r)
+	_, r.Behind = m.Lag()
 	m.o.Broadcast(r)
 }
 

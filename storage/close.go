@@ -17,6 +17,14 @@ func (d *DB) Stalled() time.Duration {
 	return d.pipe.waiting()
 }
 
+// DiskStall returns the age of a WAL fsync that has not returned, or 0 if there is none.
+func (d *DB) DiskStall() time.Duration {
+	if began := d.guard.syncBegan.Load(); began != nil {
+		return time.Since(*began)
+	}
+	return 0
+}
+
 // BeginShutdown signals that the process is about to exit. It may be called at any time.
 //
 // From then on, a commit that stalls for a few seconds (closeDrainWait) marks the database as failed, so that the

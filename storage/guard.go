@@ -42,10 +42,11 @@ type guardFS struct {
 	blocked   chan struct{} // closed when a goroutine may be stuck, so that Open and Close stop waiting
 	once      sync.Once     // ensures that g.blocked is closed only once
 
-	tracker  syncTracker
-	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files; nil if they are not extended
-	logSyncs atomic.Uint64
-	waits    atomic.Uint64 // writes that ran out of space
+	tracker   syncTracker
+	zeros     []byte                    // a buffer of logAheadBytes zeros, used to extend WAL files; nil if they are not extended
+	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
+	logSyncs  atomic.Uint64
+	waits     atomic.Uint64 // writes that ran out of space
 
 	// Pebble retries a failed flush or compaction immediately, which can become a busy loop. These flags are set after
 	// a failure, and make the next attempt sleep before it creates its output file.
@@ -305,7 +306,10 @@ func (f *guardedFile) SyncData() error {
 		return f.synced(f.File.SyncData())
 	}
 	start := time.Now()
-	if err := f.synced(f.File.SyncData()); err != nil {
+	f.guard.syncBegan.Store(&start)
+	err := f.File.SyncData()
+	f.guard.syncBegan.CompareAndSwap(&start, nil)
+	if err := f.synced(err); err != nil {
 		return err
 	}
 	f.guard.logSyncs.Add(1)

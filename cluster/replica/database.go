@@ -53,6 +53,8 @@ type databaseBackend struct {
 	address string // names the database without its password
 	members *membership
 	latest  atomic.Pointer[databaseLog] // nil until a log is open
+
+	onCommit func(took time.Duration)
 }
 
 func (b *databaseBackend) options() sqllog.Options {
@@ -89,7 +91,7 @@ func (b *databaseBackend) open(ctx context.Context, generation uint32, replaceEa
 	if err != nil {
 		return nil, err
 	}
-	log := &databaseLog{Log: opened, name: o.Driver.Name()}
+	log := &databaseLog{Log: opened, name: o.Driver.Name(), onCommit: b.onCommit}
 	b.latest.Store(log)
 	return log, nil
 }
@@ -133,6 +135,19 @@ type databaseLog struct {
 	*sqllog.Log
 	name    string
 	offline atomic.Bool // the latest call to State failed
+
+	onCommit func(took time.Duration)
+}
+
+// Append appends a record and measures how long its commit takes.
+func (l *databaseLog) Append(prev uint64, data []byte, done func(uint64, error)) {
+	began := time.Now()
+	l.Log.Append(prev, data, func(seq uint64, err error) {
+		done(seq, err)
+		if err == nil {
+			l.onCommit(time.Since(began))
+		}
+	})
 }
 
 // Tail follows the log. A broker that is paused or cut off from the network can miss a reseed and keep reading the

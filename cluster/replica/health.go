@@ -21,6 +21,9 @@ import (
 // that cache. The interval is doubled while the cluster is healthy.
 const monitorInterval = time.Second
 
+// maxDiskWait is how long a write or fsync may take before the node counts as faulty.
+const maxDiskWait = 3 * time.Second
+
 // monitor runs until ctx is canceled. It refreshes the cached status, and announces any fault of this node by gossip.
 //
 // If this node is new and its peers use another log backend, monitor shuts the node down and returns the reason. It
@@ -76,7 +79,7 @@ func quorumFull(nodes []status.Node) bool {
 
 // Ready is the readiness check. It does not block. On success, it describes the node's role and the cluster's
 // redundancy. It fails if:
-//   - The node has a fault.
+//   - The node has a fault, such as a stalled disk or a store that is too far behind to take over promptly.
 //   - The node is a broker that can neither serve nor relay clients.
 //   - The node is a standby or witness whose log replica is not up to date. This keeps a rolling restart from
 //     stopping the next node before this replica can help form a quorum.
@@ -116,18 +119,42 @@ func (r *Replica) fault(role peers.Role) string {
 			return err.Error()
 		}
 	}
+	if r.DiskStall() > maxDiskWait {
+		return "this node's disk is stalled: a write or fsync has not returned"
+	}
 	if activity, log := r.activity.Load().(string), r.logWarning(); activity != "" || log != "" {
 		return strings.Trim(activity+"; "+log, "; ")
 	}
 	switch member := r.member.Load(); {
 	case role == peers.RoleStarting:
 		return "opening the store"
+	case r.paused(role):
+		return "the primary is paused until the log acknowledges its writes"
 	case role == peers.RoleStandby && member != nil && member.SinceLastRecord() > r.opts.Lease:
 		return "no contact with a primary: it is down, the log has no quorum, or this node is cut off"
 	}
 	_, reason := r.relayState()
+	if _, behind := r.lag(role); behind && reason == "" {
+		return "catching up with the log: the store's lag is too large to take over promptly"
+	}
 	return reason
 }
+
+// paused reports whether this node, which has the given role, still has the primary's clients but no valid lease.
+func (r *Replica) paused(role peers.Role) bool {
+	return role == peers.RoleStandby && r.members.leading.Load() != 0
+}
+
+// lag returns the result of cluster.Member.Lag if this node is a standby.
+func (r *Replica) lag(role peers.Role) (lag time.Duration, behind bool) {
+	if member := r.member.Load(); member != nil && role == peers.RoleStandby {
+		return member.Lag()
+	}
+	return 0, false
+}
+
+// DiskStall returns the age of the oldest write or fsync that has not returned, or 0. It also works on a witness.
+func (r *Replica) DiskStall() time.Duration { return r.speed.diskStall() }
 
 // storeState returns this node's value of status.Node.Store.
 func (r *Replica) storeState() string {
@@ -146,8 +173,11 @@ func (r *Replica) storeState() string {
 
 // quarantined returns the number of stores and logs that were moved aside and that no operator has removed.
 func (r *Replica) quarantined() int {
-	entries, _ := os.ReadDir(filepath.Join(r.opts.Dir, quarantineDir)) // the directory usually does not exist
-	return len(entries)
+	if r.DiskStall() < statusTimeout { // otherwise, reading could hang
+		entries, _ := os.ReadDir(filepath.Join(r.opts.Dir, quarantineDir)) // the directory usually does not exist
+		r.inQuarantine.Store(int64(len(entries)))
+	}
+	return int(r.inQuarantine.Load())
 }
 
 // assess derives st.Problems and st.FailuresTolerated from the other fields. Pass true for database if an SQL
@@ -167,6 +197,8 @@ func assess(st *status.Cluster, database bool) {
 			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")
 		case n.Discovered:
 			st.Problems = append(st.Problems, n.Node+" has been found, but cannot be queried until this node has joined")
+		case n.Delayed:
+			st.Problems = append(st.Problems, n.Node+" is running, but responds slowly")
 		case !n.Reachable && n.Faulty:
 			// n.Warning is the last fault that the node announced by gossip. It may be outdated, because the node may
 			// have crashed since then.

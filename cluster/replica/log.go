@@ -30,7 +30,7 @@ const (
 
 // logClient owns the NATS connections, the embedded log server and the log that is currently open.
 //
-// Any goroutine may call the methods updateRoutes, problem, status and awaitSuperseded. Only the goroutine of
+// Any goroutine may call the methods updateRoutes, problem, ping, status and awaitSuperseded. Only the goroutine of
 // [Replica.Run] calls the others.
 type logClient struct {
 	opts   *Options
@@ -210,6 +210,20 @@ func (l *logClient) status(ctx context.Context) status.Log {
 		return status.Log{Durability: durability}
 	}
 	return status.Log{Leader: s.Leader, Durability: durability, First: s.First, Last: s.Last, Bytes: s.Bytes, MaxBytes: s.MaxBytes}
+}
+
+// ping makes one round trip to the database or the NATS server.
+func (l *logClient) ping(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	switch {
+	case l.current.Load() == nil:
+		return errNotJoined
+	case l.database != nil:
+		_, err := l.database.latest.Load().Now(ctx)
+		return err
+	}
+	return l.conn.FlushWithContext(ctx)
 }
 
 // checkDiskSpace warns if the log could outgrow the disk.

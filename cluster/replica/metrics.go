@@ -1,9 +1,13 @@
 package replica
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Collect emits the broker_cluster_* metrics. Which metrics it emits depends on the node's role and state.
@@ -23,14 +27,15 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	if member := r.member.Load(); member != nil {
 		emit("broker_cluster_appended_bytes_total", "Bytes of changes that this node has sent to the log.", counter, float64(member.AppendedBytes()))
 	}
-	flag("broker_cluster_primary", "1 while this node is the primary.", leading != 0)
+	primary := r.role() == peers.RolePrimary
+	flag("broker_cluster_primary", "1 while this node is the primary.", primary)
 	emit("broker_cluster_epoch", "Latest epoch known to this node, or 0.", gauge, float64(epoch))
 	if !r.opts.Witness {
 		flag("broker_cluster_async", "1 if writes are acknowledged before they are replicated and may be lost.", r.opts.async())
 		flag("broker_cluster_store_damaged", "1 until this node's damaged store has been replaced.", r.storeState() == "damaged")
 		flag("broker_cluster_store_diverged", "1 while this node is halted because its store conflicts with the log.", r.diverged.Load())
 		state, _ := r.relayState()
-		flag("broker_cluster_primary_reachable", "1 if this broker is the primary or its relay reaches the primary.", leading != 0 || state == relayOK)
+		flag("broker_cluster_primary_reachable", "1 if this broker is the primary or its relay reaches the primary.", primary || state == relayOK)
 	}
 	st := r.latest.Load()
 	emit("broker_cluster_problems", "Problems that 'broker cluster status' reports on this node.", gauge, float64(len(st.Problems)))
@@ -44,6 +49,10 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	for _, n := range st.Nodes {
 		ch <- prometheus.MustNewConstMetric(offset, gauge, float64(n.ClockOffset)/1000, n.Node)
 	}
+	collectSpeed(ch, st.Nodes)
+	if r.log.database != nil {
+		emit("broker_cluster_database_commit_seconds", "Shortest recent commit of the primary to the database.", gauge, st.Log.Commit/1000)
+	}
 	if log := r.log.current.Load(); log != nil {
 		flag("broker_cluster_log_unsynced", "1 if a log server acknowledges writes before fsync.", log.Durability() == jetstream.Unsynced)
 	}
@@ -52,6 +61,27 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	emit("broker_cluster_relayed_total", "Client connections relayed to the primary.", counter, float64(c.Relayed))
 	emit("broker_cluster_relay_refused_total", "Connections refused at the relay's connection limit.", counter, float64(c.Refused))
 	emit("broker_cluster_relay_dropped_total", "Connections dropped because no primary was reachable.", counter, float64(c.Unserved))
+}
+
+func collectSpeed(ch chan<- prometheus.Metric, nodes []status.Node) {
+	const gauge = prometheus.GaugeValue
+	trip := prometheus.NewDesc("broker_cluster_round_trip_seconds", "Shortest recent round trip from a node to the log.", []string{"member"}, nil)
+	loss := prometheus.NewDesc("broker_cluster_packet_loss_ratio", "Share of a node's recent probes that were lost.", []string{"member"}, nil)
+	fsync := prometheus.NewDesc("broker_cluster_fsync_seconds", "Shortest recent fsync of a node, or the age of one that has not returned.", []string{"member"}, nil)
+	lag := prometheus.NewDesc("broker_cluster_lag_seconds", "How far a node's store is behind the primary's.", []string{"member"}, nil)
+	slow := prometheus.NewDesc("broker_cluster_slow", "1 while a node is slow because of its disk, network or lag.", []string{"member", "part"}, nil)
+	for _, n := range nodes {
+		if !n.Reachable {
+			continue
+		}
+		ch <- prometheus.MustNewConstMetric(trip, gauge, n.RoundTrip/1000, n.Node)
+		ch <- prometheus.MustNewConstMetric(loss, gauge, n.Loss, n.Node)
+		ch <- prometheus.MustNewConstMetric(fsync, gauge, n.Fsync/1000, n.Node)
+		ch <- prometheus.MustNewConstMetric(lag, gauge, float64(n.LagTime)/1000, n.Node)
+		for _, part := range []string{slowDisk, slowNetwork, slowLag} {
+			ch <- prometheus.MustNewConstMetric(slow, gauge, oneIf(slices.Contains(n.Slow, part)), n.Node, part)
+		}
+	}
 }
 
 func oneIf(on bool) float64 {

@@ -104,6 +104,8 @@ type Storage interface {
 	Verify(ctx context.Context, dir string) error
 	// DiskFull reports whether the disk is nearly full.
 	DiskFull() bool
+	// DiskStall returns the age of an fsync of the store that has not returned, or 0.
+	DiskStall() time.Duration
 	// HasRoom reports whether the disk has enough space left to write to it at all. Set resuming to ask for more
 	// proof after writing has stopped for lack of space.
 	HasRoom(resuming bool) bool

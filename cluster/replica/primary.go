@@ -103,7 +103,7 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 	if err := r.checkOwnShard(to); err != nil {
 		return err
 	}
-	all, err := r.peerStatuses(ctx)
+	all, err := r.awaitSuccessor(ctx, to)
 	if err != nil {
 		return err
 	}
@@ -127,6 +127,32 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 		return r.handover(ctx, to)
 	}
 	return r.peers.Load().Handover(ctx, primary, to)
+}
+
+// catchUpTimeout is how long a handover waits for a standby that is behind.
+const catchUpTimeout = 5 * time.Second
+
+// awaitSuccessor returns the nodes' statuses. It waits, and then fails, if the named standby is too far behind to take over
+// promptly. If the name is empty, it does so if all standbys are.
+func (r *Replica) awaitSuccessor(ctx context.Context, to string) ([]peers.Status, error) {
+	for deadline := time.Now().Add(catchUpTimeout); ; {
+		all, err := r.peerStatuses(ctx)
+		behind := ""
+		for _, s := range all {
+			if s.Role == peers.RoleStandby && (to == "" || s.Node == to) {
+				if !s.Behind {
+					return all, nil
+				}
+				behind = s.Node
+			}
+		}
+		if behind == "" {
+			return all, err
+		}
+		if time.Now().After(deadline) || !wait.For(ctx.Done(), retryInterval) {
+			return nil, fmt.Errorf("%w: %s is still catching up with the log; try again when it is ready", ErrState, behind)
+		}
+	}
 }
 
 // handover transfers the primary role from this node to the named standby, or to any standby if none is named.

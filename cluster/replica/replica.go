@@ -59,10 +59,13 @@ type Replica struct {
 	log       *logClient
 	relay     *clientRelay
 	shards    *shardDialer
+	speed     *speedMonitor
 
 	clocks   wallClocks
 	latest   atomic.Pointer[status.Cluster] // the most recent result of Status, for readiness and metrics
 	diverged atomic.Bool                    // set while the node is halted because its store conflicts with the log
+
+	inQuarantine atomic.Int64 // the latest result of quarantined
 
 	endpoint atomic.Uint64 // the latest term's generation and epoch, in the high and low 32 bits
 
@@ -111,12 +114,13 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		r.relay.close()
 		return nil, err
 	}
+	r.speed = newSpeedMonitor(&o, r.members)
 	r.log = &logClient{opts: &o, meta: r.meta}
 	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now(), latest: &r.latest}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
 	} else if driver, url := o.database(); driver != nil {
-		r.log.database = &databaseBackend{opts: &o, members: r.members}
+		r.log.database = &databaseBackend{opts: &o, members: r.members, onCommit: r.speed.observeCommit}
 		r.log.database.address, _ = driver.Address(url) // an invalid URL is reported when the log opens
 	}
 	r.members.gossip.Serve(r.admission.serve)
@@ -144,6 +148,7 @@ func (r *Replica) Run(ctx context.Context) error {
 			r.opts.Host.Shutdown()
 		}
 	})
+	watcher.Go(func() { r.speed.run(watchCtx, r.log.ping) })
 	watcher.Go(func() { r.shards.watch(watchCtx, r.members.gossip) })
 	for _, name := range r.opts.HomeListeners {
 		watcher.Go(func() { r.relay.forward(watchCtx, r.shards.home, name) })
@@ -317,7 +322,7 @@ func (r *Replica) follow(ctx context.Context) error {
 		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load().backendLog, Store: store, Sync: mode,
 		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger, ThrottleBytes: o.ThrottleBytes,
 		TrimAfter: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Pinned: r.peerServer.Pinned,
-		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull, Removed: r.members.isRemoved,
+		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull, Unfit: r.speed.unfit, Removed: r.members.isRemoved,
 		Lead: func(termCtx context.Context, lease *cluster.Lease) error { return r.lead(ctx, termCtx, lease) },
 	})
 	if err != nil {

@@ -114,7 +114,7 @@ func checkRemove(st *status.Cluster, name string) (successor string, err error) 
 		switch {
 		case n.Node == name:
 			target = n
-		case !n.Reachable, n.Node != st.Primary && (n.Faulty || n.Role != string(peers.RoleStandby)):
+		case !n.Reachable, n.Delayed, n.Node != st.Primary && (n.Faulty || n.Role != string(peers.RoleStandby)):
 		case best.Node == "" || n.Lag < best.Lag:
 			best = n
 		}

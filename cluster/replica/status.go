@@ -22,6 +22,9 @@ import (
 // because operators need the status quickly during an outage.
 const statusTimeout = time.Second
 
+// rolePaused is the role that the status shows for a primary that is waiting for the log.
+const rolePaused = "paused"
+
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
 
 func followsLog(s peers.Status) bool {
@@ -55,11 +58,16 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	byName := r.members.fallbackStatuses()
 	var primaryApplied uint64
 	for _, s := range responses {
-		byName[s.Node] = status.Node{
+		n := status.Node{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
 			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, DiskFull: s.DiskFull, Digests: s.Digests, Secrets: s.Secrets,
 		}
+		n.LagTime = s.LagMS
+		if s.Behind {
+			n.Slow = []string{slowLag}
+		}
+		byName[s.Node] = n
 		if i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
 		}
@@ -78,6 +86,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
 		st.Role = string(peers.RoleStandby) // another node became the primary during the query
 	}
+	r.includeSlowNodes(&st, byName, responses)
 	names := slices.Sorted(maps.Keys(byName))
 	for _, f := range responses[0].Features {
 		if peers.Supported(responses, f, names...) {
@@ -86,13 +95,18 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	}
 	for _, name := range names {
 		n := byName[name]
-		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
+		if n.Role != string(peers.RoleWitness) && n.Reachable && !n.Delayed && n.Applied < primaryApplied {
 			n.Lag = primaryApplied - n.Applied
 		}
 		n.LogMember = recovery.FindMember(r.meta.get().Log, name).Node != ""
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
+	external := ""
+	if !r.opts.embeddedLog() {
+		external = r.opts.backendName()
+	}
+	assessSpeed(&st, r.speed.current(), external)
 	r.clocks.assess(&st)
 	st.Problems = append(st.Problems, r.members.sharedNames()...)
 	if r.opts.Secret == nil {
@@ -106,6 +120,31 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		r.latest.Store(&st)
 	}
 	return st
+}
+
+// includeSlowNodes corrects the status for nodes that are slow rather than absent: those whose response is late, and a
+// primary that is waiting for the log and has not been replaced.
+func (r *Replica) includeSlowNodes(st *status.Cluster, byName map[string]status.Node, responses []peers.Status) {
+	primary := r.members.primary().Node
+	for name, n := range byName {
+		if !n.Reachable && r.peers.Load() != nil && r.speed.delayed(name) {
+			n.Reachable, n.Delayed = true, true
+			if !n.Faulty {
+				n.Warning = "responds slowly"
+			}
+		}
+		switch {
+		case st.Primary != "" || name != primary:
+		case n.Delayed && r.speed.current()[name].Primary:
+			st.Primary, n.Role = name, string(peers.RolePrimary)
+		case slices.ContainsFunc(responses, func(s peers.Status) bool { return s.Node == name && s.Paused }):
+			st.Primary, n.Role = name, rolePaused
+			if name == st.Node {
+				st.Role = rolePaused
+			}
+		}
+		byName[name] = n
+	}
 }
 
 // logReplicas returns the most recently observed state of each log replica, sorted by name.
@@ -173,13 +212,17 @@ func (r *Replica) localStatus() peers.Status {
 		s.Digests = r.opts.Digests()
 	}
 	s.RelayState, _ = r.relayState()
+	lag, behind := r.lag(s.Role)
+	s.LagMS, s.Behind, s.Paused = lag.Milliseconds(), behind, r.paused(s.Role)
 	s.Degraded = r.fault(s.Role)
 	s.Faulty, s.StoreState = s.Degraded != "", r.storeState()
 	s.LogFaulty = r.opts.embeddedLog() && r.logWarning() != ""
 	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
 		s.Degraded = err.Error()
 	}
-	s.Degraded = cmp.Or(s.Degraded, r.durabilityWarning(s.Role))
+	if s.Degraded == "" { // a stalled disk must not be read
+		s.Degraded = r.durabilityWarning(s.Role)
+	}
 	if s.Degraded == "" && r.quarantined() > 0 {
 		s.Degraded = "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) + "; delete it when it is no longer needed"
 	}

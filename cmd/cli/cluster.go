@@ -53,7 +53,8 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		Short: "Show the cluster's nodes and replication log",
 		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
 			"no primary, a node is unreachable or not replicating, a log replica is not current, a store is damaged,\n" +
-			"a standby cannot reach the primary, a clock is wrong, or two nodes have the same name.",
+			"a standby is far behind or cannot reach the primary, a disk or network is slow, a clock is wrong,\n" +
+			"or two nodes have the same name.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -62,11 +63,14 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		t := table{header: []string{"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "REACHABLE", "LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING"}}
+		t := table{header: []string{
+			"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "RTT", "FSYNC", "REACHABLE", "LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
+		}}
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
-			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable), yesNo(n.LogMember),
+			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
+				millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
@@ -81,6 +85,9 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 				replicas = append(replicas, r.Name+" "+r.State)
 			}
 			printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
+			if l.Commit > 0 {
+				printEscaped(std.out, "database commit time: %s\n", millisecondsText(l.Commit))
+			}
 			for _, line := range secretLines(st.Nodes) {
 				printEscaped(std.out, "%s\n", line)
 			}
@@ -92,6 +99,14 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		return failIfDegraded(st.Problems)
 	})
 	return cmd
+}
+
+// millisecondsText formats a measurement, which is unknown if it is 0.
+func millisecondsText(ms float64) string {
+	if ms == 0 {
+		return "-"
+	}
+	return strconv.FormatFloat(ms, 'f', 1, 64) + "ms"
 }
 
 // failIfDegraded returns an error that lists the problems of a cluster, or nil if there are none.

@@ -152,6 +152,24 @@ groups:
           summary: "The p99 fsync latency of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} is {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#leasemqslowdisk
 
+      - alert: LeaseMQDiskStalled
+        expr: broker_disk_stall_seconds > 10
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has been stalled for {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbook.md#leasemqdiskstalled
+
+      - alert: LeaseMQSlowNode
+        expr: max by (leasemq_cluster, shard, member, part) (broker_cluster_slow) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.member }} of {{ $labels.leasemq_cluster }} is slow because of its {{ $labels.part }}."
+          runbook_url: docs/runbook.md#leasemqslownode
+
       - alert: LeaseMQMemoryFull
         expr: broker_memory_full == 1
         for: 1m

@@ -267,6 +267,36 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", instance="a", severity="warning"}', value: 1 }
 
+  - name: LeaseMQDiskStalled
+    interval: 1m
+    input_series:
+      - series: 'broker_disk_stall_seconds{leasemq_cluster="prod", instance="a"}'
+        values: 1x4 60x9 0x10
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQDiskStalled", alertstate="firing"})
+        eval_time: 4m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQDiskStalled", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", instance="a", severity="critical"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQDiskStalled", alertstate="firing"})
+        eval_time: 20m
+
+  - name: LeaseMQSlowNode
+    interval: 1m
+    input_series:
+      - series: 'broker_cluster_slow{leasemq_cluster="prod", instance="a", member="b", part="disk"}'
+        values: 0x4 1x9 0x10
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQSlowNode", alertstate="firing"})
+        eval_time: 4m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQSlowNode", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", member="b", part="disk", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQSlowNode", alertstate="firing"})
+        eval_time: 20m
+
   - name: LeaseMQMemoryFull
     interval: 1m
     input_series:

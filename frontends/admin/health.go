@@ -21,6 +21,8 @@ type Check struct {
 	Run func() (detail string, err error)
 	// Public, if set, replaces Run for callers that lack the monitor role. It must fail whenever Run fails.
 	Public func() (detail string, err error)
+	// Live makes the check part of /livez too, where callers are not authenticated.
+	Live bool
 }
 
 // checksFor returns Options.Checks in the form that the caller may see. Only a verbose request is authenticated.
@@ -58,7 +60,8 @@ func (s *Server) engineCheck() Check {
 
 // livez serves the liveness check, which fails if the process needs a restart.
 func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
-	writeChecks(w, r, []Check{s.engineCheck()})
+	live := slices.DeleteFunc(slices.Clone(s.options.Checks), func(c Check) bool { return !c.Live })
+	writeChecks(w, r, append([]Check{s.engineCheck()}, live...))
 }
 
 // readyz serves the readiness check, which fails if this node cannot serve clients.
@@ -106,7 +109,7 @@ func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
 // requests with a retryable error. Every other request gets the result of the given check.
 func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Check) error {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", s.livez)
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, r *http.Request) { writeChecks(w, r, []Check{s.engineCheck()}) })
 	mux.HandleFunc("/api/", func(w http.ResponseWriter, r *http.Request) {
 		_, reason := starting.Run()
 		s.respond(w, r, 0, nil, fmt.Errorf("%w, because it is still starting: %v", core.ErrNotPrimary, reason))

@@ -2193,6 +2193,7 @@ components:
         last: {type: integer, format: int64, description: Number of the last record.}
         bytes: {type: integer, format: int64, description: Size in bytes.}
         max_bytes: {type: integer, format: int64, description: Size limit in bytes.}
+        commit_ms: {type: number, description: Shortest recent commit of the primary to a database.}
         replicas: {type: array, items: {$ref: "#/components/schemas/ClusterLogReplica"}}
     ClusterLogReplica:
       type: object
@@ -2207,12 +2208,17 @@ components:
       required: [node, role, epoch, applied, durable, lag, reachable, log_member, clock_offset_ms]
       properties:
         node: {type: string, description: Name of the node.}
-        role: {type: string, description: "Role of the node, such as primary, standby, witness or starting."}
+        role: {type: string, description: "Role of the node, such as primary, paused, standby, witness or starting."}
         epoch: {type: integer, format: int64}
         applied: {type: integer, format: int64, description: Number of the last log record applied to the store.}
         durable: {type: integer, format: int64, description: Number of the last applied record that is synced to disk.}
         lag: {type: integer, format: int64, description: How many log records the node is behind the primary.}
         reachable: {type: boolean}
+        round_trip_ms: {type: number, description: Shortest recent round trip to the nearest log replica on another machine.}
+        fsync_ms: {type: number, description: "Shortest recent fsync, or the age of one that has not returned."}
+        packet_loss: {type: number, description: "Share of lost probes, from 0 to 1."}
+        lag_ms: {type: integer, format: int64, description: How far the store is behind that of the primary.}
+        slow: {type: array, items: {type: string, enum: [disk, network, lag]}, description: The slow parts of the node.}
         clock_offset_ms: {type: integer, format: int64, description: How far the wall clock of the node is ahead of that of most nodes.}
         log_member: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
         version: {type: string}

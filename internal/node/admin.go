@@ -50,6 +50,7 @@ func (n *Node) openAdmin() (err error) {
 		Checks: []admin.Check{
 			{Name: "disk", Run: n.store.checkSpace},
 			{Name: "storage", Run: n.store.checkCommits},
+			{Name: "fsync", Run: n.checkStall, Live: true},
 			{Name: "listeners", Run: n.checkListening},
 			{Name: "cluster", Run: n.checkCluster},
 			{Name: "configuration", Run: n.checkConfiguration, Public: n.summarizeConfiguration},

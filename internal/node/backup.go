@@ -147,7 +147,7 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 		return "", nil
 	}
 	st := b.status(ctx)
-	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && n.Reachable })
+	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && n.Reachable && !n.Delayed })
 	if i < 0 {
 		return "this node cannot reach a primary, so the backup may lack acknowledged writes", nil
 	}

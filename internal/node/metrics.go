@@ -42,8 +42,10 @@ func (nodeCollector) Describe(chan<- *prometheus.Desc) {}
 func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	c.node.memory.collect(ch)
 	if db := c.node.store.db.Load(); db != nil {
-		collectStore(ch, db.Metrics())
+		collectStore(ch, c.node.store.metrics.get(db.Metrics))
 	}
+	stall := prometheus.NewDesc("broker_disk_stall_seconds", "Age of the oldest write or fsync that has not returned.", nil, nil)
+	ch <- prometheus.MustNewConstMetric(stall, prometheus.GaugeValue, c.node.diskStall().Seconds())
 	if t := c.node.term.Load(); t != nil {
 		collectQuotas(ch, t.engine, &c.node.conns.quotas)
 		collectDiscards(ch, t.engine)

@@ -30,6 +30,7 @@ type store struct {
 	fsync    prometheus.Histogram
 	db       atomic.Pointer[storage.DB] // nil while closed
 	stopping atomic.Bool
+	metrics  storeMetrics
 
 	mu         sync.Mutex
 	engine     *core.Engine // nil while the node is not serving clients
@@ -201,6 +202,13 @@ func (s *store) DiskFull() bool {
 	return s.diskFull != nil || s.options.Reserve.NearlyFull() // a witness has no store to report it
 }
 
+func (s *store) DiskStall() time.Duration {
+	if db := s.db.Load(); db != nil {
+		return db.DiskStall()
+	}
+	return 0
+}
+
 func (s *store) HasRoom(resuming bool) bool { return s.options.Reserve.HasRoom(resuming) }
 
 // checkSpace is a readiness check that reports whether producers are blocked for lack of space. It never returns an
@@ -223,7 +231,7 @@ func (s *store) checkCommits() (string, error) {
 		return "", fmt.Errorf("the store is damaged: %w", err)
 	}
 	if stalled := db.Stalled(); stalled > maxCommitWait {
-		return "", fmt.Errorf("a commit has been waiting for %v: check for a full disk", stalled.Round(time.Second))
+		return "", fmt.Errorf("a commit has been waiting for %v: the disk is stalled or full", stalled.Round(time.Second))
 	}
 	return "accepting commits", nil
 }

@@ -5,7 +5,7 @@ package status
 // Cluster is one node's view of the cluster. In a sharded cluster, it describes the node's own shard.
 type Cluster struct {
 	Node       string `json:"node"` // the reporting node
-	Role       string `json:"role"` // the reporting node's role: primary, standby, witness or starting
+	Role       string `json:"role"` // the reporting node's role: primary, paused, standby, witness or starting
 	Epoch      uint64 `json:"epoch"`
 	Generation uint64 `json:"generation"`        // increases each time a reseed replaces the log
 	Primary    string `json:"primary,omitempty"` // empty if unknown
@@ -32,6 +32,8 @@ type Log struct {
 	Last       uint64 `json:"last"`
 	Bytes      int64  `json:"bytes"`
 	MaxBytes   int64  `json:"max_bytes"`
+	// Commit is the primary's shortest recent commit to a database, in milliseconds.
+	Commit float64 `json:"commit_ms,omitzero"`
 
 	Replicas []LogReplica `json:"replicas,omitempty"` // sorted by name
 }
@@ -53,6 +55,13 @@ type Node struct {
 	Reachable bool   `json:"reachable"`
 	LogMember bool   `json:"log_member"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string `json:"version,omitempty"`
+	// RoundTrip is the shortest recent round trip to the nearest log replica on another machine, in milliseconds, or 0 if unknown.
+	RoundTrip float64 `json:"round_trip_ms,omitzero"`
+	// Fsync is the shortest recent fsync, or the age of one that has not returned, in milliseconds, or 0 if unknown.
+	Fsync   float64  `json:"fsync_ms,omitzero"`
+	Loss    float64  `json:"packet_loss,omitzero"` // share of lost probes, 0 to 1
+	LagTime int64    `json:"lag_ms,omitzero"`      // how far the store is behind the primary's, in milliseconds
+	Slow    []string `json:"slow,omitempty"`       // the slow parts: disk, network or lag
 	// ClockOffset is how far the node's wall clock is ahead of that of most nodes, in milliseconds. Without a majority, it is
 	// relative to the reporting node.
 	ClockOffset int64 `json:"clock_offset_ms"`
@@ -73,6 +82,7 @@ type Node struct {
 	// The remaining fields are inputs to Cluster.Problems, and are not part of the admin API.
 
 	Faulty   bool `json:"-"` // the node cannot work as a broker or witness; Warning gives the reason
+	Delayed  bool `json:"-"` // the node responds to probes, but its status did not arrive in time
 	DiskFull bool `json:"-"` // the node's disk is full or nearly full
 	// Discovered is set if gossip has found the node but the cluster has not formed yet. Until it has, the node's
 	// status cannot be queried.

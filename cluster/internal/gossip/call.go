@@ -71,6 +71,10 @@ func (g *Gossip) send(to netip.AddrPort, m callMessage) error {
 
 // receive passes a response to its caller, or starts a goroutine that handles a request. It does not block.
 func (g *Gossip) receive(b []byte) {
+	if handle := g.onDatagram.Load(); handle != nil && len(b) > 0 && b[0] == datagramMark {
+		(*handle)(b[1:])
+		return
+	}
 	var m callMessage
 	if len(b) > maxCallBytes || json.Unmarshal(b, &m) != nil {
 		return

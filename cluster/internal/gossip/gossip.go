@@ -59,6 +59,8 @@ type Gossip struct {
 	reached       map[string]bool        // the seeds that have responded
 	calls         map[string]chan []byte // pending calls by ID
 	handle        func([]byte) []byte    // see Serve
+
+	onDatagram atomic.Pointer[func([]byte)]
 }
 
 // Start binds the gossip port and joins in the background, without waiting for other members.

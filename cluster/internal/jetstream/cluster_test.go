@@ -285,6 +285,14 @@ func TestLogConforms(t *testing.T) {
 	})
 }
 
+func moveLeader(ctx context.Context, l *Log, from string) error {
+	to, err := l.NextLeader(ctx, from, nil)
+	if err != nil {
+		return err
+	}
+	return l.MoveLeader(ctx, from, to)
+}
+
 // The new leader must accept an append as soon as MoveLeader returns.
 func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 	tier.Integration(t)
@@ -301,13 +309,17 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 			if ctx.Err() != nil {
 				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
-			if err != nil || leader != s.options[i].Name || l.MoveLeader(ctx, leader) != nil {
+			if err != nil || leader != s.options[i].Name || moveLeader(ctx, l, leader) != nil {
 				continue // this server is not the leader, or no other server can take over yet
 			}
 			got := make(chan error, 1)
 			l.Append(n, []byte("record"), func(_ uint64, err error) { got <- err })
 			if err := <-got; err != nil {
 				t.Fatalf("append record %d after moving the leader away from s%d: %v", n+1, i, err)
+			}
+			leader, _ = l.Leader(ctx)
+			if to, err := l.NextLeader(ctx, leader, []string{s.options[0].Name, s.options[1].Name, s.options[2].Name}); err == nil {
+				t.Fatalf("NextLeader chose %s, which it should avoid", to)
 			}
 			n++
 		}

@@ -42,6 +42,7 @@ type Log struct {
 	inbox   string        // prefix of reply subjects
 	sub     *nats.Subscription
 	tracker replicaTracker
+	group   atomic.Value // holds the name of the Raft group once NextLeader has run
 
 	mu      sync.Mutex
 	appends []*pendingAppend         // pending Append calls, oldest first

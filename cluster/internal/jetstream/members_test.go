@@ -233,7 +233,7 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 		_, leader = led.awaitStable(t, brokers, logs)
 		ctx, cancel := context.WithTimeout(testContext(t), 2*time.Second)
 		// Ignore the error. The test only needs to disrupt the log, so the move need not succeed or last.
-		_ = logs[leader].MoveLeader(ctx, s.options[leader].Name)
+		_ = moveLeader(ctx, logs[leader], s.options[leader].Name)
 		cancel()
 		led.awaitCommits(t)
 	}

@@ -473,24 +473,36 @@ func (l *Log) signalLeading() {
 	}
 }
 
-// MoveLeader implements cluster.LeaderMover. It chooses the new leader among the servers that are online and up to
-// date. The first choice is the server named in Options.Prefer. The last choice is the server to which this Log is
-// connected.
-func (l *Log) MoveLeader(ctx context.Context, from string) error {
+// maxCandidateLag is how many entries a server may lack and still be chosen as the leader. Under load, a healthy follower
+// lacks those in flight.
+const maxCandidateLag = 16
+
+// NextLeader implements cluster.LeaderMover. It chooses among the servers that are online and up to date. The first
+// choice is the server named in Options.Prefer. The last choice is the server to which this Log is connected.
+func (l *Log) NextLeader(ctx context.Context, from string, avoid []string) (to string, err error) {
 	info, err := l.stream.Info(ctx)
-	if err != nil || info.Cluster == nil || info.Cluster.Leader != from {
-		return err
+	if err != nil {
+		return "", err
 	}
-	to := ""
+	if info.Cluster == nil || info.Cluster.Leader != from {
+		return "", fmt.Errorf("%s no longer leads the log", from)
+	}
+	l.group.Store(info.Cluster.RaftGroup)
 	for _, p := range info.Cluster.Replicas {
-		online := !p.Offline && (l.o.Server == nil || l.o.Server.Reaches(p.Name))
-		if p.Current && online && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
+		online := !p.Offline && p.Active <= replicaGrace && (l.o.Server == nil || l.o.Server.Reaches(p.Name))
+		current := p.Current || p.Lag > 0 && p.Lag <= maxCandidateLag && p.Active > 0 && p.Active < lagWindow/2
+		if current && online && !slices.Contains(avoid, p.Name) && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
 			to = p.Name
 		}
 	}
 	if to == "" {
-		return errors.New("no other server is up to date")
+		return "", errors.New("no other server is healthy and up to date")
 	}
+	return to, nil
+}
+
+// MoveLeader implements cluster.LeaderMover.
+func (l *Log) MoveLeader(ctx context.Context, from, to string) error {
 	request := fmt.Sprintf(`{"placement":{"preferred":%q}}`, to)
 	response, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+l.name, []byte(request))
 	if err != nil {
@@ -505,19 +517,25 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	}
 	// While the embedded server sees an election in progress, do not call leaderMoved. Its requests would get no
 	// response, and waiting for them to time out would delay the return from MoveLeader.
-	for l.o.Server != nil && l.o.Server.Electing(info.Cluster.RaftGroup, from) || !l.leaderMoved(ctx, from) {
+	group, _ := l.group.Load().(string)
+	for timeout := moveTryWait; ; {
+		if l.o.Server == nil || !l.o.Server.Electing(group, from) {
+			if l.leaderMoved(ctx, from, timeout) {
+				return nil
+			}
+			timeout = min(2*timeout, 4*moveTryWait) // the new leader may be distant
+		}
 		if err := wait.Sleep(ctx, movePoll); err != nil {
 			return fmt.Errorf("move leader to %s: %w", to, err)
 		}
 	}
-	return nil
 }
 
 // leaderMoved reports whether the log has a new leader that accepts records. The from argument names the old leader.
 //
 // The check uses a short timeout, because requests get no response while there is no leader.
-func (l *Log) leaderMoved(ctx context.Context, from string) bool {
-	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
+func (l *Log) leaderMoved(ctx context.Context, from string, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	info, err := l.stream.Info(ctx)
 	return err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from && l.leaderReachable(ctx)

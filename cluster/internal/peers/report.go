@@ -20,6 +20,7 @@ type report struct {
 	Durable    uint64  `json:"durable"`
 	Pinned     *uint64 `json:"pinned,omitempty"`
 	Stopping   bool    `json:"stopping,omitempty"`
+	Behind     bool    `json:"behind,omitempty"`
 	Degraded   bool    `json:"degraded,omitempty"`
 	Primary    bool    `json:"primary,omitempty"`
 	AwaitsLog  bool    `json:"awaits_log,omitempty"`

@@ -51,6 +51,10 @@ type Status struct {
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 
+	LagMS  int64 `json:"lag_ms,omitempty"` // see cluster.Member.Lag
+	Behind bool  `json:"behind,omitempty"` // the node is a standby that could not take over promptly
+	Paused bool  `json:"paused,omitempty"` // the node has not given up the primary role, but its lease is not valid
+
 	Digests map[string]string `json:"digests,omitempty"` // a hash of each authentication or ACL setting, by configuration key
 
 	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.

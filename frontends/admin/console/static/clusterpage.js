@@ -5,7 +5,8 @@ import { el, fill, setText, set, sync } from './dom.js';
 import { button, code, dialog, empty, field, metric, problem, row, table } from './components.js';
 import { bytes, cli, count } from './format.js';
 
-const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Clients', 'Version', 'Warning'];
+const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Round trip', '#Fsync', '#Clients', 'Version', 'Warning'];
+const milliseconds = (ms) => (ms ? `${ms.toFixed(1)} ms` : '');
 
 export function clusterPage(_, __, { node, refresh }) {
   const metrics = el('dl', { class: 'metrics' });
@@ -45,6 +46,7 @@ export function clusterPage(_, __, { node, refresh }) {
         ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Failures tolerated', count(st.failures_tolerated)],
         ['Current log replicas', replicas.length ? `${replicas.filter((l) => l.state === 'current').length} of ${replicas.length}` : '–'], ['Epoch', count(st.epoch)],
         ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
+        ...(st.log.commit_ms ? [['Database commit', milliseconds(st.log.commit_ms)]] : []),
       ], (f) => f[0], metric);
       const [how, what] = failoverRisk(st, node.sync);
       set(loss, 'class', how);
@@ -77,7 +79,8 @@ function nodeRow(n) {
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
     const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
     [next.role, next.replica ?? 'none', next.store ?? '', next.relay ?? '',
-      known ? count(next.lag) : '', known ? count(next.applied) : '', next.clients ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
+      known ? count(next.lag) : '', known ? count(next.applied) : '', milliseconds(next.round_trip_ms), milliseconds(next.fsync_ms),
+      next.clients ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
       .forEach((t, i) => r.setText(i + 1, t));
   } };
 }

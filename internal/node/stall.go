@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/storage"
+)
+
+const (
+	// maxDiskStall is how long the disk may hang before the liveness check fails.
+	maxDiskStall = 30 * time.Second
+	// metricsWait is how long a scrape waits for the store's metrics before it repeats the previous ones.
+	metricsWait = time.Second
+)
+
+// diskStall returns how long the node has been waiting for its disk. Waiting for free space does not count, because a
+// restart would not help.
+func (n *Node) diskStall() time.Duration {
+	stall := n.store.DiskStall()
+	if db := n.store.db.Load(); db != nil && !n.store.DiskFull() {
+		stall = max(stall, db.Stalled())
+	}
+	if n.replica != nil {
+		stall = max(stall, n.replica.DiskStall())
+	}
+	return stall
+}
+
+// checkStall is a liveness check.
+func (n *Node) checkStall() (string, error) {
+	if stall := n.diskStall(); stall > maxDiskStall {
+		return "", fmt.Errorf("the disk has not completed a write or fsync for %v", stall.Round(time.Second))
+	}
+	return "the disk responds", nil
+}
+
+// watchDisk logs the beginning and the end of each stall, until the returned function is called.
+func (n *Node) watchDisk() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for stalled := false; !n.config.Node.Memory && wait.For(ctx.Done(), maxCommitWait); {
+			stall, was := n.diskStall(), stalled
+			stalled = stall > maxCommitWait
+			if stalled && !was {
+				n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Node.Data)
+			} else if was && !stalled {
+				n.log.Info("disk responds again")
+			}
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// storeMetrics reads the store's metrics without hanging with the disk. Pebble holds a lock that they need while it syncs
+// its manifest.
+type storeMetrics struct {
+	mu      sync.Mutex
+	latest  storage.Metrics
+	reading chan struct{} // closed when the running read ends; nil if there is none
+}
+
+func (s *storeMetrics) get(read func() storage.Metrics) storage.Metrics {
+	s.mu.Lock()
+	if s.reading == nil {
+		s.reading = make(chan struct{})
+		go func() { // closing the store waits for the read
+			m := read()
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			close(s.reading)
+			s.latest, s.reading = m, nil
+		}()
+	}
+	reading := s.reading
+	s.mu.Unlock()
+	wait.For(reading, metricsWait)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.latest
+}
