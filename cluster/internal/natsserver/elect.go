@@ -197,8 +197,12 @@ func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	case len(o.peers)+1 < o.quorum, e.leaderLost() && now.Sub(e.since) > maxCampaignTime:
 		*e = election{}
 		return false
+	case e.led:
+		// This server has stepped down, perhaps because it is slow. It then hears of its successor late, and must not
+		// depose it.
+		e.led, e.since, e.next = false, now, now.Add(electRetry)
 	case !e.leaderLost():
-		e.led, e.since, e.next = false, now, now.Add(electGrace)
+		e.since, e.next = now, now.Add(electGrace)
 	}
 	if now.Before(e.next) {
 		return false

@@ -20,6 +20,7 @@ func TestShouldCampaign(t *testing.T) {
 		"healthy leader":                  {led, led, 0},
 		"is the leader":                   {groupView{self: "a", leader: "a", peers: both, quorum: 2}, groupView{self: "a", leader: "a", quorum: 2}, 0},
 		"leader stepped down":             {led, groupView{self: "a", peers: both, quorum: 2}, 2},
+		"stepped down itself":             {groupView{self: "a", leader: "a", peers: both, quorum: 2}, groupView{self: "a", peers: both, quorum: 2}, 11},
 		"leader disconnected":             {led, groupView{self: "a", leader: "b", peers: []string{"c"}, quorum: 2}, 2},
 		"leader stalled":                  {led, groupView{self: "a", leader: "b", peers: both, quorum: 2, stalled: true}, 2},
 		"partitioned":                     {led, groupView{self: "a", leader: "b", quorum: 2}, 0},
