@@ -45,9 +45,12 @@ const (
 
 	maxReadRecords   = 256     // maximum number of records to read from JetStream in one request
 	maxReadBytes     = 4 << 20 // maximum number of bytes to read from JetStream in one request
+	minReadBytes     = 64 << 10
 	readWait         = time.Second
+	maxReadWait      = 4 * time.Second
 	readRetry        = 20 * time.Millisecond
-	tailBacklog      = 4096        // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
+	tailBacklog      = 4096 // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
+	tailBacklogBytes = 8 << 20
 	tailPoll         = time.Second // poll the log after this long without a record
 	peersWait        = 2 * time.Second
 	movePoll         = 5 * time.Millisecond

@@ -2,164 +2,212 @@ package jetstream
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/pace"
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// visitError wraps an error from the caller's visit function. A read that fails with it is not retried.
-type visitError struct{ error }
+// reader is the state of one call to Read or Tail.
+type reader struct {
+	log     *Log
+	next    uint64 // sequence number of the next record to visit
+	visit   func(cluster.Entry) error
+	window  pace.Window   // bytes per request
+	timeout time.Duration // how long to wait for each record of a response
+}
 
-func (e visitError) Unwrap() error { return e.error }
+func (l *Log) newReader(from uint64, visit func(cluster.Entry) error) *reader {
+	return &reader{log: l, next: from, visit: visit, window: pace.Window{Min: minReadBytes, Max: maxReadBytes}, timeout: readWait}
+}
 
 // Read implements cluster.Log. It retries against any replica until it has read all records or ctx ends.
 func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) error {
-	for from <= to {
-		n, err := l.get(ctx, from, to, visit)
-		from += n
-		var failed visitError
-		switch {
-		case errors.As(err, &failed):
-			return failed.error
-		case errors.Is(err, cluster.ErrTrimmed):
+	return l.newReader(from, visit).readThrough(ctx, to)
+}
+
+// readThrough visits the records up to a sequence number that is known to exist.
+func (r *reader) readThrough(ctx context.Context, to uint64) error {
+	for r.next <= to {
+		found, err := r.get(ctx, to, nil)
+		if err == nil && !found {
+			err = wait.Sleep(ctx, readRetry)
+		}
+		if err != nil {
 			return err
-		case ctx.Err() != nil:
-			return fmt.Errorf("read record %d of %d: %w", from, to, ctx.Err())
-		case n == 0:
-			if err := wait.Sleep(ctx, readRetry); err != nil {
-				return err
-			}
 		}
 	}
 	return nil
 }
 
-// get requests a range of records from one replica, calls visit for each consecutive record in the response,
-// and returns how many it visited.
-func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) (n uint64, err error) {
+// get requests the next records from one replica, visits them, and reports whether there were any. It stops waiting for
+// a response that has not begun when interrupt signals. A failure that another request may overcome is not an error.
+func (r *reader) get(ctx context.Context, to uint64, interrupt <-chan struct{}) (found bool, err error) {
+	nc, limit := r.log.nc, min(to-r.next, maxReadRecords-1)+1
+	replies := make(chan *nats.Msg, limit+1)
+	sub, err := nc.ChanSubscribe(nc.NewInbox(), replies)
+	if err == nil {
+		defer func() { _ = sub.Unsubscribe() }()
+		request := fmt.Appendf(nil, `{"seq":%d,"batch":%d,"max_bytes":%d}`, r.next, limit, r.window.Size())
+		err = nc.PublishRequest("$JS.API.DIRECT.GET."+r.log.name, sub.Subject, request)
+	}
+	if err != nil {
+		return false, ctx.Err()
+	}
+	bytes, waited := 0, time.Duration(0) // the time excludes visits
+	defer func() { r.window.Observe(bytes, waited) }()
+	for range limit {
+		began := time.Now()
+		m := r.await(ctx, replies, interrupt)
+		waited += time.Since(began)
+		switch {
+		case ctx.Err() != nil:
+			return found, fmt.Errorf("read record %d: %w", r.next, ctx.Err())
+		case m == nil:
+			return found, nil
+		}
+		if status := m.Header.Get(headerStatus); status != "" && (found || status != "404") {
+			return found, nil // the replica has no more records, or no more fit in this response
+		}
+		if sequence(m) != r.next {
+			return found, r.checkTrimmed(ctx)
+		}
+		if err := r.deliver(m); err != nil {
+			return found, err
+		}
+		found, interrupt, bytes = true, nil, bytes+len(m.Data)
+	}
+	return found, nil
+}
+
+// await returns the next message of a response, or nil if it has stopped waiting. The timeout follows the recent waits,
+// so that a slow response is not requested again and again.
+func (r *reader) await(ctx context.Context, replies <-chan *nats.Msg, interrupt <-chan struct{}) (m *nats.Msg) {
+	if len(replies) > 0 {
+		return <-replies
+	}
+	began := time.Now()
+	select {
+	case m = <-replies:
+	case <-time.After(r.timeout):
+	case <-interrupt:
+	case <-ctx.Done():
+	}
+	r.timeout = min(max(readWait, r.timeout*7/8, 2*time.Since(began)), maxReadWait)
+	return m
+}
+
+// deliver visits m, which must be the next record.
+func (r *reader) deliver(m *nats.Msg) error {
+	r.next++
+	return r.visit(cluster.Entry{Seq: r.next - 1, Data: m.Data})
+}
+
+// sequence returns the sequence number of the record in m, or 0 if m holds none.
+func sequence(m *nats.Msg) uint64 {
+	seq, _ := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
+	return seq
+}
+
+// checkTrimmed returns an error wrapping ErrTrimmed if the next record is known to have been trimmed.
+func (r *reader) checkTrimmed(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
-	limit := min(to-from+1, maxReadRecords)
-	request, err := json.Marshal(struct {
-		Seq      uint64 `json:"seq"`
-		Batch    uint64 `json:"batch"`
-		MaxBytes int    `json:"max_bytes"`
-	}{from, limit, maxReadBytes})
-	if err != nil {
-		return 0, err
+	if info, err := r.log.Info(ctx); err == nil && info.First > r.next {
+		return fmt.Errorf("need record %d, but the log starts at %d: %w", r.next, info.First, cluster.ErrTrimmed)
 	}
-	replies, err := l.nc.SubscribeSync(l.nc.NewInbox())
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = replies.Unsubscribe() }()
-	if err := l.nc.PublishRequest("$JS.API.DIRECT.GET."+l.name, replies.Subject, request); err != nil {
-		return 0, err
-	}
-	for n < limit {
-		m, err := replies.NextMsgWithContext(ctx)
-		if err != nil {
-			return n, err
-		}
-		if status := m.Header.Get(headerStatus); status != "" {
-			if n == 0 && status == "404" {
-				return 0, l.checkTrimmed(ctx, from)
-			}
-			return n, nil // the replica has no more records, or no more fit in this response
-		}
-		seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
-		if err != nil || seq != from+n {
-			return n, l.checkTrimmed(ctx, from+n)
-		}
-		if err := visit(cluster.Entry{Seq: seq, Data: m.Data}); err != nil {
-			return n, visitError{err}
-		}
-		n++
-	}
-	return n, nil
+	return nil
 }
 
-// checkTrimmed returns an error wrapping ErrTrimmed if seq has been trimmed.
-func (l *Log) checkTrimmed(ctx context.Context, seq uint64) error {
-	info, err := l.Info(ctx)
-	if err == nil && info.First > seq {
-		err = fmt.Errorf("need record %d, but the log starts at %d: %w", seq, info.First, cluster.ErrTrimmed)
-	}
-	return err
-}
-
-// Tail implements cluster.Log.
+// Tail implements cluster.Log. It follows the log leader's broadcast. A caller that falls behind leaves the broadcast and
+// reads from the stream until it has caught up, so that the records neither pile up nor cross the network twice.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	// This channel receives the records that the log leader broadcasts. If it is full, NATS drops records. The loop
-	// below then notices the gap and fetches the missing records with l.Read.
-	republished := make(chan *nats.Msg, tailBacklog)
-	sub, err := l.nc.ChanSubscribe(l.tail, republished)
+	for r := l.newReader(from, visit); ; {
+		err := r.follow(ctx)
+		for found := true; found && err == nil; {
+			found, err = r.get(ctx, math.MaxUint64, nil)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// follow visits the records of the broadcast and those that it has missed. It returns nil after the buffer has overflowed.
+func (r *reader) follow(ctx context.Context) error {
+	b := &broadcast{records: make(chan *nats.Msg, tailBacklog), arrived: make(chan struct{}, 1)}
+	sub, err := r.log.nc.Subscribe(r.log.tail, b.add)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	next := from
-	step := func(e cluster.Entry) error {
-		if err := visit(e); err != nil {
-			return err
-		}
-		next = e.Seq + 1
-		return nil
-	}
-	if err := l.catchUp(ctx, &next, step); err != nil {
+	if err := sub.SetPendingLimits(tailBacklog, tailBacklogBytes); err != nil && !errors.Is(err, nats.ErrBadSubscription) {
 		return err
 	}
-	poll := time.NewTimer(tailPoll)
+	poll := time.NewTimer(0)
 	defer poll.Stop()
-	for {
+	for err == nil {
 		select {
-		case m := <-republished:
-			seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
-			if err != nil || seq < next {
-				continue
+		case m, open := <-b.records:
+			if !open {
+				return nil
 			}
-			if seq > next {
-				if err := l.Read(ctx, next, seq-1, step); err != nil {
-					return err
+			b.bytes.Add(-int64(len(m.Data)))
+			if seq := sequence(m); seq >= r.next {
+				if err = r.readThrough(ctx, seq-1); err == nil {
+					err = r.deliver(m)
 				}
 			}
-			if err := step(cluster.Entry{Seq: seq, Data: m.Data}); err != nil {
-				return err
-			}
 		case <-poll.C:
-			if err := l.catchUp(ctx, &next, step); err != nil {
-				return err
+			for found := true; found && err == nil && b.empty(); {
+				found, err = r.get(ctx, math.MaxUint64, b.arrived)
 			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		poll.Reset(tailPoll)
 	}
+	return err
 }
 
-// catchUp reads records from sequence number *next onward, until a read returns none. A read that times out is not an
-// error, because Tail calls catchUp again later.
-func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry) error) error {
-	for {
-		from := *next
-		n, err := l.get(ctx, from, from+maxReadRecords-1, step)
-		var failed visitError
-		switch {
-		case errors.As(err, &failed):
-			return failed.error
-		case errors.Is(err, cluster.ErrTrimmed):
-			return err
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case n == 0:
-			return nil
+// broadcast buffers the records that the log leader broadcasts.
+type broadcast struct {
+	records    chan *nats.Msg // closed when it overflows
+	bytes      atomic.Int64   // size of the buffered records
+	arrived    chan struct{}  // signals a record that was added after the latest call to empty
+	overflowed bool           // only add uses it
+}
+
+// add buffers a record. If there is no room, it ends the subscription.
+func (b *broadcast) add(m *nats.Msg) {
+	switch {
+	case b.overflowed:
+	case len(b.records) == cap(b.records) || b.bytes.Add(int64(len(m.Data))) > tailBacklogBytes:
+		b.overflowed = true
+		_ = m.Sub.Unsubscribe()
+		close(b.records)
+	default:
+		b.records <- m
+		select {
+		case b.arrived <- struct{}{}:
+		default:
 		}
 	}
+}
+
+// empty reports whether no record is buffered.
+func (b *broadcast) empty() bool {
+	select {
+	case <-b.arrived:
+	default:
+	}
+	return len(b.records) == 0
 }

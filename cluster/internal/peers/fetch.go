@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/cluster/internal/pace"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/wait"
@@ -21,6 +22,8 @@ import (
 const (
 	fetchWindow    = 4 // how many chunks may be requested ahead of the one being written
 	fetchTries     = 4 // attempts per chunk
+	minChunkBytes  = 16 << 10
+	chunkWaits     = 3 // timeout of a chunk, in request timeouts; it waits behind the other chunks in flight
 	fetchRetry     = 100 * time.Millisecond
 	checkpointWait = 5 * time.Minute // timeout for creating the checkpoint
 	sumWait        = 15 * time.Second
@@ -49,7 +52,7 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 	if err != nil {
 		return at, fmt.Errorf("fetch checkpoint: %w", err)
 	}
-	f := &fetch{peers: p, node: node, dir: part, progress: progress}
+	f := &fetch{peers: p, node: node, dir: part, progress: progress, chunk: pace.Window{Min: minChunkBytes, Max: maxChunkBytes}}
 	if at, err = f.run(ctx); err == nil {
 		err = fsync.Dir(part)
 	}
@@ -72,6 +75,15 @@ type fetch struct {
 	id          string
 	list        []fileInfo
 	done, total int64
+
+	mu    sync.Mutex
+	chunk pace.Window // bytes per request; the log's records share the connection and wait behind the chunks
+}
+
+func (f *fetch) chunkBytes() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return int64(f.chunk.Size())
 }
 
 // chunkRequest is a pending request for a part of a file or for its hash.
@@ -205,19 +217,26 @@ func (f *fetch) requestChunks(ctx context.Context, asking *sync.WaitGroup, chunk
 			return false
 		}
 		asking.Go(func() {
+			began := time.Now()
 			data, err := f.retry(ctx, r, wait)
+			if p.bytes > 0 {
+				f.mu.Lock()
+				f.chunk.Observe(p.bytes, time.Since(began))
+				f.mu.Unlock()
+			}
 			p.got <- response{data, err}
 		})
 		return true
 	}
 	for i := range f.list {
 		file := &f.list[i]
-		for offset := int64(0); offset < file.Bytes; offset += maxChunkBytes {
-			n := int(min(maxChunkBytes, file.Bytes-offset))
+		for offset := int64(0); offset < file.Bytes; {
+			n := int(min(f.chunkBytes(), file.Bytes-offset))
 			p := &chunkRequest{file: file.Name, offset: offset, bytes: n, got: make(chan response, 1)}
-			if !one(p, &request{Op: opChunk, File: file.Name, Offset: offset, Bytes: n}, f.peers.o.Wait) {
+			if !one(p, &request{Op: opChunk, File: file.Name, Offset: offset, Bytes: n}, chunkWaits*f.peers.o.Wait) {
 				return
 			}
+			offset += int64(n)
 		}
 		p := &chunkRequest{file: file.Name, offset: file.Bytes, got: make(chan response, 1)}
 		if !one(p, &request{Op: opSum, File: file.Name}, sumWait) {
