@@ -54,8 +54,9 @@ func (l *logClient) startServer(ctx context.Context, id *identity.Identity) erro
 	o := natsserver.Options{
 		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
-		HasRoom:    l.opts.Storage.HasRoom,
-		Quarantine: func() (string, error) { return quarantine(l.opts.Dir, logDir) },
+		MemoryLimit: l.opts.MemoryLimit,
+		HasRoom:     l.opts.Storage.HasRoom,
+		Quarantine:  func() (string, error) { return quarantine(l.opts.Dir, logDir) },
 	}
 	if l.database != nil {
 		o.NoLog, o.TLS = true, id.Peers()

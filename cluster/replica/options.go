@@ -62,6 +62,8 @@ type Options struct {
 	Storage Storage
 	Logger  *slog.Logger
 	Memory  *budget.Pool // charged for the client connections that this node relays; may be nil
+	// MemoryLimit is the memory limit of the node in bytes, which sizes the buffers of the embedded log server.
+	MemoryLimit int64
 }
 
 // NATSUser holds credentials for an external NATS cluster. The zero value means no credentials.

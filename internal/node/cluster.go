@@ -60,7 +60,7 @@ func (n *Node) openReplica() error {
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset,
 		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
-		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, HomeListeners: n.homeListeners,
+		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, MemoryLimit: n.memory.limit, HomeListeners: n.homeListeners,
 	}
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {
 		n.log.Warn("the replication log is throttled for a benchmark", "variable", logRateVariable, "bytes_per_second", o.ThrottleBytes)

@@ -27,6 +27,7 @@ func TestNATSVersionIsTheTestedOne(t *testing.T) {
   - check.go, offline.go and restoreTerm: the file formats in filestore.go, raft.go and jetstream_cluster.go.
   - fence.go: the subject of vote requests, the RAFTZ response, and how route permissions apply to subscriptions.
   - accept.go: startRouteAcceptLoop, acceptConnections and acceptError.
+  - buffers.go: the types of the fields that it uses, ipQueue.push, switchToCandidate, and any new queue of entries.
   - server.go: the log messages that serverLog filters.
   - dirsync.go: the types of the fields that it reads, and when the file store calls its update handler.
   - space.go: every path from a failed write to RaftNode.Delete, and the locks held where the listed messages are logged.

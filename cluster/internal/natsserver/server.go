@@ -49,6 +49,8 @@ type Options struct {
 	TLS      *tls.Config  // must require client certificates; nil disables TLS
 	MaxBytes int64        // size limit of the log
 	Logger   *slog.Logger // defaults to slog.Default()
+	// MemoryLimit is the memory limit of the node in bytes, which sizes the buffers. Zero selects the smallest size.
+	MemoryLimit int64
 	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
 	// with a damaged log fails to start.
 	Quarantine func() (path string, err error)
@@ -191,6 +193,7 @@ func (s *Server) start(fenced bool) error {
 	so := &server.Options{
 		ServerName: o.Name, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
 		JetStream: !o.NoLog && !s.suspended, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
+		JetStreamMaxCatchup: catchUpBytes, StreamMaxBufferedSize: 2 * o.bufferBytes(), MaxPending: 3 * o.bufferBytes(),
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
 			TLSTimeout: handshakeTimeout.Seconds(), PingInterval: routePingInterval,

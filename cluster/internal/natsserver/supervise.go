@@ -36,6 +36,7 @@ const (
 //   - It keeps the progress file up to date.
 //   - It lets a fenced server vote again once that is safe.
 //   - It restarts a server that stops replicating.
+//   - It limits the server's buffers.
 //   - It suspends the log while the disk is full.
 //
 // Only one goroutine uses the supervisor.
@@ -44,6 +45,8 @@ type supervisor struct {
 	system   *nats.Conn
 	progress progress
 	fence    *fence
+
+	inboxes map[server.RaftNode]*inbox // see limitBuffers
 
 	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
@@ -174,6 +177,7 @@ func (v *supervisor) run(ctx context.Context) {
 		// the two calls.
 		v.trackPeers()
 		groups := v.s.groups()
+		v.limitBuffers(groups)
 		for name := range groups {
 			if _, listed := v.progress.Groups[name]; !listed {
 				v.s.dirs.watchGroup(name) // the progress file must list nothing that could still vanish

@@ -1,0 +1,179 @@
+package natsserver
+
+import (
+	"crypto/tls"
+	"net"
+	"reflect"
+	"sync"
+	"unsafe"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+const (
+	// minBufferBytes is several times what a primary and a catch-up have in flight. A replica that a quorum waits for
+	// therefore never overflows.
+	minBufferBytes = 8 << 20
+	maxBufferBytes = 64 << 20
+	// catchUpBytes limits the records in flight to replicas that copy the stream. They share a connection with new Raft
+	// entries and pings, which the default of 64 MiB would delay by half a minute at 20 Mbit/s.
+	catchUpBytes = 1 << 20
+	// entryOverhead is the approximate memory of a queued Raft entry without its data.
+	entryOverhead = 256
+)
+
+// bufferBytes returns the size limit of one queue.
+func (o *Options) bufferBytes() int64 {
+	return min(max(o.MemoryLimit/32, minBufferBytes), maxBufferBytes)
+}
+
+// limitBuffers bounds the buffers for which NATS has no setting. What they cannot hold is lost as if on the network, and
+// Raft sends it again later.
+func (v *supervisor) limitBuffers(groups map[string]server.RaftzGroup) {
+	limit, inboxes := v.s.o.bufferBytes(), map[server.RaftNode]*inbox{}
+	for name, g := range groups {
+		node := v.s.raftNode(name)
+		if node == nil || name == metaGroup {
+			continue
+		}
+		in := v.inboxes[node]
+		if in == nil {
+			in = limitInbox(node, uint64(limit))
+		}
+		inboxes[node] = in
+		in.setCopying(g.Paused)
+		if node.Leader() {
+			v.s.closeSlowRoutes(2 * limit)
+		}
+	}
+	v.inboxes = inboxes
+}
+
+// queue gives access to a NATS ipQueue of pointers. Its consumer takes all elements at once, and they then no longer count.
+type queue struct {
+	mu           *sync.Mutex
+	bytes, limit *uint64
+	size         *func(element unsafe.Pointer) uint64 // called with mu held, before an element is added
+	element      reflect.Type
+}
+
+// raftQueue returns the queue in the named field of a Raft node.
+func raftQueue(node server.RaftNode, name string) queue {
+	v := reflect.ValueOf(node).Elem().FieldByName(name)
+	q := exposed(v)
+	return queue{
+		mu: field[sync.Mutex](q, "Mutex"), bytes: field[uint64](q, "sz"), limit: field[uint64](q, "msz"),
+		size: field[func(unsafe.Pointer) uint64](q, "calc"), element: v.Elem().FieldByName("elts").Type().Elem().Elem(),
+	}
+}
+
+// exposed returns the pointer in v, which may come from an unexported field.
+func exposed(v reflect.Value) any {
+	return reflect.NewAt(v.Type().Elem(), v.UnsafePointer()).Interface()
+}
+
+// measure makes the queue count its bytes, and drop new elements beyond the limit unless that is 0.
+func (q queue) measure(limit uint64, size func(unsafe.Pointer) uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	*q.limit, *q.size = limit, size
+}
+
+func (q queue) queuedBytes() uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return *q.bytes
+}
+
+// inbox decides which of the leader's entries a replica accepts. They wait in memory at three points: to be written to the
+// Raft log, to be applied to the stream, and for the replica to finish copying older records. Only the first may drop them.
+type inbox struct {
+	received, committed queue
+	limit               uint64
+
+	// received.mu guards these fields.
+	copying bool
+	held    uint64 // bytes accepted while copying, in the current term
+	term    uint64
+}
+
+func limitInbox(node server.RaftNode, limit uint64) *inbox {
+	in := &inbox{received: raftQueue(node, "entry"), committed: raftQueue(node, "apply"), limit: limit}
+	in.committed.measure(0, func(p unsafe.Pointer) uint64 {
+		if p == nil { // marks the end of recovery
+			return 0
+		}
+		return entryBytes((*server.CommittedEntry)(p).Entries)
+	})
+	entries, _ := in.received.element.FieldByName("entries")
+	term, _ := in.received.element.FieldByName("term")
+	in.received.measure(limit, func(p unsafe.Pointer) uint64 {
+		size := min(entryBytes(*(*[]*server.Entry)(unsafe.Add(p, entries.Offset))), limit)
+		// A replica cannot finish copying unless it knows a leader.
+		if !in.accept(*(*uint64)(unsafe.Add(p, term.Offset)), size) && !node.Leaderless() {
+			return limit + 1
+		}
+		return size
+	})
+	return in
+}
+
+func entryBytes(entries []*server.Entry) uint64 {
+	size := entryOverhead
+	for _, e := range entries {
+		size += len(e.Data)
+	}
+	return uint64(size)
+}
+
+// accept reports whether the later stages have room for an entry. The resulting silence causes no election, because a
+// replica does not campaign while it has entries to apply. The caller must hold in.received.mu.
+func (in *inbox) accept(term, size uint64) bool {
+	// A new leader serves no copy until it has committed an entry, for which it may need this replica.
+	if term > in.term || !in.copying {
+		in.term, in.held = max(term, in.term), 0
+	}
+	in.held += size
+	return in.held <= 3*in.limit && in.committed.queuedBytes() <= in.limit
+}
+
+func (in *inbox) setCopying(copying bool) {
+	in.received.mu.Lock()
+	defer in.received.mu.Unlock()
+	in.copying = copying
+}
+
+// closeSlowRoutes closes each connection to another server that has more than limit bytes waiting to be sent. NATS applies
+// MaxPending only to clients, and a leader sends at the pace of its faster follower. The servers then reconnect.
+func (s *Server) closeSlowRoutes(limit int64) {
+	for _, route := range s.routeClients() {
+		mu := field[sync.Mutex](route, "mu")
+		mu.Lock()
+		conn, pending := *field[net.Conn](route, "nc"), reflect.ValueOf(route).Elem().FieldByName("out").FieldByName("pb").Int()
+		mu.Unlock()
+		if secure, ok := conn.(*tls.Conn); ok {
+			conn = secure.NetConn() // closing TLS would wait for the peer
+		}
+		if conn != nil && pending > limit && conn.Close() == nil {
+			s.o.Logger.Warn("log replica cannot keep up; reconnecting", "remote", conn.RemoteAddr(), "pending_bytes", pending)
+		}
+	}
+}
+
+// routeClients returns the NATS objects of all connections to other servers.
+func (s *Server) routeClients() (routes []any) {
+	ns := s.nats()
+	mu := field[sync.RWMutex](ns, "mu")
+	mu.RLock()
+	defer mu.RUnlock()
+	for _, name := range []string{"routes", "accRoutes"} {
+		for _, group := range reflect.ValueOf(ns).Elem().FieldByName(name).Seq2() {
+			for _, route := range group.Seq2() {
+				if !route.IsNil() {
+					routes = append(routes, exposed(route))
+				}
+			}
+		}
+	}
+	return routes
+}
