@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
@@ -70,6 +71,14 @@ func (s *session) Now(ctx context.Context) (now int64, err error) {
 	return now, err
 }
 
+func (s *session) Session() (id int64, socket net.Conn) { return s.id, s.socket }
+
+func (s *session) Running(ctx context.Context, session int64) (running bool, err error) {
+	const query = "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE id = %d AND id <> CONNECTION_ID() AND command <> 'Sleep'"
+	err = s.query(ctx, fmt.Sprintf(query, session)).scan(&running)
+	return running, err
+}
+
 func (s *session) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error) {
 	// The procedure checks durability itself, but it cannot name the variables that only some servers have.
 	if time.Since(s.checked) > s.o.AckTimeout {
@@ -126,7 +135,7 @@ func (s *session) Read(ctx context.Context, from, to, known uint64) (p sqllog.Pa
 	}
 	records, err := decodeGroups(groups)
 	for i, record := range records {
-		if seq := start + uint64(i); from <= seq && seq <= min(to, p.Confirmed) {
+		if seq := start + uint64(i); from <= seq && seq <= p.Confirmed {
 			p.Records = append(p.Records, record)
 		}
 	}

@@ -1,5 +1,5 @@
 -- Create replaces PREFIX, and runs each statement whose table or procedure does not exist. Statements are separated by a
--- blank line. MySQL cannot replace a procedure atomically, so a procedure whose definition changes needs a new name.
+-- blank line. MySQL cannot replace a procedure atomically, so a procedure that changes incompatibly needs a new name.
 
 -- A "total" is the size in bytes of all records from the start of the generation up to a sequence number.
 CREATE TABLE PREFIX_head (
@@ -53,7 +53,7 @@ BEGIN
 END;
 
 CREATE PROCEDURE PREFIX_lock(name VARCHAR(16)) SQL SECURITY INVOKER
-IF GET_LOCK(CONCAT(@log, name), 2) IS NOT TRUE THEN
+IF GET_LOCK(CONCAT(@log, name), COALESCE(@lock_seconds, 2)) IS NOT TRUE THEN
 	SIGNAL SQLSTATE 'HYT00' SET MESSAGE_TEXT = 'an earlier write has not finished; it may be waiting for a replica';
 END IF;
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,13 +20,13 @@ import (
 //   - Treat all strings as bytes, so that no record is converted or validated as text.
 //   - Commit each statement that is outside a transaction, and start no new transaction after COMMIT.
 //   - Fix the SQL mode, which the procedures keep, and remove limits on statements and results.
-//   - Wait only briefly for locks. One second is the shortest timeout that MySQL has.
+//   - Wait only briefly for table locks, and for sqllog.Options.LockSeconds for other locks.
 //   - Drop the connections of dead clients.
 //
 // It also initializes the session variables of schema.sql. Only MariaDB runs the text in the comments.
 const sessionSettings = `SET NAMES binary, autocommit = 1, completion_type = 'NO_CHAIN',
 	sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 1000000,
-	/*M! max_statement_time = 0, */ lock_wait_timeout = 1, innodb_lock_wait_timeout = 2, wait_timeout = 60,
+	/*M! max_statement_time = 0, */ lock_wait_timeout = 1, innodb_lock_wait_timeout = %[1]d, @lock_seconds = %[1]d, wait_timeout = 60,
 	@log = CONCAT('leasemq_', CRC32(LOWER(CONCAT(DATABASE(), '.PREFIX'))), '_'), @notifying = 0
 	/*M! , @unacknowledged = (SELECT variable_value FROM information_schema.session_status WHERE variable_name = 'RPL_SEMI_SYNC_MASTER_NO_TX') */`
 
@@ -40,6 +41,8 @@ type session struct {
 	prefix     string
 	db         *sql.DB
 	conn       *sql.Conn
+	id         int64
+	socket     net.Conn
 	statements map[string]*sql.Stmt
 
 	checked   time.Time // when checkServer last succeeded
@@ -55,12 +58,17 @@ type session struct {
 func dial(ctx context.Context, config *mysql.Config, o *sqllog.Options) (*session, error) {
 	ctx, cancel := context.WithTimeout(ctx, config.Timeout)
 	defer cancel()
-	config.ReadTimeout = o.AckTimeout + sqllog.QueryTimeout // the driver ignores the context while it discards results
+	config.ReadTimeout = o.Grace() + sqllog.QueryTimeout // the driver ignores the context while it discards results
+	s := &session{o: o, prefix: o.Prefix(), statements: map[string]*sql.Stmt{}}
+	config.DialFunc = func(ctx context.Context, network, address string) (_ net.Conn, err error) {
+		s.socket, err = new(net.Dialer).DialContext(ctx, network, address)
+		return s.socket, err
+	}
 	connector, err := mysql.NewConnector(config)
 	if err != nil {
 		return nil, err
 	}
-	s := &session{o: o, prefix: o.Prefix(), db: sql.OpenDB(connector), statements: map[string]*sql.Stmt{}}
+	s.db = sql.OpenDB(connector)
 	if s.conn, err = s.db.Conn(ctx); err != nil {
 		return nil, errors.Join(err, s.db.Close())
 	}
@@ -75,10 +83,13 @@ func (s *session) close() { _, _ = s.conn.Close(), s.db.Close() }
 
 func (s *session) prepare(ctx context.Context) error {
 	// With "read committed", a procedure sees the commits made while it waited for a lock, and takes no gap locks.
-	for _, statement := range []string{sessionSettings, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
+	for _, statement := range []string{fmt.Sprintf(sessionSettings, s.o.LockSeconds()), "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
 		if _, err := s.conn.ExecContext(ctx, s.expand(statement)); err != nil {
 			return err
 		}
+	}
+	if err := s.query(ctx, "SELECT CONNECTION_ID()").scan(&s.id); err != nil {
+		return err
 	}
 	if err := s.checkServer(ctx); err != nil {
 		return err

@@ -3,8 +3,10 @@ package postgres
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	_ "embed"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 
@@ -46,6 +48,21 @@ func (s session) Generations(ctx context.Context) (found []uint32, err error) {
 func (s session) Now(ctx context.Context) (now int64, err error) {
 	err = s.conn.QueryRow(ctx, "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint").Scan(&now)
 	return now, err
+}
+
+func (s session) Session() (id int64, socket net.Conn) {
+	socket = s.conn.PgConn().Conn()
+	if secure, ok := socket.(*tls.Conn); ok {
+		socket = secure.NetConn()
+	}
+	return s.conn.PgConn().CustomData()[pidKey].(int64), socket
+}
+
+func (s session) Running(ctx context.Context, session int64) (running bool, err error) {
+	const query = `SELECT count(*) > 0 FROM pg_stat_get_activity($1::int)
+		WHERE pid <> pg_backend_pid() AND wait_event_type IS DISTINCT FROM 'Client'`
+	err = s.conn.QueryRow(ctx, query, pgx.QueryExecModeExec, session).Scan(&running) // this mode takes one round trip
+	return running, err
 }
 
 func (s session) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error) {

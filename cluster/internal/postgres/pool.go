@@ -32,6 +32,7 @@ const (
 // Keys in a pgconn.PgConn's CustomData map.
 const (
 	notifiedKey = "notified" // the connection has received a notification
+	pidKey      = "pid"      // the server process; a pooler reports another one in the handshake
 	canceledKey = "canceled" // see checkReplicated
 )
 
@@ -43,7 +44,7 @@ const (
 //   - Drop dead clients. A listener that stops reading would fill the notification queue.
 const sessionSettings = `
 	SET default_transaction_isolation = 'read committed';
-	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '2s'; SET client_min_messages = warning;
+	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '%ds'; SET client_min_messages = warning;
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
 
@@ -69,7 +70,8 @@ func (Driver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
 	config.MaxConns, config.MinConns, config.MinIdleConns = size, 0, 0
 	config.MaxConnLifetime, config.MaxConnIdleTime = connLifetime, connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
-	config.BeforeConnect, config.AfterConnect = new(hostOrder).apply, prepareSession
+	config.BeforeConnect = new(hostOrder).apply
+	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error { return prepareSession(ctx, conn, &o) }
 	c := config.ConnConfig
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, sqllog.ConnectTimeout)
 	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
@@ -116,13 +118,13 @@ func checkReplicated(conn *pgx.Conn) error {
 }
 
 // prepareSession checks the server behind a new connection and applies sessionSettings.
-func prepareSession(ctx context.Context, conn *pgx.Conn) error {
+func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options) error {
 	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
 	defer cancel()
-	var version int
+	var pid, version int64
 	var fsync, commit string
-	const query = `SELECT current_setting('server_version_num')::int, current_setting('fsync'), current_setting('synchronous_commit')`
-	switch err := conn.QueryRow(ctx, query).Scan(&version, &fsync, &commit); {
+	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, current_setting('fsync'), current_setting('synchronous_commit')`
+	switch err := conn.QueryRow(ctx, query).Scan(&pid, &version, &fsync, &commit); {
 	case err != nil:
 		return err
 	case version < minServerVersion:
@@ -130,7 +132,8 @@ func prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	case fsync == "off" || commit == "off":
 		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", errUnsynced, fsync, commit)
 	}
-	_, err := conn.Exec(ctx, sessionSettings)
+	conn.PgConn().CustomData()[pidKey] = pid
+	_, err := conn.Exec(ctx, fmt.Sprintf(sessionSettings, o.LockSeconds()))
 	return err
 }
 

@@ -23,11 +23,13 @@ const (
 type request struct {
 	prev     uint64
 	records  [][]byte
-	deadline time.Time
+	queuedAt time.Time
+	deadline time.Time // zero if the request waits for as long as the log makes progress
 	done     func(first uint64, err error)
 }
 
-// Append implements cluster.Log. If the connection fails, the record is resent until AckTimeout has passed.
+// Append implements cluster.Log. If the connection fails, the record is resent. The append fails once the log has made
+// no progress for [Options.Grace].
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
 	l.enqueue(request{prev: prev, records: [][]byte{data}, done: done})
 }
@@ -35,7 +37,10 @@ func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error))
 // AppendAtomic implements cluster.Log.
 func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (uint64, error) {
 	result := make(chan error, 1)
-	deadline, _ := ctx.Deadline()
+	deadline := time.Now().Add(l.o.AckTimeout)
+	if limit, ok := ctx.Deadline(); ok && limit.Before(deadline) {
+		deadline = limit
+	}
 	l.enqueue(request{prev: prev, records: records, deadline: deadline, done: func(_ uint64, err error) { result <- err }})
 	select {
 	case err := <-result:
@@ -49,9 +54,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 }
 
 func (l *Log) enqueue(r request) {
-	if limit := time.Now().Add(l.o.AckTimeout); r.deadline.IsZero() || r.deadline.After(limit) {
-		r.deadline = limit
-	}
+	r.queuedAt = time.Now()
 	var err error
 	l.queueMu.Lock()
 	switch {
@@ -115,9 +118,22 @@ func (l *Log) writeGroup(pending []request) (n int) {
 	for ; n < len(pending) && pending[n].prev == first.prev+uint64(len(records)); n++ {
 		records = append(records, pending[n].records...)
 	}
-	ctx, cancel := context.WithDeadline(l.open, first.deadline)
+	ctx, cancel := context.WithCancel(l.open)
 	defer cancel()
-	err := l.write(ctx, first.prev, records)
+	left := l.o.Grace() - min(time.Since(first.queuedAt), time.Since(l.respondedAt))
+	if !first.deadline.IsZero() {
+		left = time.Until(first.deadline)
+	}
+	if left <= 0 {
+		cancel()
+	}
+	expiry := time.AfterFunc(left, cancel)
+	defer expiry.Stop()
+	err := l.write(ctx, first.prev, records, func() {
+		if first.deadline.IsZero() {
+			expiry.Reset(l.o.Grace())
+		}
+	})
 	if _, wrong := errors.AsType[*cluster.WrongLastError](err); wrong {
 		// The log does not end where the first request expected. Fail only that request, because a later request in the
 		// group may expect the right sequence number.
@@ -133,14 +149,17 @@ func (l *Log) writeGroup(pending []request) (n int) {
 	return n
 }
 
-// write stores the records after prev, and returns the errors that cluster.Log.Append describes.
-func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
-	uncertain := false // true if an earlier attempt may have committed, or may commit later
+// write stores the records after prev, and returns the errors that cluster.Log.Append describes. It calls moved
+// while the first copy of the records is crossing the network.
+func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved func()) error {
+	silence := l.o.AckTimeout / 2 // leaves time to retry on a new connection before the lease ends
+	uncertain := false            // true if an earlier attempt may have committed, or may commit later
 	for delay := time.Duration(0); ; delay = retryInterval {
 		var last uint64
-		// Use only half of the timeout, which leaves time to retry on a new connection if this connection has failed
-		// silently.
-		err := try(ctx, l.writes, l.o.AckTimeout/2, func(ctx context.Context, conn Conn) (err error) {
+		err := l.writes.Try(ctx, func(ctx context.Context, conn Conn) (err error) {
+			ctx, stop := l.watch(ctx, conn, silence, moved)
+			defer stop()
+			moved = func() {}
 			last, err = conn.Append(ctx, prev, records, l.confirmed)
 			uncertain = uncertain || err != nil && !l.o.Driver.Permanent(err)
 			if err == nil && uncertain && last >= prev+uint64(len(records)) {
@@ -149,10 +168,16 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 					last = prev
 				}
 			}
+			if ctx.Err() != nil {
+				silence *= 2 // a proxy can hide the progress of a slow write
+			}
 			return err
 		})
+		if errors.Is(err, context.Canceled) && l.open.Err() == nil {
+			err = errNoResponse
+		}
 		if err == nil {
-			l.confirmed = last
+			l.confirmed, l.respondedAt = last, time.Now()
 			if last == prev {
 				l.confirmed += uint64(len(records))
 			}
@@ -183,9 +208,9 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 // contains reports whether the log has exactly these records, starting at the given sequence number. The caller
 // must have confirmed those sequence numbers.
 func contains(ctx context.Context, conn Conn, from uint64, records [][]byte) (bool, error) {
-	for len(records) > 0 {
+	for window := newPageWindow(); len(records) > 0; {
 		to := from + uint64(len(records)) - 1
-		p, err := readPage(ctx, conn, from, to, to)
+		p, err := readPage(ctx, conn, window, from, to, to)
 		n := len(p.Records)
 		if err != nil || n == 0 || !slices.EqualFunc(p.Records, records[:n], bytes.Equal) {
 			return false, err

@@ -21,6 +21,8 @@
 //     terminated session and a restart each end the wait and make the row visible. Only [Log.Info] counts such rows.
 //   - After a connection fails, the same records are resent for the same sequence numbers. If those numbers are taken,
 //     the stored bytes show whether the earlier attempt succeeded.
+//   - A write that is only slow is not resent. A silent connection counts as failed unless the server confirms that it is
+//     running the statement.
 //   - Only [Open] creates tables. If they disappear or go back to an earlier generation, appends report an empty log,
 //     which a cluster.Member recognizes as divergence.
 //

@@ -3,6 +3,7 @@ package sqllog
 import (
 	"context"
 	"errors"
+	"net"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
@@ -16,7 +17,8 @@ var (
 	// ErrMissing means that the generation, a table or a procedure does not exist.
 	ErrMissing = errors.New("the log is missing from the database")
 
-	errClosed = errors.New("log is closed")
+	errNoResponse = errors.New("the database did not respond in time")
+	errClosed     = errors.New("log is closed")
 )
 
 // Timeouts that all drivers use.
@@ -70,11 +72,15 @@ type Database interface {
 // Conn calls the procedures of one generation of a log. It is not safe for concurrent use.
 type Conn interface {
 	Database
+	// Session returns the server's ID for this connection, and the socket below any TLS.
+	Session() (id int64, socket net.Conn)
+	// Running reports whether the server is running a statement for the session of another connection.
+	Running(ctx context.Context, session int64) (bool, error)
 	// Append stores the records if the log ends at prev. It returns where the log ended before the call, and confirms
 	// the whole log even if it stores nothing. The caller knows that the records up to known are confirmed.
 	Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (last uint64, err error)
 	// Read returns up to about 4 MiB of the confirmed records in the range [from, to]. The caller knows that the records
-	// up to known are confirmed.
+	// up to known are confirmed. The result may continue past the range with records that are stored in the same row.
 	Read(ctx context.Context, from, to, known uint64) (Page, error)
 	// Confirm waits until the synchronous replicas have the whole log, and returns its last sequence number. It returns
 	// 0 instead if another writer is active or appends within the delay, and the caller must then read again.

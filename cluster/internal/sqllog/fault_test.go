@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
@@ -91,4 +92,69 @@ func lostCommits(f *fixture) {
 		f.session(sql)
 		f.wantLast(<-send(l, 1, "after "+sql), 0)
 	}
+}
+
+// tappedDriver calls a function before each append, which fails if the function does.
+type tappedDriver struct {
+	sqllog.Driver
+	before func(context.Context) error
+}
+
+type tappedPool struct {
+	sqllog.Pool
+	before func(context.Context) error
+}
+
+type tappedConn struct {
+	sqllog.Conn
+	before func(context.Context) error
+}
+
+func (d tappedDriver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
+	p, err := d.Driver.NewPool(o, size)
+	return tappedPool{p, d.before}, err
+}
+
+func (p tappedPool) Try(ctx context.Context, op sqllog.Operation) error {
+	return p.Pool.Try(ctx, func(ctx context.Context, conn sqllog.Conn) error { return op(ctx, tappedConn{conn, p.before}) })
+}
+
+func (c tappedConn) Append(ctx context.Context, prev uint64, records [][]byte, known uint64) (uint64, error) {
+	if err := c.before(ctx); err != nil {
+		return 0, err
+	}
+	return c.Conn.Append(ctx, prev, records, known)
+}
+
+func slowAppend(f *fixture) {
+	var attempts atomic.Int32
+	f.o.AckTimeout = 3 * time.Second
+	f.o.Driver = tappedDriver{f.driver, func(context.Context) error {
+		attempts.Add(1)
+		return nil
+	}}
+	l := f.open()
+	holder := f.session("BEGIN; UPDATE PREFIX_head SET active = active")
+	result := send(l, 0, "slow")
+	time.Sleep(f.o.AckTimeout + time.Second/2)
+	_, err := holder.ExecContext(f.ctx, "COMMIT")
+	f.want(err, nil)
+	f.want(<-result, nil)
+	if n := attempts.Load(); n != 1 {
+		f.Errorf("the record was sent %d times", n)
+	}
+}
+
+func silentConnection(f *fixture) {
+	var lost atomic.Bool
+	f.o.AckTimeout = 2 * time.Second
+	f.o.Driver = tappedDriver{f.driver, func(ctx context.Context) error {
+		if !lost.Swap(true) {
+			<-ctx.Done()
+		}
+		return ctx.Err()
+	}}
+	l := f.open()
+	f.want(<-send(l, 0, "resent"), nil)
+	f.wantRecords(l, 1, "resent")
 }

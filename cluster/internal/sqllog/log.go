@@ -32,7 +32,8 @@ type Log struct {
 	queueMu sync.Mutex // keeps Close from closing queue during a send
 	queue   chan request
 
-	confirmed uint64 // where the log ended after the latest append, or 0 if that failed; only writeLoop uses it
+	confirmed   uint64    // where the log ended after the latest append, or 0 if that failed; only writeLoop uses it
+	respondedAt time.Time // when the server last completed an append; only writeLoop uses it
 
 	problem     atomic.Value // the string that Problem returns
 	trimWarning rate.Sometimes

@@ -84,6 +84,8 @@ func sharedCases() []testCase {
 		{"a resend does not claim another writer's record", lostRace},
 		{"an unanswered append has an unknown outcome", unanswered},
 		{"pipelined appends survive restarts and cut connections", restarts},
+		{"a slow append is not resent", slowAppend},
+		{"a silent connection is replaced", silentConnection},
 		{"lost commits are reported", lostCommits},
 	}
 }

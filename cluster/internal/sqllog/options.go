@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"log/slog"
+	"math"
 	"regexp"
 	"strings"
 	"time"
@@ -22,7 +23,7 @@ type Options struct {
 	Generation     uint32        // defaults to 1
 	ReplaceEarlier bool          // allow Open to delete an earlier generation even if it holds records
 	MaxBytes       int64         // size limit of the untrimmed records; defaults to 8 GiB
-	AckTimeout     time.Duration // how long an append is retried; defaults to cluster.DefaultLease
+	AckTimeout     time.Duration // the lease duration, from which the timeouts derive; defaults to cluster.DefaultLease
 	Eager          bool          // writers wait for readers, so readers must not wait for the next append
 	Logger         *slog.Logger  // defaults to slog.Default()
 }
@@ -34,6 +35,13 @@ func (o Options) withDefaults() Options {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o
 }
+
+// Grace returns how long an append may make no progress before it fails.
+func (o Options) Grace() time.Duration { return cluster.GraceLeases * o.AckTimeout }
+
+// LockSeconds returns how long the server must let a statement wait for a lock. A primary that gave up during a stall of
+// the database's disk would lose its place in line to a standby that tries to take over.
+func (o Options) LockSeconds() int { return max(2, int(math.Ceil(o.Grace().Seconds()))) }
 
 // Prefix returns the name prefix for a cluster's tables and procedures. To form a valid SQL identifier, it may
 // have to simplify or shorten the cluster name. In that case it adds a hash of the original name, so that two clusters

@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/pace"
 )
 
 const (
+	minPageRecords = 2
 	maxPageRecords = 256
 	pollDivisor    = 4 // without notifications, Tail polls every AckTimeout/4
 	// confirmDelay is how long a reader waits for the next append to confirm a record. The delay adds to the failover
@@ -17,11 +19,21 @@ const (
 	confirmDelay = 5 * time.Millisecond
 )
 
+// newPageWindow returns the number of records to read at once. A page arrives as a whole, so a large one on a slow
+// network would look like a silent primary.
+func newPageWindow() *pace.Window { return &pace.Window{Min: minPageRecords, Max: maxPageRecords} }
+
 // readPage reads confirmed records. The caller knows that the records up to known are confirmed.
-func readPage(ctx context.Context, conn Conn, from, to, known uint64) (Page, error) {
+func readPage(ctx context.Context, conn Conn, window *pace.Window, from, to, known uint64) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	return conn.Read(ctx, from, min(to, from+maxPageRecords-1), known)
+	began := time.Now()
+	p, err := conn.Read(ctx, from, min(to, from+uint64(window.Size())-1), known)
+	window.Observe(len(p.Records), time.Since(began))
+	if uint64(len(p.Records)) > to-from {
+		p.Records = p.Records[:to-from+1]
+	}
+	return p, err
 }
 
 // nextDelay returns the delay for the next call to Confirm. It grows, so that readers do not spin on a stalled append.
@@ -42,11 +54,11 @@ func (p Page) deliver(from uint64, visit func(cluster.Entry) error) (uint64, err
 
 // Read implements cluster.Log.
 func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) error {
-	for from <= to {
+	for window := newPageWindow(); from <= to; {
 		var p Page
 		err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
 			for known, delay := uint64(0), time.Duration(0); ; delay = l.nextDelay(delay) {
-				if p, err = readPage(ctx, conn, from, to, known); err != nil || from <= p.Confirmed || from > p.Last {
+				if p, err = readPage(ctx, conn, window, from, to, known); err != nil || from <= p.Confirmed || from > p.Last {
 					return err
 				}
 				if known, err = conn.Confirm(ctx, delay); err != nil {
@@ -76,8 +88,9 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 }
 
 func (l *Log) follow(ctx context.Context, conn Conn, from uint64, visit func(cluster.Entry) error) error {
+	window := newPageWindow()
 	for known, delay := uint64(0), time.Duration(0); ; {
-		p, err := readPage(ctx, conn, from, math.MaxUint64, known)
+		p, err := readPage(ctx, conn, window, from, math.MaxUint64, known)
 		if err != nil {
 			return fmt.Errorf("read record %d: %w", from, err)
 		}
