@@ -207,7 +207,7 @@ func (p *peer) connect() (*conn, error) {
 	}
 	k := newConn(p)
 	k.link, err = link.Dial(ctx, socket, link.DialOptions{
-		From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, OnEnd: k.interruptSessions, Logger: r.log,
+		From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, OnEnd: k.interruptSessions, BacklogBytes: r.options.backlogBytes(), Logger: r.log,
 	})
 	if err != nil {
 		return nil, err

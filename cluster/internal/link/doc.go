@@ -13,11 +13,13 @@
 //
 // # Flow control
 //
-// Every frame reports how many bytes of the opposite stream have been decoded. Each side sends at most 2 MiB beyond
-// that point, which keeps the buffers of NATS small and limits the data that can delay a ping. [Link.Call] refuses calls
+// Every frame reports how many bytes of the opposite stream have been decoded. Each side sends 64 KiB to 1 MiB beyond
+// that point, depending on the measured speed. That keeps the buffers of NATS small and limits the delay of a ping.
+//
+// [Link.Call] refuses calls
 // while 8 MiB of requests are unconsumed or 4,096 calls are pending. The server stops handling requests while 8 MiB of
-// responses and events are unsent. Notifications and events are never refused, but they end the link if 512 MiB are
-// unsent.
+// responses and events are unsent. Notifications and events are never refused, but they end the link if more than
+// DialOptions.BacklogBytes of them are unsent.
 //
 // # Liveness
 //

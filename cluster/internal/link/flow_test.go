@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"errors"
+	"net"
 	"runtime"
 	"sync"
 	"testing"
@@ -60,7 +61,7 @@ func TestMemoryIsBoundedWhenTheRemoteSideStalls(t *testing.T) {
 				if growth := liveHeap() - before; calls != creditBytes/bodyBytes || growth > 2*creditBytes {
 					t.Errorf("%d calls were accepted, and the heap of both sides grew by %d bytes", calls, growth)
 				}
-				if buffered := l.Stats().BufferedBytes; buffered < creditBytes-windowBytes || buffered > creditBytes {
+				if buffered := l.Stats().BufferedBytes; buffered < creditBytes-minWindowBytes || buffered > creditBytes {
 					t.Errorf("%d bytes are buffered", buffered)
 				}
 				check(t, l.Notify(1, message{}))
@@ -110,7 +111,7 @@ func TestServerStopsHandlingWhileResponsesAreUnsent(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if want := (creditBytes + windowBytes) / bodyBytes; handled != want || l.Stats().BufferedBytes > windowBytes {
+		if want := (creditBytes+minWindowBytes)/bodyBytes + 1; handled != want || l.Stats().BufferedBytes > minWindowBytes {
 			t.Errorf("%d requests were handled, want %d; stats: %+v", handled, want, l.Stats())
 		}
 		close(unblock)
@@ -122,11 +123,13 @@ func TestBacklogOfEventsOrNotificationsEndsTheLink(t *testing.T) {
 	runTest(t, echo, func(t *testing.T, f *fixture) {
 		l, h := f.open(nil)
 		f.Pause(dialingShard, servingShard)
-		// The queues share one buffer, so that the test does not allocate the whole backlog.
-		chunk := make([]byte, 2*windowBytes)
-		for range maxUnsentBytes/len(chunk) + 1 {
-			l.stream.write(chunk)
-			h.peer.stream.write(chunk)
+		const limit = 1 << 20
+		l.stream.maxExempt, h.peer.stream.maxExempt = limit, limit
+		start(l, message{Body: make([]byte, 2*limit)}, nil)
+		check(t, l.Notify(1, nil)) // calls do not count
+		for range 5 {
+			_ = l.Notify(1, message{Body: make([]byte, limit/4)})
+			h.peer.Event(1, message{Body: make([]byte, limit/4)})
 		}
 		wantErrorText(t, l.Notify(1, nil), "too slow")
 		h.peer.Event(1, nil)
@@ -138,7 +141,7 @@ func TestWaitingCallsShareAFrame(t *testing.T) {
 	runTest(t, echo, func(t *testing.T, f *fixture) {
 		l, _ := f.open(nil)
 		f.Pause(dialingShard, servingShard)
-		start(l, message{Body: make([]byte, windowBytes)}, nil) // fills the window, so that the next calls must wait
+		start(l, message{Body: make([]byte, minWindowBytes)}, nil) // fills the window, so that the next calls must wait
 		synctest.Wait()
 		frames := l.Stats().Frames
 		var last <-chan error
@@ -168,5 +171,29 @@ func TestLargeValueLeavesNoLargeBuffers(t *testing.T) {
 		if growth := liveHeap() - before; growth >= bodyBytes {
 			t.Errorf("the heap grew by %d bytes", growth)
 		}
+	})
+}
+
+// narrowConn reads 500 kB per second, which is what replication may leave of 20 Mbit/s.
+type narrowConn struct{ net.Conn }
+
+func (c narrowConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	time.Sleep(time.Duration(n) * 2 * time.Microsecond)
+	return n, err
+}
+
+func TestSaturatedLinkNeitherEndsNorStalls(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		conn, err := f.Dial(t.Context(), dialingShard, servingShard)
+		check(t, err)
+		l, err := Dial(t.Context(), narrowConn{conn}, DialOptions{From: dialingEndpoint, Shard: servingShard})
+		check(t, err)
+		_, changed := l.Health()
+		if err := <-start(l, message{Body: make([]byte, 4<<20)}, nil); err != nil || isClosed(changed) {
+			t.Errorf("the link stalled, and the call returned %v", err)
+		}
+		l.Close()
+		time.Sleep(time.Second) // lets the last read end
 	})
 }

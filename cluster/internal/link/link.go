@@ -32,8 +32,9 @@ type DialOptions struct {
 	OnEvent func(op Op, decode func(any) error) error
 	// OnEnd, if set, is the link's last callback. It runs before the server is told that the link has ended, so it can
 	// stop the users of any state that the server then discards.
-	OnEnd  func()
-	Logger *slog.Logger // defaults to slog.Default()
+	OnEnd        func()
+	BacklogBytes int64        // limit on unsent notifications, beyond which the link ends; defaults to 64 MiB
+	Logger       *slog.Logger // defaults to slog.Default()
 }
 
 // Stats holds the counters of a Link.
@@ -78,6 +79,7 @@ type call struct {
 func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l := &Link{stream: newStream(context.Background()), done: make(chan struct{}), pending: map[uint64]call{}}
 	l.pinger, l.onEnd = newPinger(l.stream), o.OnEnd
+	l.stream.maxExempt = o.BacklogBytes
 	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64()}
 
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
@@ -104,7 +106,7 @@ func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l.running.Go(func() {
 		defer close(sent)
 		subject := h.subject() + requestDirection
-		l.stream.send(subject, nc.Publish)
+		l.stream.send(subject, l.stream.err, nc.Publish)
 		<-l.done // the goodbye lets the server release leases, so no callback may run after it
 		// If the goodbye is lost, the server waits for silenceTimeout instead.
 		_ = nc.Publish(subject+controlContent, l.stream.goodbye())
@@ -274,11 +276,8 @@ func (l *Link) Call(op Op, in, out any, done func(error)) error {
 func (l *Link) Notify(op Op, in any) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	l.stream.limitUnsent()
-	if !l.encoder.write(l.stream, record{op: op}, in) {
-		return l.Err()
-	}
-	return nil
+	l.stream.writeExempt(func() { l.encoder.write(l.stream, record{op: op}, in) })
+	return l.Err()
 }
 
 // AwaitCredit waits until a Call may succeed. It returns an error that wraps [ErrClosed] if the link ends first, or the
@@ -332,8 +331,8 @@ func (l *Link) Pending() int {
 	return len(l.pending)
 }
 
-// Health reports whether the link is stalled: a ping has had no response for 250 ms, or the link has ended. The channel
-// is closed when that state changes.
+// Health reports whether the link is stalled: a ping is overdue and nothing has arrived for 250 ms, or the link has ended.
+// The channel is closed when that state changes.
 func (l *Link) Health() (stalled bool, changed <-chan struct{}) { return l.pinger.health() }
 
 // Done returns a channel that is closed after the link has ended and every callback has run.

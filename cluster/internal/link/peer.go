@@ -46,8 +46,9 @@ func (p *Peer) Context() context.Context { return p.stream.ctx }
 // waits for the network and calls no callback, so it is safe under engine locks. It does nothing if the link has ended.
 // A value that gob cannot encode ends the link.
 func (p *Peer) Event(op Op, value any) {
-	p.stream.limitUnsent()
-	p.write(record{op: op}, value)
+	p.writeMu.Lock()
+	defer p.writeMu.Unlock()
+	p.stream.writeExempt(func() { p.encoder.write(p.stream, record{op: op}, value) })
 }
 
 func (p *Peer) write(r record, value any) {

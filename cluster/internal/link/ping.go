@@ -21,6 +21,8 @@ type pinger struct {
 	deadline    time.Duration   // when the link ends unless another response arrives
 	lastPing    time.Duration   // when the latest ping was sent
 	outstanding []time.Duration // pings without a response, oldest first
+	lastFrame   time.Duration   // when the latest frame arrived
+	roundTrip   time.Duration   // of the latest ping that got a response
 	stalled     bool
 	changed     chan struct{} // closed and replaced when stalled changes
 }
@@ -70,7 +72,7 @@ func (p *pinger) tick(busy bool) time.Duration {
 	p.updateHealth(now)
 	next := min(now+busyPingInterval-(now-p.lastPing)%busyPingInterval, p.deadline)
 	if len(p.outstanding) > 0 && !p.stalled {
-		next = min(next, p.outstanding[0]+stallThreshold)
+		next = min(next, p.stallsAt())
 	}
 	return next - now
 }
@@ -86,16 +88,24 @@ func (p *pinger) receive(ping uint64) error {
 	if ping > uint64(p.lastPing) {
 		return fmt.Errorf("malformed frame: response to unknown ping %d", ping)
 	}
+	p.lastFrame = now
 	for len(p.outstanding) > 0 && uint64(p.outstanding[0]) <= ping {
+		p.roundTrip = now - p.outstanding[0]
 		p.deadline, p.outstanding = p.outstanding[0]+pingTimeout, p.outstanding[1:]
 	}
 	p.updateHealth(now)
 	return nil
 }
 
+// stallsAt returns when the link counts as stalled unless a frame arrives. A link that is distant or busy is not stalled.
+// The caller must hold p.mu, and a ping must be outstanding.
+func (p *pinger) stallsAt() time.Duration {
+	return max(p.outstanding[0]+p.roundTrip, p.lastFrame) + stallThreshold
+}
+
 // updateHealth recomputes p.stalled. The caller must hold p.mu.
 func (p *pinger) updateHealth(now time.Duration) {
-	p.setStalled(p.stream.err() != nil || len(p.outstanding) > 0 && now-p.outstanding[0] >= stallThreshold)
+	p.setStalled(p.stream.err() != nil || len(p.outstanding) > 0 && now >= p.stallsAt())
 }
 
 // setStalled sets p.stalled and announces a change. The caller must hold p.mu.

@@ -36,12 +36,14 @@ var (
 
 // Size limits. The package comment explains how they work together.
 const (
-	maxFrameBytes   = 256 << 10 // including the header
-	windowBytes     = 2 << 20   // bytes that may be sent but not yet consumed
-	creditBytes     = 8 << 20
-	maxPendingCalls = 4096
-	maxUnsentBytes  = 512 << 20
-	maxValueBytes   = 1 << 30
+	maxFrameBytes       = 256 << 10 // including the header
+	minWindowBytes      = 64 << 10  // bytes that may be sent but not yet consumed, on a new or slow link
+	maxWindowBytes      = 1 << 20
+	reportBytes         = minWindowBytes / 4
+	creditBytes         = 8 << 20
+	maxPendingCalls     = 4096
+	defaultBacklogBytes = 64 << 20
+	maxValueBytes       = 1 << 30
 )
 
 const (

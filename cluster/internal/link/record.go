@@ -64,18 +64,17 @@ func (e *encoder) encode(r record, value any) (b []byte, err error) {
 	return b, nil
 }
 
-// write encodes a record and queues it on s. It returns false if the link has ended. An encoding error ends the link.
-func (e *encoder) write(s *stream, r record, value any) bool {
+// write encodes a record and queues it on s, unless the link has ended. An encoding error ends the link.
+func (e *encoder) write(s *stream, r record, value any) {
 	if s.err() != nil {
-		return false
+		return
 	}
 	b, err := e.encode(r, value)
 	if err != nil {
 		s.end(err)
-		return false
+		return
 	}
 	s.write(b)
-	return true
 }
 
 // decoder decodes the records of one stream. Only the stream's reading goroutine uses it. A decoding error ends the

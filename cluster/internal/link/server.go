@@ -33,8 +33,9 @@ type ServerOptions struct {
 	Confirm func() error
 	// Accept returns the handler for a new link. It is called after the Close of the previous link from the same shard
 	// has returned.
-	Accept func(*Peer) Handler
-	Logger *slog.Logger // defaults to slog.Default()
+	Accept       func(*Peer) Handler
+	BacklogBytes int64        // like DialOptions.BacklogBytes, for the events of each link
+	Logger       *slog.Logger // defaults to slog.Default()
 }
 
 // Handler handles the requests of one link.
@@ -223,6 +224,7 @@ func (s *server) admit(h hello, m *nats.Msg) error {
 		previous.release(errFenced)
 	}
 	p := newPeer(s.ctx, h.From)
+	p.stream.maxExempt = s.o.BacklogBytes
 	slot.latest = p
 	s.running.Go(func() {
 		if err := s.serveLink(p, slot, h, m); err != nil {
@@ -272,11 +274,6 @@ func (s *server) serveLink(p *Peer, slot *shardSlot, h hello, m *nats.Msg) error
 
 // send publishes a link's frames until the link ends, and then tells the dialing side the reason.
 func (s *server) send(p *Peer, subject string) {
-	p.stream.send(subject, func(subject string, frame []byte) error {
-		if err := cmp.Or(s.o.Confirm(), p.stream.err()); err != nil {
-			return err
-		}
-		return s.client.Publish(subject, frame)
-	})
+	p.stream.send(subject, func() error { return cmp.Or(s.o.Confirm(), p.stream.err()) }, s.client.Publish)
 	_ = s.client.Publish(subject+controlContent, p.stream.goodbye()) // if the goodbye is lost, the pings time out
 }

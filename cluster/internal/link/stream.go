@@ -1,11 +1,15 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"runtime"
 	"sync"
+	"time"
+
+	"github.com/leasemq/broker/cluster/internal/pace"
 )
 
 // stream is one side of a link's two byte streams. It cuts the outgoing bytes into frames, reassembles the incoming
@@ -13,8 +17,9 @@ import (
 //
 // One goroutine runs send, and one goroutine calls Read and ReadByte. The other methods are safe for concurrent use.
 type stream struct {
-	ctx    context.Context // canceled when the link ends; its cause is the reason
-	cancel context.CancelCauseFunc
+	ctx       context.Context // canceled when the link ends; its cause is the reason
+	cancel    context.CancelCauseFunc
+	maxExempt int64 // see DialOptions.BacklogBytes; set before the first write
 
 	// Only the reading goroutine uses these fields.
 	unread      []byte // the rest of the current incoming payload
@@ -26,11 +31,14 @@ type stream struct {
 	drained  sync.Cond // the number of unsent bytes has fallen
 
 	unsent     byteQueue
+	exempt     int    // upper bound on the unsent bytes of notifications and events
 	sent       uint64 // outgoing bytes that have been put into frames
 	acked      uint64 // outgoing bytes that the other side has consumed
 	sentFrames uint64
 	ping       uint64 // value for the header of outgoing frames
 	sentPing   uint64
+	window     pace.Window // limits sent-acked
+	flight     flight
 
 	payloads       [][]byte // incoming payloads that the reading goroutine has not started
 	received       uint64
@@ -39,8 +47,15 @@ type stream struct {
 	receivedFrames uint64
 }
 
+// flight measures how long the other side takes to consume the outgoing bytes that were in flight at one moment.
+type flight struct {
+	began time.Time
+	bytes int    // zero if no measurement is running
+	end   uint64 // offset after the last byte
+}
+
 func newStream(ctx context.Context) *stream {
-	s := &stream{}
+	s := &stream{window: pace.Window{Min: minWindowBytes, Max: maxWindowBytes}}
 	s.ctx, s.cancel = context.WithCancelCause(ctx)
 	s.sendable.L, s.readable.L, s.drained.L = &s.mu, &s.mu, &s.mu
 	return s
@@ -92,12 +107,19 @@ func (s *stream) hasCredit() bool {
 	return s.sent-s.acked+uint64(s.unsent.size) < creditBytes
 }
 
-// limitUnsent ends the link if too many bytes are unsent. It bounds the writes that are exempt from credit.
-func (s *stream) limitUnsent() {
+// writeExempt runs a write that needs no credit, and ends the link if too many such bytes are unsent. Large calls and
+// responses do not count, so load alone cannot end a link. No other write may run concurrently.
+func (s *stream) writeExempt(write func()) {
 	s.mu.Lock()
-	size := s.unsent.size
+	start := s.sent + uint64(s.unsent.size)
+	s.exempt = min(s.exempt, s.unsent.size)
 	s.mu.Unlock()
-	if size > maxUnsentBytes {
+	write()
+	s.mu.Lock()
+	s.exempt += int(s.sent + uint64(s.unsent.size) - start)
+	size := s.exempt
+	s.mu.Unlock()
+	if int64(size) > cmp.Or(s.maxExempt, defaultBacklogBytes) {
 		s.end(fmt.Errorf("remote shard is too slow: %d bytes are waiting to be sent", size))
 	}
 }
@@ -111,32 +133,46 @@ func (s *stream) awaitDrain() {
 	}
 }
 
-// send publishes frames until the link ends. The subject names the link and the direction. A frame's content is fixed
-// before publish is called.
-func (s *stream) send(subject string, publish func(subject string, frame []byte) error) {
+// send publishes frames until the link ends. The subject names the link and the direction. It fixes the content of all
+// frames that are due, and then calls confirm once for them, because that can take a round trip to the log.
+func (s *stream) send(subject string, confirm func() error, publish func(subject string, frame []byte) error) {
 	dataSubject, controlSubject := subject+dataContent, subject+controlContent
-	var b []byte
+	var frames [maxWindowBytes/maxFrameBytes + 1][]byte
 	for {
-		if b = s.nextFrame(b[:0]); b == nil {
+		n := 0
+		for ; n < len(frames); n++ {
+			if frames[n] = s.nextFrame(frames[n][:0], n == 0); len(frames[n]) == 0 {
+				break
+			}
+		}
+		if n == 0 {
 			return
 		}
-		subject := dataSubject
-		if len(b) == frameHeaderBytes {
-			subject = controlSubject
+		err := confirm()
+		for i := 0; i < n && err == nil; i++ {
+			subject := dataSubject
+			if len(frames[i]) == frameHeaderBytes {
+				subject = controlSubject
+			}
+			err = publish(subject, frames[i])
 		}
-		if err := publish(subject, b); err != nil {
+		if err != nil {
 			s.end(err)
 		}
 	}
 }
 
-// nextFrame waits until a frame is due and appends it to b. It returns nil when the link has ended.
-func (s *stream) nextFrame(b []byte) []byte {
+// nextFrame appends a frame to b if one is due, and optionally waits for that. It returns nil when the link has ended.
+func (s *stream) nextFrame(b []byte, wait bool) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for s.err() == nil {
-		size := min(s.unsent.size, maxFrameBytes-frameHeaderBytes, windowBytes-int(s.sent-s.acked))
+		window := s.window.Size()
+		size := min(s.unsent.size, maxFrameBytes-frameHeaderBytes, window/2, max(window-int(s.sent-s.acked), 0))
 		if size == 0 && s.ping == s.sentPing && !s.reportDue() {
+			if !wait {
+				return b
+			}
 			s.sendable.Wait()
 			// The scheduler runs a woken goroutine ahead of the others, so each call would get a frame of its own.
 			// Yielding lets the callers that are already runnable add to this frame.
@@ -149,6 +185,9 @@ func (s *stream) nextFrame(b []byte) []byte {
 			s.sentFrames++
 			s.sent += uint64(size)
 			s.drained.Signal()
+			if s.flight.bytes == 0 && int(s.sent-s.acked) == window {
+				s.flight = flight{time.Now(), window, s.sent}
+			}
 		}
 		s.sentPing, s.reported = s.ping, s.consumed
 		b = frame{number: s.sentFrames, consumed: s.consumed, ping: s.ping}.appendTo(b)
@@ -159,7 +198,7 @@ func (s *stream) nextFrame(b []byte) []byte {
 
 // reportDue reports whether enough bytes have been consumed to justify a control frame. Smaller amounts are reported by
 // the next frame that is sent for another reason. The caller must hold s.mu.
-func (s *stream) reportDue() bool { return s.consumed-s.reported >= windowBytes/4 }
+func (s *stream) reportDue() bool { return s.consumed-s.reported >= reportBytes }
 
 // goodbye returns the frame that tells the other side why the link has ended.
 func (s *stream) goodbye() []byte {
@@ -183,13 +222,17 @@ func (s *stream) receive(f frame) error {
 		return fmt.Errorf("frame lost: got frame number %d, expected %d", f.number, expected)
 	case f.consumed < s.acked || f.consumed > s.sent:
 		return fmt.Errorf("malformed frame: it acknowledges %d bytes, expected %d to %d", f.consumed, s.acked, s.sent)
-	case s.received-s.consumed > creditBytes: // more lenient than windowBytes, so that later versions can raise the window
+	case s.received-s.consumed > creditBytes: // more lenient than maxWindowBytes, so that later versions can raise the window
 		return errors.New("remote shard ignores flow control")
 	}
 	if f.consumed > s.acked && s.unsent.size > 0 {
 		s.sendable.Signal()
 	}
 	s.acked, s.receivedFrames = f.consumed, f.number
+	if s.flight.bytes > 0 && s.acked+reportBytes > s.flight.end { // a smaller rest is not reported at once
+		s.window.Observe(s.flight.bytes, time.Since(s.flight.began))
+		s.flight = flight{}
+	}
 	if len(f.payload) > 0 {
 		s.received += uint64(len(f.payload))
 		s.payloads = append(s.payloads, f.payload)
