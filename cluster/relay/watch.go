@@ -22,7 +22,7 @@ const (
 	watchGoodbye = 'G' // the primary is closing the connection on purpose
 )
 
-// redialTimeout is how long a primary has to accept a new watch connection after the previous one broke.
+// redialTimeout is the least time that a primary has to accept a new watch connection after the previous one broke.
 //
 // After a crash, the host usually refuses the connection at once. The timeout covers two cases in which the standby
 // gets no response at all. The primary's container may be gone, along with its IP address. Or the broker may have
@@ -55,7 +55,9 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 // and cause one failover after another.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
+		began := time.Now()
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)
+		timeout := max(redialTimeout, 2*time.Since(began)) // a distant primary needs longer
 		for err == nil {
 			suspect(0)
 			if !awaitBreak(ctx, link) {
@@ -64,7 +66,7 @@ func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch u
 			// Pause before redialing. A dying process closes its sockets one by one, so its listener may still be open.
 			// The pause also limits the rate of redials.
 			wait.For(ctx.Done(), minPause)
-			if link, err = f.dialWatch(ctx, e, redialTimeout); err != nil {
+			if link, err = f.dialWatch(ctx, e, timeout); err != nil {
 				suspect(e.primary.Epoch)
 				f.log.Info("the primary appears to have crashed", "primary", e.primary.Node, "error", err)
 			}

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // tappedListener reports each accepted connection, so that a test can break it.
@@ -120,4 +122,25 @@ func TestWaitingClientIsServedAfterPromotion(t *testing.T) {
 	eventually(t, "the client waits for a primary", func() bool { return p.forwarder.Counts().Open == 1 })
 	stop()
 	receive(t, accept(t, socket.Listener(nil)), "CONNECT")
+}
+
+// distantListener delays each connection by more than redialTimeout.
+type distantListener struct{ net.Listener }
+
+func (l distantListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err == nil {
+		time.Sleep(4 * redialTimeout)
+	}
+	return c, err
+}
+
+func TestDistantPrimaryIsNotSuspectedAfterABrokenConnection(t *testing.T) {
+	tier.Integration(t)
+	w := startWatching(t)
+	ln := tappedListener{distantListener{w.socket.Listener(nil)}, w.conns}
+	background(t, func(ctx context.Context) { _ = w.receiver.Serve(ctx, ln) })
+	w.awaitHint(0)
+	_ = (<-w.conns).Close()
+	w.awaitHint(0)
 }
