@@ -5,6 +5,8 @@ import (
 	"net"
 	"reflect"
 	"sync"
+	"sync/atomic"
+	"time"
 	"unsafe"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -158,6 +160,38 @@ func (s *Server) closeSlowRoutes(limit int64) {
 			s.o.Logger.Warn("log replica cannot keep up; reconnecting", "remote", conn.RemoteAddr(), "pending_bytes", pending)
 		}
 	}
+}
+
+// routeTraffic keeps busy connections to other servers open. NATS closes one whose pings get no response for two intervals,
+// even if they are only waiting behind records.
+type routeTraffic struct {
+	checkedAt time.Time
+	received  map[any]int64 // number of messages, by route
+}
+
+// countAsPongs clears the outstanding pings of each route that has received a message since the previous check.
+func (t *routeTraffic) countAsPongs(s *Server, now time.Time) {
+	if now.Sub(t.checkedAt) < routePingInterval/4 {
+		return
+	}
+	received := map[any]int64{}
+	for _, route := range s.routeClients() {
+		received[route] = atomic.LoadInt64(field[int64](route, "inMsgs"))
+		if received[route] > t.received[route] {
+			swapPings(route, 0)
+		}
+	}
+	t.checkedAt, t.received = now, received
+}
+
+// swapPings sets a route's number of outstanding pings, and returns the previous number.
+func swapPings(route any, n int) (previous int) {
+	mu := field[sync.Mutex](route, "mu")
+	mu.Lock()
+	defer mu.Unlock()
+	pings := field[int](exposed(reflect.ValueOf(route).Elem().FieldByName("ping").Addr()), "out")
+	previous, *pings = *pings, n
+	return previous
 }
 
 // routeClients returns the NATS objects of all connections to other servers.

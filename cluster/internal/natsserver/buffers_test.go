@@ -5,7 +5,9 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 
@@ -112,5 +114,22 @@ func TestOnlyARouteWithABacklogIsClosed(t *testing.T) {
 		if closed != (limit == 0) {
 			t.Errorf("with a limit of %d bytes, closed is %t", limit, closed)
 		}
+	}
+}
+
+func TestMessagesCountAsPongs(t *testing.T) {
+	tier.Integration(t)
+	s := startServers(t, func(_ int, o *Options) { o.NoLog = true })
+	var route any
+	s.await("a route that has received a message", func() bool {
+		return slices.ContainsFunc(s.running[0].routeClients(), func(r any) bool {
+			route = r
+			return atomic.LoadInt64(field[int64](r, "inMsgs")) > 0
+		})
+	})
+	swapPings(route, -10) // a positive number could close the route
+	new(routeTraffic).countAsPongs(s.running[0], time.Now())
+	if n := swapPings(route, 0); n < 0 {
+		t.Errorf("the number of outstanding pings is still %d", n)
 	}
 }

@@ -47,6 +47,7 @@ type supervisor struct {
 	fence    *fence
 
 	inboxes map[server.RaftNode]*inbox // see limitBuffers
+	traffic routeTraffic
 
 	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
@@ -178,6 +179,7 @@ func (v *supervisor) run(ctx context.Context) {
 		v.trackPeers()
 		groups := v.s.groups()
 		v.limitBuffers(groups)
+		v.traffic.countAsPongs(v.s, time.Now())
 		for name := range groups {
 			if _, listed := v.progress.Groups[name]; !listed {
 				v.s.dirs.watchGroup(name) // the progress file must list nothing that could still vanish
