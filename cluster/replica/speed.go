@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/pace"
+	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -154,7 +155,7 @@ func (m *speedMonitor) sampleLocked() pace.Sample {
 			continue
 		}
 		losses = append(losses, l.trips.Loss())
-		if findMember(m.members.meta.get().Log, name).Node != "" {
+		if recovery.FindMember(m.members.meta.get().Log, name).Node != "" {
 			s.Links[name], s.RoundTrip = trip, pace.Shorter(s.RoundTrip, trip)
 		}
 	}

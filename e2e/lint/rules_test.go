@@ -80,7 +80,7 @@ func importRules() []importRule {
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
 		{pureFolder, []string{"cluster", "core/change"}, nil},
-		{"cluster/internal/link", []string{"cluster/internal/natsserver", "cluster/internal/pace"}, []string{"cluster/internal/link/..."}},
+		{"cluster/internal/link", []string{"cluster/internal/natsserver", "cluster/internal/transfer"}, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"core/budget"}, []string{"frontends"}},

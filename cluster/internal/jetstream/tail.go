@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/internal/pace"
+	"github.com/leasemq/broker/cluster/internal/transfer"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -21,12 +21,12 @@ type reader struct {
 	log     *Log
 	next    uint64 // sequence number of the next record to visit
 	visit   func(cluster.Entry) error
-	window  pace.Window   // bytes per request
-	timeout time.Duration // how long to wait for each record of a response
+	window  transfer.Window // bytes per request
+	timeout time.Duration   // how long to wait for each record of a response
 }
 
 func (l *Log) newReader(from uint64, visit func(cluster.Entry) error) *reader {
-	return &reader{log: l, next: from, visit: visit, window: pace.Window{Min: minReadBytes, Max: maxReadBytes}, timeout: readWait}
+	return &reader{log: l, next: from, visit: visit, window: transfer.Window{Min: minReadBytes, Max: maxReadBytes}, timeout: readWait}
 }
 
 // Read implements cluster.Log. It retries against any replica until it has read all records or ctx ends.

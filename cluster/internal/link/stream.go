@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/internal/pace"
+	"github.com/leasemq/broker/cluster/internal/transfer"
 )
 
 // stream is one side of a link's two byte streams. It cuts the outgoing bytes into frames, reassembles the incoming
@@ -37,7 +37,7 @@ type stream struct {
 	sentFrames uint64
 	ping       uint64 // value for the header of outgoing frames
 	sentPing   uint64
-	window     pace.Window // limits sent-acked
+	window     transfer.Window // limits sent-acked
 	flight     flight
 
 	payloads       [][]byte // incoming payloads that the reading goroutine has not started
@@ -55,7 +55,7 @@ type flight struct {
 }
 
 func newStream(ctx context.Context) *stream {
-	s := &stream{window: pace.Window{Min: minWindowBytes, Max: maxWindowBytes}}
+	s := &stream{window: transfer.Window{Min: minWindowBytes, Max: maxWindowBytes}}
 	s.ctx, s.cancel = context.WithCancelCause(ctx)
 	s.sendable.L, s.readable.L, s.drained.L = &s.mu, &s.mu, &s.mu
 	return s

@@ -63,7 +63,7 @@ func TestBlockedFollowerHoldsLittleAndCatchesUp(t *testing.T) {
 			}
 			switch stage {
 			case "writing":
-				block(field[sync.RWMutex](*field[server.WAL](node, "wal"), "mu"))
+				block((*field[server.WAL](node, "wal")).(*syncedWAL).blocks.mu)
 			case "applying":
 				block(field[sync.RWMutex](store, "mu"))
 				held, limit = committed.queuedBytes, 3*minBufferBytes

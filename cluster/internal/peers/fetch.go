@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/internal/pace"
+	"github.com/leasemq/broker/cluster/internal/transfer"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/wait"
@@ -52,7 +52,7 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 	if err != nil {
 		return at, fmt.Errorf("fetch checkpoint: %w", err)
 	}
-	f := &fetch{peers: p, node: node, dir: part, progress: progress, chunk: pace.Window{Min: minChunkBytes, Max: maxChunkBytes}}
+	f := &fetch{peers: p, node: node, dir: part, progress: progress, chunk: transfer.Window{Min: minChunkBytes, Max: maxChunkBytes}}
 	if at, err = f.run(ctx); err == nil {
 		err = fsync.Dir(part)
 	}
@@ -77,7 +77,7 @@ type fetch struct {
 	done, total int64
 
 	mu    sync.Mutex
-	chunk pace.Window // bytes per request; the log's records share the connection and wait behind the chunks
+	chunk transfer.Window // bytes per request; the log's records share the connection and wait behind the chunks
 }
 
 func (f *fetch) chunkBytes() int64 {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/internal/pace"
+	"github.com/leasemq/broker/cluster/internal/transfer"
 )
 
 const (
@@ -21,10 +21,12 @@ const (
 
 // newPageWindow returns the number of records to read at once. A page arrives as a whole, so a large one on a slow
 // network would look like a silent primary.
-func newPageWindow() *pace.Window { return &pace.Window{Min: minPageRecords, Max: maxPageRecords} }
+func newPageWindow() *transfer.Window {
+	return &transfer.Window{Min: minPageRecords, Max: maxPageRecords}
+}
 
 // readPage reads confirmed records. The caller knows that the records up to known are confirmed.
-func readPage(ctx context.Context, conn Conn, window *pace.Window, from, to, known uint64) (Page, error) {
+func readPage(ctx context.Context, conn Conn, window *transfer.Window, from, to, known uint64) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	began := time.Now()

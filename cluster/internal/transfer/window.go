@@ -1,5 +1,5 @@
-// Package pace sizes bulk transfers so that they do not delay the other traffic on a slow network.
-package pace
+// Package transfer sizes bulk transfers so that they do not delay the other traffic on a slow network.
+package transfer
 
 import "time"
 
