@@ -3,11 +3,13 @@ package replica
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/recovery"
+	"github.com/leasemq/broker/cluster/internal/sqllog"
 )
 
 // haltedReportInterval is how often a node broadcasts its position while it waits for a reseed.
@@ -130,7 +132,8 @@ func (r *Replica) beginReseed(ctx context.Context, step recovery.Step, confirm s
 		return err
 	}
 	if step.SealEnd > 0 {
-		if err := cluster.Seal(ctx, r.log.current.Load(), step.LogEnd, step.SealEnd); err != nil {
+		// A log that is missing from its database looks empty, but takes no promotion either.
+		if err := cluster.Seal(ctx, r.log.current.Load(), step.LogEnd, step.SealEnd); err != nil && !errors.Is(err, sqllog.ErrMissing) {
 			return fmt.Errorf("%w: another broker may have become the primary; check 'broker cluster status' and try again: %w", ErrState, err)
 		}
 	}
