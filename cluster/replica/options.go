@@ -98,12 +98,21 @@ type Term interface {
 
 // Storage manages the node's store, which is closed and reopened when a snapshot replaces it.
 type Storage interface {
+	Disk
 	OpenReplicated(dir string) error
 	// Current returns the open store, or nil.
 	Current() Store
 	Close() error
 	// Verify checks the closed store in dir for damage.
 	Verify(ctx context.Context, dir string) error
+	// SetQuorumFull makes publishes fail while the log's quorum depends on a disk that is nearly full.
+	SetQuorumFull(bool)
+	// SetLogFull makes publishes fail with the given error while the log is full. A nil error allows them again.
+	SetLogFull(error)
+}
+
+// Disk describes the disk that holds the data directory.
+type Disk interface {
 	// DiskFull reports whether the disk is nearly full.
 	DiskFull() bool
 	// DiskStall returns the age of an fsync of the store that has not returned, or 0.
@@ -111,10 +120,6 @@ type Storage interface {
 	// HasRoom reports whether the disk has enough space left to write to it at all. Set resuming to ask for more
 	// proof after writing has stopped for lack of space.
 	HasRoom(resuming bool) bool
-	// SetQuorumFull makes publishes fail while the log's quorum depends on a disk that is nearly full.
-	SetQuorumFull(bool)
-	// SetLogFull makes publishes fail with the given error while the log is full. A nil error allows them again.
-	SetLogFull(error)
 }
 
 // Store holds the replicated state.

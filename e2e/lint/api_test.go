@@ -187,7 +187,7 @@ func jsonFields(f *ast.File) (fields []string) {
 // These JSON fields appear in messages between nodes, in stored data, in the REST routes of plugins and in CLI output.
 // A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
-	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver))|cmd/cli|` +
+	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver|pace|recovery))|cmd/cli|` +
 		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/node|plugins/(bridge|jsonschema))$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {

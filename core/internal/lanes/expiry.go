@@ -81,6 +81,9 @@ func (t Times) RetentionEnd(cfg *settings.QueueConfig) int64 {
 // Expiry returns the queue's rules for expiry.
 func (ls *Set) Expiry() Expiry { return Expiry{ls.Config, ls.clock, ls.DiscardsHeld} }
 
+// HoldDiscards sets DiscardsHeld.
+func (ls *Set) HoldDiscards(hold bool) { ls.DiscardsHeld = hold }
+
 // uncachedHead describes the message at which a lane's next page starts. It is kept after an eviction, so that an expiry scan
 // need not read the message again. It is valid only while seq equals the lane's read position.
 type uncachedHead struct {
