@@ -10,7 +10,7 @@ import (
 // that applies while the primary is suspected to have crashed. Neither deadline falls within the primary's cover, the
 // period during which the primary may respond to clients without waiting for the log.
 //
-// Any goroutine may call suspect, remaining and wait. The other methods belong to the goroutine of Member.Run.
+// Any goroutine may call suspect, crashSuspected, remaining and wait. The other methods belong to the goroutine of Member.Run.
 type failoverTimer struct {
 	clock   func() time.Duration
 	rand    *rand.Rand
@@ -50,6 +50,12 @@ func (t *failoverTimer) suspect(epoch uint32) {
 	t.notify()
 }
 
+// crashSuspected reports whether the earlier deadline applies.
+func (t *failoverTimer) crashSuspected() bool {
+	epoch := t.suspected.Load()
+	return epoch != 0 && epoch == t.coveredEpoch.Load()
+}
+
 // restart resets the countdown to failover. Call it whenever the primary may have just renewed its lease.
 func (t *failoverTimer) restart() {
 	t.set(max(t.silence, t.minSilence)+t.jitter, max(shorten(t.silence), t.minSilence)+shorten(t.jitter))
@@ -83,7 +89,7 @@ func (t *failoverTimer) notify() {
 
 // remaining returns the time until the deadline that currently applies.
 func (t *failoverTimer) remaining() time.Duration {
-	if epoch := t.suspected.Load(); epoch != 0 && epoch == t.coveredEpoch.Load() {
+	if t.crashSuspected() {
 		return time.Duration(t.suspectedAt.Load()) - t.clock()
 	}
 	return time.Duration(t.normalAt.Load()) - t.clock()

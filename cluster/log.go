@@ -72,6 +72,13 @@ type LeaderMover interface {
 	MoveLeader(ctx context.Context, from, to string) error
 }
 
+// LocalLog is a Log that may have its leader in this process.
+type LocalLog interface {
+	// Isolated reports whether this process leads the log, and no other server of the log responds before ctx ends. Such
+	// a leader keeps the records that it is given, and stores them when the partition heals.
+	Isolated(ctx context.Context) bool
+}
+
 // Errors returned by a Log.
 var (
 	ErrRefused = errors.New("log refused the record")      // nothing was stored

@@ -141,6 +141,8 @@ type Member struct {
 	epoch         *Epoch // latest epoch record; nil if none was seen since startup
 	ownsEpoch     bool   // the latest epoch record made this process the primary
 	coverLoaded   bool   // loadCover has read the current epoch's CoverRecord from the store
+	// The record that the node was waiting for when ownSilence last found it cut off, and connected again.
+	isolatedAt, reconnectedAt uint64
 
 	failover *failoverTimer
 	validAt  atomic.Int64 // arrival time of the last valid record

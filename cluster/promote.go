@@ -21,6 +21,9 @@ const confirmLossTimeout = 2 * time.Minute
 // unavailable, promote returns a nil lease and a nil error. The caller then goes back to following the log as a
 // standby.
 func (m *Member) promote(ctx context.Context) (*Lease, error) {
+	if m.ownSilence(ctx) {
+		return nil, nil
+	}
 	if err := m.checkEnd(ctx); fatal(err) != nil {
 		return nil, fatal(err)
 	} else if err != nil {
@@ -61,6 +64,30 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 		m.failover.retry()
 		return nil, nil
 	}
+}
+
+// ownSilence reports whether the primary may seem silent only because this node is cut off, or was until just now. If so, it
+// sets the failover timer. A claim would otherwise depose a healthy primary at the end of the partition.
+func (m *Member) ownSilence(ctx context.Context) bool {
+	log, ok := m.o.Log.(LocalLog)
+	if !ok || m.vacant() || m.failover.crashSuspected() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/2)
+	defer cancel()
+	began, next := m.clock(), m.chain.At().Seq+1
+	if log.Isolated(ctx) {
+		m.retryLog.Warn("promotion postponed: this node is cut off")
+		m.isolatedAt = next
+		m.failover.retry()
+		return true
+	}
+	if (m.isolatedAt == next || m.clock()-began > m.o.Lease/retryDivisor) && m.reconnectedAt != next {
+		m.reconnectedAt = next
+		m.failover.restart()
+		return true
+	}
+	return false
 }
 
 // checkEnd prevents this node's promotion if the log has lost records.

@@ -138,3 +138,29 @@ func TestLeaseEndsWhileTheStoreHangs(t *testing.T) {
 		})
 	}
 }
+
+// isolatedLog is a log whose leader is in this process, and is cut off until a given time.
+type isolatedLog struct {
+	cluster.Log
+	until *atomic.Int64 // Unix nanoseconds
+}
+
+func (l isolatedLog) Isolated(context.Context) bool { return time.Now().UnixNano() < l.until.Load() }
+
+func TestIsolatedLogLeaderGivesThePrimaryTimeToReturn(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
+		link, until := new(slowLink), new(atomic.Int64)
+		w.tune = func(o *cluster.Options) { o.Log = isolatedLog{slowLog{o.Log, link}, until} }
+		w.add(0)
+		w.add(1)
+		l, primary := w.nextPrimary()
+		until.Store(time.Now().Add(link.occupy(2*testLease) - testLease/2).UnixNano())
+		if _, err := submit(l, putRecord("k", "v")); err != nil {
+			t.Fatalf("the standby has deposed the primary: %v", err)
+		}
+		primary.conn.Partition(3 * testLease)
+		if _, next := w.nextPrimary(); next == primary {
+			t.Error("the standby did not take over from a silent primary")
+		}
+	})
+}

@@ -120,7 +120,7 @@ func (m *Member) primaryAwaitsLog() bool {
 		return false // the primary may be the only node that cannot reach the log
 	}
 	epoch := m.failover.coveredEpoch.Load()
-	if epoch == 0 || epoch == m.failover.suspected.Load() {
+	if epoch == 0 || m.failover.crashSuspected() {
 		return false
 	}
 	for _, h := range m.peerReports() {

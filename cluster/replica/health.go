@@ -21,6 +21,12 @@ import (
 // that cache. The interval is doubled while the cluster is healthy.
 const monitorInterval = time.Second
 
+// The problems for a log whose leader does not report its state.
+const (
+	noLogLeader   = "this node cannot reach a log leader that has a quorum"
+	lateLogLeader = "the log stores records, but its leader responds late: the network between it and %s may be saturated"
+)
+
 // maxDiskWait is how long a write or fsync may take before the node counts as faulty.
 const maxDiskWait = 3 * time.Second
 
@@ -233,7 +239,7 @@ func assess(st *status.Cluster, database bool) {
 		spareReplicas = brokers
 	}
 	if !known {
-		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
+		st.Problems = append(st.Problems, noLogLeader)
 	}
 	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -102,6 +103,9 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
+	if i, member := slices.Index(st.Problems, noLogLeader), r.member.Load(); i >= 0 && member != nil && st.Primary != "" && member.SinceLastRecord() < r.opts.Lease/2 {
+		st.Problems[i] = fmt.Sprintf(lateLogLeader, st.Node)
+	}
 	external := ""
 	if !r.opts.embeddedLog() {
 		external = r.opts.backendName()

@@ -21,7 +21,7 @@ import (
 
 const (
 	// There is no warm-up, because its sends that are still in flight would inflate the rate of a slow link.
-	floodTime = 12 * time.Second
+	floodTime = 30 * time.Second
 
 	natsConfigVariable = "LEASEMQ_PLAIN_NATS_CONFIG"
 )

@@ -120,7 +120,8 @@ func (l *Log) complete(r *pendingAppend, seq uint64, err error) {
 	}
 	if i >= 0 && err == nil {
 		l.progressAt = time.Now()
-		l.latency += (l.progressAt.Sub(r.since) - l.latency) / 4
+		// The limit keeps one stall from delaying the detection of the next.
+		l.latency += min(l.progressAt.Sub(r.since)-l.latency, l.o.AckTimeout/probeDivisor) / 4
 	}
 	l.mu.Unlock()
 	if i >= 0 {

@@ -42,7 +42,8 @@ type Log struct {
 	inbox   string        // prefix of reply subjects
 	sub     *nats.Subscription
 	tracker replicaTracker
-	group   atomic.Value // holds the name of the Raft group once NextLeader has run
+	ledAt   atomic.Pointer[time.Time] // when the embedded server was last seen to lead the log
+	group   atomic.Value              // holds the name of the Raft group once NextLeader has run
 
 	mu      sync.Mutex
 	appends []*pendingAppend         // pending Append calls, oldest first
@@ -67,6 +68,7 @@ type Log struct {
 var (
 	_ cluster.Log         = (*Log)(nil)
 	_ cluster.LeaderMover = (*Log)(nil)
+	_ cluster.LocalLog    = (*Log)(nil)
 )
 
 // pendingBatch is an unacknowledged atomic batch.

@@ -467,10 +467,28 @@ func (l *Log) Leading() <-chan struct{} { return l.leading }
 
 // signalLeading wakes a receiver of the Leading channel, if one is waiting.
 func (l *Log) signalLeading() {
+	l.ledAt.Store(new(time.Now()))
 	select {
 	case l.leading <- struct{}{}:
 	default:
 	}
+}
+
+// Isolated implements cluster.LocalLog.
+func (l *Log) Isolated(ctx context.Context) bool {
+	if at := l.ledAt.Load(); at == nil || time.Since(*at) > l.o.AckTimeout || l.o.System == nil {
+		return false
+	}
+	replies, err := l.o.System.SubscribeSync(l.o.System.NewInbox())
+	if err != nil {
+		return true
+	}
+	defer func() { _ = replies.Unsubscribe() }()
+	err = l.o.System.PublishRequest("$SYS.REQ.SERVER.PING.IDZ", replies.Subject, nil)
+	for n := 0; n < replicas/2+1 && err == nil; n++ { // one of the replies is this server's
+		_, err = replies.NextMsgWithContext(ctx)
+	}
+	return err != nil
 }
 
 // maxCandidateLag is how many entries a server may lack and still be chosen as the leader. Under load, a healthy follower
