@@ -21,6 +21,9 @@ const (
 	tunnelProtocol    = "leasemq-tunnel/1" // ALPN identifier
 	tunnelRetry       = 250 * time.Millisecond
 	tunnelDialTimeout = 3 * time.Second
+
+	maxSilenceFactor = 4                // limits the growth of Tunnels.Silence
+	waitMemory       = 10 * time.Second // how long a slow read extends the timeout
 )
 
 var errNoTunnel = errors.New("no peer has offered a connection")
@@ -68,8 +71,10 @@ func OfferTunnel(ctx context.Context, address string, config *tls.Config, open f
 type Tunnels struct {
 	TLS     *tls.Config   // as in ReceiverOptions
 	Peers   []string      // names of the nodes that may offer connections
-	Silence time.Duration // a claimed connection is closed once a read has waited this long
+	Silence time.Duration // a claimed connection is closed once a read has waited this long, or longer after slow reads
 	Logger  *slog.Logger
+
+	waits readWaits
 
 	mu     sync.Mutex
 	spares map[string]*tunnelConn // by peer name
@@ -88,7 +93,7 @@ func (t *Tunnels) Serve(ctx context.Context, ln net.Listener) error {
 		ctx, cancel := context.WithTimeout(ctx, DefaultHandshakeTimeout)
 		defer cancel()
 		limited := &connlimit.HandshakeConn{Conn: raw}
-		c := &tunnelConn{tls.Server(limited, config), t.Silence}
+		c := &tunnelConn{tls.Server(limited, config), t.Silence, &t.waits}
 		var slot connlimit.Slot
 		err := handshakes.Admit(&slot, raw.RemoteAddr(), c)
 		if err == nil {
@@ -152,17 +157,48 @@ func (t *Tunnels) Dial(_, _ string) (net.Conn, error) {
 	return nil, errNoTunnel
 }
 
+// readWaits remembers the longest recent read. All tunnels share it, so the connection that replaces one that timed out
+// on a slow network waits longer.
+type readWaits struct {
+	mu      sync.Mutex
+	longest time.Duration
+	at      time.Time
+}
+
+func (w *readWaits) observe(waited time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if waited >= w.recent() {
+		w.longest, w.at = waited, time.Now()
+	}
+}
+
+// recent returns the longest wait, which fades after waitMemory. The caller must hold w.mu.
+func (w *readWaits) recent() time.Duration {
+	return time.Duration(float64(w.longest) / max(1, float64(time.Since(w.at))/float64(waitMemory)))
+}
+
+// timeout returns how long the next read may wait.
+func (w *readWaits) timeout(silence time.Duration) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return min(max(silence, 2*w.recent()), maxSilenceFactor*silence)
+}
+
 // tunnelConn is a connection that closes itself when its peer falls silent.
 type tunnelConn struct {
 	*tls.Conn
 	silence time.Duration
+	waits   *readWaits
 }
 
 func (c *tunnelConn) Read(b []byte) (n int, err error) {
+	began, timeout := time.Now(), c.waits.timeout(c.silence)
+	defer func() { c.waits.observe(time.Since(began)) }()
 	// Split the timeout across two reads, so that a pause of this process is not mistaken for a silent peer. A pause
 	// can make the first read time out, but the second read then finds the waiting data.
 	for range 2 {
-		_ = c.SetReadDeadline(time.Now().Add(c.silence / 2)) // if this fails, so does the read
+		_ = c.SetReadDeadline(time.Now().Add(timeout / 2)) // if this fails, so does the read
 		if n, err = c.Conn.Read(b); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -45,4 +46,24 @@ func TestTunnelsSwitchBetweenListedPeersOnly(t *testing.T) {
 	if len(seen) != 2 {
 		t.Errorf("connections by peer: %v, want only a and b", seen)
 	}
+}
+
+func TestTunnelTimeoutGrowsAndRecovers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var waits readWaits
+		for range 2 {
+			for _, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 4 * time.Second} {
+				silent, _ := net.Pipe()
+				c, began := &tunnelConn{tls.Server(silent, &tls.Config{}), 2 * want, &waits}, time.Now()
+				if got := waits.timeout(time.Second); got != want {
+					t.Fatalf("timeout is %v, want %v", got, want)
+				}
+				// TLS remembers a failed handshake, so only the first half of the timeout passes.
+				if _, err := c.Read(make([]byte, 1)); err == nil || time.Since(began) != want {
+					t.Fatalf("read returned %v after %v, want an error after %v", err, time.Since(began), want)
+				}
+			}
+			time.Sleep(10 * waitMemory)
+		}
+	})
 }
