@@ -27,6 +27,10 @@
 // last ping that got a response. The server closes the link's [Handler] 3 s after it received the last frame. A handler
 // can therefore release the link's leases in Close, because the dialing side has already stopped using them.
 //
+// While ServerOptions.Confirm blocks, the server repeats the latest ping in unconfirmed keep-alive frames. They carry no
+// data, and keep the link open but stalled. Confirm must therefore fail eventually, and the dialing side's owner must
+// close the connection when it learns of a successor.
+//
 // The server closes a handler earlier in three cases: the dialing side has said goodbye, the same shard has opened a
 // new link, or Serve is stopping. A broken connection is not such a case, because the dialing side may not have noticed
 // the break.

@@ -80,7 +80,7 @@ func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l := &Link{stream: newStream(context.Background()), done: make(chan struct{}), pending: map[uint64]call{}}
 	l.pinger, l.onEnd = newPinger(l.stream), o.OnEnd
 	l.stream.maxExempt = o.BacklogBytes
-	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64()}
+	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64(), KeepAlive: true}
 
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -167,6 +167,9 @@ func (l *Link) receive(b []byte) error {
 	}
 	if f.goodbye {
 		return fmt.Errorf("ended by the remote shard: %s", f.payload)
+	}
+	if f.keepAlive {
+		return l.pinger.keepAlive(f.ping)
 	}
 	if err := l.pinger.receive(f.ping); err != nil {
 		return err

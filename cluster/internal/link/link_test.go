@@ -277,15 +277,35 @@ func TestHealthReportsAStallAndTheRecovery(t *testing.T) {
 	})
 }
 
+func TestLinkToAPausedPrimaryStaysOpenButStalled(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		l, _ := f.open(nil)
+		resume := make(chan error)
+		f.setConfirm(func() error { return <-resume })
+		result := start(l, message{}, nil)
+		time.Sleep(2 * silenceTimeout)
+		if stalled, _ := l.Health(); !stalled || l.Pending() != 1 {
+			t.Errorf("stalled is %t with %d pending calls", stalled, l.Pending())
+		}
+		close(resume)
+		check(t, <-result)
+		synctest.Wait()
+		if stalled, _ := l.Health(); stalled {
+			t.Errorf("still stalled: %v", l.Err())
+		}
+	})
+}
+
 func TestPingTimeoutCountsFromTheSendingOfThePing(t *testing.T) {
 	runTest(t, echo, func(t *testing.T, f *fixture) {
 		l, _ := f.open(nil)
 		began := time.Now()
 		f.setConfirm(func() error {
-			f.setConfirm(func() error { <-l.Done(); return nil })
-			time.Sleep(time.Second) // delays the response to the first ping, which is the only one that gets a response
+			time.Sleep(idlePingInterval / 2) // delays the response to the first ping, which is the only one that gets a response
 			return nil
 		})
+		time.Sleep(2*idlePingInterval - time.Millisecond)
+		f.Pause(dialingShard, servingShard)
 		<-l.Done()
 		if elapsed := time.Since(began); elapsed != idlePingInterval+pingTimeout {
 			t.Errorf("the link ended after %v", elapsed)

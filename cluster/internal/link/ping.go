@@ -91,9 +91,20 @@ func (p *pinger) receive(ping uint64) error {
 	p.lastFrame = now
 	for len(p.outstanding) > 0 && uint64(p.outstanding[0]) <= ping {
 		p.roundTrip = now - p.outstanding[0]
-		p.deadline, p.outstanding = p.outstanding[0]+pingTimeout, p.outstanding[1:]
+		p.deadline, p.outstanding = max(p.deadline, p.outstanding[0]+pingTimeout), p.outstanding[1:]
 	}
 	p.updateHealth(now)
+	return nil
+}
+
+// keepAlive processes the ping value of a keep-alive frame. It postpones the end of the link, but does not end a stall.
+func (p *pinger) keepAlive(ping uint64) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.origin) >= p.deadline {
+		return errPingTimeout
+	}
+	p.deadline = max(p.deadline, min(time.Duration(ping), p.lastPing)+pingTimeout)
 	return nil
 }
 

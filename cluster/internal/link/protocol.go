@@ -75,9 +75,10 @@ const (
 
 // hello is the handshake request, encoded as JSON.
 type hello struct {
-	From  Endpoint
-	Shard int    // the shard that the dialing side expects to reach
-	ID    uint64 // random
+	From      Endpoint
+	Shard     int    // the shard that the dialing side expects to reach
+	ID        uint64 // random
+	KeepAlive bool   `json:",omitempty"` // the dialing side understands keep-alive frames
 }
 
 // subject returns the prefix of the link's subjects.
@@ -110,16 +111,18 @@ func connect(provider nats.InProcessConnProvider, closed func(error)) (*nats.Con
 // The header consists of its own length (one byte), flags (one byte) and the three numbers (eight bytes each, big
 // endian). Later versions may add flags and append fields, which this version ignores.
 type frame struct {
-	goodbye  bool
-	number   uint64 // data frames sent so far, including this frame; lets a ping reveal the loss of the last data frame
-	consumed uint64 // bytes of the opposite stream that the sender has decoded
-	ping     uint64 // the latest ping that the dialing side has sent or the server has received
-	payload  []byte
+	goodbye   bool
+	keepAlive bool   // the frame is unconfirmed, and only ping is set
+	number    uint64 // data frames sent so far, including this frame; lets a ping reveal the loss of the last data frame
+	consumed  uint64 // bytes of the opposite stream that the sender has decoded
+	ping      uint64 // the latest ping that the dialing side has sent or the server has received
+	payload   []byte
 }
 
 const (
 	frameHeaderBytes = 26
 	goodbyeFlag      = 1
+	keepAliveFlag    = 2
 	maxReasonBytes   = 1024
 )
 
@@ -128,6 +131,9 @@ func (f frame) appendTo(b []byte) []byte {
 	var flags byte
 	if f.goodbye {
 		flags = goodbyeFlag
+	}
+	if f.keepAlive {
+		flags |= keepAliveFlag
 	}
 	b = append(b, frameHeaderBytes, flags)
 	b = binary.BigEndian.AppendUint64(b, f.number)
@@ -142,10 +148,11 @@ func parseFrame(b []byte) (frame, error) {
 		return frame{}, fmt.Errorf("malformed frame of %d bytes", len(b))
 	}
 	return frame{
-		goodbye:  b[1]&goodbyeFlag != 0,
-		number:   binary.BigEndian.Uint64(b[2:]),
-		consumed: binary.BigEndian.Uint64(b[10:]),
-		ping:     binary.BigEndian.Uint64(b[18:]),
-		payload:  b[b[0]:],
+		goodbye:   b[1]&goodbyeFlag != 0,
+		keepAlive: b[1]&keepAliveFlag != 0,
+		number:    binary.BigEndian.Uint64(b[2:]),
+		consumed:  binary.BigEndian.Uint64(b[10:]),
+		ping:      binary.BigEndian.Uint64(b[18:]),
+		payload:   b[b[0]:],
 	}, nil
 }

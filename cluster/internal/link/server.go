@@ -266,10 +266,27 @@ func (s *server) serveLink(p *Peer, slot *shardSlot, h hello, m *nats.Msg) error
 
 	s.running.Go(p.watch)
 	s.running.Go(func() { s.send(p, h.subject()+responseDirection) })
+	if h.KeepAlive {
+		s.running.Go(func() { s.keepAlive(p, h.subject()+responseDirection) })
+	}
 	p.stream.end(p.dispatch(handler))
 	s.o.Logger.Debug("incoming link ended", "shard", h.From.Shard, "reason", p.stream.err())
 	<-p.released.Done()
 	return nil
+}
+
+// keepAlive keeps a link open while its ping responses wait for Confirm. It returns when the link ends.
+func (s *server) keepAlive(p *Peer, subject string) {
+	for tick := time.Tick(stallThreshold); ; {
+		select {
+		case <-tick:
+			if b := p.stream.keepAlive(); b != nil {
+				_ = s.client.Publish(subject+controlContent, b) // if the frame is lost, the pings time out
+			}
+		case <-p.stream.ctx.Done():
+			return
+		}
+	}
 }
 
 // send publishes a link's frames until the link ends, and then tells the dialing side the reason.

@@ -200,6 +200,16 @@ func (s *stream) nextFrame(b []byte, wait bool) []byte {
 // the next frame that is sent for another reason. The caller must hold s.mu.
 func (s *stream) reportDue() bool { return s.consumed-s.reported >= reportBytes }
 
+// keepAlive returns a keep-alive frame if the response to the latest ping has not been put into a frame yet, or nil.
+func (s *stream) keepAlive() []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ping == s.sentPing || s.err() != nil {
+		return nil
+	}
+	return frame{keepAlive: true, ping: s.ping}.appendTo(nil)
+}
+
 // goodbye returns the frame that tells the other side why the link has ended.
 func (s *stream) goodbye() []byte {
 	reason := s.err().Error()
