@@ -66,7 +66,7 @@ func (a *admission) report() recovery.Report {
 	return recovery.Report{
 		Self:      recovery.LogMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
 		ClusterID: md.ClusterID, Log: md.Log,
-		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: a.latest.Load().Primary,
+		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: confirmedPrimary(a.latest.Load()),
 		// Read Checked first: the check records any damage before the server starts.
 		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}

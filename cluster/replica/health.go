@@ -73,7 +73,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 func quorumFull(nodes []status.Node) bool {
 	reachable, full := 0, 0
 	for _, n := range nodes {
-		if n.LogMember && n.Reachable {
+		if n.LogMember && n.Reachable && !n.Delayed {
 			reachable++
 			if n.DiskFull {
 				full++

@@ -125,7 +125,7 @@ func checkRemove(st *status.Cluster, name string) (successor string, err error) 
 	case target.LogMember:
 		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum; "+
 			"to replace it, start a node with the same name and an empty data directory", ErrState, name, logMemberCount)
-	case st.Primary == "":
+	case confirmedPrimary(st) == "":
 		return "", fmt.Errorf("%w: there is no primary, so %s may have the only current copy of the data", ErrState, name)
 	case best.Node == "":
 		return "", fmt.Errorf("%w: no healthy broker other than %s is reachable; start one first", ErrState, name)

@@ -26,3 +26,10 @@ func TestUnsafeRemovalIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestPausedPrimaryAllowsNoRemoval(t *testing.T) {
+	st := status.Cluster{Primary: "a", Nodes: []status.Node{{Node: "a", Role: rolePaused, Reachable: true}, {Node: "c"}}}
+	if _, err := checkRemove(&st, "c"); err == nil {
+		t.Error("a broker that may have replaced the paused primary can be removed")
+	}
+}

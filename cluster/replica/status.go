@@ -151,6 +151,15 @@ func (r *Replica) includeSlowNodes(st *status.Cluster, byName map[string]status.
 	}
 }
 
+// confirmedPrimary returns st.Primary, or "" if that node is paused or has not responded in time. Such a node may have been
+// replaced, so no decision to give up data may rely on it.
+func confirmedPrimary(st *status.Cluster) string {
+	if slices.ContainsFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && (n.Delayed || n.Role == rolePaused) }) {
+		return ""
+	}
+	return st.Primary
+}
+
 // logReplicas returns the most recently observed state of each log replica, sorted by name.
 func (r *Replica) logReplicas() (list []status.LogReplica) {
 	var states map[string]string

@@ -20,6 +20,9 @@ const (
 // diskStall returns how long the node has been waiting for its disk. Waiting for free space does not count, because a
 // restart would not help.
 func (n *Node) diskStall() time.Duration {
+	if n.config.Node.Memory {
+		return 0
+	}
 	stall := n.store.DiskStall()
 	if db := n.store.db.Load(); db != nil && !n.store.DiskFull() {
 		stall = max(stall, db.Stalled())

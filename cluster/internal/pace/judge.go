@@ -87,12 +87,13 @@ type history struct {
 	disk, network, idleNetwork           Condition // relative to the majority
 	diskLimit, networkLimit, commitLimit Condition
 
-	seen      int // latest round with a sample
-	busyAt    int // latest round with much traffic
-	slow      bool
-	loaded    bool // its latest slow period may have been caused by its traffic
-	hold      int
-	heldUntil int
+	seen         int // latest round with a sample
+	busyAt       int // latest round with much traffic
+	overloadedAt int // latest round in which it was a busy primary with a slow disk
+	slow         bool
+	loaded       bool // its latest slow period may have been caused by its traffic
+	hold         int
+	heldUntil    int
 }
 
 // Step assesses the nodes from which there is a current sample.
@@ -117,6 +118,7 @@ func (j *Judge) Step(samples map[string]Sample) map[string]Verdict {
 		verdicts[name] = j.assess(j.nodes[name], v, usual)
 	}
 	j.ignoreMovingCongestion(verdicts)
+	j.ignoreMovingDiskLoad(verdicts)
 	return verdicts
 }
 
@@ -173,6 +175,23 @@ func (j *Judge) ignoreMovingCongestion(verdicts map[string]Verdict) {
 			if other != name && h.loaded && j.round < h.heldUntil {
 				h.heldUntil = max(h.heldUntil, j.round+minHold)
 				v.Fitness = cluster.Doubtful
+			}
+		}
+		verdicts[name] = v
+	}
+}
+
+// ignoreMovingDiskLoad leaves a busy primary its role despite a slow disk if the same happened to its predecessor. Only the
+// primary reads messages, so the load of a limited disk follows that role.
+func (j *Judge) ignoreMovingDiskLoad(verdicts map[string]Verdict) {
+	for name, v := range verdicts {
+		if v.Fitness != cluster.Slow || !v.Primary || !v.Busy {
+			continue
+		}
+		j.nodes[name].overloadedAt = j.round
+		for other, h := range j.nodes {
+			if other != name && h.overloadedAt > 0 && j.round-h.overloadedAt < 2*minHold {
+				h.overloadedAt, v.Fitness = j.round, cluster.Congested
 			}
 		}
 		verdicts[name] = v

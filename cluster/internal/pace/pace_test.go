@@ -162,3 +162,10 @@ func TestPartitionIsNotLoss(t *testing.T) {
 		t.Errorf("Loss = %v, want 0", loss)
 	}
 }
+
+func TestDiskLoadMovesThePrimaryOnlyOnce(t *testing.T) {
+	o := simulate(1, func(_ int, o outcome) world { return world{o.primary: {fsync: 200 * ms, traffic: 1 << 20}} })
+	if o.moves != 1 {
+		t.Errorf("got %+v, want one move", o)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
@@ -20,7 +21,13 @@ var (
 // After ProbeLog, pass new responses. A promotion before the probe then shows in the responses, and a later one makes the
 // seal fail. The same applies to WatchLog in [Restore] and [Resume].
 func ConfirmReseed(self State, log LogView, all []Peer, confirm string) Step {
-	if err := checkReseed(self.Node, confirm, self.Brokers, all); err != nil {
+	counted := all
+	if log.Asked != 0 {
+		// The operator starts the brokers that the confirmation has given up if the log needs them for its quorum.
+		without := strings.Split(confirm, " without ")[1:]
+		counted = slices.DeleteFunc(slices.Clone(all), func(p Peer) bool { return p.Role != Primary && slices.Contains(without, p.Node) })
+	}
+	if err := checkReseed(self.Node, confirm, self.Brokers, counted); err != nil {
 		return Step{Action: Wait, Reason: err}
 	}
 	if log.Asked == 0 {
