@@ -19,7 +19,6 @@ import (
 
 // startSyncCluster starts a cluster in which syncDir replaces the directory syncs of server i.
 func startSyncCluster(t *testing.T, syncDir func(i int, dir string) error) *damageCluster {
-	tier.Integration(t)
 	skipIfShort(t)
 	t.Parallel()
 	c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
@@ -30,6 +29,7 @@ func startSyncCluster(t *testing.T, syncDir func(i int, dir string) error) *dama
 }
 
 func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
+	tier.Integration(t)
 	var mu sync.Mutex
 	listed, syncs := map[string]bool{}, 0 // listed holds the blocks that existed when their directory was synced
 	c := startSyncCluster(t, func(i int, dir string) error {
@@ -77,6 +77,7 @@ func TestNewBlocksAreSyncedWithTheirFirstRecord(t *testing.T) {
 
 // Only two servers run, so every acknowledgement needs the one whose sync fails.
 func TestFailedDirectorySyncStopsAcknowledgements(t *testing.T) {
+	tier.Integration(t)
 	for name, test := range map[string]struct {
 		leader bool
 		blocks string
