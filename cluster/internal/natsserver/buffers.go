@@ -145,6 +145,16 @@ func (in *inbox) setCopying(copying bool) {
 	in.copying = copying
 }
 
+// releaseCache lets the garbage collector free the cache of a block that is complete and flushed. NATS pins the cache for
+// 10 s if the block was read while it was being written, so memory would grow with the speed of a catch-up.
+func releaseCache(block reflect.Value) {
+	mu := field[sync.RWMutex](block.Interface(), "mu")
+	mu.Lock()
+	defer mu.Unlock()
+	*field[unsafe.Pointer](block.Interface(), "cache") = nil
+	exposed(block.Elem().FieldByName("ecache").Addr()).(interface{ Weaken() }).Weaken()
+}
+
 // closeSlowRoutes closes each connection to another server that has more than limit bytes waiting to be sent. NATS applies
 // MaxPending only to clients, and a leader sends at the pace of its faster follower. The servers then reconnect.
 func (s *Server) closeSlowRoutes(limit int64) {

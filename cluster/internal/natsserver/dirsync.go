@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -133,12 +134,15 @@ type storeBlocks struct {
 	mu     *sync.RWMutex   // the store's lock
 	last   *unsafe.Pointer // the store's last block; guarded by mu
 	synced unsafe.Pointer  // the last block at the time of the latest sync; nil before the first
+
+	blockType reflect.Type
 }
 
 func (d *dirSyncer) blocksOf(store server.StreamStore) *storeBlocks {
 	return &storeBlocks{
 		syncer: d, dir: field[server.FileStoreConfig](store, "fcfg").StoreDir,
 		mu: field[sync.RWMutex](store, "mu"), last: field[unsafe.Pointer](store, "lmb"),
+		blockType: reflect.ValueOf(store).Elem().FieldByName("lmb").Type().Elem(),
 	}
 }
 
@@ -164,6 +168,9 @@ func (b *storeBlocks) sync() error {
 			d.failure.CompareAndSwap(nil, new(fmt.Errorf("sync a log directory: %w", err)))
 			return d.err()
 		}
+	}
+	if b.synced != nil {
+		releaseCache(reflect.NewAt(b.blockType, b.synced))
 	}
 	b.synced = *b.last
 	return nil
