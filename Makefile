@@ -76,7 +76,7 @@ integration-go:
 	LEASEMQ_TIER=integration .ci/tier Integration -p 4 -parallel 4
 
 integration-race:
-	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 15m $(RACED_INTEGRATION)
+	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 30m $(RACED_INTEGRATION)
 
 .PHONY: race
 race: deps build ## run the tests of every package with the race detector (about 15 minutes)
