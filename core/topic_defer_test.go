@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // costly returns s with a filter that needs more than any allowance for bodies that start with "costly". It takes the given
@@ -239,5 +240,24 @@ func TestContentDeduplicationAppliesOnlyToTheAddressedQueue(t *testing.T) {
 		for _, queue := range []string{"bound.fifo", "subscribed.fifo", "copied.fifo", "moved.fifo"} {
 			n.holds(queue, bodies...)
 		}
+	})
+}
+
+func TestDeferredReaderDoesNotFailALargeTransaction(t *testing.T) {
+	tier.SlowRace(t)
+	withService(t, func(n *serviceNode) {
+		n.setACL("user ann\nqueue all *\ntopic read svc/#")
+		n.declare(settings.QueueConfig{}, "ann", "operator")
+		n.ok(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "operator"}))
+		n.add("ann", costly(tagged("ann", "", ""), 0))
+		bodies := slices.Repeat([]string{"costly" + strings.Repeat("x", 1<<20-100)}, 32)
+		tx := n.client.Begin()
+		for _, body := range bodies {
+			n.ok(tx.PublishTopic(core.TopicPublish{Topic: serviceTopic, Messages: []core.Message{text(body)}}))
+		}
+		_, err := tx.Commit(n.t.Context())
+		n.ok(err)
+		time.Sleep(time.Minute)
+		n.holds("ann", bodies...)
 	})
 }

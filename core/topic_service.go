@@ -320,7 +320,8 @@ type subscriberCopies struct {
 	*fanout
 	list  *queueOpsList
 	parts []queueOps
-	// common holds the large bodies that the copies share, by their first byte. It is nil if there are too few subscribers.
+	// common holds the large bodies that the copies share, keyed by the address of each body's first byte.
+	// It is nil if there are fewer than minShareCopies subscribers.
 	common map[*byte]*sharedBody
 	bytes  int // size of the encoded copies
 }

@@ -50,7 +50,7 @@ type Edit struct {
 }
 
 // MaxBytes is the maximum size of an encoded Change.
-const MaxBytes = 84 << 20
+const MaxBytes = 148 << 20
 
 // Change is a list of edits that storage applies atomically and in order. It may hold the edits of many operations,
 // such as publishes and settlements, but one operation is never split between two Changes.

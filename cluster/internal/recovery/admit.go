@@ -153,8 +153,8 @@ func Record(list []LogMember, claim LogMember, connected bool) (refusal string) 
 	return ""
 }
 
-// possibleLoss returns "" if the other members show that the old holder of a name has no data that only it has.
-// Otherwise, it returns the reason to wait.
+// possibleLoss returns why replacing a log member could lose data. It returns "" if the reports show that the other members
+// have all of its data.
 func possibleLoss(old LogMember, members []Report) (obstacle string) {
 	some := func(f func(Report) bool) bool { return slices.ContainsFunc(members, f) }
 	switch {

@@ -19,7 +19,7 @@ func nodeNames() []string { return []string{"a", "b", "w"} }
 // writeSet has one bit for each acknowledged write.
 type writeSet uint64
 
-// record is a record of the log. The zero value is part of a seal.
+// record is an entry in the simulated log. The zero value stands for a record that cluster.Seal writes.
 type record struct {
 	prev  cluster.Hash
 	at    change.LogPosition
