@@ -160,13 +160,15 @@ func (l *Lease) submit(p *pending) {
 	if err == nil && len(body) > maxBatchBytes {
 		err = fmt.Errorf("change of %d bytes: %w", len(body), change.ErrTooLarge)
 	}
+	if err == nil && !p.internal {
+		err = l.awaitCapacity(uint64(len(body))) // wait before locking sendMu, so that heartbeats can still be sent
+	}
 	if err != nil {
-		l.fail(fmt.Errorf("encode change: %w", err))
+		l.fail(fmt.Errorf("submit change: %w", err))
 		l.reject(p.done)
 		return
 	}
 	if !p.internal {
-		l.awaitCapacity(len(body)) // wait before locking sendMu, so that heartbeats can still be sent
 		l.member.appends.add(len(body)+recordSumBytes, l.member.o.ThrottleBytes)
 	}
 	l.sendMu.lock()

@@ -159,7 +159,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 		names[name] = true
 	}
 	maps.DeleteFunc(names, func(name string, _ bool) bool { return name != m.o.Node && m.removed(name) })
-	p := trimPlan{urgent: log.exceeds(log.used(), evictPercent)}
+	p := trimPlan{urgent: log.tooLargeToKeep(log.used())}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		h, known := others[name]
 		if known && h.Pinned != nil && now-h.at <= m.o.Lease {
@@ -177,7 +177,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 		p.set = append(p.set, name)
 	}
 	for _, seq := range pinned {
-		if !log.exceeds(log.bytesAfter(seq), evictPercent) {
+		if !log.tooLargeToKeep(log.bytesAfter(seq)) {
 			to = min(to, seq)
 		}
 	}
@@ -197,8 +197,8 @@ func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) 
 		return fmt.Sprintf("no report for %v", silent.Round(time.Second))
 	case !in && (silent > m.o.Lease || h.Stopping || h.Durable < t.trimmed):
 		return "not following the log"
-	case t.l.usage.exceeds(t.l.usage.bytesAfter(h.Durable), evictPercent) && (h.at >= t.began || silent > m.o.Lease):
-		return fmt.Sprintf("lagging by more than %d percent of the log's capacity", evictPercent)
+	case t.l.usage.tooLargeToKeep(t.l.usage.bytesAfter(h.Durable)) && (h.at >= t.began || silent > m.o.Lease):
+		return "lagging by too much of the log's capacity"
 	}
 	return ""
 }

@@ -37,6 +37,7 @@ type logUsage struct {
 	sentInMeasured uint64
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
+	waiting        uint64         // size of the batches that wait for room
 	rejecting      bool           // producers are being rejected
 	samples        []offsetSample // oldest first
 	sentAtQuery    uint64         // bytes sent in this epoch as of the last size query
@@ -94,14 +95,32 @@ func (r *logUsage) updateBackpressure() bool {
 	return r.rejecting
 }
 
-// awaitCapacity blocks until the log has room for a batch of the given size, or until the lease ends. The reserved part
-// of the log (see reservePercent) does not count as room.
-func (l *Lease) awaitCapacity(bytes int) {
+// overflows reports whether the given number of bytes reaches the reserved part of the log; see reservePercent.
+func (r *logUsage) overflows(bytes uint64) bool { return r.exceeds(bytes, 100-reservePercent) }
+
+// tooLargeToKeep reports whether a backlog of the given size must be trimmed, because it has reached evictPercent or leaves no
+// room for a waiting batch.
+func (r *logUsage) tooLargeToKeep(bytes uint64) bool {
+	return r.exceeds(bytes, evictPercent) || r.overflows(bytes+r.waiting)
+}
+
+// awaitCapacity blocks until the log has room for a batch of the given size, or until the lease ends. It returns
+// change.ErrTooLarge if trimming cannot make room.
+func (l *Lease) awaitCapacity(bytes uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for l.err == nil && !l.leaving && (!l.usage.queried || l.usage.exceeds(l.usage.used()+uint64(bytes), 100-reservePercent)) {
+	l.usage.waiting += bytes
+	defer func() { l.usage.waiting -= bytes }()
+	if l.usage.overflows(l.usage.used() + bytes) {
+		l.wakeTrimmer()
+	}
+	for l.err == nil && !l.leaving && (!l.usage.queried || l.usage.overflows(l.usage.used()+bytes)) {
+		if l.usage.exceeds(bytes, 100-2*reservePercent) {
+			return fmt.Errorf("change of %d bytes in a log of %d: %w", bytes, l.usage.capacity, change.ErrTooLarge)
+		}
 		l.spaceFreed.Wait()
 	}
+	return nil
 }
 
 // measure queries the log's size and updates the estimate.

@@ -30,6 +30,8 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
@@ -39,14 +41,15 @@ import (
 
 // testCluster runs three nodes in this process: two brokers and a witness, which only stores a replica of the log.
 type testCluster struct {
-	t       *testing.T
-	dir     string
-	gossip  []string
-	log     []string
-	nodes   []*broker.Node
-	perNode []broker.Option
-	lease   time.Duration // duration of the primary lease; zero selects the default
-	polled  int           // index of the node that testCluster.await asks for the cluster status
+	t         *testing.T
+	dir       string
+	gossip    []string
+	log       []string
+	nodes     []*broker.Node
+	perNode   []broker.Option
+	lease     time.Duration // duration of the primary lease; zero selects the default
+	trimAfter time.Duration // cluster.trim_after; zero selects a second
+	polled    int           // index of the node that testCluster.await asks for the cluster status
 	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
 }
@@ -114,7 +117,7 @@ func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) 
 			s.Cluster.Node, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
-			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, time.Second
+			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, cmp.Or(c.trimAfter, time.Second)
 			s.Cluster.Lease = cmp.Or(c.lease, s.Cluster.Lease)
 		}))
 }
@@ -628,6 +631,44 @@ func TestOversizedLogWarns(t *testing.T) {
 		if got := strings.Contains(logged.String(), "not enough disk space for a full log"); got != want {
 			t.Errorf("with a log size of %d MiB: disk space warning logged = %v, want %v\n%s", size>>20, got, want, &logged)
 		}
+	}
+}
+
+// A commit that waits for space in the log makes all others wait, so it must never need more than trimming can free.
+func TestLargeCommitsFitTheSmallestLog(t *testing.T) {
+	tier.Integration(t)
+	roomy := broker.Edit(func(s *configs.Config) { s.Node.MemoryLimit = 4 << 30 })
+	c := startNodes(t, &testCluster{dir: t.TempDir(), perNode: []broker.Option{roomy, roomy, roomy}, lease: 4 * time.Second, trimAfter: time.Hour})
+	c.awaitStandby()
+	primary := c.primary()
+	client := c.nodes[primary].Client()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	publish := func(mebibytes int) error {
+		_, err := client.Publish(ctx, "a", slices.Repeat([]core.Message{{Body: make([]byte, 1<<19)}}, 2*mebibytes), nil)
+		return err
+	}
+	if _, _, err := client.Declare(ctx, "a", settings.QueueConfig{}); err != nil {
+		t.Fatal(err)
+	}
+	if err := publish(62); !errors.Is(err, core.ErrTooLarge) {
+		t.Fatalf("a publish of 62 MiB returned %v, want ErrTooLarge", err)
+	}
+	c.stop(1 - primary)
+	for range 2 {
+		if err := publish(15); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// The log now keeps 30 MiB for the standby, which leaves too little for this commit.
+	tx := client.Begin()
+	for i := range 36 << 20 / core.MaxRecordValueBytes {
+		if err := tx.PutRecord(fmt.Sprint("test/", i), make([]byte, core.MaxRecordValueBytes)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := tx.Commit(ctx); err != nil {
+		t.Fatalf("commit 36 MiB while the standby is away: %v", err)
 	}
 }
 

@@ -47,6 +47,9 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Quotas, o.Space, o.AwaitStore = n.quotas.Load, db.Space, db.AwaitCompaction
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
+	if n.replica != nil {
+		o.LogBytes = n.config.Cluster.LogSize
+	}
 	engine, err := n.policies.openEngine(o)
 	if err != nil {
 		return nil, fmt.Errorf("open core: %w", err)
