@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
@@ -265,4 +266,17 @@ func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 		return r.IsRetained(c, topic, id)
 	}
 	return c.engine.isRetained(topic, id)
+}
+
+// WatchRetained makes p conditional. Publishing p fails with ErrSuperseded if an unconditional publish has set or cleared
+// the retained message of p.Topic since this call. A caller can therefore read the retained message and then decide whether
+// to publish. It must call stop afterward.
+//
+// On a shard other than the home shard, WatchRetained returns ErrCrossShard.
+func (c *Client) WatchRetained(p *TopicPublish) (stop func(), _ error) {
+	if c.homeRouter() != nil {
+		return nil, fmt.Errorf("%w: only the home shard can watch retained messages", ErrCrossShard)
+	}
+	p.watch, stop = c.engine.retained.watch(p.Topic)
+	return stop, nil
 }

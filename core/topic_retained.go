@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -43,6 +44,40 @@ type retainedStore struct {
 	// expiry is the earliest time at which a retained message can expire. Sweeps are skipped until then. Set expiry to
 	// 0 to force the next sweep to run.
 	expiry atomic.Int64
+	// watches holds the open watches by topic. The sequencer lock guards it.
+	watches map[string][]*retainedWatch
+}
+
+// retainedWatch detects a change of a topic's retained message; see Client.WatchRetained.
+type retainedWatch struct {
+	changed bool // guarded by the sequencer lock
+}
+
+// watch opens a watch on the topic, and returns it with the function that closes it.
+func (t *retainedStore) watch(topic string) (w *retainedWatch, stop func()) {
+	w = &retainedWatch{}
+	t.seq.mu.Lock()
+	defer t.seq.mu.Unlock()
+	if t.watches == nil {
+		t.watches = make(map[string][]*retainedWatch)
+	}
+	t.watches[topic] = append(t.watches[topic], w)
+	return w, func() {
+		t.seq.mu.Lock()
+		defer t.seq.mu.Unlock()
+		t.watches[topic] = slices.DeleteFunc(t.watches[topic], func(other *retainedWatch) bool { return other == w })
+		if len(t.watches[topic]) == 0 {
+			delete(t.watches, topic)
+		}
+	}
+}
+
+// checkWatches returns ErrSuperseded if one of the watches has seen a change. The sequencer lock is held.
+func checkWatches(watches []*retainedWatch) error {
+	if slices.ContainsFunc(watches, func(w *retainedWatch) bool { return w.changed }) {
+		return ErrSuperseded
+	}
+	return nil
 }
 
 // retainsNow reports whether the publish sets the topic's retained message immediately. A delayed message is retained
@@ -55,6 +90,11 @@ func (f *fanout) retainsNow() bool {
 func (f *fanout) retain(c *Client, batch *commitBatch) {
 	if !f.publish.Retain || len(f.msgs) == 0 {
 		return
+	}
+	if f.publish.watch == nil {
+		for _, w := range f.engine.retained.watches[f.publish.Topic] {
+			w.changed = true
+		}
 	}
 	rec := f.retainedRecord()
 	f.engine.retained.put(batch, f.publish.Topic, rec)

@@ -76,6 +76,7 @@ func sentinels() []error {
 		47: message.ErrSelectorWork,
 		48: core.ErrNoService,
 		49: core.ErrClocksDisagree,
+		50: core.ErrSuperseded,
 	}
 }
 

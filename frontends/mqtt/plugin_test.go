@@ -93,6 +93,8 @@ func (testHooks) BeforePublish(_ context.Context, _ core.Principal, _ *core.Targ
 		return errors.New("bad body")
 	case "panic":
 		panic("test")
+	case "slow":
+		time.Sleep(10 * time.Second)
 	}
 	return nil
 }

@@ -198,7 +198,7 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 	next, name := *rec, state.Name(rec.Key())
 	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
 		if rec.Will != nil && rec.WillAt <= s.now() {
-			next.Will, err = nil, s.addWill(tx, rec)
+			next.Will, err = nil, s.addWill(tx, rec, willPublish(rec))
 		}
 		if rec.Expiry == 0 {
 			return cmp.Or(err, tx.DropRecord(name))
@@ -213,9 +213,8 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 
 // addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
 // will's topic, or if an interceptor rejects the message or panics.
-func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
+func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session, will core.TopicPublish) error {
 	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups, Listed: rec.Listed})
-	will := willPublish(rec)
 	will.SkipFull, will.Messages[0].ID = true, s.recovered.messageID(rec)
 	err := tx.PublishTopicAs(user, will)
 	if !errmatch.Any(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
@@ -235,14 +234,29 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 	if rec.Will == nil {
 		return nil
 	}
-	tx := s.client.Begin()
-	superseded, err := s.recovered.superseded(ctx, rec)
-	if superseded {
-		s.client.CountDiscarded(discard.Refused, rec.Will.Topic, 1)
-	} else if err == nil {
-		err = s.addWill(tx, rec)
+	will := willPublish(rec)
+	err := s.commitWill(ctx, rec, will)
+	if !errors.Is(err, core.ErrSuperseded) {
+		return err
 	}
-	if err != nil {
+	s.client.CountDiscarded(discard.Refused, will.Topic, 1)
+	return s.removeWill(ctx, s.client.Begin(), rec)
+}
+
+// commitWill is like publishWill, but leaves a superseded will in the record and returns core.ErrSuperseded.
+func (s *sessionStore) commitWill(ctx context.Context, rec *state.Session, will core.TopicPublish) error {
+	if s.recovered.covers(rec) {
+		stop, err := s.client.WatchRetained(&will)
+		if err != nil {
+			return err
+		}
+		defer stop()
+		if newer, err := s.recovered.superseded(ctx, rec); newer || err != nil {
+			return cmp.Or(err, core.ErrSuperseded)
+		}
+	}
+	tx := s.client.Begin()
+	if err := s.addWill(tx, rec, will); err != nil {
 		return err
 	}
 	return s.removeWill(ctx, tx, rec)

@@ -208,11 +208,8 @@ func (w *recoveredWills) resolve(session string) error {
 	return s.publishWill(ctx, rec)
 }
 
-// superseded reports whether the session has a recovered will whose topic got a retained message after the connection ended.
+// superseded reports whether the topic of a session's recovered will got a retained message after the connection ended.
 func (w *recoveredWills) superseded(ctx context.Context, rec *state.Session) (newer bool, err error) {
-	if !w.covers(rec) {
-		return false, nil
-	}
 	err = w.store.client.Retained(ctx, rec.Will.Topic, func(_ string, m *core.Stored) bool {
 		// A time in the future was stored before the clock was set back.
 		newer = m.EnqueuedAt > w.lostAt(rec) && m.EnqueuedAt <= w.store.now()
