@@ -62,8 +62,8 @@ func (q *queue) admissionFrom(other *queue, from source) admission {
 }
 
 // admitLocked checks that d fits in q together with the messages already in a, and if so adds d to a. The error wraps
-// ErrTooLarge, ErrQueueFull or ErrQuota. The caller chooses the consequence: it fails, skips the copy, or leaves the
-// message where it is.
+// ErrTooLarge, ErrQueueFull or ErrQuota, unless a read failed. The caller chooses the consequence: it fails, skips the copy, or
+// leaves the message where it is.
 func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	exempt, next := a.exemptions(), *a
 	next.messages++
@@ -82,22 +82,16 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 		}
 		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {
 			next.groups, next.lastGroup = a.groups+1, d.lane
-			if !q.lanes.HasGroupRoom(next.groups) {
-				return q.refuseGroupLocked(a.from)
+			if err := q.lanes.AdmitGroups(next.groups); err != nil {
+				return err
 			}
 		}
 	}
+	if err := q.openLaneLocked(d.lane); err != nil {
+		return err
+	}
 	*a = next
 	return nil
-}
-
-// refuseGroupLocked returns the error for a new message group that does not fit. Only publishes and their copies count
-// as refusals in the metrics.
-func (q *queue) refuseGroupLocked(from source) error {
-	if from == fromPublish || from == fromCopy {
-		_ = q.engine.budget.Pool.Refuse() // only counts
-	}
-	return q.lanes.GroupsExhausted()
 }
 
 // checkSize returns ErrTooLarge if a message's size, as Message.SizeBytes defines it, exceeds a queue's limit.

@@ -3,13 +3,11 @@ package core_test
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/tier"
 )
@@ -23,13 +21,11 @@ func TestEverySourceMeetsEveryLimit(t *testing.T) {
 		tune        func(*core.Options)
 		deadLetters bool // the limit applies to them
 	}{
-		"none":                  {},
-		"message size":          {cfg: settings.QueueConfig{MaxMessageBytes: 99}},
-		"messages":              {cfg: settings.QueueConfig{MaxMessages: 2}},
-		"bytes":                 {cfg: settings.QueueConfig{MaxBytes: 1000}},
-		"groups":                {tune: func(o *core.Options) { o.GroupBytes = 256 << 10 }, deadLetters: true},
-		"groups without an ACL": {tune: func(o *core.Options) { o.GroupBytes, o.Access = 256<<10, nil }, deadLetters: true},
-		"space":                 {tune: func(o *core.Options) { o.Space = func() (used, free int64) { return 1 << 20, 1 } }, deadLetters: true},
+		"none":         {},
+		"message size": {cfg: settings.QueueConfig{MaxMessageBytes: 99}},
+		"messages":     {cfg: settings.QueueConfig{MaxMessages: 2}},
+		"bytes":        {cfg: settings.QueueConfig{MaxBytes: 1000}},
+		"space":        {tune: func(o *core.Options) { o.Space = func() (used, free int64) { return 1 << 20, 1 } }, deadLetters: true},
 	}
 	settle := func(n *aclNode, msgs []core.Message, action core.SettleAction) {
 		n.ok(n.send("operator", "source", msgs...))
@@ -116,22 +112,5 @@ func TestMoveComparesTheSizeAsSent(t *testing.T) {
 		}
 		mustStartMove(t, operator, core.MoveOptions{Source: "a-dead"})
 		n.holds("a-q", 1)
-	})
-}
-
-// Every receive checks whether the dead-letter queue has room. That check refuses no request.
-func TestFullDeadLetterQueueCountsNoRefusals(t *testing.T) {
-	pool := budget.NewPool(1<<30, slog.New(slog.DiscardHandler))
-	withUsers(t, func(o *core.Options) { o.GroupBytes, o.Memory = 128<<10, pool }, func(t *testing.T, n *aclNode) {
-		n.ok(n.declare("operator", "source", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "q", ClientTarget: "q", MaxReceives: 1}}))
-		for i := 0; n.send("operator", "q", core.Message{Group: fmt.Sprint(i)}) == nil; i++ {
-		}
-		for range 10 {
-			_, err := n.receive("operator", "source", nil)
-			n.ok(err)
-		}
-		if got := pool.Stats().Refused; got != 1 {
-			t.Errorf("%d refusals were counted, want only that of the last send", got)
-		}
 	})
 }

@@ -3,10 +3,12 @@ package core
 import (
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
 
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 // LockQueue blocks all operations on an existing queue until the returned unlock function is called.
@@ -22,6 +24,19 @@ func LockQueue(e *Engine, name string) (unlock func()) {
 // SetMaxReturned limits how many messages awaiting redelivery each lane keeps in memory. Call it before using the
 // engine.
 func SetMaxReturned(e *Engine, n int) { e.budget.ReturnedMax.Store(int64(n)) }
+
+// SetMaxLanes sets the number of lanes above which a queue pages out its message groups. Call it before using the engine.
+func SetMaxLanes(e *Engine, n int) { e.budget.MaxLanes.Store(int64(n)) }
+
+// LanesInMemory returns the number of a queue's groups that are in memory.
+func LanesInMemory(e *Engine, name string) (n int) {
+	if q := e.queues.get(name); q != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		n = len(q.lanes.ByPlace)
+	}
+	return n
+}
 
 // Trim evicts idle queues from memory.
 func Trim(e *Engine) {
@@ -105,7 +120,7 @@ func (q *queue) audit() (errs []error) {
 	all := []*lanes.Lane{q.lanes.Tail}
 	for p, l := range q.lanes.ByPlace {
 		check(l.Place == p, "lane %v is indexed under %v", l.Place, p)
-		check(l.Count > 0 || l.InRing || l.Asleep, "lane %v is empty and stays in memory", p)
+		check(l.Count > 0 || l.InRing || l.Asleep || q.lanes.IndexFrom() != 0 && l.Pos == 0, "lane %v is empty and stays in memory", p)
 		all = append(all, l)
 	}
 	returned := make(map[*lanes.Lane]int)
@@ -149,7 +164,7 @@ func (q *queue) audit() (errs []error) {
 		slices.Sort(blocking[l])
 		check(slices.Equal(blocking[l], l.InFlight), "lane %v: blocked by %v, but inFlight is %v", l.Place, blocking[l], l.InFlight)
 		check(slices.Contains(q.lanes.Ring, l) == l.InRing, "lane %v: inRing=%v disagrees with the ring", l.Place, l.InRing)
-		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
+		sure := (l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0) && l.Head.Seq < q.lanes.PagedFrom()
 		check(l.InRing || l == q.lanes.Tail || !sure || !q.lanes.Ready(l) || l.Asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.Place, *l, q.lanes.DurableTail)
 		check(len(l.Deleted) == 0 && !l.Paging, "lane %v is being paged", l.Place)
 		for _, s := range l.Unrecorded {
@@ -168,9 +183,45 @@ func (q *queue) audit() (errs []error) {
 		check(holes == l.Window.Holes, "lane %v: window has %d holes, but the counter is %d", l.Place, holes, l.Window.Holes)
 	}
 	for _, l := range q.lanes.Ring {
-		check(slices.Contains(all, l), "unknown lane %v is in the ring", l.Place)
+		check(slices.Contains(all, l) || q.lanes.IsPlaceholder(l), "unknown lane %v is in the ring", l.Place)
 	}
-	return append(append(errs, q.auditSelectors()...), q.auditGroups(all)...)
+	return slices.Concat(errs, q.auditSelectors(), q.auditGroups(all), q.auditLaneIndex())
+}
+
+// auditLaneIndex checks that the stored lane index agrees with the lanes, and that every group can be found.
+func (q *queue) auditLaneIndex() (errs []error) {
+	check := func(ok bool, format string, args ...any) {
+		if !ok {
+			errs = append(errs, fmt.Errorf(format, args...))
+		}
+	}
+	store, qid := q.engine.store, q.journal.qid
+	state, err := record.ReadQueueState(store, qid)
+	want := map[record.LaneKey]bool{}
+	err = errors.Join(err, store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
+		st, err := record.DecodeLane(value)
+		first, readErr := record.FirstMessage(store, Ref{QID: qid, Place: p})
+		check(err == nil && readErr == nil, "lane %v: %v, %v", p, err, readErr)
+		check(st.Head == first || !st.Head.Current() && st.Head.Seq <= first.Seq, "lane %v has the head %v, but starts with %v", p, st.Head, first)
+		check(st.Head.Seq >= state.IndexFrom, "lane %v has the head %v, but the index starts at %d", p, st.Head, state.IndexFrom)
+		check(q.lanes.Get(p) != nil || st.Head.Current() && st.Head.Seq >= q.lanes.PagedFrom(),
+			"lane %v with the head %v is not in memory, and the paged groups start at %d", p, st.Head, q.lanes.PagedFrom())
+		for order := range record.StaleHeads + 1 {
+			if n := st.Head.Key(order); n != 0 {
+				want[record.LaneKey{Order: order, N: n, Group: p.N}] = true
+			}
+		}
+		return true
+	}))
+	for order := range record.StaleHeads + 1 {
+		err = errors.Join(err, record.WalkLaneIndex(store, qid, record.LaneKey{Order: order}, math.MaxUint64, func(k record.LaneKey, _ uint32) bool {
+			check(want[k], "index entry %v belongs to no lane", k)
+			delete(want, k)
+			return true
+		}))
+	}
+	check(err == nil && len(want) == 0, "index entries %v are missing: %v", want, err)
+	return errs
 }
 
 // auditGroups checks the assignment of message groups to sticky consumers.
@@ -182,7 +233,7 @@ func (q *queue) auditGroups(all []*lanes.Lane) (errs []error) {
 	}
 	g, held := q.dispatch.Sticky, 0
 	for _, l := range all {
-		sure := l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0
+		sure := (l.AtTail || l.Window.Len() > 0 || l.NumReturned > 0) && l.Head.Seq < q.lanes.PagedFrom()
 		check(l.Slot.Listed() || l == q.lanes.Tail || !sure || !q.lanes.Ready(l) || l.Asleep, "ready lane %v is not in the index", l.Place)
 		if c := l.Holder; g == nil {
 			check(c == nil, "lane %v is assigned, but there are no sticky consumers", l.Place)
@@ -256,6 +307,9 @@ func (q *queue) auditSelectors() (errs []error) {
 			continue
 		}
 		for l, cl := range v.Lanes {
+			if q.lanes.IsPlaceholder(l) {
+				continue
+			}
 			check(q.lanes.Get(l.Place) == l, "%q references an unknown lane", text)
 			check(!cl.Paging && cl.Lane == l, "%q: lane %v is being paged", text, l.Place)
 			check(cl.Slot.Listed() || l == q.lanes.Tail || !cl.Behind && (q.lanes.FIFO() || len(cl.Ready)+len(cl.Poison) == 0), "%q: ready lane %v is not in the index", text, l.Place)

@@ -112,7 +112,33 @@ func (r *rewind) queue(qid QID, _ *record.Queue, st record.QueueState) error {
 	if st.Messages == 0 {
 		return r.err
 	}
-	return cmp.Or(r.skipDamage(r.store.States(Ref{QID: qid}, r.deliveryRecord)), r.skipDamage(record.WalkMessages(r.store, qid, r.message)), r.err)
+	return cmp.Or(
+		r.skipDamage(r.store.States(Ref{QID: qid}, r.deliveryRecord)),
+		r.skipDamage(record.WalkMessages(r.store, qid, r.message)),
+		r.skipDamage(r.store.Lanes(qid, Place{}, func(p Place, value []byte) bool { return r.lane(Ref{QID: qid, Place: p}, value) })),
+		r.err,
+	)
+}
+
+// lane corrects the times that the lane index has copied from a group's oldest message.
+func (r *rewind) lane(ref Ref, value []byte) bool {
+	st, _ := record.DecodeLane(value) // a damaged lane is reported when it is used
+	old := st.Head
+	if old.EnqueuedAt <= r.to {
+		return true
+	}
+	st.Head.EnqueuedAt, st.Head.ExpiresAt = r.to, r.expiry(old.EnqueuedAt, old.ExpiresAt)
+	edits := []change.Edit{{Kind: change.EditPutLane, Ref: ref, Value: st.Append(nil)}}
+	record.MoveHead(ref, old, st.Head, 0, func(e change.Edit) { edits = append(edits, e) })
+	return r.add(edits...)
+}
+
+// expiry returns the corrected end of a message's TTL, or 0 if it has none.
+func (r *rewind) expiry(enqueuedAt, expiresAt int64) int64 {
+	if expiresAt == 0 {
+		return 0
+	}
+	return r.deadline(r.clock.AfterSteps(enqueuedAt, expiresAt))
 }
 
 // skipDamage logs and drops an error for unreadable data, which would otherwise fail every later start. Times that are not
@@ -162,9 +188,7 @@ func (r *rewind) correct(rec []byte) []byte {
 	if message.EnqueuedAt(rec) <= r.to || message.Decode(rec, &s) != nil {
 		return nil
 	}
-	if s.ExpiresAt != 0 {
-		s.ExpiresAt = r.deadline(r.clock.AfterSteps(s.EnqueuedAt, s.ExpiresAt))
-	}
+	s.ExpiresAt = r.expiry(s.EnqueuedAt, s.ExpiresAt)
 	s.EnqueuedAt, s.DeadLetter.FirstAt = r.to, min(s.DeadLetter.FirstAt, r.to)
 	return message.Reencode(&s, int(message.CountedBytes(rec)))
 }

@@ -231,6 +231,9 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	if w.returned > 0 {
 		core.SetMaxReturned(w.engine, w.returned)
 	}
+	if w.o.seed%2 == 1 {
+		core.SetMaxLanes(w.engine, 1)
+	}
 	if w.segment > 0 {
 		core.SetSegmentBytes(w.engine, w.segment)
 	}

@@ -151,6 +151,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 		s.lanes[e.Place] = bytes.Clone(e.Value)
 	case change.EditDropLane:
 		delete(s.lanes, e.Place)
+	case change.EditPutLaneEntry, change.EditDropLaneEntry: // core.Audit checks the lane index
 	default:
 		return l.catalogEdit(s, e)
 	}

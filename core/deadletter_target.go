@@ -157,7 +157,6 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 // that before it takes any message from the source, so admit asks about a sample message. The limits can thus be
 // exceeded by one batch for each concurrent caller.
 func (t deadLetterTarget) admit(dlq *queue) error {
-	const groupHeadroom = 8 // the budget rounds sizes, and may not notice a single group
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
 	if !dlq.loaded && dlq.engine.acl() != nil && dlq.lanes.AdmitLoad() != nil {
@@ -166,11 +165,7 @@ func (t deadLetterTarget) admit(dlq *queue) error {
 		}
 	}
 	a := dlq.admissionFrom(t.source, fromDeadLetter)
-	var sample pendingMessage
-	if dlq.lanes.MultiLane() {
-		a.groups, sample.lane = groupHeadroom, Place{Kind: PlaceGroup}
-	}
-	return dlq.admitLocked(&a, &sample)
+	return dlq.admitLocked(&a, &pendingMessage{})
 }
 
 // create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe

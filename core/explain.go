@@ -116,8 +116,6 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		}
 		if refusal != nil {
 			f.Refusal = refusal.Error()
-		} else if q.lanes.MultiLane() {
-			f.NoGroupMemory = !q.lanes.HasGroupRoom(1)
 		}
 		return nil
 	})

@@ -412,6 +412,8 @@ func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
 		for _, name := range []string{"a-1", "a-2", "a-3"} {
 			n.ok(n.declare("ann", name, settings.QueueConfig{}, core.Binding{Filter: "news/x"}))
 			n.ok(n.send("ann", name, msgs...))
+			n.leaseAll(name, len(msgs)) // keeps the groups from being paged out
+			time.Sleep(time.Second)
 			n.restart()
 		}
 		n.ok(n.publish("bob", "news/x", core.Message{}))
@@ -433,6 +435,8 @@ func TestDeadLetterQueueThatCannotBeLoadedKeepsMessages(t *testing.T) {
 		for _, name := range []string{"a-1", "a-2", "a-dead"} {
 			n.ok(n.declare("ann", name, settings.QueueConfig{}))
 			n.ok(n.send("ann", name, msgs...))
+			n.leaseAll(name, len(msgs)) // keeps the groups from being paged out
+			time.Sleep(time.Second)
 			n.restart()
 		}
 		n.ok(n.declare("ann", "a-q", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 1}}))

@@ -35,36 +35,34 @@ func (n *quotaNode) sendGroups(queue string, from, to int) error {
 	return err
 }
 
-func TestOneUsersGroupsLeaveMemoryForOthers(t *testing.T) {
+func TestOnlyAHugeOperationIsRefusedForItsGroups(t *testing.T) {
 	testShares(t, settings.DefaultQueueConfig(settings.KindStandard), func(t *testing.T, n *quotaNode) {
-		// The user's share is 768 groups, and one queue may take 576 of them.
-		n.expect(n.sendGroups("ann1", 0, 576), nil)
-		n.crash()
-		n.expect(n.sendGroups("ann1", 576, 580), core.ErrQuota)
-		n.expect(n.sendGroups("ann1", 0, 200), nil)
-		n.expect(n.sendGroups("ann2", 0, 200), core.ErrQuota)
-		n.expect(n.sendGroups("ann2", 0, 140), nil)
-		n.expect(n.sendGroups("bob1", 0, 170), nil)
-		n.expect(n.as("ann").Purge(t.Context(), "ann1"), nil)
-		n.expect(n.sendGroups("ann2", 0, 470), nil)
-	})
-}
-
-func TestManySmallQueuesShareOneUsersGroups(t *testing.T) {
-	cfg := settings.DefaultQueueConfig(settings.KindStandard)
-	testShares(t, cfg, func(t *testing.T, n *quotaNode) {
-		var err error
-		for i := 0; i < 8 && err == nil; i++ {
-			name := fmt.Sprint("small", i)
-			if _, _, err = n.as("ann").Declare(t.Context(), name, cfg); err == nil {
-				err = n.sendGroups(name, 0, 100)
-			}
-		}
+		n.expect(n.sendGroups("ann1", 0, 2000), nil)
+		n.expect(n.sendGroups("ann2", 0, 2000), nil)
+		n.expect(n.sendGroups("bob1", 0, 2000), nil)
+		err := n.sendGroups("ann1", 2000, 12_000)
 		n.expect(err, core.ErrQuota)
 		if !strings.Contains(err.Error(), `user "ann"`) || !strings.Contains(err.Error(), "message groups") {
 			t.Errorf("the error %q does not name the user and the resource", err)
 		}
-		n.expect(n.sendGroups("bob1", 0, 128), nil)
+	})
+}
+
+func TestManySmallQueuesShareTheMemoryForGroups(t *testing.T) {
+	cfg := settings.DefaultQueueConfig(settings.KindStandard)
+	testShares(t, cfg, func(t *testing.T, n *quotaNode) {
+		inMemory := 0
+		for i := range 30 {
+			name := fmt.Sprint("small", i)
+			_, _, err := n.as("ann").Declare(t.Context(), name, cfg)
+			n.expect(err, nil)
+			n.expect(n.sendGroups(name, 0, 100), nil)
+			synctest.Wait()
+			inMemory += core.LanesInMemory(n.engine, name)
+		}
+		if inMemory > 512 {
+			t.Errorf("%d groups are in memory, want at most half of the budget", inMemory)
+		}
 	})
 }
 

@@ -30,6 +30,7 @@ func TestModel(t *testing.T) {
 		{name: "large-bodies", runs: 12, steps: 300, paged: true, pad: 100_000, verifyEvery: 10},
 		{name: "paced-dead-letters", runs: 6, steps: 300, paged: true, pad: 140_000, verifyEvery: 10},
 		{name: "spilling", runs: 40, steps: 400, paged: true, maxReturned: 2},
+		{name: "paged-groups", runs: 40, steps: 400, paged: true, pagedGroups: true},
 	}
 	for _, p := range profiles {
 		t.Run(p.name, func(t *testing.T) {
@@ -67,6 +68,8 @@ type profile struct {
 	tune        func(o *core.Options)
 	// maxReturned limits how many messages awaiting redelivery each lane keeps in memory; 0 means the default.
 	maxReturned int
+	// pagedGroups makes every queue with several groups page them out.
+	pagedGroups bool
 }
 
 // setRapid sets a flag of the rapid package for this test, unless the flag was given on the command line.
@@ -143,6 +146,9 @@ func newModelRun(t *rapid.T, p profile) *modelRun {
 		t: t, fs: vfs.NewMem(), tune: p.tune,
 		opened: func(e *core.Engine) {
 			core.SetSegmentBytes(e, 3000)
+			if p.pagedGroups {
+				core.SetMaxLanes(e, 1)
+			}
 			if p.maxReturned > 0 {
 				core.SetMaxReturned(e, p.maxReturned)
 			}

@@ -260,7 +260,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		r.failf("read the lanes of %s: %v", q.name, err)
 	}
 	want := record.QueueState{
-		Cursor: st.Cursor, DueCursor: st.DueCursor, DueSeq: st.DueSeq, OldState: st.OldState,
+		Cursor: st.Cursor, DueCursor: st.DueCursor, DueSeq: st.DueSeq, OldState: st.OldState, IndexFrom: st.IndexFrom,
 		Ordinal: st.Ordinal, Watermark: st.Watermark, OldestAt: st.OldestAt, Received: int64(len(states)),
 	}
 	bodies := 0

@@ -56,12 +56,15 @@ type orderSubscriber struct {
 func TestOrderAndPrecedenceInEveryCombination(t *testing.T) {
 	tier.SlowRace(t)
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority, settings.KindFIFO, settings.KindMemory} {
-		for seed := range uint64(20) {
+		for seed := range uint64(30) {
 			t.Run(fmt.Sprint(kind, "/seed=", seed), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					n := &node{t: t, fs: vfs.NewMem()}
 					if seed%3 == 0 {
 						n.tune = func(o *core.Options) { o.WindowBytes = 1 } // every message is read from storage
+					}
+					if seed >= 20 {
+						n.opened = func(e *core.Engine) { core.SetMaxLanes(e, 1) }
 					}
 					n.open()
 					defer func() { n.close() }()

@@ -226,6 +226,9 @@ func (q *queue) evict() int64 {
 	defer q.mu.Unlock()
 	q.idleSweeps++
 	q.dispatch.Selectors.DropIdle(e.clock.Now())
+	if q.idleSweeps == evictAfter {
+		q.lanes.PageOutUnused() // holds a reference, so a later pass unloads the queue
+	}
 	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
 	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch()

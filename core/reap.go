@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/lifecycle"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -253,8 +254,10 @@ func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 		return len(edits) < 4*maxPointDeletes
 	}
 	places := []Place{{}}
-	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
+	err := rp.store.Lanes(q, Place{}, func(p Place, value []byte) bool {
 		places = append(places, p)
+		lane, _ := record.DecodeLane(value) // nothing reads the index entries that a damaged record leaves behind
+		record.MoveHead(Ref{QID: q, Place: p}, lane.Head, record.Head{}, 0, func(e change.Edit) { edits = append(edits, e) })
 		return drop(change.EditDropLane, p, 0)
 	})
 	if err != nil {

@@ -33,7 +33,7 @@ func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 			}
 			reserved += size
 		}
-		d.rec, _ = q.readLocked(le) // the background task handles an unreadable message
+		d.rec, _ = q.readDeadLetterLocked(le, d.to) // the background task handles an unreadable message
 	}
 	return reserved
 }

@@ -194,13 +194,14 @@ func (q *queue) scanAgesLocked(after, delay int64) error {
 // OldestAt returns the enqueue time of the named queue's oldest message in Unix milliseconds, or 0 if the queue is
 // empty or unknown. It does not load the queue.
 //
-// OldestAt reads the first message of each lane from storage. For a memory queue, or a queue with more than sweepLanes
-// lanes, it returns the lower bound QueueStats.OldestAt instead. Of the delayed messages, it considers only the one
+// OldestAt reads the first message of each lane from storage. Among many groups, it finds the one that arrived first.
+// For a memory queue, it returns the lower bound QueueStats.OldestAt instead. Of the delayed messages, it considers only the one
 // that is due first.
 func (e *Engine) OldestAt(name string) int64 {
 	var qid QID
 	var st record.QueueState
-	if q := e.queues.get(name); q != nil {
+	q := e.queues.get(name)
+	if q != nil {
 		q.mu.Lock()
 		qid, st = q.journal.qid, q.journal.state
 		q.mu.Unlock()
@@ -218,10 +219,14 @@ func (e *Engine) OldestAt(name string) int64 {
 		oldest = clock.Earliest(oldest, t.EnqueuedAt)
 		return true
 	})
-	switch {
-	case !complete:
-		return st.OldestAt
-	case oldest == 0:
+	if !complete {
+		grouped, err := e.oldestInGroups(q, qid, &st)
+		if err != nil {
+			return st.OldestAt
+		}
+		oldest = clock.Earliest(oldest, grouped)
+	}
+	if oldest == 0 {
 		return e.Now() // all of the queue's messages are still being committed
 	}
 	return oldest
@@ -251,14 +256,9 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 			return first(Place{Kind: PlaceDelayed, N: due}, rec)
 		}))
 	}
-	note(store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
-		start := Ref{Place: p}
-		if l, err := record.DecodeLane(value); err == nil && st.Received == 0 {
-			start.Seq = l.Cursor
-		}
-		starts = append(starts, start)
-		return len(starts) <= sweepLanes
-	}))
+	others, err := laneStarts(store, qid, st, sweepLanes)
+	note(err)
+	starts = append(starts, others...)
 	for i := 0; i < len(starts) && more; i++ {
 		note(store.Messages(qid, starts[i].Place, starts[i].Seq, math.MaxUint64, func(_ Seq, rec []byte) bool {
 			return first(starts[i].Place, rec)

@@ -249,7 +249,10 @@ func (s *stress) stillStored(d *core.Delivery) bool {
 func TestQueueChurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { o.WindowBytes = 200 }}
-		n.opened = func(e *core.Engine) { core.SetMaxReturned(e, 2) }
+		n.opened = func(e *core.Engine) {
+			core.SetMaxReturned(e, 2)
+			core.SetMaxLanes(e, 1)
+		}
 		n.open()
 		var wg sync.WaitGroup
 		for i := range 8 {

@@ -51,7 +51,7 @@ func (e *encoder) edit(edit *change.Edit) error {
 	case change.EditPutMessage, change.EditDropMessage, change.EditPutState, change.EditDropState:
 		return e.messageEdit(edit)
 	case change.EditPutQueue, change.EditDropQueue, change.EditPutName, change.EditDropName,
-		change.EditPutQueueState, change.EditPutLane, change.EditDropLane:
+		change.EditPutQueueState, change.EditPutLane, change.EditDropLane, change.EditPutLaneEntry, change.EditDropLaneEntry:
 		return e.queueEdit(edit)
 	case change.EditPutDedup, change.EditDropDedup, change.EditPutReap, change.EditDropReap,
 		change.EditReapQueue, change.EditPutRecord, change.EditDropRecord:
@@ -105,6 +105,12 @@ func (e *encoder) queueEdit(edit *change.Edit) error {
 		e.key = append(append(e.key[:0], spaceName), edit.Key...)
 		e.value = appendName(e.value[:0], edit.QID)
 		return e.batch.Set(e.key, e.value, nil)
+	case change.EditPutLaneEntry:
+		e.key = appendLaneEntryKey(e.key[:0], edit.QID, edit.Key)
+		return e.batch.Set(e.key, edit.Value, nil)
+	case change.EditDropLaneEntry:
+		e.key = appendLaneEntryKey(e.key[:0], edit.QID, edit.Key)
+		return e.batch.Delete(e.key, nil)
 	case change.EditDropName:
 		e.key = append(append(e.key[:0], spaceName), edit.Key...)
 		return e.batch.Delete(e.key, nil)

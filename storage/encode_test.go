@@ -89,6 +89,7 @@ func editKind(t *testing.T, td *datadriven.TestData, name string) change.EditKin
 		"put-name": change.EditPutName, "drop-name": change.EditDropName,
 		"put-queue-state": change.EditPutQueueState,
 		"put-lane":        change.EditPutLane, "drop-lane": change.EditDropLane,
+		"put-lane-entry": change.EditPutLaneEntry, "drop-lane-entry": change.EditDropLaneEntry,
 		"put-dedup": change.EditPutDedup, "drop-dedup": change.EditDropDedup,
 		"put-reap": change.EditPutReap, "drop-reap": change.EditDropReap, "reap-queue": change.EditReapQueue,
 		"put-record": change.EditPutRecord, "drop-record": change.EditDropRecord,
@@ -139,7 +140,7 @@ func formatBatch(t *testing.T, b *pebble.Batch) string {
 }
 
 func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
-	for kind := change.EditPutMessage; kind <= change.EditReapSegments; kind++ {
+	for kind := change.EditPutMessage; kind <= change.EditDropLaneEntry; kind++ {
 		c := &change.Change{Edits: []change.Edit{{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}}}
 		b := new(pebble.Batch)
 		if err := Encode(c, b); err != nil {

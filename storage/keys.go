@@ -37,6 +37,8 @@ const (
 	// queueStateMark is the last byte of the key of a queue's state record. It makes that key sort after the queue's
 	// message keys, which have a smaller byte (the PlaceKind) at the same offset.
 	queueStateMark = 0xff
+	// laneIndexMark makes a queue's lane index sort after its lane records in the same way.
+	laneIndexMark  = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
@@ -126,6 +128,10 @@ func appendStateKey(b []byte, r change.Ref) []byte {
 
 func appendLaneKey(b []byte, q change.QID, p change.Place) []byte {
 	return appendPlace(appendQID(b, spaceLane, q), p)
+}
+
+func appendLaneEntryKey(b []byte, q change.QID, key []byte) []byte {
+	return append(append(appendQID(b, spaceLane, q), laneIndexMark), key...)
 }
 
 func appendDedupMinute(b []byte, minute uint32) []byte {

@@ -236,7 +236,7 @@ func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, 
 	if after != (change.Place{}) {
 		s.lower = append(s.lower, 0) // start at the first possible key after this lane's key
 	}
-	s.upper = successor(appendQID(s.upper, spaceLane, q))
+	s.upper = appendLaneEntryKey(s.upper, q, nil)
 	return s.walk("lanes", func(key, v []byte) (bool, error) {
 		_, p, err := parseLane(key)
 		if err != nil {
@@ -244,6 +244,26 @@ func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, 
 		}
 		return visit(p, v), nil
 	})
+}
+
+// Lane implements change.Store.
+func (d *DB) Lane(q change.QID, p change.Place) ([]byte, error) {
+	if err := checkPlace(p); err != nil {
+		return nil, err
+	}
+	s := d.scan()
+	defer s.release()
+	s.lower = appendLaneKey(s.lower, q, p)
+	return s.copyOf("lane")
+}
+
+// LaneEntries implements change.Store.
+func (d *DB) LaneEntries(q change.QID, from, to []byte, visit func(key, value []byte) bool) error {
+	s := d.scan()
+	defer s.release()
+	s.lower, s.upper = appendLaneEntryKey(s.lower, q, from), appendLaneEntryKey(s.upper, q, to)
+	prefix := len(s.lower) - len(from)
+	return s.walk("lane index", func(key, v []byte) (bool, error) { return visit(key[prefix:], v), nil })
 }
 
 // Names implements change.Index.

@@ -32,6 +32,8 @@ const (
 	EditPutBody       EditKind = 19 // stores Value as shared body number Seq in body segment QID
 	EditPutSegment    EditKind = 20 // stores Value as the reference count of body segment QID
 	EditReapSegments  EditKind = 21 // deletes a range of body segments; QID holds the first ID and Seq the last
+	EditPutLaneEntry  EditKind = 22 // stores Value under Key in the lane index of queue QID
+	EditDropLaneEntry EditKind = 23 // deletes Key from the lane index of queue QID
 )
 
 // Edit is one write to storage. It has the same effect on every node, because applying it does not involve reading

@@ -56,7 +56,9 @@ func (k EditKind) fields() editFields {
 		return fieldQID | fieldValue
 	case EditDropQueue, EditPutReap, EditDropReap, EditReapQueue:
 		return fieldQID
-	case EditPutName:
+	case EditPutLaneEntry:
+		return fieldQID | fieldKey | fieldValue
+	case EditPutName, EditDropLaneEntry:
 		return fieldQID | fieldKey
 	case EditDropName, EditDropRecord:
 		return fieldKey

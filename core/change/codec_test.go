@@ -63,6 +63,16 @@ func sharedEdits() *change.Change {
 	}}
 }
 
+// indexEdits returns the edits of a lane index.
+func indexEdits() *change.Change {
+	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
+		{Kind: change.EditPutLaneEntry, Ref: change.Ref{QID: 5}, Key: []byte{1, 2}, Value: []byte{3}},
+		{Kind: change.EditDropLaneEntry, Ref: change.Ref{QID: 5}, Key: []byte{4}},
+	}}
+}
+
+const indexEditsHex = "0380a0abfef96202160a020102010317000104"
+
 // sharedEditsHex is the stored form of sharedEdits.
 const sharedEditsHex = "0380a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"
 
@@ -87,7 +97,7 @@ func TestChangeEncodingIsStable(t *testing.T) {
 	for _, want := range []struct {
 		change *change.Change
 		form   string
-	}{{everyEdit(), everyEditHex}, {sharedEdits(), sharedEditsHex}} {
+	}{{everyEdit(), everyEditHex}, {sharedEdits(), sharedEditsHex}, {indexEdits(), indexEditsHex}} {
 		if got := hex.EncodeToString(mustAppend(t, want.change)); got != want.form {
 			t.Errorf("encoding changed: got\n%s\nwant\n%s", got, want.form)
 		}
@@ -107,7 +117,7 @@ func TestChangeEncodingIsStable(t *testing.T) {
 
 func TestEveryKindIsInTheGoldenChange(t *testing.T) {
 	seen := map[change.EditKind]bool{}
-	for _, e := range slices.Concat(everyEdit().Edits, sharedEdits().Edits) {
+	for _, e := range slices.Concat(everyEdit().Edits, sharedEdits().Edits, indexEdits().Edits) {
 		seen[e.Kind] = true
 	}
 	for kind := change.EditKind(1); ; kind++ {

@@ -22,6 +22,10 @@ type Store interface {
 	// Lanes walks the lane records (the values stored by EditPutLane) of queue q in order. It starts with the first
 	// lane whose Place is greater than "after". Pass Place{} to start at the beginning.
 	Lanes(q QID, after Place, visit func(p Place, value []byte) bool) error
+	// Lane returns a copy of the record of one lane, or nil.
+	Lane(q QID, p Place) ([]byte, error)
+	// LaneEntries walks the entries stored by EditPutLaneEntry in order. It visits those with from <= key < to.
+	LaneEntries(q QID, from, to []byte, visit func(key, value []byte) bool) error
 	// HoldCache keeps the store's cache from growing until release is called. A walk of a whole queue would otherwise
 	// fill the cache with data that is not read again.
 	HoldCache() (release func())

@@ -64,9 +64,8 @@ type Facts struct {
 	InFlightLimit int  // the limit on messages in flight, if it has been reached; otherwise 0
 	NoLeaseMemory bool // the node has no memory for more of this queue's messages in flight
 
-	NoGroupMemory bool   // the node has no memory for another of this queue's message groups
-	Full          bool   // the queue has no room for a message of its average size
-	Refusal       string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
+	Full    bool   // the queue has no room for a message of its average size
+	Refusal string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
 }
 
 // Holder describes the messages in flight of one receiver.

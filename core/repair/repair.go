@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -181,7 +182,7 @@ func (rp *repairer) countMessage(r change.Ref, rec []byte) error {
 		return nil
 	}
 	_, received, err := rp.store.State(r)
-	q.add(r, received)
+	q.add(r, rec, received)
 	q.state.Bytes += message.CountedBytes(rec)
 	q.state.OldestAt = min(cmp.Or(q.state.OldestAt, m.EnqueuedAt), m.EnqueuedAt)
 	if r.Place.Kind == change.PlacePriority {
@@ -194,7 +195,7 @@ func (rp *repairer) countMessage(r change.Ref, rec []byte) error {
 
 // add counts the next message of a lane and rebuilds the lane's cursor. The cursor ends up at the first message that
 // has never been received.
-func (q *queueRepair) add(r change.Ref, received bool) {
+func (q *queueRepair) add(r change.Ref, rec []byte, received bool) {
 	q.state.Messages++
 	if received {
 		q.state.Received++
@@ -212,6 +213,9 @@ func (q *queueRepair) add(r change.Ref, received bool) {
 		q.stopped[r.Place] = true
 	} else if !q.stopped[r.Place] {
 		lane.Cursor = r.Seq + 1
+	}
+	if lane.Count == 0 {
+		lane.Head = record.HeadOf(r.Seq, rec)
 	}
 	lane.Count++
 	q.lanes[r.Place] = lane
@@ -240,6 +244,11 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[change.Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
 	delete(q.lanes, change.Place{})
 	for place, lane := range q.lanes {
+		if len(q.lanes) <= lanes.DefaultMaxLanes {
+			lane.Head = record.Head{} // the queue needs no lane index
+		}
+		q.state.IndexFrom = min(cmp.Or(q.state.IndexFrom, lane.Head.Seq), lane.Head.Seq)
+		record.MoveHead(change.Ref{QID: qid, Place: place}, record.Head{}, lane.Head, 0, rp.put)
 		rp.put(change.Edit{Kind: change.EditPutLane, Ref: change.Ref{QID: qid, Place: place}, Value: lane.Append(nil)})
 	}
 	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: change.Ref{QID: qid}, Value: record.EncodeQueue(q.rec)})

@@ -306,10 +306,6 @@ func (x *explainer) producers(s *Shard) {
 		}
 		x.add("queue_full", "Consume its messages, or raise its max_messages or max_size setting.", x.command("show"), "The queue is full%s, and %s.", x.on(s), effect)
 	}
-	if s.NoGroupMemory {
-		x.add("producers_blocked", "Consume the messages of existing groups, or raise the limit.", "",
-			"Sends that start a new message group%s are refused, because the groups have used their share of node.memory_limit.", x.on(s))
-	}
 	if s.Refusal != "" {
 		x.add("producers_blocked", "Consumers are not affected. Sends succeed again once the shortage has ended.", "broker health",
 			"Sends%s are refused: %s.", x.on(s), s.Refusal)

@@ -1,6 +1,8 @@
 package lanes
 
 import (
+	"cmp"
+	"math"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/budget"
@@ -26,6 +28,11 @@ type Budget struct {
 	// they exist only in storage.
 	ReturnedMax atomic.Int64
 
+	// MaxLanes is the number of lanes above which a queue pages out its idle message groups.
+	MaxLanes     atomic.Int64
+	lanes        atomic.Int64 // group and priority lanes of all queues
+	maxNodeLanes int64        // see shortOfLanes
+
 	groups budget.Counter // counts message groups and selector cursors
 	leases budget.Counter // counts the leases that no session holds
 	// Turns limits each user to one costly operation at a time: a scan by a selector, or a large publish.
@@ -43,6 +50,29 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 	m.groups = budget.Counter{Capacity: int(groups), Purpose: "message groups and selectors", Pool: pool}
 	m.leases = budget.Counter{Capacity: int(leases), Purpose: "messages in flight", Pool: pool}
 	m.ReturnedMax.Store(maxReturned)
+	m.MaxLanes.Store(DefaultMaxLanes)
+	m.maxNodeLanes = cmp.Or(groups, math.MaxInt64) / 2 / groupBytes
+}
+
+// Numbers of lanes above which a queue pages out its idle message groups.
+const (
+	DefaultMaxLanes = 8192
+	minLanes        = 16 // applies to unused queues, and while the node is short of lanes; exceeds the number of priorities
+)
+
+// shortOfLanes reports whether the lanes of all queues fill half of their budget. The rest is for selectors, and for groups with
+// messages in flight.
+func (m *Budget) shortOfLanes() bool { return m.lanes.Load() > m.maxNodeLanes }
+
+// outOfLanes reports whether the lanes have kept growing after shortOfLanes became true.
+func (m *Budget) outOfLanes() bool { return m.lanes.Load() > m.maxNodeLanes+m.maxNodeLanes/4 }
+
+// laneLimit returns the number of lanes above which a queue now pages out its idle groups.
+func (m *Budget) laneLimit() int {
+	if m.shortOfLanes() {
+		return min(minLanes, int(m.MaxLanes.Load()))
+	}
+	return int(m.MaxLanes.Load())
 }
 
 // QueueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
@@ -50,6 +80,7 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 type QueueShare struct {
 	Payer          budget.Payer // must not change
 	groups, leases budget.Entry
+	lanes          int
 }
 
 // countGroups tells the node's memory budget that the queue now has n message groups or priorities in memory.
@@ -57,20 +88,23 @@ func (ls *Set) countGroups(n int) {
 	if ls.Closed {
 		n = 0
 	}
+	ls.Budget.lanes.Add(int64(n - ls.Usage.lanes))
+	ls.Usage.lanes = n
 	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes)
 }
 
-// StartsGroup reports whether a message for the lane at p would start a new message group.
+// StartsGroup reports whether a message for the lane at p would bring another message group into memory.
 func (ls *Set) StartsGroup(p change.Place) bool {
 	return p.Kind == change.PlaceGroup && ls.ByPlace[p] == nil
 }
 
-// GroupsExhausted returns the error for a message that starts a group although HasGroupRoom is false.
-func (ls *Set) GroupsExhausted() error { return ls.Budget.groups.Exhausted(ls.Usage.Payer) }
-
-// HasGroupRoom reports whether there is memory for n more message groups.
-func (ls *Set) HasGroupRoom(n int) bool {
-	return ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.Payer, (len(ls.ByPlace)+n)*groupBytes)
+// AdmitGroups returns an error if one operation may not bring n message groups into memory. They can be paged out once the
+// operation is durable, so only a very large transaction needs room in the budget.
+func (ls *Set) AdmitGroups(n int) error {
+	if n <= DefaultMaxLanes || ls.Budget.groups.Allows(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes) {
+		return nil
+	}
+	return ls.Budget.groups.Refuse(ls.Usage.Payer)
 }
 
 // AdmitLoad returns an error if the queue must not load stored message groups or leases now, because its payer's other
@@ -101,10 +135,10 @@ func (ls *Set) AdmitLease() bool {
 	}
 	c, bytes, held := &ls.Budget.leases, ls.CountLeases(), ls.Leases.Held()
 	// A session's leases are charged here only once the session has ended. Check now and then that they would not add to
-	// an excess.
+	// an excess, and likewise for the message groups that leases keep in memory.
 	const checkInterval = 32
 	return held == 0 || c.Allows(&ls.Usage.leases, ls.Usage.Payer, bytes+timedLeaseBytes) &&
-		(held%checkInterval != 0 || c.Room(ls.Usage.Payer) >= 0)
+		(held%checkInterval != 0 || c.Room(ls.Usage.Payer) >= 0 && (ls.paged == nil || ls.Budget.groups.Room(ls.Usage.Payer) >= 0))
 }
 
 // ReleaseLeases undoes CountLeases: it removes this queue's leases from the node's memory budget.

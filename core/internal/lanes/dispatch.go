@@ -1,6 +1,7 @@
 package lanes
 
 import (
+	"cmp"
 	"math"
 	"sync/atomic"
 	"time"
@@ -58,7 +59,7 @@ func (dp *Dispatcher) Reset(st *record.QueueState) {
 }
 
 // Add appends a new message to the lane at p and returns the lane. The lane may cache the encoded message rec, which
-// must not share its buffer with other messages.
+// must not share its buffer with other messages. The lane must not be paged out.
 func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte) *Lane {
 	l := dp.lanes.Tail
 	if p.Kind != change.PlaceTail {
@@ -67,6 +68,9 @@ func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte) *Lane {
 			if len(dp.lanes.ByPlace) == 1 {
 				dp.Schedule(dp.lanes.Tail)
 			}
+		}
+		if l.Count == 0 && dp.lanes.paged != nil {
+			l.Head, l.Pos = record.HeadOf(s, rec), cmp.Or(l.Pos, s)
 		}
 		l.Count++
 	}
@@ -92,6 +96,9 @@ func (dp *Dispatcher) EnsureLane(p change.Place, ls record.Lane, fresh bool) *La
 	dp.lanes.ByPlace[p] = l
 	dp.lanes.countGroups(len(dp.lanes.ByPlace))
 	dp.restoreHolder(l)
+	if dp.lanes.crowded() {
+		dp.lanes.requestPageOut()
+	}
 	return l
 }
 
@@ -133,7 +140,7 @@ func (dp *Dispatcher) RestoreDead(r change.Ref, ms change.MessageState) {
 // If recorded is true, the receive counts come from the delivery record st. Otherwise they come from the receipt.
 func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.MessageState, recorded bool) int32 {
 	i, le := dp.lanes.Leases.Add(r.Ref.Seq)
-	le.Place, le.Lane = r.Ref.Place, l
+	le.join(r.Ref.Place, l)
 	dp.lanes.Leases.describe(le, &entry{Record: rec})
 	if recorded {
 		le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
@@ -165,7 +172,7 @@ func (dp *Dispatcher) Seize(p change.Place, s change.Seq, rec []byte, st change.
 		} else {
 			dp.lanes.takeAt(&Candidate{Lane: l, Index: -1, Entry: entry{Seq: s, Due: dueOf(p)}})
 			i, le = dp.lanes.Leases.Add(s)
-			le.Place, le.Lane = p, l
+			le.join(p, l)
 		}
 	}
 	dp.lanes.Leases.describe(le, &entry{Record: rec})
@@ -184,6 +191,12 @@ func dueOf(p change.Place) uint64 {
 // Take removes c, the message chosen for delivery, from the ready messages.
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
+	if g := dp.lanes.paged; g != nil && c.Lane != nil {
+		c.Lane.round, c.Lane.awaitsTurn = g.round, false
+	}
+	if c.cl != nil {
+		c.cl.setReadAhead(false)
+	}
 	if dp.stalled {
 		dp.stalled, dp.Waiters.Wakeups.Skipped = false, true
 		for _, v := range dp.Selectors.Cursors {
@@ -253,16 +266,23 @@ func (dp *Dispatcher) Forget(s change.Seq) bool {
 //
 // If a group is assigned to a consumer, Schedule wakes that consumer. For any other group, it wakes one sticky consumer.
 func (dp *Dispatcher) Schedule(l *Lane) {
+	if dp.enlist(l) && dp.lanes.FIFO() {
+		dp.Selectors.onNewHead(l)
+	}
+}
+
+// enlist is like Schedule, but does not notify the selectors. It reports whether l is a group or priority that is ready.
+func (dp *Dispatcher) enlist(l *Lane) bool {
 	ls := dp.lanes
 	if l == ls.Tail && (!ls.MultiLane() || ls.Config.Kind != settings.KindStandard) || !ls.Ready(l) {
-		return
+		return false
 	}
 	if !l.InRing {
 		l.InRing = true
 		ls.Ring = append(ls.Ring, l)
 	}
 	if l == ls.Tail {
-		return
+		return false
 	}
 	head, _ := ls.head(l)
 	if l.NumReturned > 0 {
@@ -272,9 +292,7 @@ func (dp *Dispatcher) Schedule(l *Lane) {
 		dp.Waiters.signalSticky(1)
 	}
 	dp.Waiters.wakeHolder(l, &dp.Waiters.Sticky)
-	if ls.FIFO() {
-		dp.Selectors.onNewHead(l)
-	}
+	return true
 }
 
 // reschedule is called when a lane's delay or storage read ends. It puts the lane back in line for delivery, or frees
@@ -294,20 +312,36 @@ func (dp *Dispatcher) dropIfEmpty(l *Lane) {
 	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
 		return
 	}
+	// Until its deletion is durable, Pager.LoadLane would find the lane's outdated record.
+	if dp.lanes.paged == nil || l.batch <= dp.lanes.durableBatch {
+		dp.removeLane(l)
+	}
+}
+
+// removeLane drops a group or priority lane from memory. It does not update the ring.
+func (dp *Dispatcher) removeLane(l *Lane) {
+	ls := dp.lanes
 	l.evict()
-	if dp.lanes.ByPlace[l.Place] == l {
-		delete(dp.lanes.ByPlace, l.Place)
-		dp.lanes.countGroups(len(dp.lanes.ByPlace))
-		l.Slot.remove()
-		dp.Selectors.forgetLane(l)
-		dp.rememberHolder(l)
+	if ls.ByPlace[l.Place] != l {
+		return
+	}
+	delete(ls.ByPlace, l.Place)
+	ls.countGroups(len(ls.ByPlace))
+	l.Slot.remove()
+	dp.Selectors.forgetLane(l)
+	dp.rememberHolder(l)
+	if g := ls.paged; g != nil {
+		g.kept = min(g.kept, len(ls.ByPlace))
+		if g.departed != nil {
+			g.departed[l.Place.N] = l.Head
+		}
 	}
 }
 
 // leaveRing removes the first lane from the ring. An empty lane is also freed.
 func (dp *Dispatcher) leaveRing() {
 	l := dp.lanes.Ring[0]
-	l.InRing = false
+	l.InRing, l.awaitsTurn = false, false
 	dp.lanes.Ring = popFirst(dp.lanes.Ring)
 	dp.dropIfEmpty(l)
 }
@@ -368,6 +402,10 @@ func (dp *Dispatcher) Advance(now int64) bool {
 func (dp *Dispatcher) resume(now int64) (n int) {
 	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
 		l := dp.lanes.sleeping.pop(delayedHead.before).l
+		if dp.lanes.IsPlaceholder(l) {
+			dp.resumePlaceholder()
+			continue
+		}
 		l.Asleep = false
 		dp.reschedule(l)
 	}

@@ -15,13 +15,14 @@ import (
 
 type noTimer struct{}
 
+func (noTimer) PageOutLocked()           {}
 func (noTimer) ArmLocked()               {}
 func (noTimer) ScheduleExpiryNowLocked() {}
 
 // newTestDispatcher returns an empty dispatcher without a queue, an engine or storage.
 func newTestDispatcher(kind settings.QueueKind) *Dispatcher {
 	lanes := &Set{Config: &settings.QueueConfig{Kind: kind}, Leases: new(LeaseTable), Budget: new(Budget), Timer: noTimer{}}
-	lanes.Budget.Cache.init(1 << 20)
+	lanes.Budget.Init(nil, 1<<20, 0, 0)
 	dp := new(Dispatcher)
 	dp.Init(lanes, clock.New(clock.Options{}))
 	dp.Reset(&record.QueueState{})

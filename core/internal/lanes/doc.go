@@ -7,6 +7,7 @@
 //   - A [Lane] is an ordered sequence of messages. There is one per message group or priority, one for delayed
 //     messages, and the tail lane for the rest. A [Set] holds a queue's lanes, and its ring serves the ready ones
 //     round-robin.
+//   - A queue with many groups pages out the idle ones, and finds them again in a stored index (paged.go).
 //   - A window is the part of a lane that is cached in memory. The [Pager] reads the rest from storage in pages, and
 //     the [Cache] limits and evicts the windows of all queues (cache.go). A memory queue has a [MemoryBuffer] instead
 //     of storage.

@@ -124,7 +124,7 @@ func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
 	ls, waiting := dp.lanes, dp.BlockedGroups()
 	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
-			if len(l.InFlight) == 0 && !l.Asleep {
+			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
 				waiting[l] = l.Count
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -43,6 +44,13 @@ type Lane struct {
 	Paging bool // a page read is in progress
 	InRing bool
 	Asleep bool // waiting in Set.sleeping for the FIFO queue's delay to end
+
+	// awaitsTurn is set from when a receive pages the group in until one of its messages is taken.
+	awaitsTurn bool
+	leases     int32  // number of leases in memory
+	round      uint32 // see pagedGroups.round; the round in which a message was last taken
+	// Head is the group's position in the lane index, and writtenHead is the value that was last added to a batch.
+	Head, writtenHead record.Head
 
 	cached   cacheItem // accounts for Window and Recent
 	uncached uncachedHead

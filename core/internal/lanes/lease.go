@@ -235,6 +235,9 @@ func (t *LeaseTable) Remove(i int32) {
 	t.Unschedule(i)
 	l := &t.Slab[i]
 	t.BySeq.remove(l.Seq)
+	if l.Lane != nil {
+		l.Lane.leases--
+	}
 	*l = Lease{next: t.free, prev: -1}
 	t.free = i
 	const slabKept = 4096
@@ -323,9 +326,20 @@ func (t *LeaseTable) Expire(now int64) int32 {
 // caller must set the lease's status.
 func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int32, *Lease) {
 	i, le := t.Add(r.Seq)
-	le.Place, le.Lane, le.Size, le.Sets, le.Recorded = r.Place, l, -1, SetsMany, true
+	le.join(r.Place, l)
+	le.Size, le.Sets, le.Recorded = -1, SetsMany, true
 	le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
 	return i, le
+}
+
+// join records the place and the lane of a new lease. A nil lane means the delayed lane.
+func (l *Lease) join(p change.Place, lane *Lane) {
+	l.Place, l.Lane = p, lane
+	if lane != nil {
+		lane.leases++
+		lane.awaitsTurn = false
+		lane.uncached.forget(l.Seq)
+	}
 }
 
 // Held returns the number of messages that are in flight, waiting out a redelivery delay, or being dead-lettered.

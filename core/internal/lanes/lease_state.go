@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -19,10 +20,12 @@ func (dp *Dispatcher) TakeLease(c *Candidate) int32 {
 		return c.Index
 	}
 	i, le := t.Add(c.Entry.Seq)
-	le.Status, le.Lane, le.Place = leaseTaken, c.Lane, change.Place{Kind: change.PlaceDelayed, N: c.Entry.Due}
+	place := change.Place{Kind: change.PlaceDelayed, N: c.Entry.Due}
 	if c.Lane != nil {
-		le.Place = c.Lane.Place
+		place = c.Lane.Place
 	}
+	le.Status = leaseTaken
+	le.join(place, c.Lane)
 	t.describe(le, &c.Entry)
 	return i
 }
@@ -165,9 +168,12 @@ func (ls *Set) DeletionWritten(le *Lease, n uint64) {
 		return
 	}
 	l.Count--
+	if le.Seq == l.Head.Seq {
+		l.Head = record.Head{Seq: le.Seq}
+	}
 	if l.Count == 0 {
 		// Nothing is left to read from storage, so the lane can be freed without waiting for a receive to find that out.
-		l.AtTail, l.Spill = true, 0
+		l.AtTail, l.Spill, l.Head = true, 0, record.Head{}
 		l.Recent.reset()
 	}
 }

@@ -97,7 +97,8 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 	if v != nil {
 		x = &v.order
 	}
-	var passed []*slot // lanes whose ready messages this search must skip
+	var passed []*slot  // lanes whose ready messages this search must skip
+	var postponed *Lane // the placeholder, if it is among them
 	defer func() {
 		for _, top := range passed {
 			x.add(top, top.key)
@@ -112,10 +113,16 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 			return Candidate{cl: v.Due}, NeedPage
 		case v != nil && v.enqueueHead(top):
 			continue
+		case top == nil && postponed != nil:
+			return dp.head(s, postponed)
 		case top == nil || len(passed) == maxHeads:
 			return Candidate{}, FoundNone
 		}
 		c, f := dp.head(s, top.lane)
+		if v != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && v.readAhead > DefaultMaxLanes {
+			// An older match may be in any group, but the cursor must deliver some before it can hold more.
+			f, postponed = foundHeld, top.lane
+		}
 		switch {
 		case f == foundHeld:
 			top.remove()

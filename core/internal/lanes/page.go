@@ -89,6 +89,8 @@ func (pg *Pager) ReadMore(r *Reader, c *Candidate, cancel <-chan struct{}) error
 	r.open(pg)
 	defer pg.Lanes.cache.enforceLimit()
 	switch {
+	case pg.Lanes.IsPlaceholder(c.Lane):
+		return pg.readGroups(c)
 	case c.cl != nil:
 		return pg.readSelected(c, cancel)
 	case c.inner:
@@ -131,7 +133,7 @@ func (pg *Pager) ReadAhead(limit int, c *Candidate) error {
 		} else {
 			break
 		}
-		if _, f := pg.Lanes.NextInLane(l); f == NeedPage && !l.Paging {
+		if _, f := pg.Lanes.NextInLane(l); f == NeedPage && !l.Paging && !pg.Lanes.IsPlaceholder(l) {
 			if err := pg.fetch(l); err != nil {
 				return err
 			}
@@ -316,11 +318,11 @@ func (pg *Pager) LeaseOf(r *message.Receipt, needsLease bool) (int32, error) {
 	if r.Ref.Seq > pg.Lanes.DurableTail {
 		return -1, nil
 	}
-	l := pg.Lanes.Get(r.Ref.Place)
+	l, err := pg.LoadLane(r.Ref.Place)
 	if l == nil && r.Ref.Place.Kind != change.PlaceDelayed {
-		return -1, nil
+		return -1, err
 	}
-	st, recorded, err := change.MessageState{}, false, error(nil)
+	st, recorded := change.MessageState{}, false
 	if l != nil && l.Spill != 0 && r.Ref.Seq >= l.Spill {
 		if st, recorded, err = pg.Store.State(r.Ref); err != nil {
 			return -1, err

@@ -123,8 +123,9 @@ type SelectorCursor struct {
 	order laneIndex // group and priority lanes that may have a match
 	// heads lists the FIFO lanes whose first message the cursor has yet to test. It starts as the lanes that were ready
 	// when the cursor started.
-	heads minHeap[delayedHead]
-	Due   *cursorLane // state for the delayed lane
+	heads     minHeap[delayedHead]
+	Due       *cursorLane // state for the delayed lane
+	readAhead int         // number of lanes with cursorLane.readAhead
 }
 
 // cursorLane is the state of a selector cursor in one lane.
@@ -136,6 +137,7 @@ type cursorLane struct {
 	Behind        bool // the stored messages from pos onward still have to be tested
 	dueDuringRead bool // a delayed message became due during the page read
 	Paging        bool // a page read is in progress
+	readAhead     bool // the cursor has paged the group in, and has not taken or ruled out a match yet
 	pos           Position
 
 	Ready  minHeap[match] // matching messages that may be ready for delivery
@@ -187,6 +189,7 @@ func (cl *cursorLane) remove(i int) {
 func (v *SelectorCursor) dropLane(cl *cursorLane) {
 	cl.Window.reset()
 	cl.Slot.remove()
+	cl.setReadAhead(false)
 	delete(v.Lanes, cl.Lane)
 	v.charge(-cursorLaneBytes - positionBytes*(len(cl.Ready)+len(cl.Poison)))
 }
@@ -237,6 +240,7 @@ func (v *SelectorCursor) release() {
 		}
 	}
 	v.charge(-v.bytes)
+	v.readAhead = 0
 	v.Started, v.full, v.matched, v.Lanes, v.order, v.heads, v.Due = false, false, false, nil, laneIndex{}, nil, nil
 }
 
@@ -266,6 +270,7 @@ func (v *SelectorCursor) enqueueHead(top *slot) bool {
 // cached and nothing is left to scan.
 func (v *SelectorCursor) dequeue(cl *cursorLane) {
 	cl.Slot.remove()
+	cl.setReadAhead(false)
 	if !cl.available() && cl.headSeq == 0 {
 		v.dropLane(cl)
 	}
@@ -399,6 +404,7 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	v.Lanes = make(map[*Lane]*cursorLane)
 	v.Due = v.newLane(nil)
 	v.Due.Behind, v.Due.pos = !ss.lanes.FIFO(), ss.lanes.Due.Cursor
+	v.rewindPaged(ss.lanes.PagedFrom())
 	if ss.lanes.FIFO() {
 		for _, l := range ss.lanes.Ring {
 			head, _ := ss.lanes.head(l)
@@ -527,6 +533,8 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 		cl := v.Lanes[l]
 		switch {
 		case cl != nil && cl.Behind:
+		case cl == nil && l.Head.Seq >= v.pagedFrom(): // the new messages must not overtake older matches of their group
+			v.fallBehind(l, l.Head.Seq)
 		case !all, ss.steps <= 0, v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now,
 			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > minEagerMatches && !v.hasRoom(eagerHeadroom)):
 			v.fallBehind(l, from)

@@ -35,6 +35,10 @@ func (ss *selectorSet) head(s *Search, l *Lane) (Candidate, FindResult) {
 	switch {
 	case cl == nil, l == nil && ss.lanes.FIFO():
 		return Candidate{}, FoundNone
+	case ss.lanes.IsPlaceholder(l):
+		if cl.pos.Seq >= ss.lanes.paged.delayedFrom {
+			return Candidate{}, FoundNone
+		}
 	case ss.lanes.FIFO():
 		return ss.groupHead(cl, s.Now)
 	}

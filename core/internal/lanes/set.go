@@ -25,7 +25,9 @@ type Set struct {
 
 	Tail           *Lane                  // messages without a group, priority or delay
 	Due            *delayedLane           // may be Budget.NoDelays; add messages only through AddDelayed
-	ByPlace        map[change.Place]*Lane // group and priority lanes
+	ByPlace        map[change.Place]*Lane // group and priority lanes, except for the groups that are paged out
+	paged          *pagedGroups           // nil unless the queue has many groups
+	durableBatch   uint64                 // newest durable batch that has changed the queue
 	Ring           []*Lane                // lanes that may have a ready message, in round-robin order
 	sleeping       minHeap[delayedHead]   // FIFO lanes whose first message is waiting out the queue's delay
 	DurableTail    change.Seq             // newest durable message; later ones are invisible to receives
@@ -39,10 +41,11 @@ type Set struct {
 	unattended change.Seq
 }
 
-// Timer lets this package set the queue's timer. Package core implements it, and documents the methods.
+// Timer lets this package set the queue's timer and start background work. Package core implements it, and documents the methods.
 type Timer interface {
 	ArmLocked()
 	ScheduleExpiryNowLocked()
+	PageOutLocked()
 }
 
 // Reset discards all lanes and leases and restarts from the cursors in st.
@@ -58,6 +61,7 @@ func (ls *Set) Reset(st *record.QueueState) {
 		ls.Due = ls.newDelayedLane(st)
 	}
 	ls.ByPlace, ls.Ring, ls.sleeping = nil, nil, nil
+	ls.resetPaged(st)
 }
 
 // newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
@@ -73,8 +77,10 @@ func (ls *Set) Configure(cfg *settings.QueueConfig) { ls.Config = cfg }
 // StartEmpty records that storage holds no messages, which saves the first page read. Call it after Reset.
 func (ls *Set) StartEmpty() { ls.Tail.AtTail, ls.Tail.Newest = true, ls.DurableTail }
 
-// MarkDurable makes the messages up to s visible to receives.
-func (ls *Set) MarkDurable(s change.Seq) { ls.DurableTail = max(ls.DurableTail, s) }
+// MarkDurable is called when batch n is durable. It makes the messages up to s visible to receives.
+func (ls *Set) MarkDurable(n uint64, s change.Seq) {
+	ls.durableBatch, ls.DurableTail = n, max(ls.DurableTail, s)
+}
 
 // Close marks the queue as deleted or evicted.
 func (ls *Set) Close() { ls.Closed = true }
@@ -131,13 +137,13 @@ const poisonThreshold = 3
 func (ls *Set) All() []*Lane { return slices.AppendSeq([]*Lane{ls.Tail}, maps.Values(ls.ByPlace)) }
 
 // MultiLane reports whether the queue has group or priority lanes.
-func (ls *Set) MultiLane() bool { return len(ls.ByPlace) > 0 }
+func (ls *Set) MultiLane() bool { return len(ls.ByPlace) > 0 || ls.paged != nil }
 
 // FIFO reports whether the queue is a FIFO queue.
 func (ls *Set) FIFO() bool { return ls.Config.Kind == settings.KindFIFO }
 
-// Get returns the lane at p, or nil if there is none. It also returns nil for the delayed lane, which is kept in
-// ls.Due.
+// Get returns the lane at p, or nil if there is none in memory; see Pager.LoadLane. It also returns nil for the delayed
+// lane, which is kept in ls.Due.
 func (ls *Set) Get(p change.Place) *Lane {
 	switch p.Kind {
 	case change.PlaceTail:
@@ -154,7 +160,11 @@ func (ls *Set) Contains(l *Lane) bool { return !ls.Closed && ls.Get(l.Place) == 
 
 // newLane returns a lane that has no cached messages and starts reading at st.Cursor.
 func (ls *Set) newLane(p change.Place, st record.Lane) *Lane {
-	l := &Lane{Place: p, Pos: st.Cursor, Next: st.Cursor, Count: st.Count, Newest: ls.DurableTail, gapEnd: ls.DurableTail}
+	from := max(st.Cursor, st.Head.Seq)
+	l := &Lane{Place: p, Pos: from, Next: from, Count: st.Count, Newest: ls.DurableTail, gapEnd: ls.DurableTail, Head: st.Head, writtenHead: st.Head}
+	if st.Head.Current() {
+		l.uncached = uncachedHead{st.Head.Seq, TimesOfHead(st.Head)}
+	}
 	l.Slot.lane = l
 	if ls.Config.Kind != settings.KindMemory {
 		l.cached = cacheItem{queue: &ls.cache, owner: l}
@@ -330,7 +340,7 @@ func (ls *Set) BlockGroup(le *Lease) {
 // sleep suspends l until its first message becomes ready at the given time.
 func (ls *Set) sleep(l *Lane, head change.Seq, at int64) {
 	if !l.Asleep {
-		l.Asleep = true
+		l.Asleep, l.awaitsTurn = true, false
 		ls.sleeping.push(delayedHead{at: at, seq: head, l: l}, delayedHead.before)
 	}
 }

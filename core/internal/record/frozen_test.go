@@ -28,6 +28,7 @@ func TestFrozenValues(t *testing.T) {
 		Watermark: 510, OldestAt: 11, Shared: 12,
 	}, func(s QueueState, b []byte) []byte { return s.Append(b) }, DecodeQueueState, "02ff1f01020304f40306090b28150f0c")
 	checkFrozen(t, Lane{Cursor: 300, Count: 2}, Lane.Append, DecodeLane, "01ac0202")
+	checkFrozen(t, Lane{Cursor: 300, Count: 2, Head: Head{298, 5, 6}}, Lane.Append, DecodeLane, "02ac0202030506")
 	checkFrozen(t, Dedup{Seq: 1, ID: message.ID{2, 15: 3}, SentAt: 4, Group: 5}, Dedup.Append, DecodeDedup,
 		"0100000000000000010000000000000004020000000000000000000000000000030000000000000005")
 	checkFrozen(t, 300, func(n int64, b []byte) []byte { return AppendSegment(b, n) }, DecodeSegment, "01ac02")

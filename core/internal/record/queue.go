@@ -18,7 +18,6 @@ import (
 const (
 	queueRecordVersion = 1
 	queueStateVersion  = 2
-	laneStateVersion   = 1
 	dedupVersion       = 1
 )
 
@@ -192,6 +191,8 @@ type QueueState struct {
 	// queue is empty.
 	OldestAt int64
 	Shared   int64 // messages whose body is stored once for several queues
+	// IndexFrom is 0 unless every message group is in the lane index. It is then a lower bound on their Head.Seq.
+	IndexFrom change.Seq
 }
 
 // StoredBytes estimates the space that the queue's messages take in the store, without compression or shared bodies.
@@ -207,11 +208,11 @@ func (s *QueueState) fields() [queueStateFields]uint64 {
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
 		s.Ordinal, uint64(s.OldestAt),
 		encodeSeqDelta(s.OldState, s.Cursor), encodeSeqDelta(s.Watermark, s.Cursor), encodeSeqDelta(s.DueSeq, s.Cursor),
-		uint64(s.Shared),
+		uint64(s.Shared), uint64(s.IndexFrom),
 	}
 }
 
-const queueStateFields = 12
+const queueStateFields = 13
 
 // encodeSeqDelta encodes s as its difference from base, using zigzag encoding to keep negative differences small. It
 // adds 1 to the result, so that an encoded 0 can stand for s == 0.
@@ -267,7 +268,7 @@ func DecodeQueueState(b []byte) (QueueState, error) {
 		Messages: int64(f[0]), Bytes: int64(f[1]), Received: int64(f[2]), Delayed: int64(f[3]), Cursor: cursor, DueCursor: f[5],
 		Ordinal: f[6], OldestAt: int64(f[7]),
 		OldState: decodeSeqDelta(f[8], cursor), Watermark: decodeSeqDelta(f[9], cursor), DueSeq: decodeSeqDelta(f[10], cursor),
-		Shared: int64(f[11]),
+		Shared: int64(f[11]), IndexFrom: change.Seq(f[12]),
 	}, nil
 }
 
@@ -278,31 +279,6 @@ func ReadQueueState(store change.Store, qid change.QID) (QueueState, error) {
 		return QueueState{}, err
 	}
 	return DecodeQueueState(b)
-}
-
-// Lane holds the stored cursor and message count of the lane for one message group or priority. Nothing is stored
-// for an empty lane.
-type Lane struct {
-	Cursor change.Seq
-	Count  int64
-}
-
-// Append encodes the version, and the fields as uvarints.
-func (s Lane) Append(b []byte) []byte {
-	b = append(b, laneStateVersion)
-	b = binary.AppendUvarint(b, uint64(s.Cursor))
-	return binary.AppendUvarint(b, uint64(s.Count))
-}
-
-// DecodeLane decodes the result of Lane.Append. The error wraps change.ErrCorrupt.
-func DecodeLane(b []byte) (Lane, error) {
-	r := change.Reader{Rest: b}
-	v := r.Byte()
-	s := Lane{Cursor: change.Seq(r.Uvarint()), Count: int64(r.Uvarint())}
-	if r.Failed || v != laneStateVersion {
-		return Lane{}, fmt.Errorf("decode lane state: %w", change.ErrCorrupt)
-	}
-	return s, nil
 }
 
 // Dedup identifies the first message published with a deduplication ID.

@@ -1,0 +1,320 @@
+package lanes
+
+import (
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// pagedGroups is the state of a queue that has too many message groups to keep a lane in memory for each (ADR 33). Storage
+// then indexes every group by its oldest message, and a group that is not in use can be paged out: its lane is dropped.
+//
+// A group that is paged out has no lease, no consumer and no uncommitted change, and its head is current. Any receive may
+// therefore take its oldest message, unless the delay of a FIFO queue holds it back.
+type pagedGroups struct {
+	// placeholder stands for those groups in the ring, in Dispatcher.order and in the selector cursors. A search that reaches it
+	// returns NeedPage. Its field Next is a lower bound on their heads, or change.MaxSeq if there are none.
+	//
+	// A cursor that is behind in the placeholder has yet to examine the groups from that position on, whether or not they
+	// have been paged in since.
+	placeholder Lane
+	last        change.Seq // upper bound on the heads of the groups that the placeholder stands for
+	expiresFrom int64      // lower bound on Head.ExpiresAt of those that have a TTL
+	delayedFrom change.Seq // the groups from here on wait for a FIFO queue's delay; change.MaxSeq if none is known to
+	indexFrom   change.Seq // see record.QueueState.IndexFrom; 0 while the index is being built
+	// backlog is set while receives have yet to reach the end of the index. A send then does not keep its group in memory.
+	backlog bool
+
+	// Round-robin receives pass through the index in rounds, and skip the groups that have had their turn.
+	round               uint32
+	roundNext, roundEnd change.Seq
+
+	kept     int // lanes that the last pageOutIdle left in memory
+	pagedIn  int // lanes that were paged in since indexFrom was computed
+	indexing bool
+	// departed holds the heads of the groups that have left memory during the current read of the index, whose result is
+	// outdated for them. It is nil if there is no such read.
+	departed map[uint64]record.Head
+}
+
+func newPagedGroups() *pagedGroups {
+	g := &pagedGroups{expiresFrom: math.MaxInt64, delayedFrom: change.MaxSeq}
+	g.placeholder = Lane{Place: groupPlace(0), Count: 1, AtTail: true, Next: change.MaxSeq} // the count keeps it from being freed
+	g.placeholder.Slot.lane = &g.placeholder
+	return g
+}
+
+// resetPaged restores the state of a stored queue, none of whose groups is in memory yet.
+func (ls *Set) resetPaged(st *record.QueueState) {
+	ls.paged = nil
+	if st.IndexFrom != 0 {
+		g := newPagedGroups()
+		g.indexFrom, g.placeholder.Next, g.last, g.expiresFrom, g.backlog = st.IndexFrom, st.IndexFrom, ls.DurableTail, 0, true
+		ls.paged = g
+	}
+}
+
+// IndexFrom returns the value for record.QueueState.IndexFrom.
+func (ls *Set) IndexFrom() change.Seq {
+	if ls.paged == nil {
+		return 0
+	}
+	return ls.paged.indexFrom
+}
+
+// PagedFrom returns a lower bound on the messages of the groups that are paged out, or change.MaxSeq if there are none.
+func (ls *Set) PagedFrom() change.Seq {
+	if ls.paged == nil {
+		return change.MaxSeq
+	}
+	return ls.paged.placeholder.Next
+}
+
+// MayBePagedOut reports whether only storage can tell if the lane at p exists.
+func (ls *Set) MayBePagedOut(p change.Place) bool {
+	return ls.PagedFrom() != change.MaxSeq && p.Kind == change.PlaceGroup && ls.ByPlace[p] == nil
+}
+
+// IsPlaceholder reports whether l stands for the groups that are paged out.
+func (ls *Set) IsPlaceholder(l *Lane) bool { return ls.paged != nil && l == &ls.paged.placeholder }
+
+// crowded reports whether it is time to page out the idle groups. If the last attempt had to keep many, their number must
+// first grow, so that the cost per group stays constant.
+func (ls *Set) crowded() bool {
+	limit := ls.Budget.laneLimit()
+	if ls.Budget.outOfLanes() && ls.cache.receivedAt == 0 {
+		limit = 0 // a topic can add a few groups to each of thousands of queues that nobody reads
+	}
+	if g := ls.paged; g != nil {
+		limit = max(limit, g.kept+g.kept/4)
+	}
+	return len(ls.ByPlace) > limit && ls.Config.Kind != settings.KindPriority
+}
+
+// idle reports whether a lane holds nothing that storage does not.
+func (ls *Set) idle(l *Lane) bool {
+	return l.leases == 0 && l.Spill == 0 && !l.Paging && l.batch <= ls.durableBatch
+}
+
+// mayPageOut reports whether the lane can be dropped from memory, and is not about to be used.
+func (dp *Dispatcher) mayPageOut(l *Lane) bool {
+	ls := dp.lanes
+	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && (l.Holder == nil || ls.Budget.shortOfLanes()) && !dp.Selectors.needs(l)
+}
+
+// pageOut drops a lane for which mayPageOut is true. The caller removes it from the ring and from the sleeping lanes, and then
+// calls schedulePlaceholder.
+func (dp *Dispatcher) pageOut(l *Lane) {
+	g, head := dp.lanes.paged, l.Head
+	g.placeholder.Next, g.last = min(g.placeholder.Next, head.Seq), max(g.last, head.Seq)
+	if head.ExpiresAt != 0 {
+		g.expiresFrom = min(g.expiresFrom, head.ExpiresAt)
+	}
+	dp.holdBackIfDelayed(head)
+	dp.Selectors.onPagedOut(l)
+	dp.setHolder(l, nil) // nothing is in flight, so another consumer cannot break the group's order
+	dp.removeLane(l)
+}
+
+// delayEnd returns when the queue's delay ends for a group's oldest message, or 0 if no delay applies.
+func delayEnd(cfg *settings.QueueConfig, head record.Head) int64 {
+	if cfg.Kind != settings.KindFIFO || cfg.Delay == 0 {
+		return 0
+	}
+	return head.EnqueuedAt + cfg.Delay.Milliseconds()
+}
+
+// holdBackIfDelayed keeps receives from paging in a group whose delay has not ended, and the newer groups.
+func (dp *Dispatcher) holdBackIfDelayed(head record.Head) {
+	ls, g := dp.lanes, dp.lanes.paged
+	if at := delayEnd(ls.Config, head); at != 0 && head.Seq < g.delayedFrom && at > dp.clock.Now() {
+		g.delayedFrom = head.Seq
+		ls.sleeping.push(delayedHead{at: at, seq: head.Seq, l: &g.placeholder}, delayedHead.before)
+		ls.Timer.ArmLocked()
+	}
+}
+
+// resumePlaceholder undoes holdBackIfDelayed.
+func (dp *Dispatcher) resumePlaceholder() {
+	g := dp.lanes.paged
+	g.delayedFrom = change.MaxSeq
+	dp.schedulePlaceholder()
+	for _, v := range dp.Selectors.Cursors {
+		v.rewindPaged(v.pagedFrom())
+	}
+}
+
+// schedulePlaceholder updates the placeholder's entries after its bounds have changed.
+func (dp *Dispatcher) schedulePlaceholder() {
+	g := dp.lanes.paged
+	l := &g.placeholder
+	l.AtTail = l.Next >= g.delayedFrom
+	if l.Slot.Listed() {
+		l.Slot.setKey(l.Next)
+	}
+	dp.enlist(l)
+}
+
+// pageOutIdle pages out every group that can be. The index must be complete.
+func (dp *Dispatcher) pageOutIdle() {
+	ls, g := dp.lanes, dp.lanes.paged
+	dp.removeEmptyLanes()
+	for _, l := range ls.ByPlace {
+		if dp.mayPageOut(l) {
+			dp.pageOut(l)
+			g.backlog = true
+		}
+	}
+	dp.unlist(func(l *Lane) bool { return !ls.Contains(l) && l != &g.placeholder })
+	// A map keeps the memory of its largest size.
+	kept := make(map[change.Place]*Lane, len(ls.ByPlace))
+	maps.Copy(kept, ls.ByPlace)
+	ls.ByPlace, g.kept = kept, len(kept)
+	ls.advanceIndexFrom()
+	dp.schedulePlaceholder()
+}
+
+// removeEmptyLanes frees the lanes that were opened for a send that failed. The caller must continue with unlist.
+func (dp *Dispatcher) removeEmptyLanes() {
+	for _, l := range dp.lanes.ByPlace {
+		if l.Count == 0 && dp.lanes.idle(l) {
+			dp.removeLane(l)
+		}
+	}
+}
+
+// unlist removes the lanes for which gone is true from the ring and from the sleeping lanes.
+func (dp *Dispatcher) unlist(gone func(*Lane) bool) {
+	ls := dp.lanes
+	ls.Ring = slices.Clone(slices.DeleteFunc(ls.Ring, gone))
+	sleeping := ls.sleeping
+	ls.sleeping = nil
+	for _, h := range sleeping {
+		if !gone(h.l) {
+			ls.sleeping.push(h, delayedHead.before)
+		}
+	}
+}
+
+// advanceIndexFrom moves the start of the index past the entries that have been deleted, which are slow to skip.
+func (ls *Set) advanceIndexFrom() {
+	g := ls.paged
+	g.indexFrom, g.pagedIn = min(g.placeholder.Next, ls.DurableTail), 0
+	for _, l := range ls.ByPlace {
+		if l.Head.Seq != 0 {
+			g.indexFrom = min(g.indexFrom, l.Head.Seq)
+		}
+	}
+}
+
+// Published is called instead of Schedule when the messages after old have become durable, and the selectors have seen them. If
+// the queue has a backlog of groups in storage, an idle lane joins that backlog.
+func (dp *Dispatcher) Published(l *Lane, old change.Seq) {
+	ls := dp.lanes
+	if ls.paged == nil || !ls.paged.backlog || l.InRing || l.Asleep {
+		dp.Schedule(l)
+		return
+	}
+	if !ls.Contains(l) {
+		return // a batch can list a lane twice
+	}
+	if ls.FIFO() && l.Head.Seq > old {
+		dp.Selectors.onNewHead(l)
+	}
+	if !dp.mayPageOut(l) {
+		dp.Schedule(l)
+		return
+	}
+	dp.pageOut(l)
+	dp.schedulePlaceholder()
+}
+
+// EndPagingIfSmall stops indexing new groups once the queue has few, and all of them are in memory.
+func (dp *Dispatcher) EndPagingIfSmall() {
+	ls, g := dp.lanes, dp.lanes.paged
+	if g == nil || g.indexing || g.departed != nil || ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
+		return
+	}
+	for _, v := range dp.Selectors.Cursors {
+		if v.pagedFrom() != change.MaxSeq {
+			return
+		}
+	}
+	dp.removeEmptyLanes()
+	dp.unlist(func(l *Lane) bool { return !ls.Contains(l) })
+	g.placeholder.Slot.remove()
+	dp.Selectors.forgetLane(&g.placeholder)
+	ls.paged = nil
+}
+
+// pagedFrom returns the head from which the cursor has yet to examine the indexed groups, or change.MaxSeq.
+func (v *SelectorCursor) pagedFrom() change.Seq {
+	if g := v.set.lanes.paged; g != nil {
+		if cl := v.Lanes[&g.placeholder]; cl != nil && cl.Behind {
+			return cl.pos.Seq
+		}
+	}
+	return change.MaxSeq
+}
+
+// rewindPaged makes the cursor examine the indexed groups from the given head on. It does nothing for change.MaxSeq.
+func (v *SelectorCursor) rewindPaged(from change.Seq) {
+	if from != change.MaxSeq {
+		v.fallBehind(&v.set.lanes.paged.placeholder, min(from, v.pagedFrom()))
+	}
+}
+
+// examine makes the cursor test the messages of a group that it has reached in the index.
+func (v *SelectorCursor) examine(l *Lane) {
+	cl := v.laneOf(l)
+	if !v.set.lanes.FIFO() {
+		cl.Behind, cl.pos.Seq = true, l.Head.Seq
+	}
+	v.enqueue(cl, l.Head.Seq)
+	cl.setReadAhead(true)
+}
+
+func (cl *cursorLane) setReadAhead(on bool) {
+	switch {
+	case on && !cl.readAhead:
+		cl.cursor.readAhead++
+	case !on && cl.readAhead:
+		cl.cursor.readAhead--
+	}
+	cl.readAhead = on
+}
+
+// needs reports whether a cursor keeps a lane in memory, because it would have to go back in the index to find the lane's
+// matches again. A cursor keeps a limited number of lanes.
+func (ss *selectorSet) needs(l *Lane) bool {
+	for _, v := range ss.Cursors {
+		cl := v.Lanes[l]
+		if cl == nil || !cl.Slot.Listed() {
+			continue
+		}
+		if cl.Paging || cl.readAhead || l.Head.Seq < v.pagedFrom() && len(v.Lanes) <= 2*ss.lanes.Budget.laneLimit() {
+			return true
+		}
+	}
+	return false
+}
+
+// onPagedOut makes each cursor that may have a match in the lane find that match again in storage.
+func (ss *selectorSet) onPagedOut(l *Lane) {
+	for _, v := range ss.Cursors {
+		cl := v.Lanes[l]
+		untested := l.Asleep || len(v.heads) > 0 && v.heads[0].seq <= l.Head.Seq
+		if v.Started && l.Head.Seq < v.pagedFrom() && (untested || cl != nil && cl.Slot.Listed()) {
+			v.rewindPaged(l.Head.Seq)
+		}
+		if cl != nil {
+			for _, m := range cl.Ready {
+				ss.unmatch(m.Seq)
+			}
+		}
+	}
+}
