@@ -49,6 +49,7 @@ func TestMemoryLimitHoldsAtScale(t *testing.T) {
 		{"sweeping medium groups", 256, deadLettersExpired, medium, leaveUnread},
 		{"sweeping large groups", 1024, "", backlog{count: 1200, groups: 1200, size: 1000 << 10, headers: queueTTL}, leaveUnread},
 		{"consuming many groups", 1024, defaultSettings, backlog{count: 100_000, groups: 50_000, size: 200, sqs: true}, consumeGroups},
+		{"one group per message", 256, defaultSettings, backlog{count: 500_000, groups: 500_000, size: 200, sqs: true}, consumeGroups},
 		{"a reply queue per request", 128, defaultSettings, backlog{}, useReplyQueues},
 		{"rejecting a range", 256, deadLettersRejected, backlog{count: 100, size: 4e6}, bulkRejection{}.run},
 		{"rejecting a long range", 256, deadLettersRejected, backlog{count: 500, size: 4 << 20}, bulkRejection{}.run},
