@@ -171,6 +171,16 @@ func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visi
 	s.lower = appendLanePrefix(s.lower, q, lane)
 	prefix := len(s.lower)
 	s.lower = appendSeq(s.lower, from)
+	if to == from+1 { // a lookup uses the Bloom filters, whereas an iterator reads a block from every level
+		_, err := s.get(func(v []byte) error {
+			visit(from, v)
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("read messages: %w", d.readError(err))
+		}
+		return nil
+	}
 	s.upper = appendSeq(appendLanePrefix(s.upper, q, lane), to)
 	return s.walk("messages", func(key, v []byte) (bool, error) {
 		seq, err := parseSeq(key[prefix:]) // the scan bounds guarantee that the key has this prefix

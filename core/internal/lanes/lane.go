@@ -319,6 +319,14 @@ func (l *Lane) unread(durableTail change.Seq) bool {
 	return !l.AtTail && (l.Next <= durableTail || l.Recent.Len() > 0 && l.gapEnd < l.Next)
 }
 
+// readEnd lowers the end of a storage read if the lane is known to have no later message. A read of one key is much cheaper.
+func (l *Lane) readEnd(end change.Seq) change.Seq {
+	if l.Count == 1 && l.Head.Current() {
+		return min(end, l.Head.Seq+1)
+	}
+	return end
+}
+
 // block stops a FIFO lane from delivering the messages that follow message s, until Unblock is called.
 func (l *Lane) block(s change.Seq) {
 	i, ok := slices.BinarySearch(l.InFlight, s)

@@ -170,8 +170,9 @@ func (pg *Pager) fetch(l *Lane) error {
 	}
 	l.Paging = true
 	qid, from, end, page := pg.QID, l.Next, pg.Lanes.DurableTail+1, pg.Dispatch.newPage(l)
+	readEnd := l.readEnd(end)
 	err := pg.fill(&page, func() error {
-		return pg.Store.Messages(qid, l.Place, from, end, func(s change.Seq, rec []byte) bool { return page.add(Position{Seq: s}, rec) })
+		return pg.Store.Messages(qid, l.Place, from, readEnd, func(s change.Seq, rec []byte) bool { return page.add(Position{Seq: s}, rec) })
 	})
 	deleted := l.Deleted
 	l.Paging, l.Deleted = false, nil

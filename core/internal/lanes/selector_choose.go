@@ -258,7 +258,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if cl.Lane == nil {
 		page.dueEnd = pg.Lanes.Due.End(pg.Dispatch.clock.Now())
 	} else {
-		page.place = cl.Lane.Place
+		page.place, page.readEnd = cl.Lane.Place, cl.Lane.readEnd(page.end)
 	}
 	page.kept = pg.Dispatch.newPage(cl.Lane)
 	page.kept.maxBytes = min(page.kept.maxBytes, cursorPageBytes)
@@ -370,18 +370,19 @@ func (t *selectorTest) end() {
 
 // selectorPage evaluates a selector on one page of messages, without the queue lock.
 type selectorPage struct {
-	test   selectorTest
-	cached []entry // the messages of a memory queue; nil if they must be read from storage
-	place  change.Place
-	from   Position
-	end    change.Seq // a read of an ordinary lane stops before this sequence number
-	dueEnd uint64     // a read of the delayed lane stops before this due time
-	found  []match
-	kept   page     // the records of the first matches
-	next   Position // start of the next page
-	more   bool     // the page filled up, so more messages may follow
-	ahead  uint64   // first due time at or after dueEnd; 0 if none
-	bad    error
+	test    selectorTest
+	cached  []entry // the messages of a memory queue; nil if they must be read from storage
+	place   change.Place
+	from    Position
+	end     change.Seq // a read of an ordinary lane stops before this sequence number
+	readEnd change.Seq // see Lane.readEnd
+	dueEnd  uint64     // a read of the delayed lane stops before this due time
+	found   []match
+	kept    page     // the records of the first matches
+	next    Position // start of the next page
+	more    bool     // the page filled up, so more messages may follow
+	ahead   uint64   // first due time at or after dueEnd; 0 if none
+	bad     error
 }
 
 func (p *selectorPage) read(store change.Store, qid change.QID) error {
@@ -416,7 +417,7 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 		for i := 0; i < len(p.cached) && visit(Position{Seq: p.cached[i].Seq}, p.cached[i].Record); i++ {
 		}
 		if p.cached == nil {
-			err = store.Messages(qid, p.place, p.from.Seq, p.end, func(s change.Seq, rec []byte) bool {
+			err = store.Messages(qid, p.place, p.from.Seq, p.readEnd, func(s change.Seq, rec []byte) bool {
 				return visit(Position{Seq: s}, rec)
 			})
 		}
