@@ -115,6 +115,20 @@ func (e *Engine) PreviewConfigure(name string, edit func(*settings.QueueConfig) 
 	return x.estimate(before, e.resolver.resolve(after)), nil
 }
 
+// estimateCopy estimates what replacing a queue's record with rec would discard. It reads storage with no lock held.
+func (e *Engine) estimateCopy(rec record.Queue) inspect.Loss {
+	var x lossEstimator
+	var before *record.Queue
+	err := e.withQueue(rec.Name, func(q *queue) error {
+		x, before, rec.ID = newLossEstimatorLocked(q), q.rec, q.id
+		return nil
+	})
+	if err != nil || x.state.Messages == 0 {
+		return inspect.Loss{}
+	}
+	return x.estimate(before, e.resolver.resolve(&rec))
+}
+
 // PreviewPolicies estimates what this shard would discard if p replaced the policies, and the edits were applied to the
 // queues that they name. It loads no queue, and omits those that lose nothing.
 func (e *Engine) PreviewPolicies(ctx context.Context, p settings.Policies, edits map[string]func(*settings.QueueConfig) error) ([]inspect.Loss, error) {

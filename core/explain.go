@@ -82,7 +82,7 @@ func (e *Engine) firstAt(r Ref, end Seq) (id MessageID, group string, err error)
 // countBlocked returns QueueReport.Blocked for this shard, or 0 if the queue cannot be loaded.
 func (e *Engine) countBlocked(name string) (n int64) {
 	_ = e.withQueue(name, func(q *queue) error {
-		for _, waiting := range q.dispatch.BlockedGroups() {
+		for _, waiting := range q.dispatch.BlockedGroups(&q.mu) {
 			n += max(waiting, 0)
 		}
 		return nil
@@ -90,8 +90,8 @@ func (e *Engine) countBlocked(name string) (n int64) {
 	return n
 }
 
-// Explain reports what keeps the messages in this shard's partition of a queue from moving. It leases nothing, examines
-// a bounded number of leases and groups, and reads at most one message for each example and examined lane.
+// Explain reports what keeps the messages in this shard's partition of a queue from moving. It leases nothing, and
+// reads at most one message for each example and examined lane.
 func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 	var refs []Ref
 	var qid QID
@@ -107,7 +107,8 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 			f.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
 		f.PolledAt, f.Poller, f.AckedAt = q.backlog.polledAt.Load(), q.backlog.poller.Load(), q.backlog.ackedAt
-		refs, qid, delayed = q.dispatch.Explain(&f), q.journal.qid, n > 0 && !q.lanes.FIFO()
+		refs = q.dispatch.Explain(&q.mu, &f)
+		qid, delayed = q.journal.qid, n > 0 && !q.lanes.FIFO()
 		st, expiry = q.journal.state, q.lanes.Expiry()
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
 		refusal := e.producersBlocked()

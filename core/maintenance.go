@@ -157,6 +157,10 @@ func (t *maintenance) expireStep() bool {
 			scan.finished = true // the next sweep tries again
 			return nil
 		}
+		if !keep {
+			q.engine.expiring <- struct{}{}
+			defer func() { <-q.engine.expiring }()
+		}
 		seqs, err := q.expireBatch(scan, keep)
 		if keep {
 			return cmp.Or(err, q.finishDeadLetters(&deadLetterJob{seqs: seqs}, math.MaxInt))

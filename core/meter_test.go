@@ -117,6 +117,10 @@ func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
 			if totals.Queues != queues || totals.Messages != 1 || visited["q"].Messages != 1 || len(visited) >= idle {
 				t.Errorf("%s: totals = %+v with %d queues visited; want %d queues, 1 message and fewer visits", when, totals, len(visited), queues)
 			}
+			all := len(visited)
+			if err := n.engine.SurveyRest(t.Context(), func(core.Activity) { all++ }); err != nil || all != queues {
+				t.Errorf("%s: %d queues visited with SurveyRest (error %v), want %d", when, all, err, queues)
+			}
 		}
 		awaitEviction(t, n)
 		check("after eviction", idle+1)

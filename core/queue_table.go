@@ -11,8 +11,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 )
 
-// evictAfter is how many runs of Engine.sweep or Engine.evictIdle must find a queue unused before the queue is unloaded from
-// memory.
+// evictAfter is how many runs of Engine.evictIdle must find a queue unused before the queue is unloaded from memory.
 const evictAfter = 2
 
 // minLoadedLimit is the lowest value of queueTable.limit. When the number of loaded queues exceeds
@@ -217,10 +216,7 @@ func (q *queue) closeLocked() {
 }
 
 // evict unloads the queue if it is idle and has no references.
-//
-// Whether or not it unloads the queue, evict returns the enqueue time of the oldest message that the last sweep saw.
-// The result is 0 if that time is unknown.
-func (q *queue) evict() int64 {
+func (q *queue) evict() {
 	e := q.engine
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -233,14 +229,13 @@ func (q *queue) evict() int64 {
 	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch()
 	if q.lanes.Closed || busy || q.idleSweeps < evictAfter || !e.queues.removeUnused(q) {
-		return q.headAt
+		return
 	}
 	q.closeLocked()
-	return q.headAt
 }
 
 // limitLoaded calls evictIdle whenever too many queues are loaded, so that a client that uses very many queues cannot
-// exhaust memory. It runs until the engine stops, separately from sweep, because one sweep can take many seconds.
+// exhaust memory. It runs until the engine stops.
 func (e *Engine) limitLoaded() {
 	for {
 		select {
@@ -254,7 +249,7 @@ func (e *Engine) limitLoaded() {
 	}
 }
 
-// evictIdle unloads the queues that have not been used since the previous call or sweep.
+// evictIdle unloads the queues that have not been used since the previous call.
 func (e *Engine) evictIdle() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.Stopped() {

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -24,7 +25,7 @@ const reapRangeInterval = 500 * time.Millisecond
 // deletion covers a whole run of segments with adjacent IDs.
 const reapRuns = 16
 
-// reapShared is the most messages that the reaper removes per commit when the messages have shared bodies.
+// reapShared is the most messages and lanes of one queue that the reaper examines per commit for shared bodies.
 const reapShared = 512
 
 // reapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
@@ -34,6 +35,8 @@ type reapTask struct {
 	shared bool // some of the queue's messages may have shared bodies
 	// after is the commit that deletes or purges the queue. If it is not nil, the task waits until it is durable.
 	after *commit
+
+	next Ref // where the search for shared bodies continues
 }
 
 // reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
@@ -47,6 +50,7 @@ type reaper struct {
 	wakeup  chan struct{}
 	mu      sync.Mutex
 	pending []reapTask
+	sharing []reapTask // tasks that runShared serves; the first is in progress
 }
 
 // batchDurable is called when a batch becomes durable. If the batch removed the last reference to a segment of shared
@@ -149,9 +153,8 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 // reference counts.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
-		if err := rp.reapSharedOf(r.qid); err != nil {
-			return err
-		}
+		rp.addShared(r)
+		return nil
 	}
 	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: Ref{QID: r.qid}}}, true
 	if r.small {
@@ -170,79 +173,98 @@ func (rp *reaper) reapOne(r reapTask) error {
 	return err
 }
 
-// reapSharedOf removes the messages with shared bodies from queue q. It can safely run again after an interruption.
-func (rp *reaper) reapSharedOf(q QID) error {
-	places := []Place{{}}
-	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
-		places = append(places, p)
-		return true
-	})
-	if err != nil {
-		return err
+// addShared hands a task to runShared, and starts that if necessary.
+func (rp *reaper) addShared(r reapTask) {
+	rp.mu.Lock()
+	rp.sharing = append(rp.sharing, r)
+	idle := len(rp.sharing) == 1
+	rp.mu.Unlock()
+	if idle {
+		rp.life.Background(rp.runShared)
 	}
-	for _, p := range places {
-		err := rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-			return rp.store.Messages(q, p, after.Seq+1, change.MaxSeq, func(s Seq, rec []byte) bool {
-				return visit(Ref{QID: q, Place: p, Seq: s}, rec)
-			})
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-		return rp.store.Delayed(q, after.Place.N, after.Seq+1, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
-			return visit(Ref{QID: q, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s}, rec)
-		})
-	})
 }
 
-// reapSharedIn deletes the messages with shared bodies from a purged or deleted queue. Each commit deletes several
-// messages. The walk function iterates over the queue's messages.
-func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
+// runShared removes the messages with shared bodies, one page of each queue in turn, so that a large queue delays no other.
+// It enqueues each task again when only other keys remain. A task can safely start over after an interruption.
+func (rp *reaper) runShared() {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	for len(rp.sharing) > 0 && !rp.life.Stopped() {
+		r := rp.sharing[0]
+		rp.mu.Unlock()
+		err := rp.reapSharedPage(&r)
+		if err != nil {
+			rp.life.LogError("failed to remove data of deleted queue", err, "qid", uint64(r.qid))
+		} else if !r.shared {
+			rp.add(r)
+		}
+		rp.mu.Lock()
+		rp.sharing = rp.sharing[1:]
+		if err == nil && r.shared {
+			rp.sharing = append(rp.sharing, r)
+		}
+	}
+}
+
+// walkPage visits the task's next messages, the delayed ones last. After the last message, it clears r.shared.
+func (r *reapTask) walkPage(store Store, visit func(r Ref, rec []byte)) (err error) {
+	room := reapShared
+	each := func(p Place, s Seq, rec []byte) bool {
+		visit(Ref{QID: r.qid, Place: p, Seq: s}, rec)
+		r.next = Ref{Place: p, Seq: s + 1}
+		room--
+		return room > 0
+	}
+	for ; room > 0 && err == nil; room-- {
+		p := r.next.Place
+		if p.Kind == PlaceDelayed {
+			err = store.Delayed(r.qid, p.N, r.next.Seq, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
+				return each(Place{Kind: PlaceDelayed, N: due}, s, rec)
+			})
+			r.shared = room == 0
+			break
+		}
+		err = store.Messages(r.qid, p, r.next.Seq, change.MaxSeq, func(s Seq, rec []byte) bool { return each(p, s, rec) })
+		if room > 0 {
+			r.next = Ref{Place: Place{Kind: PlaceDelayed}}
+			err = cmp.Or(err, store.Lanes(r.qid, p, func(next Place, _ []byte) bool {
+				r.next.Place = next
+				return false
+			}))
+		}
+	}
+	return err
+}
+
+// reapSharedPage deletes the messages with shared bodies from the task's next page, in one commit.
+func (rp *reaper) reapSharedPage(task *reapTask) error {
 	type found struct {
 		r       Ref
 		segment QID
 	}
-	var last Ref
-	for more := true; more; {
-		if rp.life.Stopped() {
-			return ErrStopped
-		}
-		var page []found
-		more = false
-		err := walk(last, func(r Ref, rec []byte) bool {
-			last = r
-			if message.CheckRecord(rec) == nil {
-				if ref := message.RecordRef(rec); ref != nil {
-					page = append(page, found{r, ref.Segment()})
-				}
+	var page []found
+	err := task.walkPage(rp.store, func(r Ref, rec []byte) {
+		if message.CheckRecord(rec) == nil {
+			if ref := message.RecordRef(rec); ref != nil {
+				page = append(page, found{r, ref.Segment()})
 			}
-			more = len(page) == reapShared
-			return !more
-		})
-		if err != nil {
-			return err
 		}
-		if len(page) == 0 {
-			return nil
-		}
-		rp.seq.admit(0)
-		batch, err := rp.seq.begin()
-		if err != nil {
-			return err
-		}
-		for i := range page {
-			batch.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
-			rp.bodies.addRefs(batch, page[i].segment, -1)
-		}
-		done := batch.done
-		rp.seq.end()
-		if err := done.wait(); err != nil {
-			return err
-		}
+	})
+	if err != nil || len(page) == 0 {
+		return err
 	}
-	return nil
+	rp.seq.admit(0)
+	batch, err := rp.seq.begin()
+	if err != nil {
+		return err
+	}
+	for i := range page {
+		batch.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
+		rp.bodies.addRefs(batch, page[i].segment, -1)
+	}
+	done := batch.done
+	rp.seq.end()
+	return done.wait()
 }
 
 // keysOf returns a delete edit for every storage key that belongs to the QID q. It returns nil if there are too many

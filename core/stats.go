@@ -1,9 +1,11 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"math"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -121,99 +123,49 @@ func (e *Engine) countRefused(parts []queueOps) {
 	}
 }
 
-// countDelayedLocked counts the messages that are not due yet.
+// countDelayedLocked counts the messages that are not due yet. It may release q.mu for I/O.
 func (q *queue) countDelayedLocked() (int64, error) {
-	if q.lanes.FIFO() {
-		return q.countFIFODelayedLocked()
+	if q.lanes.Due.Count == 0 && (!q.lanes.FIFO() || q.rec.Config.Delay == 0) {
+		return 0, nil
 	}
-	d := q.lanes.Due
-	n := d.Count - int64(d.Window.Len()-d.Window.Holes)
-	if !d.Unread || n <= 0 {
-		return max(n, 0), nil
-	}
-	counted := 0
-	err := q.engine.store.Delayed(q.journal.qid, d.Due, d.Seq, d.End(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
-		if !q.leases.Has(s) {
-			counted++
-		}
-		return counted < lanes.MaxDelayedCount
-	})
-	return max(n-int64(counted), 0), err
-}
-
-// countFIFODelayedLocked counts the messages held back by a FIFO queue's delay. It may release q.mu for I/O.
-func (q *queue) countFIFODelayedLocked() (int64, error) {
-	for {
-		delay, now := q.rec.Config.Delay.Milliseconds(), q.engine.clock.Now()
-		a := &q.ages
-		switch {
-		case delay == 0:
-			return 0, nil
-		case a.Scanned:
-			a.Prune(now, delay)
-			return min(a.Count, max(q.journal.state.Messages-q.leases.Held(), 0)), nil
-		case a.Scan != nil:
-			q.pagerLocked().Paged.Wait()
-		default:
-			if err := q.scanAgesLocked(now-delay, delay); err != nil {
-				return 0, err
-			}
-		}
-		if err := q.usableLocked(); err != nil {
-			return 0, err
-		}
-	}
-}
-
-// scanAgesLocked finds the stored messages that were enqueued after the given time and are not counted yet, and adds
-// them to q.ages.
-//
-// It releases q.mu while it reads storage, so messages may be published or deleted during the scan. Those changes are
-// recorded by lanes.AgeTracker.Track and lanes.AgeTracker.Drop.
-func (q *queue) scanAgesLocked(after, delay int64) error {
-	r := q.ages.BeginScan(q.engine.store, q.journal.qid, after, q.engine.seq.lastSeq()+1)
-	q.mu.Unlock()
-	err := r.Run()
-	q.mu.Lock()
-	q.pagerLocked().Paged.Broadcast()
-	a := &q.ages
-	if !a.EndScan(r) {
-		// The result is outdated: during the scan, the queue was reset or its delay was changed.
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	a.Merge(r, delay, func(m lanes.AgedMessage) bool {
-		l := q.lanes.Get(m.Place)
-		return q.leases.Has(m.Seq) || l != nil && m.Seq < l.Pos
-	})
-	return nil
+	return q.pagerLocked().CountDelayed(&q.ages, func() error { return cmp.Or(q.engine.life.CheckServing(), q.usableLocked()) })
 }
 
 // OldestAt returns the enqueue time of the named queue's oldest message in Unix milliseconds, or 0 if the queue is
 // empty or unknown. It does not load the queue.
 //
-// OldestAt reads the first message of each lane from storage. Among many groups, it finds the one that arrived first.
-// For a memory queue, it returns the lower bound QueueStats.OldestAt instead. Of the delayed messages, it considers only the one
-// that is due first.
+// While the first scan of very many delayed messages is in progress, it considers only the one that is due first.
 func (e *Engine) OldestAt(name string) int64 {
 	var qid QID
 	var st record.QueueState
 	q := e.queues.get(name)
 	if q != nil {
 		q.mu.Lock()
+		if q.memory != nil {
+			defer q.mu.Unlock()
+			return q.memory.OldestAt(q.lanes.Tail)
+		}
 		qid, st = q.journal.qid, q.journal.state
 		q.mu.Unlock()
-		if q.memory != nil {
-			return st.OldestAt
-		}
+	} else if at := e.meters.Oldest(name); at != 0 {
+		return at
 	} else if qid, _ = e.store.QueueID(name); qid != 0 {
 		st, _ = record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
 	}
 	if st.Messages == 0 {
 		return 0
 	}
+	delayed, exact := e.delayedAges.Oldest(qid, st, e.seq.lastSeq())
+	at := clock.Earliest(delayed, e.oldestHead(q, qid, st))
+	if q == nil && exact {
+		e.meters.SetOldest(name, backlogOf(&st), at)
+	}
+	return at
+}
+
+// oldestHead returns the earliest enqueue time among the first messages of a queue's lanes. The queue q is nil if it is not
+// in memory.
+func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 	var oldest int64
 	complete := visitHeads(e.store, qid, &st, math.MaxUint64, func(t lanes.Times) bool {
 		oldest = clock.Earliest(oldest, t.EnqueuedAt)
@@ -284,7 +236,7 @@ type (
 )
 
 func backlogOf(st *record.QueueState) meter.Backlog {
-	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt}
+	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt, Received: st.Received > 0}
 }
 
 // scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
@@ -358,21 +310,51 @@ func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, erro
 	return e.meters.Survey(e.Now(), visit), nil
 }
 
+// SurveyRest calls visit for the stored queues that Survey skips. It reads their state from storage, and loads no queue.
+func (e *Engine) SurveyRest(ctx context.Context, visit func(Activity)) error {
+	if err := e.life.CheckServing(); err != nil {
+		return err
+	}
+	return record.WalkNames(e.store, func(name string, qid QID) error {
+		if _, known := e.meters.Counters(name); !known {
+			st, _ := record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
+			visit(Activity{Name: name, Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt})
+		}
+		return ctx.Err()
+	})
+}
+
 // Counters returns the counters of the named queue without loading the queue. They are zero for an unknown queue.
 func (e *Engine) Counters(name string) Counters {
 	c, _ := e.meters.Counters(name)
 	return c
 }
 
-// InFlight returns QueueStats.InFlight of the named queue on this shard, or 0 if the queue is not loaded.
-func (e *Engine) InFlight(name string) int64 {
-	q := e.queues.get(name)
-	if q == nil {
+// InFlight returns QueueStats.InFlight of the named queue on this shard. It does not load the queue.
+func (e *Engine) InFlight(name string) (n int64) {
+	if q := e.queues.get(name); q != nil {
+		q.mu.Lock()
+		held, known := q.leases.Held(), q.loaded || q.deleted
+		q.mu.Unlock()
+		if known {
+			return held
+		}
+	}
+	if !e.meters.MayHaveReceived(name) {
 		return 0
 	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.leases.Held()
+	// A queue that cannot be read is reported when it is used.
+	qid, _ := e.store.QueueID(name)
+	if st, err := record.ReadQueueState(e.store, qid); err == nil && st.Received > 0 {
+		now := e.Now()
+		_ = e.store.States(Ref{QID: qid, Seq: st.OldState}, func(_ Ref, ms MessageState) bool {
+			if ms.VisibleAt > now && ms.Flags&change.StateSession == 0 {
+				n++
+			}
+			return true
+		})
+	}
+	return n
 }
 
 // Consumers returns the number of subscribers (see Attachment) plus the number of long polls on the named queue. It

@@ -76,6 +76,7 @@ type Meter struct {
 	messages atomic.Int64  // see Backlog.Messages
 	arrived  atomic.Uint64 // see Backlog.Enqueued
 	oldestAt atomic.Int64  // see Backlog.OldestAt
+	received atomic.Bool   // see Backlog.Received
 
 	// The remaining fields are guarded by Table.mu.
 	id       change.QID
@@ -83,6 +84,9 @@ type Meter struct {
 	recent   float32 // see Activity.Recent
 	memory   bool    // the meter belongs to a memory queue
 	in, out  rate
+
+	oldest        int64  // see Table.SetOldest
+	oldestVersion uint64 // version of the backlog for which oldest is valid
 }
 
 // rate measures how fast a counter grows.
@@ -102,13 +106,20 @@ type Backlog struct {
 	Messages int64  // messages in any state
 	Enqueued uint64 // messages that have ever entered the queue
 	OldestAt int64  // lower bound on the enqueue times in Unix milliseconds; 0 if the queue is empty
+	Received bool   // some messages have a delivery record
 }
+
+// version grows whenever a message enters or leaves the queue.
+func (b Backlog) version() uint64 { return 2*b.Enqueued - uint64(b.Messages) }
 
 // SetBacklog records the queue's current backlog.
 func (m *Meter) SetBacklog(b Backlog) {
 	m.messages.Store(b.Messages)
 	m.arrived.Store(b.Enqueued)
 	m.oldestAt.Store(b.OldestAt)
+	if m.received.Load() != b.Received {
+		m.received.Store(b.Received)
+	}
 }
 
 // CountDeliveries counts n deliveries, of which again are redeliveries.
@@ -280,6 +291,34 @@ func (t *Table) Counters(name string) (Counters, bool) {
 		return m.counters(), true
 	}
 	return Counters{}, false
+}
+
+// MayHaveReceived returns Backlog.Received of the named queue, or true if the queue has no meter.
+func (t *Table) MayHaveReceived(name string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.byName[name]
+	return m == nil || m.received.Load()
+}
+
+// SetOldest remembers the enqueue time of the oldest message in b, a backlog of the named queue.
+func (t *Table) SetOldest(name string, b Backlog, at int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.byName[name]; m != nil {
+		m.oldest, m.oldestVersion = at, b.version()
+	}
+}
+
+// Oldest returns the time that was passed to SetOldest, or 0 if there is none for the queue's current backlog.
+func (t *Table) Oldest(name string) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.byName[name]
+	if m == nil || m.oldestVersion != (Backlog{Messages: m.messages.Load(), Enqueued: m.arrived.Load()}).version() {
+		return 0
+	}
+	return m.oldest
 }
 
 // Rates returns the rates of the named queue. They are zero if the queue has no meter.

@@ -12,11 +12,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Limits of the work for one sorted list of queues.
-const (
-	maxExactAges   = 2000   // queues whose oldest message is read from storage; the others are ranked by a lower bound
-	maxShardScores = 20_000 // queues that another shard ranks; its other queues count as empty there
-)
+// maxShardScores limits the queues that another shard ranks. Its other queues count as empty there.
+const maxShardScores = 20_000
 
 // queueScores maps queue names to the values by which a list is sorted. A missing queue has the score 0.
 type queueScores map[string]float64
@@ -88,31 +85,35 @@ func (a *backend) eachQueue(ctx context.Context, prefix, after string, size int,
 
 // scoreQueues returns this shard's scores of the listed queues for an order. It loads no queue.
 func (a *backend) scoreQueues(ctx context.Context, order string, listed func(name string) bool) (queueScores, error) {
-	ageScore := func(oldestAt int64) float64 { return float64(message.MaxTime - oldestAt) }
 	scores := queueScores{}
-	_, err := a.engine.Survey(ctx, func(q core.Activity) {
+	var surveyed int64
+	visit := func(q core.Activity) {
+		surveyed += q.Messages
 		score := float64(q.Messages)
-		switch {
-		case order == "in_rate":
+		switch order {
+		case "in_rate":
 			score = q.Rates.In
-		case order == "out_rate":
+		case "out_rate":
 			score = q.Rates.Out
-		case order == "age" && q.Messages > 0:
-			score = ageScore(q.OldestAt)
 		}
 		if score > 0 {
 			scores[q.Name] = score
 		}
-	})
-	maps.DeleteFunc(scores, func(name string, _ float64) bool { return !listed(name) })
-	switch order {
-	case "in_flight":
-		for name := range scores {
+	}
+	totals, err := a.engine.Survey(ctx, visit)
+	if err == nil && surveyed < totals.Messages {
+		err = a.engine.SurveyRest(ctx, visit)
+	}
+	for name := range scores {
+		switch err = cmp.Or(err, ctx.Err()); {
+		case err != nil:
+			return nil, err
+		case !listed(name):
+			delete(scores, name)
+		case order == "in_flight":
 			scores[name] = float64(a.engine.InFlight(name))
-		}
-	case "age":
-		for _, name := range scores.best(maxExactAges) {
-			scores[name] = ageScore(cmp.Or(a.engine.OldestAt(name), message.MaxTime))
+		case order == "age":
+			scores[name] = float64(message.MaxTime - cmp.Or(a.engine.OldestAt(name), message.MaxTime))
 		}
 	}
 	return scores, err

@@ -2,16 +2,12 @@ package lanes
 
 import (
 	"cmp"
-	"math"
 	"slices"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
-
-// MaxDelayedCount limits the messages scanned to count a queue's delayed messages.
-const MaxDelayedCount = 100_000
 
 // AgeTracker counts the messages of a FIFO queue that are still delayed. Other queues keep such messages in a separate
 // lane, but a FIFO queue leaves them in their message groups to preserve order.
@@ -21,24 +17,15 @@ const MaxDelayedCount = 100_000
 //   - Messages stored before the queue was loaded, or before its delay was set, are found by a scan of storage.
 //     The scan runs once, when the count is first needed.
 type AgeTracker struct {
-	spans   []ageSpan // oldest first
-	Count   int64     // total number of messages in all spans
-	Scanned bool      // the scan of storage has finished, and spans includes its result
-	Scan    *AgeScan  // scan in progress, or nil
-	// From is the first message that was counted on arrival, or 0 if there is none. The scan of storage stops before
-	// this message, so that no message is counted twice.
-	From change.Seq
-
-	// received lists the messages that were delivered before the queue's delay was set. These messages do not count as
-	// delayed, even if their sequence numbers fall within a span.
-	received map[change.Seq]struct{}
+	spans []ageSpan // oldest first
+	Count int64     // total number of messages in all spans
+	scan  *ageScan  // nil until the tracker is first used
 }
 
-// ageSpan counts consecutive messages with similar enqueue times.
+// ageSpan counts the messages that were enqueued in one interval.
 type ageSpan struct {
-	seqFirst, seqLast change.Seq
-	first, last       int64 // enqueue times in Unix milliseconds
-	n                 int64
+	first, last int64 // enqueue times in Unix milliseconds
+	n           int64
 }
 
 // maxAgeSpans sets the precision of AgeTracker, which divides the queue's delay into about this many intervals. A
@@ -46,15 +33,21 @@ type ageSpan struct {
 // interval is just under a second.
 const maxAgeSpans = 1024
 
-// add counts a new message as delayed. The message must be newer than all those counted so far.
-func (a *AgeTracker) add(seq change.Seq, at, delay int64) {
-	a.Count++
-	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/maxAgeSpans) {
-		s := &a.spans[k-1]
-		s.seqLast, s.last, s.n = seq, max(s.last, at), s.n+1
-		return
+// find returns the index of the span for an enqueue time, or the index at which to insert it.
+func (a *AgeTracker) find(at, delay int64) (int, bool) {
+	width := max(1, delay/maxAgeSpans)
+	return slices.BinarySearchFunc(a.spans, at/width, func(s ageSpan, interval int64) int { return cmp.Compare(s.first/width, interval) })
+}
+
+// add counts a message as delayed.
+func (a *AgeTracker) add(at, delay int64) {
+	i, found := a.find(at, delay)
+	if !found {
+		a.spans = slices.Insert(a.spans, i, ageSpan{first: at})
 	}
-	a.spans = append(a.spans, ageSpan{seqFirst: seq, seqLast: seq, first: at, last: at, n: 1})
+	s := &a.spans[i]
+	s.first, s.last, s.n = min(s.first, at), max(s.last, at), s.n+1
+	a.Count++
 }
 
 // NextDue returns when the first of the counted messages becomes ready, given the queue's delay. It returns 0 if there
@@ -67,21 +60,20 @@ func (a *AgeTracker) NextDue(delay int64) int64 {
 }
 
 // Drop stops counting a deleted message.
-func (a *AgeTracker) Drop(seq change.Seq) {
-	if _, early := a.received[seq]; early {
-		delete(a.received, seq)
+func (a *AgeTracker) Drop(le *Lease, delay int64) {
+	at := le.Times.EnqueuedAt
+	if a.Count == 0 || !a.scan.covers(le) || le.receivedBefore(at+delay) {
 		return
 	}
-	i, _ := slices.BinarySearchFunc(a.spans, seq, func(s ageSpan, seq change.Seq) int { return cmp.Compare(s.seqLast, seq) })
-	if i < len(a.spans) && a.spans[i].seqFirst <= seq && a.spans[i].n > 0 {
+	if i, found := a.find(at, delay); found && a.spans[i].first <= at && a.spans[i].n > 0 {
 		a.spans[i].n--
 		a.Count--
-		return
-	}
-	if r := a.Scan; r != nil && len(r.Deleted) < MaxDelayedCount {
-		r.Deleted[seq] = struct{}{}
 	}
 }
+
+// receivedBefore reports whether the message was first delivered before the given time. That can precede the end of its
+// delay if the delay was set later.
+func (l *Lease) receivedBefore(at int64) bool { return l.Receives > 0 && l.FirstReceived < at }
 
 // Prune removes each span whose messages have all reached the end of their delay.
 func (a *AgeTracker) Prune(now, delay int64) {
@@ -90,140 +82,140 @@ func (a *AgeTracker) Prune(now, delay int64) {
 		a.Count -= a.spans[k].n
 		k++
 	}
-	if a.spans = slices.Delete(a.spans, 0, k); len(a.spans) == 0 {
-		a.received = nil
-	}
+	a.spans = slices.Delete(a.spans, 0, k)
 }
 
 // Track counts a newly published message.
 func (a *AgeTracker) Track(seq change.Seq, at, delay int64, now func() int64) {
-	if a.From == 0 {
-		a.From = seq
+	if a.scan == nil {
+		a.scan = &ageScan{end: seq, since: now()}
 	}
 	if len(a.spans) >= 2*maxAgeSpans {
 		a.Prune(now(), delay)
 	}
-	a.add(seq, at, delay)
+	a.add(at, delay)
 }
 
-// BeginScan registers a scan of storage for the messages that were enqueued after the given time and are not counted
-// yet. The last argument is the next sequence number that the node will assign.
-func (a *AgeTracker) BeginScan(store change.Store, qid change.QID, after int64, next change.Seq) *AgeScan {
-	a.Scan = &AgeScan{Store: store, QID: qid, After: after, End: cmp.Or(a.From, next), Deleted: make(map[change.Seq]struct{})}
-	return a.Scan
-}
-
-// EndScan ends scan r. It returns false if the result is outdated, because the tracker has been reset.
-func (a *AgeTracker) EndScan(r *AgeScan) bool {
-	if a.Scan != r {
-		return false
+// countStep continues Pager.CountDelayed with one page of the scan.
+func (a *AgeTracker) countStep(pg *Pager) (n int64, done bool, err error) {
+	ls := pg.Lanes
+	delay, now := ls.Config.Delay.Milliseconds(), pg.Dispatch.clock.Now()
+	if a.scan == nil {
+		a.scan = &ageScan{end: ls.DurableTail + 1, since: now}
 	}
-	a.Scan = nil
-	return true
-}
-
-// Merge adds the result of storage scan r to the count of delayed messages. It leaves out messages that have been
-// deleted or received.
-func (a *AgeTracker) Merge(r *AgeScan, delay int64, received func(AgedMessage) bool) {
-	later := a.spans
-	a.spans, a.Scanned = nil, true
-	for _, m := range r.found {
-		switch _, deleted := r.Deleted[m.Seq]; {
-		case deleted:
-		case !received(m):
-			a.add(m.Seq, m.at, delay)
-		case a.received == nil:
-			a.received = map[change.Seq]struct{}{m.Seq: {}}
-		default:
-			a.received[m.Seq] = struct{}{}
+	scan := a.scan
+	a.Prune(now, delay)
+	if waiting := pg.State.Messages - ls.Leases.Held(); scan.done || scan.since+delay <= now || a.Count >= pg.State.Messages {
+		return min(a.Count, waiting), true, nil
+	}
+	page := agePage{ageScan: *scan, store: pg.Store, qid: pg.QID, after: now - delay}
+	gone, err := pg.readForCount(page.read)
+	if err != nil || a.scan != scan { // the queue may have been reset, or its delay changed
+		return 0, false, err
+	}
+	*scan = page.ageScan
+	for _, m := range page.found {
+		if _, le := ls.Leases.Find(m.seq); !gone[m.seq] && (le == nil || le.Status != LeaseDeleting && !le.receivedBefore(m.at+delay)) {
+			a.add(m.at, delay)
 		}
 	}
-	a.spans = append(a.spans, later...)
+	return 0, false, nil
 }
 
-// AgeScan finds the still-delayed messages of a FIFO queue in storage, without the queue lock.
-type AgeScan struct {
-	Store   change.Store
-	QID     change.QID
-	After   int64                   // messages enqueued after this time are still delayed
-	End     change.Seq              // messages at or above this sequence number are already counted
-	low     change.Seq              // messages below this sequence number are no longer delayed
-	found   []AgedMessage           // delayed messages found so far, at most MaxDelayedCount
-	Deleted map[change.Seq]struct{} // messages deleted during the scan; guarded by the queue lock
+// ageScan is the progress of the search for the delayed messages that an AgeTracker has not counted on arrival.
+type ageScan struct {
+	end   change.Seq // messages at or above this sequence number are counted on arrival
+	since int64      // the other messages were enqueued by this time
+	low   change.Seq // messages below this sequence number are no longer delayed
+
+	finished change.Place // last group that has been read completely
+	next     change.Ref   // the scan has passed all earlier groups and messages
+	done     bool
 }
 
-// AgedMessage is a message and its enqueue time.
-type AgedMessage struct {
-	Place change.Place
-	Seq   change.Seq
-	at    int64
+// covers reports whether a message was counted on arrival, or has been passed by the scan.
+func (r *ageScan) covers(le *Lease) bool {
+	return le.Seq >= r.end || cmp.Or(cmp.Compare(le.Place.N, r.next.Place.N), cmp.Compare(le.Seq, r.next.Seq)) < 0
+}
+
+// agePage advances a copy of an ageScan by one page, without the queue lock.
+type agePage struct {
+	ageScan
+	store change.Store
+	qid   change.QID
+	after int64 // messages enqueued after this time are still delayed
+	found []agedMessage
+}
+
+// agedMessage is a message and its enqueue time.
+type agedMessage struct {
+	seq change.Seq
+	at  int64
 }
 
 // maxLinearScan limits the linear search for the first message that is still delayed. After skipping this many
 // messages, the scan switches to binary search.
 const maxLinearScan = 64
 
-// Run scans every message group and collects the still-delayed messages in r.found, oldest first.
-func (r *AgeScan) Run() error {
-	type laneFrom struct {
-		place change.Place
-		from  change.Seq
-	}
-	var lanes []laneFrom
+// read collects up to pageEntries delayed messages from up to pageEntries groups.
+func (r *agePage) read() error {
 	var bad error
-	err := r.Store.Lanes(r.QID, change.Place{}, func(p change.Place, value []byte) bool {
+	groups := 0
+	r.done = true
+	err := r.store.Lanes(r.qid, r.finished, func(p change.Place, value []byte) bool {
 		var st record.Lane
-		st, bad = record.DecodeLane(value)
-		lanes = append(lanes, laneFrom{p, st.Cursor})
-		return bad == nil
+		if st, bad = record.DecodeLane(value); bad != nil {
+			return false
+		}
+		if p != r.next.Place {
+			r.next = change.Ref{Place: p, Seq: st.Cursor}
+		}
+		if head := st.Head; st.Count > 1 || !head.Current() {
+			bad = r.readLane(p)
+		} else if head.Seq >= r.next.Seq && head.Seq < r.end && head.EnqueuedAt > r.after {
+			r.found, r.next.Seq = append(r.found, agedMessage{head.Seq, head.EnqueuedAt}), head.Seq+1
+		}
+		if len(r.found) < pageEntries {
+			r.finished, r.next.Seq = p, r.end
+		}
+		groups++
+		r.done = bad == nil && max(groups, len(r.found)) < pageEntries
+		return r.done
 	})
-	if err = cmp.Or(err, bad); err != nil {
-		return err
-	}
-	for _, l := range lanes {
-		if err := r.lane(l.place, l.from); err != nil {
-			return err
-		}
-		if len(r.found) >= MaxDelayedCount {
-			break
-		}
-	}
-	slices.SortFunc(r.found, func(a, b AgedMessage) int { return cmp.Compare(a.Seq, b.Seq) })
-	return nil
+	return cmp.Or(err, bad)
 }
 
-// lane scans the lane at p for messages that are still delayed.
-func (r *AgeScan) lane(p change.Place, from change.Seq) error {
-	old := 0
-	read := func(limit int) error {
-		return r.Store.Messages(r.QID, p, max(from, r.low), r.End, func(s change.Seq, rec []byte) bool {
-			at := message.EnqueuedAt(rec)
-			if at > r.After {
-				r.found = append(r.found, AgedMessage{p, s, at})
-				return len(r.found) < MaxDelayedCount
+// readLane continues the scan of the lane at p until its end, or until the page is full.
+func (r *agePage) readLane(p change.Place) error {
+	for {
+		old := 0
+		err := r.store.Messages(r.qid, p, max(r.next.Seq, r.low), r.end, func(s change.Seq, rec []byte) bool {
+			r.next.Seq = s + 1
+			if at := message.EnqueuedAt(rec); at > r.after {
+				r.found = append(r.found, agedMessage{s, at})
+				return len(r.found) < pageEntries
 			}
-			r.low = max(r.low, s+1)
+			r.low = s + 1
 			old++
-			return old < limit
+			return old < maxLinearScan
 		})
+		if err != nil || old < maxLinearScan {
+			return err
+		}
+		if err := r.bisect(p); err != nil {
+			return err
+		}
 	}
-	if err := read(maxLinearScan); err != nil || old < maxLinearScan {
-		return err
-	}
-	if err := r.bisect(p); err != nil {
-		return err
-	}
-	return read(math.MaxInt)
 }
 
 // bisect skips ahead in lane p by binary search. It raises r.low, the point at which the scan continues, until r.low is
 // close to the first message that is still delayed.
-func (r *AgeScan) bisect(p change.Place) error {
-	for high := r.End; high > r.low && high-r.low > maxLinearScan; {
+func (r *agePage) bisect(p change.Place) error {
+	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2
 		old := false
-		err := r.Store.Messages(r.QID, p, middle, high, func(s change.Seq, rec []byte) bool {
-			if old = message.EnqueuedAt(rec) <= r.After; old {
+		err := r.store.Messages(r.qid, p, middle, high, func(s change.Seq, rec []byte) bool {
+			if old = message.EnqueuedAt(rec) <= r.after; old {
 				r.low = s + 1
 			}
 			return false

@@ -3,8 +3,6 @@ package lanes
 import (
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/core/change"
 )
 
 // AgeTracker estimates how many messages are still delayed. It groups the messages by send time into buckets called
@@ -18,7 +16,7 @@ func TestAgeTrackerIsBounded(t *testing.T) {
 	for i := range int64(messages) {
 		now := i * every
 		a.Prune(now, delay)
-		a.add(change.Seq(i)+1, now, delay)
+		a.add(now, delay)
 	}
 	if n := len(a.spans); n > 2*maxAgeSpans {
 		t.Errorf("%d spans are kept, want at most 2*maxAgeSpans", n)

@@ -12,6 +12,8 @@ import (
 type delayedLane struct {
 	Cursor Position // every message before this position has a delivery record or is deleted
 	Count  int64    // number of stored messages that have never been received
+	// overdue and upcoming are nil until Pager.CountDelayed needs them.
+	overdue, upcoming *tally
 
 	Window   window // due messages, in order
 	cached   cacheItem
@@ -43,6 +45,7 @@ const MaxDueTime = 1<<48 - 1
 type pendingDue struct {
 	batch uint64
 	due   uint64
+	count int64
 }
 
 // delayedHead is a FIFO lane and the time at which its first message becomes ready.
@@ -56,19 +59,27 @@ func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == 
 
 // add registers a delayed message that was published in commit batch n.
 func (d *delayedLane) add(n, due uint64) {
-	d.Count++
+	d.count(Position{due, change.MaxSeq}, 1)
 	if k := len(d.pending); k > 0 && d.pending[k-1].batch == n {
 		d.pending[k-1].due = min(d.pending[k-1].due, due)
+		d.pending[k-1].count++
 		return
 	}
-	d.pending = append(d.pending, pendingDue{batch: n, due: due})
+	d.pending = append(d.pending, pendingDue{batch: n, due: due, count: 1})
 }
 
 // remove takes a message that has never been received out of the lane.
 func (d *delayedLane) remove(p Position) {
 	d.Window.remove(p)
 	d.uncached.forget(p.Seq)
-	d.Count--
+	d.count(p, -1)
+}
+
+// count adds n to the counts that include the message at p.
+func (d *delayedLane) count(p Position, n int64) {
+	d.Count += n
+	d.overdue.add(p, n)
+	d.upcoming.add(p, n)
 }
 
 // Durable is called when batch n becomes durable. It lowers d.Next, the next due time, if a delayed message in batch n

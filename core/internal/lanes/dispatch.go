@@ -36,6 +36,8 @@ type Dispatcher struct {
 	returning atomic.Int32
 	// emptied estimates how many empty lanes have built up in the ring since sweepRing last removed such lanes.
 	emptied int
+	// forgotten collects the messages whose deletion becomes durable during Pager.readForCount. It is nil at other times.
+	forgotten map[change.Seq]bool
 }
 
 // Init prepares a dispatcher for the given lanes. Call Reset before using it.
@@ -247,6 +249,9 @@ func (dp *Dispatcher) Forget(s change.Seq) bool {
 	l := le.Lane
 	dp.lanes.Leases.Remove(i)
 	dp.Selectors.forget(s)
+	if dp.forgotten != nil {
+		dp.forgotten[s] = true
+	}
 	dp.settled(s)
 	switch {
 	case l == nil && dp.lanes.Due.Paging:

@@ -20,8 +20,8 @@
 //
 // # Concurrency
 //
-// Nothing here has a lock of its own: callers hold the queue's lock. Only the Pager releases that lock, while it reads.
-// A [Budget] is shared by all queues, and is safe for concurrent use.
+// Nothing here has a lock of its own: callers hold the queue's lock. The Pager releases that lock while it reads,
+// and a report (explain.go) between batches of leases. A [Budget] is shared by all queues, and is safe for concurrent use.
 //
 // # Invariants
 //

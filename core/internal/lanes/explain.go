@@ -4,16 +4,39 @@ import (
 	"cmp"
 	"iter"
 	"maps"
+	"runtime"
 	"slices"
+	"sync"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/inspect"
 )
 
-// maxExamined limits the leases, and the lanes, that one report examines under the queue's lock. With more, its counts
-// are inexact.
-const maxExamined = 16 << 10
+// examineBatch is how many leases or lanes a report examines before it lets other goroutines have the queue.
+const examineBatch = 4096
+
+// inBatches yields the values of all, and briefly releases mu, the queue lock, after each batch. It stops early if the queue
+// is purged or closed meanwhile.
+func inBatches[T any](ls *Set, mu sync.Locker, all iter.Seq[T]) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		n, tail := 0, ls.Tail
+		for v := range all {
+			if !yield(v) {
+				return
+			}
+			n++
+			if n%examineBatch == 0 {
+				mu.Unlock()
+				runtime.Gosched()
+				mu.Lock()
+			}
+			if ls.Tail != tail {
+				return
+			}
+		}
+	}
+}
 
 // Blocker returns the lease that keeps message s of lane l from being delivered, or nil. The lane may be nil. A message
 // that is being deleted does not count, because it blocks its group only until the next commit.
@@ -26,11 +49,20 @@ func (ls *Set) Blocker(l *Lane, s change.Seq) *Lease {
 	return nil
 }
 
-// examined yields up to maxExamined leases.
-func (t *LeaseTable) examined() iter.Seq[*Lease] {
-	return func(yield func(*Lease) bool) {
-		for i := range min(len(t.Slab), maxExamined) {
-			if le := &t.Slab[i]; le.Status != LeaseFree && !yield(le) {
+// slots yields the entries of the slab, including the free ones. The table may change between two entries.
+func (t *LeaseTable) slots(yield func(*Lease) bool) {
+	for i := 0; i < len(t.Slab); i++ {
+		if !yield(&t.Slab[i]) {
+			return
+		}
+	}
+}
+
+// heldLanes yields the lanes that are assigned to a consumer.
+func (s *stickyGroups) heldLanes(yield func(*Lane) bool) {
+	for c := range s.Consumers {
+		for l := range c.Held {
+			if !yield(l) {
 				return
 			}
 		}
@@ -38,24 +70,19 @@ func (t *LeaseTable) examined() iter.Seq[*Lease] {
 }
 
 // BlockedGroups returns the number of waiting messages in each lane that has a blocking message or belongs to a consumer.
-// The number may be zero.
-func (dp *Dispatcher) BlockedGroups() map[*Lane]int64 {
+// The number may be zero. It may release mu, the queue lock.
+func (dp *Dispatcher) BlockedGroups(mu sync.Locker) map[*Lane]int64 {
 	ls := dp.lanes
 	if !ls.MultiLane() || !ls.FIFO() && dp.Sticky == nil {
 		return nil
 	}
 	waiting := make(map[*Lane]int64)
 	if dp.Sticky != nil {
-		for c := range dp.Sticky.Consumers {
-			for l := range c.Held {
-				if len(waiting) == maxExamined {
-					break
-				}
-				waiting[l] = l.Count
-			}
+		for l := range inBatches(ls, mu, dp.Sticky.heldLanes) {
+			waiting[l] = l.Count
 		}
 	}
-	for le := range ls.Leases.examined() {
+	for le := range inBatches(ls, mu, ls.Leases.slots) {
 		l := le.Lane
 		if l == nil || le.Status == LeaseDeleting || len(l.InFlight) == 0 && l.Holder == nil {
 			continue // Lane.Count already excludes a message that is being deleted
@@ -72,9 +99,10 @@ func (dp *Dispatcher) BlockedGroups() map[*Lane]int64 {
 
 // Explain fills in the facts that the lanes and leases provide, without affecting delivery. The groups lack their name
 // and message. For each of f.Groups, the result gives the position at or after which that message is stored.
-func (dp *Dispatcher) Explain(f *inspect.Facts) []change.Ref {
+// Explain may release mu, the queue lock.
+func (dp *Dispatcher) Explain(mu sync.Locker, f *inspect.Facts) []change.Ref {
 	ls := dp.lanes
-	ls.Leases.explain(f)
+	ls.explainLeases(mu, f)
 	if len(dp.Selectors.Cursors) > 0 && ls.Leases.Len() >= MaxLeases {
 		f.InFlightLimit = MaxLeases
 	} else if ls.Leases.InFlight >= MaxInFlight && f.PolledAt != 0 {
@@ -94,13 +122,13 @@ func (dp *Dispatcher) Explain(f *inspect.Facts) []change.Ref {
 	}
 	slices.Sort(f.Unmatched)
 	f.Unmatched = f.Unmatched[:min(len(f.Unmatched), inspect.MaxExamples)]
-	return dp.explainGroups(f)
+	return dp.explainGroups(mu, f)
 }
 
-func (t *LeaseTable) explain(f *inspect.Facts) {
+func (ls *Set) explainLeases(mu sync.Locker, f *inspect.Facts) {
 	// The key is a value, because a client has several equal descriptions if it uses the REST API or another shard.
 	holders := make(map[inspect.Receiver]inspect.Holder)
-	for le := range t.examined() {
+	for le := range inBatches(ls, mu, ls.Leases.slots) {
 		switch le.Status {
 		case LeaseHidden:
 			f.Backoff++
@@ -120,8 +148,8 @@ func (t *LeaseTable) explain(f *inspect.Facts) {
 	f.MoreHolders = len(holders) - len(f.Holders)
 }
 
-func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
-	ls, waiting := dp.lanes, dp.BlockedGroups()
+func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []change.Ref) {
+	ls, waiting := dp.lanes, dp.BlockedGroups(mu)
 	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
 			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
@@ -129,10 +157,21 @@ func (dp *Dispatcher) explainGroups(f *inspect.Facts) (refs []change.Ref) {
 			}
 		}
 	}
+	many := len(waiting) > examineBatch
+	if many {
+		mu.Unlock() // the ranking needs only each lane's place, which never changes
+	}
 	maps.DeleteFunc(waiting, func(_ *Lane, n int64) bool { return n <= 0 })
-	for _, l := range firstExamples(maps.Keys(waiting), func(a, b *Lane) int {
+	largest := firstExamples(maps.Keys(waiting), func(a, b *Lane) int {
 		return cmp.Or(cmp.Compare(waiting[b], waiting[a]), cmp.Compare(a.Place.N, b.Place.N))
-	}) {
+	})
+	if many {
+		mu.Lock()
+	}
+	for _, l := range largest {
+		if !ls.Contains(l) {
+			continue
+		}
 		g := inspect.Group{Reason: inspect.GroupNoMatch, Waiting: waiting[l]}
 		next, _ := ls.head(l)
 		if le := ls.Blocker(l, ls.DurableTail+1); le != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -205,4 +206,16 @@ func (m *MemoryBuffer) Peek(w *window, from, last change.Seq, visit func(s chang
 		}
 	}
 	visitLeased(change.MaxSeq)
+}
+
+// OldestAt returns the enqueue time of the oldest message, or 0 if the queue, whose only lane is tail, is empty.
+func (m *MemoryBuffer) OldestAt(tail *Lane) (at int64) {
+	tail.trim()
+	if tail.Window.Len() > 0 {
+		at = message.EnqueuedAt(tail.Window.front().Record)
+	}
+	for _, rec := range m.Leased {
+		at = clock.Earliest(at, message.EnqueuedAt(rec))
+	}
+	return at
 }

@@ -360,7 +360,7 @@ func (ls *Set) takeHead(c *Candidate) {
 	default:
 		ls.Due.Window.pop()
 		ls.Due.Cursor = Position{c.Entry.Due, c.Entry.Seq + 1}
-		ls.Due.Count--
+		ls.Due.count(Position{c.Entry.Due, c.Entry.Seq}, -1)
 	}
 }
 

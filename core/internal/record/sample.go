@@ -133,6 +133,9 @@ func (s *laneSample) probe(from, to uint64, limit int64) {
 
 // EstimateReceived estimates how many of a queue's messages have been received at least the given number of times.
 func EstimateReceived(store change.Store, qid change.QID, st QueueState, times int) (int64, error) {
+	if st.Received == 0 {
+		return 0, nil
+	}
 	var seen, matched int64
 	err := store.States(change.Ref{QID: qid}, func(_ change.Ref, m change.MessageState) bool {
 		seen++

@@ -10,15 +10,21 @@ import (
 
 // WalkQueues calls visit with the QID of each stored queue. It keeps no iterator open during the calls.
 func WalkQueues(store change.Index, visit func(change.QID) error) error {
+	return WalkNames(store, func(_ string, qid change.QID) error { return visit(qid) })
+}
+
+// WalkNames is like WalkQueues, and also passes each queue's name.
+func WalkNames(store change.Index, visit func(string, change.QID) error) error {
 	const pageNames = 1000
 	for after := ""; ; {
 		var page []change.QID
+		var names []string
 		err := store.Names("", after, func(name string, qid change.QID) bool {
-			page, after = append(page, qid), name
+			page, names, after = append(page, qid), append(names, name), name
 			return len(page) < pageNames
 		})
 		for i := 0; err == nil && i < len(page); i++ {
-			err = visit(page[i])
+			err = visit(names[i], page[i])
 		}
 		if err != nil || len(page) < pageNames {
 			return err
