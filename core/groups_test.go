@@ -267,6 +267,16 @@ func TestExpiryReadsOnlyTheExpiredGroups(t *testing.T) {
 	}
 }
 
+func TestSweepFindsOneExpiredGroupAmongManyInMemory(t *testing.T) {
+	withPagedGroups(t, settings.QueueConfig{}, func(n *groupNode) {
+		core.SetMaxLanes(n.engine, 2000)
+		n.send(core.Message{}, 0, 1000)
+		n.send(core.Message{TTL: time.Second}, 1000, 1001)
+		time.Sleep(61 * time.Second)
+		n.holds("q", 1000)
+	})
+}
+
 func TestOldestAgeIsExactAmongManyGroups(t *testing.T) {
 	for _, lanes := range []int{testLanes, 1000} {
 		withPagedGroups(t, settings.QueueConfig{Kind: settings.KindFIFO}, func(n *groupNode) {

@@ -131,3 +131,13 @@ func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResu
 	}
 	return c, t, f
 }
+
+// GroupMayHaveExpired reports whether the first ready message of a group in memory has expired, or must be read to find out.
+func (ls *Set) GroupMayHaveExpired(now int64) bool {
+	for _, l := range ls.ByPlace {
+		if _, _, f := ls.NextExpired(l, now); f != FoundNone {
+			return true
+		}
+	}
+	return false
+}
