@@ -19,4 +19,8 @@ type Disk struct{ delay atomic.Int64 }
 func (d *Disk) SetDelay(delay time.Duration) { d.delay.Store(int64(delay)) }
 
 // Start starts cmd. The delay applies to the new process and its children. Start requires Linux.
-func (d *Disk) Start(cmd *exec.Cmd) error { return d.start(cmd) }
+func (d *Disk) Start(cmd *exec.Cmd) error { return d.Run(cmd.Start) }
+
+// Run calls start. The delay applies to every process that start creates in its own goroutine, and to the children of
+// those processes. Run requires Linux.
+func (d *Disk) Run(start func() error) error { return d.run(start) }

@@ -2,7 +2,6 @@ package slowdisk
 
 import (
 	"fmt"
-	"os/exec"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -12,11 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// start starts cmd and intercepts each fsync and fdatasync call of the new process and its children.
+// run calls start and intercepts each fsync and fdatasync call of the new processes and their children.
 //
 // A seccomp filter makes the kernel suspend those calls and notify this process, which lets them continue after the
 // delay. See seccomp_unotify(2). Unlike strace, the filter never stops the process for other system calls or signals.
-func (d *Disk) start(cmd *exec.Cmd) error {
+func (d *Disk) run(start func() error) error {
 	started := make(chan error)
 	go func() {
 		// A child inherits the filter from the thread that starts it. A filter cannot be removed, so the thread stays
@@ -28,7 +27,7 @@ func (d *Disk) start(cmd *exec.Cmd) error {
 			return
 		}
 		go d.delayCalls(listener)
-		started <- cmd.Start()
+		started <- start()
 	}()
 	return <-started
 }

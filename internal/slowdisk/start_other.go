@@ -2,9 +2,6 @@
 
 package slowdisk
 
-import (
-	"errors"
-	"os/exec"
-)
+import "errors"
 
-func (*Disk) start(*exec.Cmd) error { return errors.New("delaying fsync requires Linux") }
+func (*Disk) run(func() error) error { return errors.New("delaying fsync requires Linux") }
