@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -19,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/internal/slowdisk"
 )
 
 // comparison is the state of the "compare" command.
@@ -38,7 +38,8 @@ type comparison struct {
 type instance struct {
 	*servers.Server
 	dir  string
-	warm map[string]bool // The protocols for which a JVM has had its full warmup.
+	warm bool          // The JVM has had its first warmup.
+	disk slowdisk.Disk // Used if the contender has an fsyncDelay.
 }
 
 // compareCommand returns the "compare" command. See reconnectCommand for the exitCode argument.
@@ -58,7 +59,7 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			}
 			if c.list {
 				for _, w := range list {
-					cmd.Printf("%-20s%s\n", w.name, w.args)
+					cmd.Printf("%-24s%s\n", w.name, w.args)
 				}
 				return nil
 			}
@@ -68,8 +69,8 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			}
 			outcomes, err := c.run(ctx, list)
 			printOutcomes(cmd.OutOrStdout(), outcomes)
-			if c.update && ctx.Err() == nil { // An interrupted run must not replace complete tables.
-				err = errors.Join(err, updateDocumentation(".", outcomes))
+			if c.update {
+				err = errors.Join(err, updateDocumentation(".", slices.Concat(c.brokersSuite(), c.productionSuite()), outcomes))
 			}
 			return err
 		},
@@ -81,13 +82,12 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
 	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
 	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
-	f.DurationVar(&c.duration, "duration", 5*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
-	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to warm up a JVM for each protocol; a tenth of it precedes later workloads")
+	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", time.Minute, "minimum time to warm up a JVM; the warmup continues until its rate is stable")
 	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
-	f.BoolVar(&c.update, "update", false, "replace the suite's tables in the documentation; run this in the root of the repository")
+	f.BoolVar(&c.update, "update", false, "replace the rows of the completed workloads in the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
-	cmd.MarkFlagsMutuallyExclusive("workloads", "update")
 	return cmd
 }
 
@@ -119,11 +119,14 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 }
 
 // run measures the workloads. A contender that fails is marked in the outcome, and the error is returned at the end.
+// An interrupted workload has no outcome.
 func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outcome, err error) {
 	for i, w := range list {
 		if ctx.Err() == nil {
 			result, runErr := c.runAlternating(ctx, &w)
-			outcomes, err = append(outcomes, result), errors.Join(err, runErr)
+			if ctx.Err() == nil {
+				outcomes, err = append(outcomes, result), errors.Join(err, runErr)
+			}
 		}
 		for k := range c.running {
 			if !slices.ContainsFunc(list[i+1:], func(later workload) bool { return slices.Contains(later.contenders, k) }) {
@@ -140,7 +143,7 @@ func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outco
 func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outcome, failures error) {
 	out = outcome{
 		Name: w.name, Title: w.title, Section: w.section, Metrics: w.metrics, Runs: c.runs, Seconds: w.duration(c.duration).Seconds(),
-		Machine: describeMachine(), Headline: w.headline,
+		Machine: describeMachine(), Date: today(), Headline: w.headline,
 	}
 	for _, k := range w.contenders {
 		out.Entries = append(out.Entries, entry{Name: k.name, Durability: k.durability, Samples: map[metric][]float64{}})
@@ -160,7 +163,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			if err != nil || !k.reuse {
 				err = errors.Join(err, c.stop(k))
 			}
-			e.Version = cmp.Or(e.Version, m.version)
+			e.Version, e.Warmup = cmp.Or(e.Version, m.version), cmp.Or(e.Warmup, m.warmup)
 			if err != nil {
 				err = fmt.Errorf("%s, %s, run %d failed: %w", w.name, k.name, round+1, err)
 				e.Failed, e.Samples, failures = true, nil, errors.Join(failures, err)
@@ -192,36 +195,59 @@ func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, fir
 	}
 	server := c.running[k]
 	m.version = server.Version
-	runExtra := func(args string, duration time.Duration) (*result, error) {
-		extra, err := parseLoad(args, k, duration)
-		if err != nil {
-			return nil, err
+	if firstRound && k.fsyncDelay > 0 {
+		if err := server.checkWaitsForFsync(ctx, main.o.Protocol, k); err != nil {
+			return m, err
 		}
-		return extra.runOn(ctx, server)
 	}
 	if firstRound && k.jit && c.jvmWarmup > 0 {
-		warmup := c.jvmWarmup
-		if server.warm[main.o.Protocol] {
-			warmup /= 10 // Only the code that is specific to this workload is still cold.
-		}
-		server.warm[main.o.Protocol] = true
-		if _, err := runExtra(w.args, warmup); err != nil {
-			return m, fmt.Errorf("warm up: %w", err)
+		if m.warmup, err = c.warmUp(ctx, w, k); err != nil {
+			return m, err
 		}
 	}
 	if w.before != "" {
-		if m.before, err = runExtra(w.before, duration); err != nil {
+		if m.before, err = server.run(ctx, w.before, k, duration); err != nil {
 			return m, err
 		}
 	}
 	var group errgroup.Group
 	if k.beside != "" {
-		group.Go(func() (err error) { m.beside, err = runExtra(k.beside, duration); return err })
+		group.Go(func() (err error) { m.beside, err = server.run(ctx, k.beside, k, duration); return err })
 	}
 	runtime.GC() // Free the previous run's buffers now, not during the measurement.
 	m.result, err = main.runOn(ctx, server)
 	err = errors.Join(err, group.Wait())
 	return m, err
+}
+
+// run runs a command line, with the contender's flags, against the server.
+func (s *instance) run(ctx context.Context, line string, k *contender, duration time.Duration) (*result, error) {
+	l, err := parseLoad(line, k, duration)
+	if err != nil {
+		return nil, err
+	}
+	return l.runOn(ctx, s)
+}
+
+// checkWaitsForFsync verifies that a long fsync delay slows down the server's acknowledgements. That is not the case if the
+// server acknowledges first, or syncs in a way that cannot be delayed, such as O_DSYNC.
+func (s *instance) checkWaitsForFsync(ctx context.Context, protocol string, k *contender) error {
+	const delay = 50 * time.Millisecond
+	s.disk.SetDelay(delay)
+	defer s.disk.SetDelay(k.fsyncDelay)
+	line := protocol + " --producers 1 --consumers 0 --queues 1" // ActiveMQ skips the write if a consumer is faster.
+	if protocol == "mqtt" {
+		line = "mqtt --publishers 1 --subscribers 1 --topics 1" // Without a subscriber, there is nothing to store.
+	}
+	res, err := s.run(ctx, line+" --window 1 --count 7", k, time.Second)
+	if err != nil {
+		return err
+	}
+	// The margin allows for the rounding of percentiles.
+	if ms := (measurement{result: res}).values()[metricSendP50]; ms < 0.9*float64(delay.Milliseconds()) {
+		return fmt.Errorf("the broker does not wait for fsync: a send took %.1f ms with a delay of %v", ms, delay)
+	}
+	return nil
 }
 
 // parseLoad parses a workload's command line, to which it adds the contender's flags and the duration.
@@ -257,15 +283,23 @@ func (c *comparison) start(ctx context.Context, k *contender, o *options) (err e
 	if start == nil {
 		start = spawnBroker
 	}
-	server, err := start(ctx, o)
+	server := &instance{dir: o.data}
+	launch := func() (err error) {
+		server.Server, err = start(ctx, o)
+		return err
+	}
+	if k.fsyncDelay > 0 {
+		server.disk.SetDelay(k.fsyncDelay)
+		err = server.disk.Run(launch)
+	} else {
+		err = launch()
+	}
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(o.data))
 	}
-	c.running[k] = &instance{Server: server, dir: o.data, warm: map[string]bool{}}
+	c.running[k] = server
 	if k.start == nil {
-		// The output has the form "broker VERSION ...". The version is left empty if the binary prints anything else.
-		text, _ := exec.CommandContext(ctx, brokerBinary(o), "version").Output()
-		_, _ = fmt.Sscanf(string(text), "broker %s", &server.Version)
+		server.Version = brokerVersion(ctx, o)
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/tier"
 )
 
 func TestEveryWorkloadHasValidArguments(t *testing.T) {
@@ -61,7 +63,7 @@ func TestCompareKeepsResultsWhenAContenderFails(t *testing.T) {
 
 func TestWorkloadListsNameWorkloadsOfTheSuite(t *testing.T) {
 	suite := new(comparison).brokersSuite()
-	for name := range strings.FieldsSeq(headlineWorkloads + " " + briefWorkloads) {
+	for name := range strings.FieldsSeq(headlineWorkloads) {
 		if !slices.ContainsFunc(suite, func(w workload) bool { return w.name == name }) {
 			t.Errorf("the suite has no workload %q", name)
 		}
@@ -79,15 +81,34 @@ func TestFsyncDelayAppliesToEverySend(t *testing.T) {
 	}
 }
 
-func TestUpdateNeedsTheWholeSuite(t *testing.T) {
+func TestSlowDiskRejectsABrokerThatDoesNotWaitForFsync(t *testing.T) {
+	tier.Integration(t)
+	requireLinux(t)
 	var out bytes.Buffer
-	if code := run(t.Context(), []string{"compare", "--update", "--workloads", "stomp"}, &out, &out); code == exitOK {
-		t.Errorf("the command succeeded: %s", &out)
+	c := &comparison{runs: 1, duration: time.Millisecond, progress: &out, running: map[*contender]*instance{}}
+	pair := onSlowDisk(&contender{binary: testBroker}, &contender{binary: testBroker, args: "--memory"})
+	outcomes, _ := c.run(t.Context(), workloads("slow-stomp-single", sectionBrokers, pair...))
+	if e := outcomes[0].Entries; e[0].Failed || !e[1].Failed {
+		t.Errorf("want only the broker without a disk to fail:\n%s", &out)
 	}
-	wantText(t, out.String(), "[workloads update]")
+	wantText(t, out.String(), "does not wait for fsync")
 }
 
-func TestUpdateReplacesWholeSections(t *testing.T) {
+func TestWarmupNeedsALevelRateAndAnIdleCompiler(t *testing.T) {
+	level, idle := []float64{100, 98, 101, 102}, []float64{0.3, 0.04, 0.01, 0.02}
+	for name, w := range map[string]warmup{
+		"stable":    {Rates: level, Compiling: idle},
+		"too short": {Rates: level[1:], Compiling: idle[1:]},
+		"rising":    {Rates: []float64{100, 104, 108, 112}, Compiling: idle},
+		"compiling": {Rates: level, Compiling: []float64{0.3, 0.3, 0.3, 0.01}},
+	} {
+		if got := w.stable(); got != (name == "stable") {
+			t.Errorf("%s: stable() = %t", name, got)
+		}
+	}
+}
+
+func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	root := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(root, filepath.Dir(chartFile)), 0o700); err != nil {
 		t.Fatal(err)
@@ -109,11 +130,14 @@ func TestUpdateReplacesWholeSections(t *testing.T) {
 	}
 	otherSection := measured("kept", metricRate, 5, 5)
 	otherSection.Section = "cluster"
+	older := measured("minor", metricRate, 4, 3)
+	older.Date, older.Entries[0].Version, older.Entries[3].Warmup = "2001-02-03", "old", &warmup{}
+	known := append(workloads("rate idle minor", sectionBrokers), workloads("kept", "cluster")...)
 	for _, outcomes := range [][]outcome{
-		{measured("rate", metricRate, 777, 777), measured("dropped", metricRate, 777, 777), otherSection},
-		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8), measured("minor", metricRate, 4, 3)},
+		{measured("rate", metricRate, 777, 777), measured("dropped", metricRate, 777, 777), otherSection, older},
+		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8)},
 	} {
-		if err := updateDocumentation(root, outcomes); err != nil {
+		if err := updateDocumentation(root, known, outcomes); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -129,6 +153,7 @@ func TestUpdateReplacesWholeSections(t *testing.T) {
 			"| rate | 25,000/s | A&B: 10,000/s | 2.50 |", "| idle | 8.00 KiB | A&B: 2.00 KiB | 0.25 |")
 	}
 	wantText(t, read(performancePage), "| A&B | 1.2 | none |", "| minor |", "| Worse: 1.00/s; Broken: failed |")
+	wantText(t, read(performancePage), `"rate" to "idle": `, `"minor": `, "LeaseMQ old, 2001-02-03.", "4.00/s (still warming up)")
 	wantText(t, read(readmeFile), "ahead in 2 of 3 workloads")
 	if text := read(readmeFile) + read(chartFile); strings.Contains(text, "minor") {
 		t.Errorf("the README or the chart shows a workload that is not a headline: %s", text)

@@ -3,6 +3,7 @@
 // All protocols share the runner (runner.go). It paces the producers, checks the delivered messages and takes the
 // measurements. Each protocol has a driver, which only sends and receives. The "compare" command (compare.go) runs
 // the workloads in suites.go against several brokers. The "shards" command (shards.go) measures sharded clusters.
+// The "growth" command (growth.go) measures capacity, and how costs grow with the stored state.
 //
 // See docs/performance.md for usage.
 package main
@@ -82,7 +83,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		root.AddCommand(cmd)
 	}
-	root.AddCommand(reconnectCommand(ctx, &code), compareCommand(ctx, &code), shardsCommand(ctx, &code))
+	root.AddCommand(reconnectCommand(ctx, &code), compareCommand(ctx, &code), shardsCommand(ctx, &code), growthCommand(ctx, &code))
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)

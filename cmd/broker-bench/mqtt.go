@@ -127,7 +127,7 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 		return nil, fmt.Errorf("connect: %w", err)
 	}
 	if ack.ReasonCode != 0 {
-		return nil, fmt.Errorf("server refused the connection with code %#02x", ack.ReasonCode)
+		return nil, refusalf("server refused the connection with code %#02x", ack.ReasonCode)
 	}
 	c.serverReceiveMax = int(ack.Properties.ReceiveMaximum)
 	return c, nil
@@ -156,16 +156,8 @@ func (d *mqttDriver) subscribe(ctx context.Context, to *consumer) (func(), error
 		if d.Share {
 			filter = "$share/bench/" + filter
 		}
-		subscribe := packets.Packet{
-			FixedHeader: packets.FixedHeader{Type: packets.Subscribe, Qos: 1}, ProtocolVersion: byte(c.version),
-			PacketID: 1, Filters: packets.Subscriptions{{Filter: filter, Qos: d.QoS}},
-		}
-		ack, err := c.request(subscribe.SubscribeEncode, packets.Suback, (*packets.Packet).SubackDecode)
-		if err != nil {
-			return nil, fmt.Errorf("subscribe: %w", err)
-		}
-		if !bytes.Equal(ack.ReasonCodes, []byte{d.QoS}) {
-			return nil, fmt.Errorf("server did not grant QoS %d for %q: code %#x", d.QoS, filter, ack.ReasonCodes)
+		if err := c.subscribe(filter); err != nil {
+			return nil, err
 		}
 	}
 	c.consumer = to
@@ -220,7 +212,26 @@ func (c *mqttConn) request(encode func(*bytes.Buffer) error, want byte, decode f
 	return response, decode(response, c.packet.Body)
 }
 
+// subscribe adds a subscription with the connection's QoS.
+func (c *mqttConn) subscribe(filter string) error {
+	subscribe := packets.Packet{
+		FixedHeader: packets.FixedHeader{Type: packets.Subscribe, Qos: 1}, ProtocolVersion: byte(c.version),
+		PacketID: 1, Filters: packets.Subscriptions{{Filter: filter, Qos: c.qos}},
+	}
+	ack, err := c.request(subscribe.SubscribeEncode, packets.Suback, (*packets.Packet).SubackDecode)
+	if err != nil {
+		return fmt.Errorf("subscribe: %w", err)
+	}
+	if !bytes.Equal(ack.ReasonCodes, []byte{c.qos}) {
+		return refusalf("server did not grant QoS %d for %q: code %#x", c.qos, filter, ack.ReasonCodes)
+	}
+	return nil
+}
+
 func (c *mqttConn) unexpectedPacket() error {
+	if c.packet.Type == packets.Disconnect {
+		return refusalf("unexpected Disconnect packet: %.200q", c.packet.Body)
+	}
 	return fmt.Errorf("unexpected %s packet: %.200q", packets.PacketNames[byte(c.packet.Type)], c.packet.Body)
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"text/tabwriter"
+	"time"
 )
 
 // metric is a quantity that the "compare" command reports. The value is its label, including the unit.
@@ -33,6 +34,7 @@ type measurement struct {
 	*result
 	before, beside *result // The results of workload.before and contender.beside, or nil.
 	version        string
+	warmup         *warmup // Nil unless a JVM was warmed up before this run.
 }
 
 // values returns every metric that the run measured.
@@ -68,6 +70,7 @@ type outcome struct {
 	Section  string   `json:"section"`
 	Headline bool     `json:"headline,omitempty"`
 	Machine  string   `json:"machine"`
+	Date     string   `json:"date,omitempty"`
 	Runs     int      `json:"runs"`
 	Seconds  float64  `json:"seconds"`
 	Metrics  []metric `json:"metrics"`
@@ -81,10 +84,13 @@ type entry struct {
 	Durability string               `json:"durability,omitempty"`
 	Failed     bool                 `json:"failed,omitempty"` // A run failed, so there are no samples.
 	Samples    map[metric][]float64 `json:"samples"`          // One value per run.
+	Warmup     *warmup              `json:"warmup,omitempty"`
 }
 
-func (e entry) median(m metric) float64 {
-	s := slices.Sorted(slices.Values(e.Samples[m]))
+func (e entry) median(m metric) float64 { return median(e.Samples[m]) }
+
+func median(values []float64) float64 {
+	s := slices.Sorted(slices.Values(values))
 	if len(s) == 0 {
 		return 0
 	}
@@ -115,6 +121,8 @@ func (o outcome) others() []entry {
 	return slices.SortedStableFunc(slices.Values(o.Entries[1:]), func(a, b entry) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
+func today() string { return time.Now().UTC().Format(time.DateOnly) }
+
 func describeMachine() string {
 	return fmt.Sprintf("%s/%s with %d cores", runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
 }
@@ -128,7 +136,12 @@ func formatNumber(v float64) string {
 	if v < 1000 {
 		return strconv.FormatFloat(v, 'f', max(0, 2-int(math.Floor(math.Log10(max(v, 1))))), 64)
 	}
-	s := strconv.FormatFloat(v, 'f', 0, 64)
+	return formatCount(int(v))
+}
+
+// formatCount adds thousands separators.
+func formatCount(n int) string {
+	s := strconv.Itoa(n)
 	for i := len(s) - 3; i > 0; i -= 3 {
 		s = s[:i] + "," + s[i:]
 	}

@@ -24,9 +24,10 @@ const (
 // sectionBrokers is the section that compares LeaseMQ with other brokers.
 const sectionBrokers = "brokers"
 
-// updateDocumentation saves outcomes and regenerates the chart and the tables from the saved results. It discards all
-// earlier results of the sections that the outcomes belong to, so that no table mixes different measurements.
-func updateDocumentation(root string, outcomes []outcome) error {
+// updateDocumentation saves outcomes and regenerates the chart and the tables from the saved results. An outcome replaces
+// all earlier results of its workload, so that no ratio mixes different measurements. Rows follow the order of the known
+// workloads, and results of unknown ones are dropped.
+func updateDocumentation(root string, known []workload, outcomes []outcome) error {
 	var all []outcome
 	text, err := os.ReadFile(filepath.Join(root, resultsFile))
 	if err == nil {
@@ -35,11 +36,14 @@ func updateDocumentation(root string, outcomes []outcome) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read %s: %w", resultsFile, err)
 	}
-	all = slices.DeleteFunc(all, func(old outcome) bool {
-		return slices.ContainsFunc(outcomes, func(o outcome) bool { return o.Section == old.Section })
-	})
+	all = slices.Concat(outcomes, all)
 	sections, lines := map[string][]outcome{}, []string{}
-	for _, o := range append(all, outcomes...) {
+	for _, w := range known {
+		i := slices.IndexFunc(all, func(o outcome) bool { return o.Section == w.section && o.Name == w.name })
+		if i < 0 {
+			continue
+		}
+		o := all[i]
 		line, err := json.Marshal(o)
 		if err != nil {
 			return err
@@ -98,6 +102,8 @@ func brokersTable(list []outcome, full bool) string {
 				return "failed"
 			case m == metricIdle:
 				return formatNumber(e.median(m)) + " KiB"
+			case e.Warmup != nil && !e.Warmup.stable():
+				return formatNumber(e.median(m)) + "/s (still warming up)"
 			default:
 				return formatNumber(e.median(m)) + "/s"
 			}
@@ -159,8 +165,29 @@ func metricsTable(list []outcome) string {
 	return text
 }
 
-// describeRuns returns a paragraph that says how the results were measured.
+// describeRuns returns a paragraph that says how the results were measured. If they differ in revision, date or machine,
+// it has a sentence for each range of rows.
 func describeRuns(list []outcome) string {
+	origin := func(o outcome) string { return fmt.Sprint(o.Entries[0].Version, o.Date, o.Machine, o.Runs) }
+	text := "\n"
+	for from, to := 0, 0; from < len(list); from = to {
+		for to < len(list) && origin(list[to]) == origin(list[from]) {
+			to++
+		}
+		switch to - from {
+		case len(list):
+		case 1:
+			text += fmt.Sprintf("%q: ", list[from].Title)
+		default:
+			text += fmt.Sprintf("%q to %q: ", list[from].Title, list[to-1].Title)
+		}
+		text += describeOrigin(list[from:to])
+	}
+	return text
+}
+
+// describeOrigin returns a sentence about results that were measured together.
+func describeOrigin(list []outcome) string {
 	first := list[0]
 	runs := fmt.Sprintf("Median of %d runs", first.Runs)
 	if first.Runs == 1 {
@@ -177,14 +204,18 @@ func describeRuns(list []outcome) string {
 	default:
 		runs += fmt.Sprintf(" of %g to %g s", shortest, longest)
 	}
-	return fmt.Sprintf("\n%s on %s, LeaseMQ %s.\n", runs, first.Machine, first.Entries[0].Version)
+	text := fmt.Sprintf("%s on %s, LeaseMQ %s", runs, first.Machine, first.Entries[0].Version)
+	if first.Date != "" {
+		text += ", " + first.Date
+	}
+	return text + ".\n"
 }
 
 // chart draws each ratio of brokersTable as a bar on a logarithmic scale. The background is transparent, and the colors
 // are midtones that are readable on both white and black.
 func chart(list []outcome) string {
 	const (
-		left, right, top, rowHeight = 420.0, 770.0, 40, 24
+		left, right, top, rowHeight = 490.0, 770.0, 40, 24
 		gray, blue, orange          = "#737b85", "#2f81d6", "#cf6a1d"
 	)
 	var labels []string

@@ -20,6 +20,11 @@ const (
 	concurrentDials = 16
 )
 
+// A refusal is an error response from the server, as opposed to a broken connection or a wrong result.
+type refusal struct{ error }
+
+func refusalf(format string, args ...any) error { return refusal{fmt.Errorf(format, args...)} }
+
 // A driver sends and receives the benchmark's messages over one protocol. Its exported fields are copied into the JSON
 // result.
 //

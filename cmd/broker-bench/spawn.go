@@ -129,3 +129,10 @@ func brokerBinary(o *options) string {
 	}
 	return "broker"
 }
+
+// brokerVersion returns the version of the broker binary, or "" if it does not print one.
+func brokerVersion(ctx context.Context, o *options) (version string) {
+	text, _ := exec.CommandContext(ctx, brokerBinary(o), "version").Output()
+	_, _ = fmt.Sscanf(string(text), "broker %s", &version)
+	return version
+}

@@ -54,7 +54,7 @@ func sqsCommand(o *options) (*cobra.Command, driver) {
 	f.BoolVar(&d.keep, "keep", false, "do not delete the queues after the run")
 	f.StringVar(&d.key.AccessKeyID, "access-key", "", "access key `ID` (default with --target: $AWS_ACCESS_KEY_ID)")
 	f.StringVar(&d.key.SecretAccessKey, "secret-key", "", "secret access `KEY` (default with --target: $AWS_SECRET_ACCESS_KEY)")
-	f.StringVar(&d.region, "region", "us-east-1", "region to sign requests for")
+	f.StringVar(&d.region, "region", awsRegion, "region to sign requests for")
 	return cmd, d
 }
 
@@ -79,9 +79,14 @@ func (d *sqsDriver) configure() error {
 		return errors.New("--access-key and --secret-key must be set together")
 	}
 	if d.Signed = key.HasKeys(); d.Signed {
-		o.brokerEnv = []string{fmt.Sprintf("BROKER_SQS_ACCESS_KEYS=[{id: %q, secret: %q}]", key.AccessKeyID, key.SecretAccessKey)}
+		o.brokerEnv = accessKeyEnv(key.AccessKeyID, key.SecretAccessKey)
 	}
 	return nil
+}
+
+// accessKeyEnv returns the environment that gives a broker an access key.
+func accessKeyEnv(id, secret string) []string {
+	return []string{fmt.Sprintf("BROKER_SQS_ACCESS_KEYS=[{id: %q, secret: %q}]", id, secret)}
 }
 
 func (d *sqsDriver) setup(ctx context.Context) error {
@@ -226,7 +231,7 @@ func (c *sqsConn) call(action string, request sqsRequest) error {
 	switch body := c.response.Body(); {
 	case err != nil:
 	case c.response.StatusCode() != http.StatusOK:
-		err = fmt.Errorf("status %d: %.300s", c.response.StatusCode(), body)
+		err = refusalf("status %d: %.300s", c.response.StatusCode(), body)
 	case len(body) > 0:
 		err = json.Unmarshal(body, &c.result)
 	}
@@ -234,7 +239,7 @@ func (c *sqsConn) call(action string, request sqsRequest) error {
 		return fmt.Errorf("%s: %w", action, err)
 	}
 	if failed := c.result.Failed; len(failed) > 0 {
-		return fmt.Errorf("%s: batch entry failed with %s: %s", action, failed[0].Code, failed[0].Message)
+		return refusalf("%s: batch entry failed with %s: %s", action, failed[0].Code, failed[0].Message)
 	}
 	return nil
 }

@@ -40,13 +40,30 @@ type contender struct {
 	// reuse keeps a server that starts slowly running between runs. Other servers are restarted for each run.
 	reuse bool
 	jit   bool // The server needs a long warmup after it starts.
+
+	fsyncDelay time.Duration // Added to each of the server's fsync calls.
+}
+
+// slowFsync is the delay that stands for network storage.
+const slowFsync = 2 * time.Millisecond
+
+// onSlowDisk returns copies of the contenders whose fsync calls are delayed. The copies have their own servers, because
+// intercepting the calls has a cost even without a delay, and because Artemis tunes its journal for the disk.
+func onSlowDisk(contenders ...*contender) (copies []*contender) {
+	for _, k := range contenders {
+		slow := *k
+		slow.fsyncDelay = slowFsync
+		copies = append(copies, &slow)
+	}
+	return copies
 }
 
 // Command lines that several workloads share.
 const (
-	largeSTOMP   = "stomp --size 65536 --window 10"
-	backlogSTOMP = largeSTOMP + " --consumers 0"
-	singleSQS    = "sqs --senders 1 --receivers 1 --queues 1"
+	largeSTOMP       = "stomp --size 65536 --window 10"
+	backlogSTOMP     = largeSTOMP + " --consumers 0"
+	synchronousSTOMP = "stomp --producers 32 --window 1"
+	singleSQS        = "sqs --senders 1 --receivers 1 --queues 1"
 )
 
 // headlineWorkloads are the workloads that the README shows, whatever their results: the basic workload of each protocol,
@@ -55,13 +72,12 @@ const headlineWorkloads = "sqs stomp openwire mqtt-qos1 " +
 	"mqtt-qos0 " + // no persistence
 	"stomp-single mqtt-single " + // no concurrency, compared with a durable and with an in-memory broker
 	"mqtt-2000 mqtt-fanout mqtt-idle " + // many clients: active, on one topic, and idle
+	"slow-stomp-sync slow-mqtt-single " + // a slow disk, for which every broker waits
 	"cluster-stomp-64k" // replication and large bodies
 
-// briefWorkloads run for 40% of --duration in the comparison with other brokers, to limit its total time.
-const briefWorkloads = "sqs sqs-batch sqs-64k stomp-64k stomp-queues mqtt-qos1 mqtt-qos2 mqtt-fanin mqtt-idle"
-
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
-// any name, to distinguish a workload whose contenders are clusters.
+// any name, to distinguish a workload whose contenders are clusters. The prefix "slow-" before it does the same for
+// contenders on a slow disk.
 func workloads(names, section string, contenders ...*contender) (list []workload) {
 	rate := []metric{metricRate, metricCPU, metricSendP50}
 	all := map[string]workload{
@@ -75,6 +91,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"stomp-64k":    {title: "STOMP, 64 KiB", args: largeSTOMP},
 		"stomp-single": {title: "STOMP, one send at a time", args: "stomp --producers 1 --consumers 1 --queues 1 --window 1"},
 		"stomp-deep":   {title: "STOMP, 4,000 in flight", args: "stomp --window 1000"},
+		"stomp-sync":   {title: "STOMP, 32 synchronous producers", args: synchronousSTOMP},
 		"stomp-32":     {title: "STOMP, 32 producers with 2 in flight", args: "stomp --producers 32 --window 2"},
 		// The fixed prefix keeps a server that is not restarted from accumulating another 1,000 queues in each run.
 		"stomp-queues": {
@@ -109,13 +126,14 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		},
 	}
 	for name := range strings.FieldsSeq(names) {
-		base, cluster := strings.CutPrefix(name, "cluster-")
+		base, slow := strings.CutPrefix(name, "slow-")
+		base, cluster := strings.CutPrefix(base, "cluster-")
 		w := all[base]
 		w.name, w.section, w.contenders = name, section, contenders
 		if section == sectionBrokers {
 			w.headline = slices.Contains(strings.Fields(headlineWorkloads), name)
-			if slices.Contains(strings.Fields(briefWorkloads), name) {
-				w.stretch = 0.4
+			if slow {
+				w.title += ", 2 ms per fsync"
 			}
 			if cluster {
 				w.title = "Cluster, " + w.title
@@ -132,23 +150,24 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 // brokersSuite compares LeaseMQ with other brokers.
 func (c *comparison) brokersSuite() []workload {
 	lease := &contender{name: "LeaseMQ", binary: c.broker, durability: "Default: fsync before each acknowledgement (MQTT QoS 0 has none)"}
+	javaFlags := []string{"-Xms2g", "-Xmx2g", "-XX:-UseG1GC", "-XX:+UseParallelGC"} // A fixed heap and the throughput collector.
 	elastic := &contender{
 		name: "ElasticMQ", durability: "Default: in memory only", reuse: true, jit: true,
 		start: func(ctx context.Context, _ *options) (*servers.Server, error) {
-			return servers.ElasticMQ(ctx, filepath.Join(c.installed, "jars/elasticmq"))
+			return servers.ElasticMQ(ctx, filepath.Join(c.installed, "jars/elasticmq"), javaFlags...)
 		},
 	}
 	active := &contender{
-		name: "ActiveMQ", durability: "Persistent messages in KahaDB, with its default of fsync on each write", reuse: true, jit: true,
+		name: "ActiveMQ", durability: "Persistent messages in KahaDB, with fdatasync before each acknowledgement, unless a consumer acknowledges first", reuse: true, jit: true,
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.ActiveMQ(ctx, o.data, "-Xmx2g")
+			return servers.ActiveMQ(ctx, o.data, append(javaFlags, "-Dorg.apache.activemq.kahaDB.files.skipMetadataUpdate=true")...)
 		},
 	}
 	artemis := &contender{
 		name: "Artemis", durability: "Persistent messages in the default journal, with fsync before each acknowledgement", reuse: true, jit: true,
 		stompArgs: "--prefetch 0", // Artemis would take the number of messages for a number of bytes.
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.Artemis(ctx, o.data, filepath.Join(c.installed, "artemis"))
+			return servers.Artemis(ctx, o.data, filepath.Join(c.installed, "artemis"), "--java-options="+strings.Join(javaFlags, " "))
 		},
 	}
 	rabbit := c.rabbitMQ("RabbitMQ", "Persistent messages in durable classic queues", 1, "")
@@ -156,6 +175,13 @@ func (c *comparison) brokersSuite() []workload {
 		name: "nats-server", durability: "Default: JetStream files with fsync every two minutes (QoS 0 is not stored)", args: "--mqtt-version 3.1.1",
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
 			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"))
+		},
+	}
+	quorum := c.rabbitMQ("RabbitMQ (quorum)", "One node with quorum queues: fsync before each acknowledgement", 1, "--queue-type quorum")
+	natsSync := &contender{
+		name: "nats-server (sync)", durability: "JetStream files with `sync_interval: always`", args: nats.args,
+		start: func(ctx context.Context, o *options) (*servers.Server, error) {
+			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"), "sync_interval: always")
 		},
 	}
 	mosquitto := &contender{
@@ -173,12 +199,16 @@ func (c *comparison) brokersSuite() []workload {
 		durability: "Two brokers and a witness. Default: fsync on a majority before each acknowledgement",
 	}
 	rabbitCluster := c.rabbitMQ("RabbitMQ cluster", "Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
-	// A server runs until its last workload has ended, so the order keeps few idle servers running.
+	// A server runs until its last workload has ended, so the order keeps few idle servers running. A JVM starts
+	// with a single sender, which leaves the most CPU time to its compiler.
 	return slices.Concat(
-		workloads("sqs sqs-batch sqs-64k sqs-single", sectionBrokers, lease, elastic),
-		workloads("stomp stomp-64k stomp-single", sectionBrokers, lease, rabbit, active, artemis),
+		workloads("sqs-single sqs sqs-batch sqs-64k", sectionBrokers, lease, elastic),
+		workloads("stomp-single stomp stomp-64k", sectionBrokers, lease, rabbit, active, artemis),
 		workloads("openwire", sectionBrokers, lease, active, artemis),
 		workloads("stomp-queues", sectionBrokers, lease, artemis), // Artemis's last workload, because the queues remain.
+		workloads("slow-stomp-sync slow-stomp slow-stomp-single", sectionBrokers, onSlowDisk(lease, quorum, active, artemis)...),
+		workloads("slow-mqtt-qos1 slow-mqtt-single", sectionBrokers, onSlowDisk(lease, natsSync)...),
+		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -47,6 +48,22 @@ func readUsage(pids ...int) (usage, error) {
 		}
 	}
 	return u, nil
+}
+
+// threadCPU sums the CPU time of a process's live threads whose names contain the given text. Unlike readUsage, it
+// resolves intervals below 10 ms. It requires Linux.
+func threadCPU(pid int, name string) (total time.Duration, err error) {
+	threads, err := procfs.AllThreads(pid)
+	for _, thread := range threads {
+		comm, _ := thread.Comm() // These calls fail if the thread has just exited.
+		if stat, err := thread.Schedstat(); err == nil && strings.Contains(comm, name) {
+			total += time.Duration(stat.RunningNanoseconds)
+		}
+	}
+	if err == nil && total == 0 {
+		err = fmt.Errorf("no scheduler statistics for process %d", pid)
+	}
+	return total, err
 }
 
 // sample holds the counters of a run at one moment.

@@ -22,7 +22,7 @@ const (
 )
 
 // ElasticMQ starts ElasticMQ from the JAR files in the directory jars. It serves "sqs" and keeps messages in memory.
-func ElasticMQ(ctx context.Context, jars string) (*Server, error) {
+func ElasticMQ(ctx context.Context, jars string, javaFlags ...string) (*Server, error) {
 	found, _ := filepath.Glob(filepath.Join(jars, "elasticmq-server_*.jar"))
 	if len(found) != 1 {
 		return nil, fmt.Errorf("want one ElasticMQ server JAR in %s, found %d: run .ci/compare to install it", jars, len(found))
@@ -31,9 +31,11 @@ func ElasticMQ(ctx context.Context, jars string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := startListening(ctx, exec.Command("java", "-Xmx2g", "-cp", filepath.Join(jars, "*"),
+	cmd := exec.Command("java", javaFlags...)
+	cmd.Args = append(cmd.Args, "-Xmx2g", "-cp", filepath.Join(jars, "*"),
 		"-Drest-sqs.bind-hostname=127.0.0.1", fmt.Sprint("-Drest-sqs.bind-port=", ports[0]), "-Drest-stats.enabled=false",
-		"-Dnode-address.host=127.0.0.1", fmt.Sprint("-Dnode-address.port=", ports[0]), "org.elasticmq.server.Main"), "sqs", ports[0])
+		"-Dnode-address.host=127.0.0.1", fmt.Sprint("-Dnode-address.port=", ports[0]), "org.elasticmq.server.Main")
+	s, err := startListening(ctx, cmd, "sqs", ports[0])
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +52,7 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 	cmd := exec.Command("java", javaFlags...)
 	cmd.Args = append(cmd.Args, "-Dactivemq.home="+debianActiveMQHome, "-Dactivemq.base="+dir,
 		"-jar", debianActiveMQHome+"/bin/activemq.jar", "start",
-		fmt.Sprintf("broker:(tcp://127.0.0.1:%d,stomp://127.0.0.1:%d)?useJmx=false&schedulerSupport=true", ports[1], ports[0]))
+		fmt.Sprintf("broker:(tcp://127.0.0.1:%d,stomp://127.0.0.1:%d?transport.tcpNoDelay=true)?useJmx=false&schedulerSupport=true", ports[1], ports[0]))
 	cmd.Dir = dir
 	s, err := startSTOMP(ctx, cmd, ports[0]) // ActiveMQ starts its listeners in order, so OpenWire is ready before STOMP.
 	if err != nil {
@@ -97,14 +99,15 @@ func Artemis(ctx context.Context, dir, home string, flags ...string) (*Server, e
 }
 
 // NATS starts the given nats-server program with JetStream's file store in dir. It serves "mqtt", in version 3.1.1 only.
-func NATS(ctx context.Context, dir, program string) (*Server, error) {
+// Each setting is an additional line for the jetstream block of its configuration.
+func NATS(ctx context.Context, dir, program string, settings ...string) (*Server, error) {
 	ports, err := freePorts(2)
 	if err != nil {
 		return nil, err
 	}
 	file := filepath.Join(dir, "nats.conf")
-	config := fmt.Appendf(nil, "server_name: temporary\nlisten: 127.0.0.1:%d\njetstream { store_dir: %q }\nmqtt { listen: 127.0.0.1:%d }\n",
-		ports[1], dir, ports[0])
+	config := fmt.Appendf(nil, "server_name: temporary\nlisten: 127.0.0.1:%d\njetstream {\nstore_dir: %q\n%s\n}\nmqtt { listen: 127.0.0.1:%d }\n",
+		ports[1], dir, strings.Join(settings, "\n"), ports[0])
 	if err := os.WriteFile(file, config, 0o600); err != nil {
 		return nil, err
 	}
