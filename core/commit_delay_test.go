@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -252,4 +253,72 @@ func TestLazyDeletionIsCommittedAfterAnEmptiedBatch(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		expectBodies(t, n.client, "q")
 	})
+}
+
+// sendLatency returns the mean latency of the sends that load makes, with LocalCommits and the given commit time.
+func sendLatency(t *testing.T, commit, commitDelay time.Duration, load func(send func(messages int))) (mean time.Duration) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
+			o.Committer, o.CommitDelay, o.LocalCommits = &latencyCommitter{Committer: o.Committer, delay: commit}, commitDelay, true
+		}}
+		n.open()
+		defer n.close()
+		_, _, err := n.client.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard))
+		requireOK(t, err)
+		var total, sends atomic.Int64
+		load(func(messages int) {
+			began := time.Now()
+			if _, err := n.client.Publish(t.Context(), "q", make([]core.Message, messages), nil); err != nil {
+				t.Error(err)
+			}
+			total.Add(int64(time.Since(began)))
+			sends.Add(1)
+		})
+		mean = time.Duration(total.Load() / sends.Load())
+	})
+	return mean
+}
+
+func TestLocalCommitsWaitOnlyIfThatHelps(t *testing.T) {
+	const slow, fast = 2 * time.Millisecond, 500 * time.Microsecond
+	synchronous := func(clients, messages int) func(func(int)) {
+		return func(send func(int)) {
+			var wg sync.WaitGroup
+			for i := range clients {
+				wg.Go(func() {
+					for range 30 {
+						time.Sleep(time.Duration(i+1) * 10 * time.Microsecond)
+						send(messages)
+					}
+				})
+			}
+			wg.Wait()
+		}
+	}
+	scheduled := func(send func(int)) {
+		var wg sync.WaitGroup
+		for range 4000 { // long enough for the waits to become rare
+			time.Sleep(190 * time.Microsecond)
+			wg.Go(func() { send(1) })
+		}
+		wg.Wait()
+	}
+	for _, c := range []struct {
+		name     string
+		commit   time.Duration
+		load     func(func(int))
+		min, max float64 // latency in fake time, relative to that without CommitDelay
+	}{
+		{"one client", slow, synchronous(1, 1), 1, 1},
+		{"two clients", slow, synchronous(2, 1), 0.5, 0.65},
+		{"32 clients", slow, synchronous(32, 1), 0.5, 0.65},
+		{"fast disk", fast, synchronous(2, 1), 1, 1},
+		{"many messages in flight", slow, synchronous(3, 100), 0.95, 1.05},
+		{"fixed rate", slow, scheduled, 0.95, 1.05},
+	} {
+		with, without := sendLatency(t, c.commit, time.Second, c.load), sendLatency(t, c.commit, 0, c.load)
+		if ratio := float64(with) / float64(without); ratio < c.min || ratio > c.max {
+			t.Errorf("%s: a send takes %v with CommitDelay and %v without, want a ratio of %v to %v", c.name, with, without, c.min, c.max)
+		}
+	}
 }

@@ -231,7 +231,10 @@ func (n *Node) serve() {
 }
 
 func (n *Node) startStandalone(boot core.Boot) error {
-	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall})
+	t, err := n.openTerm(n.ctx, core.Options{
+		Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall,
+		LocalCommits: true, CommitDelay: 20 * time.Millisecond, // a wait is also limited to the duration of a commit
+	})
 	if err != nil {
 		return err
 	}
