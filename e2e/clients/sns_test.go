@@ -18,14 +18,14 @@ import (
 const allowLoopback = "--set=sns.allowed_endpoints=127.0.0.1"
 
 // withAndWithoutAccessKey runs a test against a broker that ignores signatures, and against one that verifies them.
-func withAndWithoutAccessKey(t *testing.T, test func(*testing.T, *harness.Node)) {
+func withAndWithoutAccessKey(t *testing.T, test func(*testing.T, *harness.Node), args ...string) {
 	if os.Getenv(entryShardVariable) == "0" {
 		t.Skip("a queue can subscribe to a topic only if it has a partition on shard 0")
 	}
 	for name, start := range map[string]func(*testing.T, ...string) *harness.Node{"open": startBroker, "signed": startWithAccessKey} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test(t, start(t, allowLoopback))
+			test(t, start(t, append([]string{allowLoopback}, args...)...))
 		})
 	}
 }
@@ -41,7 +41,7 @@ func TestSNSBoto3(t *testing.T) {
 	})
 }
 
-// TestSNSJavaScriptSDK tests SNS with @aws-sdk/client-sns, and verifies the signatures that an HTTP endpoint receives.
+// TestSNSJavaScriptSDK tests SNS with @aws-sdk/client-sns, and verifies the signatures that a queue and an HTTP endpoint receive.
 func TestSNSJavaScriptSDK(t *testing.T) {
 	tier.AcrossShards(t)
 	tier.Slow(t)
@@ -49,7 +49,7 @@ func TestSNSJavaScriptSDK(t *testing.T) {
 	harness.NeedPackage(t, "@aws-sdk/client-sns")
 	withAndWithoutAccessKey(t, func(t *testing.T, n *harness.Node) {
 		harness.RunScript(t, n, node, filepath.Join("testdata", "js", "client_sns.mjs"))
-	})
+	}, "--set=sns.sign_queue_envelopes=true")
 }
 
 // TestSpringCloudAWS runs a Spring Boot application that publishes to a topic, and receives from a queue and over HTTP.

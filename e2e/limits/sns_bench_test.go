@@ -16,7 +16,8 @@ import (
 
 // BenchmarkSNSFanOut compares the broker's CPU time for sending 1 KiB to 10 queues in three ways: through topic bindings,
 // through raw SNS subscriptions, and through SNS subscriptions with envelopes. Each iteration publishes 2,000 messages in
-// each way, each to a broker of its own, so that no way pays for another's compactions. The target for raw/binding is 1.3.
+// each way, each to a broker of its own, so that no way pays for another's compactions. The target for raw/binding is 1.3,
+// and that for envelope/raw is 2.
 //
 //	go test -run '^$' -bench SNSFanOut -benchtime 15x ./e2e/limits
 func BenchmarkSNSFanOut(b *testing.B) {
@@ -52,6 +53,7 @@ func BenchmarkSNSFanOut(b *testing.B) {
 			b.ReportMetric(cpu[way]/cpu["binding"], way+"/binding")
 		}
 	}
+	b.ReportMetric(cpu["envelope"]/cpu["raw"], "envelope/raw")
 	b.ReportMetric(0, "ns/op")
 }
 

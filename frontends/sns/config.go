@@ -15,10 +15,11 @@ import (
 
 // Config is the "sns" configuration section.
 type Config struct {
-	Enabled          bool     `yaml:"enabled" doc:"Serve the SNS API on the SQS listener. If false, stored subscriptions are kept, but get no messages."`
-	AllowedEndpoints []string `yaml:"allowed_endpoints" reload:"true" doc:"Hosts that HTTP and HTTPS subscriptions may call: a name, *.DOMAIN or an IP address, each with an optional :PORT; a network such as 10.0.0.0/8; or * for any public address. Development mode also allows loopback and private addresses."`
-	CAFile           string   `yaml:"ca_file" doc:"PEM file with the CA certificates to trust for HTTPS endpoints instead of the system's."`
-	Topics           []Topic  `yaml:"topics" reload:"true" doc:"Topics to create or update at startup and on reload. A topic that is removed from this list is kept."`
+	Enabled            bool     `yaml:"enabled" doc:"Serve the SNS API on the SQS listener. If false, stored subscriptions are kept, but get no messages."`
+	AllowedEndpoints   []string `yaml:"allowed_endpoints" reload:"true" doc:"Hosts that HTTP and HTTPS subscriptions may call: a name, *.DOMAIN or an IP address, each with an optional :PORT; a network such as 10.0.0.0/8; or * for any public address. Development mode also allows loopback and private addresses."`
+	CAFile             string   `yaml:"ca_file" doc:"PEM file with the CA certificates to trust for HTTPS endpoints instead of the system's."`
+	SignQueueEnvelopes bool     `yaml:"sign_queue_envelopes" reload:"true" doc:"Sign the envelopes for queues, which takes far more processor time than the rest of a publish. If false, their Signature is a placeholder. Envelopes for HTTP and HTTPS endpoints are always signed."`
+	Topics             []Topic  `yaml:"topics" reload:"true" doc:"Topics to create or update at startup and on reload. A topic that is removed from this list is kept."`
 }
 
 // Topic is a declared topic.

@@ -34,6 +34,8 @@ const (
 const (
 	signatureWork    = 200 // see core.Copy.Work
 	maxRawAttributes = 10  // of a message that is published through SNS and delivered raw to a queue, as on AWS
+	// noSignature is the Signature of an unsigned envelope: "unsigned" in base64. Parsers require the field, and some decode it.
+	noSignature = "dW5zaWduZWQ="
 	// encodingAttribute marks an envelope whose Message is in base64, because another protocol published a binary body.
 	encodingAttribute = "LeaseMQ.BodyEncoding"
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
@@ -52,13 +54,17 @@ type notification struct {
 
 // variant is the message as the subscriptions of one or more protocols see it. Its fields are made on demand.
 type variant struct {
-	protocol string // empty for the default text
-	text     []byte
-	document *filter.Document
-	parsed   bool // document is valid
-	raw      *core.Message
-	// envelope lacks the fields that depend on the subscription, which belong at the offset urlsAt.
-	envelope   *core.Message
+	protocol         string // empty for the default text
+	text             []byte
+	document         *filter.Document
+	parsed           bool // document is valid
+	raw              *core.Message
+	signed, unsigned sharedEnvelope
+}
+
+// sharedEnvelope is an envelope without the fields that depend on the subscription, which belong at the offset urlsAt.
+type sharedEnvelope struct {
+	message    *core.Message
 	urlsAt     int
 	sequenceAt int
 }
@@ -99,7 +105,7 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 		c.Message = n.bare(v)
 		c.Undeliverable = sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes
 	} else {
-		c = n.envelope(sub, v, s.signer.Load())
+		c = n.envelope(sub, v, s.signer.Load(), sub.isHTTP() || s.signForQueues.Load())
 	}
 	if sub.isHTTP() {
 		c.Message = new(withHeaders(*c.Message, typeNotification, o.Message.ID, sub.raw))
@@ -141,26 +147,29 @@ func (n *notification) bare(v *variant) *core.Message {
 	return v.raw
 }
 
-// envelope returns the copy whose body is the JSON envelope for a subscription.
-func (n *notification) envelope(sub *subscription, v *variant, key *signer) (c core.Copy) {
-	signed := !isFIFO(sub.Topic)
-	if v.envelope == nil {
-		n.prepare(v, sub.topic.settings.Load(), key)
-		if signed {
-			c.Work = signatureWork
+// envelope returns the copy whose body is the JSON envelope for a subscription. The envelopes of a FIFO topic have no
+// signature fields, regardless of sign.
+func (n *notification) envelope(sub *subscription, v *variant, key *signer, sign bool) (c core.Copy) {
+	standard, e := !isFIFO(sub.Topic), &v.unsigned
+	if sign && standard {
+		e = &v.signed
+		if e.message == nil {
+			*e, c.Work = n.prepare(v, sub.topic.settings.Load(), key), signatureWork
 		}
+	} else if e.message == nil {
+		*e = n.prepare(v, sub.topic.settings.Load(), nil)
 	}
 	urls := make([]byte, 0, 2*len(sub.URLBase)+len(sub.arn)+160)
-	if signed {
+	if standard {
 		urls = appendField(urls, "SigningCertURL", sub.URLBase+key.path)
 	}
 	urls = appendField(urls, "UnsubscribeURL", sub.URLBase+"/?Action=Unsubscribe&SubscriptionArn="+sub.arn)
-	c.Message, c.SequenceAt, c.Insertion = v.envelope, v.sequenceAt, message.Insertion{At: v.urlsAt, Text: urls}
+	c.Message, c.SequenceAt, c.Insertion = e.message, e.sequenceAt, message.Insertion{At: e.urlsAt, Text: urls}
 	return c
 }
 
-// prepare makes the parts of the envelope that are the same for all subscriptions, including the signature.
-func (n *notification) prepare(v *variant, t *topicSettings, key *signer) {
+// prepare makes the parts of the envelope that are the same for all subscriptions. It signs them unless key is nil.
+func (n *notification) prepare(v *variant, t *topicSettings, key *signer) (e sharedEnvelope) {
 	text, attributes := string(v.text), n.attributes
 	if !utf8.Valid(v.text) || awswire.HasNonCharacter(v.text) {
 		text = base64.StdEncoding.EncodeToString(v.text)
@@ -174,22 +183,23 @@ func (n *notification) prepare(v *variant, t *topicSettings, key *signer) {
 	var body []byte
 	if isFIFO(t.Name) {
 		body = appendField(appendFields(fields), "SequenceNumber", strings.Repeat("0", core.SequenceDigits))
-		v.sequenceAt = len(body) - len(`"`) - core.SequenceDigits
+		e.sequenceAt = len(body) - len(`"`) - core.SequenceDigits
 	} else {
 		body = key.signed(fields, t)
 	}
-	v.urlsAt = len(body)
+	e.urlsAt = len(body)
 	if len(attributes) > 0 {
 		body = appendAttributes(append(body, `,"MessageAttributes":{`...), attributes)
 	}
 	m := n.Message
-	v.envelope = &core.Message{
+	e.message = &core.Message{
 		Body: append(body, '}'), Origin: core.OriginSQS, Topic: m.Topic, Group: m.Group, DedupID: m.DedupID,
 		Priority: m.Priority, Delay: m.Delay, TTL: m.TTL, ExpiresAt: m.ExpiresAt,
 	}
 	if i := slices.IndexFunc(m.Attributes, func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }); i >= 0 {
-		v.envelope.Attributes = m.Attributes[i : i+1 : i+1]
+		e.message.Attributes = m.Attributes[i : i+1 : i+1]
 	}
+	return e
 }
 
 // appendAttributes appends the members and the end of the envelope's MessageAttributes.
@@ -212,7 +222,12 @@ func appendAttributes(b []byte, attributes []core.Attribute) []byte {
 }
 
 // appendFields starts a JSON object with string members.
-func appendFields(fields [][2]string) (b []byte) {
+func appendFields(fields [][2]string) []byte {
+	size := len("}")
+	for _, f := range fields {
+		size += len(`,"":""`) + len(f[0]) + len(f[1])
+	}
+	b := make([]byte, 0, size)
 	for _, f := range fields {
 		b = appendField(b, f[0], f[1])
 	}
@@ -306,11 +321,14 @@ func (s *service) createKey() error {
 	return err
 }
 
-// signed starts a JSON object with the given fields and their signature.
+// signed starts a JSON object with the given fields and their signature, which is noSignature if s is nil.
 func (s *signer) signed(fields [][2]string, t *topicSettings) []byte {
 	version, algorithm := "1", crypto.SHA1
 	if t.Attributes[attrSignatureVersion] == "2" {
 		version, algorithm = "2", crypto.SHA256
+	}
+	if s == nil {
+		return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", noSignature}))
 	}
 	h := algorithm.New()
 	for _, f := range slices.SortedFunc(slices.Values(fields), func(a, b [2]string) int { return strings.Compare(a[0], b[0]) }) {

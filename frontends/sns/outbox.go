@@ -25,11 +25,7 @@ import (
 
 const (
 	requestTimeout = 15 * time.Second // as on AWS
-	maxRequests    = 8                // in progress for one subscription
-	// inFlightBytes limits the memory of all requests in progress. Each user has a share of it.
-	inFlightBytes = 16 << 20
-	requestBytes  = 32 << 10 // memory of a request, apart from its message
-	outboxBytes   = 16 << 10 // memory of an idle outbox: its goroutine and its queue
+	outboxBytes    = 16 << 10         // memory of an idle outbox: its goroutine and its queue
 	// deadLetterRetry is the wait before another attempt if the dead-letter queue cannot take a message now.
 	deadLetterRetry = 10 * time.Second
 )
@@ -46,6 +42,7 @@ const (
 type outbox struct {
 	subscription atomic.Pointer[subscription]
 	stop         context.CancelFunc // nil until the outbox is started; guarded by service.mu
+	window       *window            // set when the outbox is started
 
 	delivered, failed atomic.Int64
 	lastError         atomic.Pointer[deliveryError]
@@ -97,44 +94,37 @@ func (r *outboxRunner) start(o *outbox) {
 	if r != nil && o.stop == nil {
 		var ctx context.Context
 		ctx, o.stop = context.WithCancel(r.ctx)
+		o.window = newWindow(&r.inFlight)
 		r.group.Go(func() { r.run(ctx, o) })
 	}
 }
 
 func (r *outboxRunner) run(ctx context.Context, o *outbox) {
-	owner, slots := r.broker.NewOwner(), make(chan struct{}, maxRequests)
+	owner := r.broker.NewOwner()
 	var requests sync.WaitGroup
 	defer func() {
 		requests.Wait()
 		_ = r.broker.ReleaseOwner(owner, nil) // after an error, the engine has stopped and the leases have ended
 	}()
 	for ctx.Err() == nil {
-		slots <- struct{}{} // a request that is in progress ends with ctx
-		payer, granted := budget.Payer{User: o.subscription.Load().userName()}, 0
+		var held reservation
 		// Charge the message before it is read, because many outboxes can be reading at the same time.
-		grant := func(size int64) bool {
-			if r.inFlight.Room(payer) <= 0 {
-				return false
-			}
-			n := requestBytes + cmp.Or(int(size), defaultMaxBytes)
-			r.inFlight.Add(payer, n-granted)
-			granted = n
-			return true
+		grant := func(size int64) (ok bool) {
+			o.window.release(held)
+			held, ok = o.window.reserve(budget.Payer{User: o.subscription.Load().userName()}, cmp.Or(int(size), maxMaxBytes))
+			return ok
 		}
 		got, err := r.broker.Receive(ctx, o.subscription.Load().queue, core.ReceiveOptions{Owner: owner, Wait: time.Minute, Grant: grant}, nil)
 		if len(got) == 0 || err != nil {
-			r.inFlight.Add(payer, -granted)
-			<-slots
+			o.window.release(held)
 			r.pause(ctx, o, err)
 			continue
 		}
-		sub, size := o.subscription.Load(), requestBytes+got[0].SizeBytes()
+		sub := o.subscription.Load()
 		policy := sub.topic.settings.Load().delivery.apply(sub.delivery)
-		r.inFlight.Add(payer, size-granted)
 		requests.Go(func() {
 			r.deliver(ctx, sub, &policy, &got[0])
-			r.inFlight.Add(payer, -size)
-			<-slots
+			o.window.release(held)
 		})
 		if policy.Throttle != nil {
 			wait.For(ctx.Done(), time.Second/time.Duration(policy.Throttle.PerSecond))
@@ -142,7 +132,7 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 	}
 }
 
-// pause waits after a receive that returned no message. The error is context.Canceled if memory is short.
+// pause waits after a receive that returned no message. The error is context.Canceled if the window has refused one.
 func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 	if errors.Is(err, core.ErrNoQueue) {
 		r.mu.Lock()
@@ -151,7 +141,15 @@ func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 		}
 		r.mu.Unlock()
 	}
-	wait.For(ctx.Done(), 200*time.Millisecond)
+	var freed <-chan struct{}
+	if errors.Is(err, context.Canceled) {
+		freed = o.window.freed
+	}
+	select {
+	case <-ctx.Done():
+	case <-freed:
+	case <-time.After(200 * time.Millisecond):
+	}
 }
 
 // deliver makes one attempt, and settles the message according to its outcome.
@@ -188,7 +186,10 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 	retry, failures := true, int(d.State.Failures)
 	if failures <= policy.Retry.Retries {
 		var err error
-		switch retry, err = r.post(ctx, sub, policy, d); {
+		began := time.Now()
+		retry, err = r.post(ctx, sub, policy, d)
+		sub.outbox.window.observe(err == nil, time.Since(began) >= requestTimeout)
+		switch {
 		case err == nil:
 			if len(d.Topic) > 0 { // not a confirmation
 				sub.outbox.delivered.Add(1)

@@ -370,3 +370,30 @@ func TestUsersDoNotShareAnHTTPSubscription(t *testing.T) {
 		}
 	})
 }
+
+func TestQueueEnvelopesAreSignedOnlyOnRequest(t *testing.T) {
+	e := new(endpoint)
+	server := httptest.NewServer(e)
+	t.Cleanup(server.Close)
+	b := (&broker{ownKey: true, config: Config{AllowedEndpoints: []string{"127.0.0.1"}}}).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "before")
+	b.call("Subscribe", topic, "Protocol=http", "Endpoint="+server.URL)
+	b.expect(b.visit(e.next(b).SubscribeURL), "200")
+	b.subscribe(topic, "after")
+	for _, sign := range []bool{false, true} {
+		b.config.SignQueueEnvelopes = sign
+		b.reload()
+		b.call("Publish", topic, "Message=m")
+		want := e.next(b).envelope
+		b.ok(b.verify(want))
+		if !sign {
+			want.Signature = noSignature
+		}
+		for _, queue := range []string{"before", "after"} {
+			got := b.envelope(queue)
+			want.UnsubscribeURL = got.UnsubscribeURL
+			b.equal("envelope in "+queue, got, want)
+		}
+	}
+}

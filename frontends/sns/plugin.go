@@ -35,9 +35,10 @@ type Plugin struct {
 	client   atomic.Pointer[http.Client]
 	attempts *prometheus.CounterVec
 
-	declared atomic.Pointer[[]Topic]
-	sweepNow chan struct{}           // see requestSweep
-	running  atomic.Pointer[service] // nil unless this node is the primary of shard 0
+	signForQueues atomic.Bool // Config.SignQueueEnvelopes
+	declared      atomic.Pointer[[]Topic]
+	sweepNow      chan struct{}           // see requestSweep
+	running       atomic.Pointer[service] // nil unless this node is the primary of shard 0
 
 	denyWarning, placeholderWarning, deliveryWarning loglimit.Limiter
 }
@@ -116,6 +117,7 @@ func (p *Plugin) Reload(config any) error {
 	if old := p.client.Swap(p.newClient()); old != nil {
 		old.CloseIdleConnections()
 	}
+	p.signForQueues.Store(c.SignQueueEnvelopes)
 	p.declared.Store(new(c.Topics))
 	p.requestSweep()
 	return nil
@@ -126,7 +128,7 @@ func (p *Plugin) newClient() *http.Client {
 		// The transport uses no proxy, because the address that it dials must be the one that was checked.
 		Transport: &http.Transport{
 			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: p.roots}, DisableCompression: true,
-			MaxIdleConns: 128, MaxIdleConnsPerHost: maxRequests, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+			MaxIdleConns: 2 * maxWindow, MaxIdleConnsPerHost: maxWindow, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       requestTimeout,

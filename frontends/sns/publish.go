@@ -115,14 +115,14 @@ func publishBatch(r *request) error {
 	if size > s.maxBytes {
 		return fail(http.StatusBadRequest, "BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
 	}
-	if err := r.send(s, slices.Clone(entries)); err != nil {
+	if err := r.sendBatch(s, entries); err != nil {
 		return err
 	}
 	var failed awswire.XML
 	r.result.Open("Successful")
 	for _, e := range entries {
 		if e.failure != nil {
-			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", "true")
+			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", fmt.Sprint(e.failure.status < 500))
 			continue
 		}
 		r.result.Open("member")
@@ -155,6 +155,27 @@ func checkBatch(items []params) error {
 			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request contains an impermissible character: %s", id)
 		case slices.ContainsFunc(items[:i], func(other params) bool { return other["Id"] == id }):
 			return refuse("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+		}
+	}
+	return nil
+}
+
+// sendBatch is like send, but publishes the entries one at a time if their copies do not fit in one commit. After an error,
+// the remaining entries fail too, which keeps the order of a FIFO topic.
+func (r *request) sendBatch(t *topicSettings, entries []*entry) error {
+	err := r.send(t, slices.Clone(entries))
+	if !errors.Is(err, core.ErrTooLarge) || len(entries) == 1 {
+		return err
+	}
+	err = nil
+	for i, e := range entries {
+		if err == nil && e.failure == nil {
+			err = r.send(t, []*entry{e})
+		}
+		if err != nil && i == 0 {
+			return err
+		} else if err != nil && e.failure == nil {
+			e.failure = cmp.Or(asFailure(err), &failure{http.StatusServiceUnavailable, "ServiceUnavailable", err.Error()})
 		}
 	}
 	return nil

@@ -131,6 +131,19 @@ func (rejectBad) BeforePublish(_ context.Context, _ core.Principal, _ *core.Targ
 	return nil
 }
 
+func TestBatchWithTooManyCopiesForOneCommitIsSplit(t *testing.T) {
+	b := (&broker{commitBytes: 32 << 10}).start(t)
+	topic := b.topic("t")
+	for i := range 20 {
+		b.subscribe(topic, fmt.Sprint("q", i))
+	}
+	must(b.client.Configure(t.Context(), "q0", func(c *settings.QueueConfig) error { c.MaxMessages = 18; return nil }))
+	parameters := batch(topic, strings.Split("abcdefghij", "")...)
+	b.equal("published entries", len(b.call("PublishBatch", parameters...).all("MessageId")), 10)
+	b.equal("SenderFault of the entries for a full queue", b.try("PublishBatch", parameters...).all("SenderFault"), "[false false]")
+	b.equal("copies", len(b.drain("q19")), 18)
+}
+
 func TestRejectedBatchEntryFailsAlone(t *testing.T) {
 	b := (&broker{hooks: []core.Interceptor{rejectBad{}}}).start(t)
 	topic := b.topic("t")

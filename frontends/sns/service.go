@@ -53,8 +53,8 @@ type service struct {
 	broker   *core.Client
 	topics   sync.Map // name to *topic; Publish reads it without the lock
 	signer   atomic.Pointer[signer]
-	inFlight budget.Counter // memory of the HTTP requests in progress
-	turns    budget.Turns   // lets one request of each user wait for mu, so that a user cannot queue up ahead of the others
+	inFlight requestMemory
+	turns    budget.Turns // lets one request of each user wait for mu, so that a user cannot queue up ahead of the others
 
 	mu            sync.Mutex
 	names         []string                 // of all topics, sorted
@@ -107,7 +107,7 @@ func (s *service) newID() string {
 
 func openService(p *Plugin, broker *core.Client) (*service, error) {
 	s := &service{Plugin: p, broker: broker, subscriptions: make(map[string]*subscription)}
-	s.inFlight.Capacity = inFlightBytes
+	s.inFlight.init(p.host.Memory)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	err := load(broker, keyRecord, func(r keyPair) error {

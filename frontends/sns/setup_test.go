@@ -53,13 +53,14 @@ var sharedKey = sync.OnceValue(func() keyPair {
 // broker runs the SNS plugin and the SQS listener on a store that survives a restart. Set the first group of fields before
 // start.
 type broker struct {
-	config    Config
-	dev       bool
-	disabled  bool
-	ownKey    bool              // the plugin generates its signing key
-	users     []string          // if set, requests are signed, by default as the first user
-	endpoints http.RoundTripper // replaces the network. There is no listener then, so that fake time works.
-	hooks     []core.Interceptor
+	config      Config
+	dev         bool
+	disabled    bool
+	ownKey      bool              // the plugin generates its signing key
+	users       []string          // if set, requests are signed, by default as the first user
+	endpoints   http.RoundTripper // replaces the network. There is no listener then, so that fake time works.
+	hooks       []core.Interceptor
+	commitBytes int64 // core.Options.CommitBytes
 
 	t      testing.TB
 	fs     vfs.FS
@@ -101,6 +102,7 @@ func (b *broker) start(t testing.TB) *broker {
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: b.fs, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	b.ok(err)
 	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Access: b.acl.Load, Quotas: b.quotas.Load, Interceptors: b.hooks}
+	o.CommitBytes = b.commitBytes
 	if !b.disabled {
 		b.ok(b.plugin.Init(host))
 		frontendtest.WithPlugins(b.plugin)(&o)

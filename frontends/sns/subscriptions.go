@@ -276,7 +276,7 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 	r.awaitConfirmation(statePending)
 	if r.isHTTP() {
 		// Repeated requests must not fill the disk with messages for an endpoint that does not take them.
-		if waiting, _ := s.broker.Stats(ctx, outboxQueues+r.ID); waiting.Messages < maxRequests {
+		if waiting, _ := s.broker.Stats(ctx, outboxQueues+r.ID); waiting.Messages < minWindow {
 			return s.saveSubscription(ctx, c, *r, typeSubscribe)
 		}
 	}
