@@ -121,7 +121,7 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		return nil
 	})
 	if st.Messages > 0 {
-		visitHeads(e.store, qid, &st, math.MaxUint64, func(t lanes.Times) bool {
+		visitHeads(e.store, qid, &st, sweepLanes, math.MaxUint64, func(t lanes.Times) bool {
 			f.NextExpiry = clock.Earliest(f.NextExpiry, e.clock.ToClient(expiry.At(t)))
 			return true
 		})

@@ -14,7 +14,7 @@ import (
 
 // PageOutLocked starts to drop the queue's idle message groups from memory, in the background.
 func (q *queue) PageOutLocked() {
-	run := q.pagerLocked().PageOut(q)
+	run := q.pagerLocked().PageOutTask(q)
 	q.goLocked(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -156,6 +156,9 @@ func (e *Engine) oldestBounds(q *queue, qid QID, st *record.QueueState) (bounds 
 // laneStarts returns a position at or before the first message of up to limit of a queue's groups or priorities. If the groups are
 // indexed, they are the oldest ones, plus the one whose TTL ends first.
 func laneStarts(store Store, qid QID, st *record.QueueState, limit int) (starts []Ref, err error) {
+	if limit == 0 {
+		return nil, nil
+	}
 	if st.IndexFrom == 0 {
 		err = store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
 			start := Ref{Place: p}

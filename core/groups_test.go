@@ -210,6 +210,33 @@ func TestQuietGroupGetsItsTurnAmongPagedGroups(t *testing.T) {
 	})
 }
 
+func TestRequeuedGroupsDoNotStarvePagedOnes(t *testing.T) {
+	withPagedGroups(t, settings.QueueConfig{}, func(n *groupNode) {
+		const groups = 1000
+		n.send(core.Message{}, 0, groups)
+		seen := map[core.Seq]bool{}
+		for deliveries := 0; len(seen) < groups; deliveries++ {
+			got, err := n.client.Receive(n.Context(), "q", core.ReceiveOptions{Visibility: core.Immediately}, nil)
+			if err != nil || len(got) == 0 || deliveries > 4*groups {
+				n.Fatalf("%d deliveries have reached %d groups: %v", deliveries, len(seen), err)
+			}
+			seen[got[0].Seq] = true
+		}
+	})
+}
+
+func TestDropOldestSparesNewGroupsInMemory(t *testing.T) {
+	withPagedGroups(t, settings.QueueConfig{MaxMessages: 500, Overflow: settings.OverflowDropOldest}, func(n *groupNode) {
+		n.send(core.Message{}, 0, 500)
+		got, err := n.client.Receive(n.Context(), "q", core.ReceiveOptions{Selector: parse(t, "n = 499"), Visibility: core.Immediately}, nil)
+		if err != nil || len(got) != 1 {
+			n.Fatalf("received %d messages: %v", len(got), err)
+		}
+		n.send(core.Message{}, 500, 700)
+		n.wantSequence(n.consume("q", core.ReceiveOptions{Selector: parse(t, "n >= 0")}, 500), 200, 1)
+	})
+}
+
 func TestDelayedGroupsStayOnDisk(t *testing.T) {
 	for _, text := range []string{"", "n >= 0"} {
 		withPagedGroups(t, settings.QueueConfig{Kind: settings.KindFIFO, Delay: time.Minute}, func(n *groupNode) {

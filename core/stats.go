@@ -167,7 +167,11 @@ func (e *Engine) OldestAt(name string) int64 {
 // in memory.
 func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 	var oldest int64
-	complete := visitHeads(e.store, qid, &st, math.MaxUint64, func(t lanes.Times) bool {
+	limit := sweepLanes
+	if st.IndexFrom != 0 {
+		limit = 0 // oldestInGroups skips the deleted start of the index
+	}
+	complete := visitHeads(e.store, qid, &st, limit, math.MaxUint64, func(t lanes.Times) bool {
 		oldest = clock.Earliest(oldest, t.EnqueuedAt)
 		return true
 	})
@@ -188,8 +192,8 @@ func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 // message is visited only if it is due before dueBefore.
 //
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
-// sweepLanes lanes.
-func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, visit func(lanes.Times) bool) (complete bool) {
+// limit lanes.
+func visitHeads(store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times) bool) (complete bool) {
 	more, complete := true, true
 	first := func(p Place, rec []byte) bool {
 		more = message.CheckRecord(rec) != nil || visit(lanes.TimesOf(rec, p))
@@ -208,7 +212,7 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 			return first(Place{Kind: PlaceDelayed, N: due}, rec)
 		}))
 	}
-	others, err := laneStarts(store, qid, st, sweepLanes)
+	others, err := laneStarts(store, qid, st, limit)
 	note(err)
 	starts = append(starts, others...)
 	for i := 0; i < len(starts) && more; i++ {
@@ -216,7 +220,7 @@ func visitHeads(store Store, qid QID, st *record.QueueState, dueBefore uint64, v
 			return first(starts[i].Place, rec)
 		}))
 	}
-	return complete && more && len(starts) <= sweepLanes
+	return complete && more && len(starts) <= limit
 }
 
 // Monitoring types, documented in package meter.

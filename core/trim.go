@@ -32,7 +32,8 @@ func (q *queue) trimBatchLocked() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && freed < targetBatchBytes && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
-		c, f := q.dispatch.Next(&lanes.Search{Now: now})
+		// If groups are paged out, round-robin would start with the active ones, which are often the newest.
+		c, f := q.dispatch.Next(&lanes.Search{Now: now, Ordered: q.lanes.IndexFrom() != 0})
 		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&reader, &c, nil) == nil {
 			continue
 		}

@@ -31,7 +31,7 @@ type Budget struct {
 	// MaxLanes is the number of lanes above which a queue pages out its idle message groups.
 	MaxLanes     atomic.Int64
 	lanes        atomic.Int64 // group and priority lanes of all queues
-	maxNodeLanes int64        // see shortOfLanes
+	maxNodeLanes int64        // see overSoftLimit
 
 	groups budget.Counter // counts message groups and selector cursors
 	leases budget.Counter // counts the leases that no session holds
@@ -60,16 +60,16 @@ const (
 	minLanes        = 16 // applies to unused queues, and while the node is short of lanes; exceeds the number of priorities
 )
 
-// shortOfLanes reports whether the lanes of all queues fill half of their budget. The rest is for selectors, and for groups with
+// overSoftLimit reports whether the lanes of all queues fill half of their budget. The rest is for selectors, and for groups with
 // messages in flight.
-func (m *Budget) shortOfLanes() bool { return m.lanes.Load() > m.maxNodeLanes }
+func (m *Budget) overSoftLimit() bool { return m.lanes.Load() > m.maxNodeLanes }
 
-// outOfLanes reports whether the lanes have kept growing after shortOfLanes became true.
-func (m *Budget) outOfLanes() bool { return m.lanes.Load() > m.maxNodeLanes+m.maxNodeLanes/4 }
+// overHardLimit reports whether the lanes have kept growing after overSoftLimit became true.
+func (m *Budget) overHardLimit() bool { return m.lanes.Load() > m.maxNodeLanes+m.maxNodeLanes/4 }
 
 // laneLimit returns the number of lanes above which a queue now pages out its idle groups.
 func (m *Budget) laneLimit() int {
-	if m.shortOfLanes() {
+	if m.overSoftLimit() {
 		return min(minLanes, int(m.MaxLanes.Load()))
 	}
 	return int(m.MaxLanes.Load())

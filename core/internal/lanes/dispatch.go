@@ -98,7 +98,7 @@ func (dp *Dispatcher) EnsureLane(p change.Place, ls record.Lane, fresh bool) *La
 	dp.lanes.ByPlace[p] = l
 	dp.lanes.countGroups(len(dp.lanes.ByPlace))
 	dp.restoreHolder(l)
-	if dp.lanes.crowded() {
+	if dp.lanes.overLaneLimit() {
 		dp.lanes.requestPageOut()
 	}
 	return l
@@ -197,7 +197,7 @@ func (dp *Dispatcher) Take(c *Candidate) {
 		c.Lane.round, c.Lane.awaitsTurn = g.round, false
 	}
 	if c.cl != nil {
-		c.cl.setReadAhead(false)
+		c.cl.setPinned(false)
 	}
 	if dp.stalled {
 		dp.stalled, dp.Waiters.Wakeups.Skipped = false, true
@@ -337,8 +337,8 @@ func (dp *Dispatcher) removeLane(l *Lane) {
 	dp.rememberHolder(l)
 	if g := ls.paged; g != nil {
 		g.kept = min(g.kept, len(ls.ByPlace))
-		if g.departed != nil {
-			g.departed[l.Place.N] = l.Head
+		if g.removedDuringRead != nil {
+			g.removedDuringRead[l.Place.N] = l.Head
 		}
 	}
 }

@@ -80,6 +80,8 @@ type Lane struct {
 	Deleted []change.Seq // messages deleted during a page read; the read may still return them
 	Slot    slot         // entry in Dispatcher.order
 	Holder  *GroupHolder // sticky consumer assigned to this group
+	// lastDelayed is the group's message that Holder last received from the delayed lane, or 0.
+	lastDelayed change.Seq
 
 	batch      uint64 // see IndexInBatch
 	batchIndex int

@@ -119,7 +119,7 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 			return Candidate{}, FoundNone
 		}
 		c, f := dp.head(s, top.lane)
-		if v != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && v.readAhead > DefaultMaxLanes {
+		if v != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && v.pinnedLanes > DefaultMaxLanes {
 			// An older match may be in any group, but the cursor must deliver some before it can hold more.
 			f, postponed = foundHeld, top.lane
 		}

@@ -19,12 +19,12 @@ type pagedGroups struct {
 	// placeholder stands for those groups in the ring, in Dispatcher.order and in the selector cursors. A search that reaches it
 	// returns NeedPage. Its field Next is a lower bound on their heads, or change.MaxSeq if there are none.
 	//
-	// A cursor that is behind in the placeholder has yet to examine the groups from that position on, whether or not they
-	// have been paged in since.
+	// A cursor's position in the placeholder is a position in the index. The cursor has yet to examine the groups from there
+	// on, even those that another receive has paged in.
 	placeholder Lane
-	last        change.Seq // upper bound on the heads of the groups that the placeholder stands for
+	maxHead     change.Seq // upper bound on the heads of the groups that the placeholder stands for
 	expiresFrom int64      // lower bound on Head.ExpiresAt of those that have a TTL
-	delayedFrom change.Seq // the groups from here on wait for a FIFO queue's delay; change.MaxSeq if none is known to
+	delayedFrom change.Seq // the groups from here on wait for a FIFO queue's delay; change.MaxSeq if no such group is known
 	indexFrom   change.Seq // see record.QueueState.IndexFrom; 0 while the index is being built
 	// backlog is set while receives have yet to reach the end of the index. A send then does not keep its group in memory.
 	backlog bool
@@ -36,9 +36,9 @@ type pagedGroups struct {
 	kept     int // lanes that the last pageOutIdle left in memory
 	pagedIn  int // lanes that were paged in since indexFrom was computed
 	indexing bool
-	// departed holds the heads of the groups that have left memory during the current read of the index, whose result is
+	// removedDuringRead holds the heads of the groups that have left memory during the current read of the index, whose result is
 	// outdated for them. It is nil if there is no such read.
-	departed map[uint64]record.Head
+	removedDuringRead map[uint64]record.Head
 }
 
 func newPagedGroups() *pagedGroups {
@@ -53,7 +53,7 @@ func (ls *Set) resetPaged(st *record.QueueState) {
 	ls.paged = nil
 	if st.IndexFrom != 0 {
 		g := newPagedGroups()
-		g.indexFrom, g.placeholder.Next, g.last, g.expiresFrom, g.backlog = st.IndexFrom, st.IndexFrom, ls.DurableTail, 0, true
+		g.indexFrom, g.placeholder.Next, g.maxHead, g.expiresFrom, g.backlog = st.IndexFrom, st.IndexFrom, ls.DurableTail, 0, true
 		ls.paged = g
 	}
 }
@@ -82,11 +82,11 @@ func (ls *Set) MayBePagedOut(p change.Place) bool {
 // IsPlaceholder reports whether l stands for the groups that are paged out.
 func (ls *Set) IsPlaceholder(l *Lane) bool { return ls.paged != nil && l == &ls.paged.placeholder }
 
-// crowded reports whether it is time to page out the idle groups. If the last attempt had to keep many, their number must
+// overLaneLimit reports whether it is time to page out the idle groups. If the last attempt had to keep many, their number must
 // first grow, so that the cost per group stays constant.
-func (ls *Set) crowded() bool {
+func (ls *Set) overLaneLimit() bool {
 	limit := ls.Budget.laneLimit()
-	if ls.Budget.outOfLanes() && ls.cache.receivedAt == 0 {
+	if ls.Budget.overHardLimit() && ls.cache.receivedAt == 0 {
 		limit = 0 // a topic can add a few groups to each of thousands of queues that nobody reads
 	}
 	if g := ls.paged; g != nil {
@@ -103,14 +103,15 @@ func (ls *Set) idle(l *Lane) bool {
 // mayPageOut reports whether the lane can be dropped from memory, and is not about to be used.
 func (dp *Dispatcher) mayPageOut(l *Lane) bool {
 	ls := dp.lanes
-	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && (l.Holder == nil || ls.Budget.shortOfLanes()) && !dp.Selectors.needs(l)
+	mayUnassign := l.Holder == nil || ls.Budget.overSoftLimit() && !ls.Leases.Has(l.lastDelayed)
+	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && mayUnassign && !dp.Selectors.needs(l)
 }
 
 // pageOut drops a lane for which mayPageOut is true. The caller removes it from the ring and from the sleeping lanes, and then
 // calls schedulePlaceholder.
 func (dp *Dispatcher) pageOut(l *Lane) {
 	g, head := dp.lanes.paged, l.Head
-	g.placeholder.Next, g.last = min(g.placeholder.Next, head.Seq), max(g.last, head.Seq)
+	g.placeholder.Next, g.maxHead = min(g.placeholder.Next, head.Seq), max(g.maxHead, head.Seq)
 	if head.ExpiresAt != 0 {
 		g.expiresFrom = min(g.expiresFrom, head.ExpiresAt)
 	}
@@ -169,7 +170,7 @@ func (dp *Dispatcher) pageOutIdle() {
 			g.backlog = true
 		}
 	}
-	dp.unlist(func(l *Lane) bool { return !ls.Contains(l) && l != &g.placeholder })
+	dp.removeFromSchedule(func(l *Lane) bool { return !ls.Contains(l) && l != &g.placeholder })
 	// A map keeps the memory of its largest size.
 	kept := make(map[change.Place]*Lane, len(ls.ByPlace))
 	maps.Copy(kept, ls.ByPlace)
@@ -178,7 +179,7 @@ func (dp *Dispatcher) pageOutIdle() {
 	dp.schedulePlaceholder()
 }
 
-// removeEmptyLanes frees the lanes that were opened for a send that failed. The caller must continue with unlist.
+// removeEmptyLanes frees the lanes that were opened for a send that failed. The caller must continue with removeFromSchedule.
 func (dp *Dispatcher) removeEmptyLanes() {
 	for _, l := range dp.lanes.ByPlace {
 		if l.Count == 0 && dp.lanes.idle(l) {
@@ -187,8 +188,8 @@ func (dp *Dispatcher) removeEmptyLanes() {
 	}
 }
 
-// unlist removes the lanes for which gone is true from the ring and from the sleeping lanes.
-func (dp *Dispatcher) unlist(gone func(*Lane) bool) {
+// removeFromSchedule removes the lanes for which gone is true from the ring and from the sleeping lanes.
+func (dp *Dispatcher) removeFromSchedule(gone func(*Lane) bool) {
 	ls := dp.lanes
 	ls.Ring = slices.Clone(slices.DeleteFunc(ls.Ring, gone))
 	sleeping := ls.sleeping
@@ -233,10 +234,10 @@ func (dp *Dispatcher) Published(l *Lane, old change.Seq) {
 	dp.schedulePlaceholder()
 }
 
-// EndPagingIfSmall stops indexing new groups once the queue has few, and all of them are in memory.
-func (dp *Dispatcher) EndPagingIfSmall() {
+// StopIndexingIfSmall stops indexing new groups once the queue has few, and all of them are in memory.
+func (dp *Dispatcher) StopIndexingIfSmall() {
 	ls, g := dp.lanes, dp.lanes.paged
-	if g == nil || g.indexing || g.departed != nil || ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
+	if g == nil || g.indexing || g.removedDuringRead != nil || ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
 		return
 	}
 	for _, v := range dp.Selectors.Cursors {
@@ -245,7 +246,7 @@ func (dp *Dispatcher) EndPagingIfSmall() {
 		}
 	}
 	dp.removeEmptyLanes()
-	dp.unlist(func(l *Lane) bool { return !ls.Contains(l) })
+	dp.removeFromSchedule(func(l *Lane) bool { return !ls.Contains(l) })
 	g.placeholder.Slot.remove()
 	dp.Selectors.forgetLane(&g.placeholder)
 	ls.paged = nil
@@ -275,17 +276,17 @@ func (v *SelectorCursor) examine(l *Lane) {
 		cl.Behind, cl.pos.Seq = true, l.Head.Seq
 	}
 	v.enqueue(cl, l.Head.Seq)
-	cl.setReadAhead(true)
+	cl.setPinned(true)
 }
 
-func (cl *cursorLane) setReadAhead(on bool) {
+func (cl *cursorLane) setPinned(on bool) {
 	switch {
-	case on && !cl.readAhead:
-		cl.cursor.readAhead++
-	case !on && cl.readAhead:
-		cl.cursor.readAhead--
+	case on && !cl.pinned:
+		cl.cursor.pinnedLanes++
+	case !on && cl.pinned:
+		cl.cursor.pinnedLanes--
 	}
-	cl.readAhead = on
+	cl.pinned = on
 }
 
 // needs reports whether a cursor keeps a lane in memory, because it would have to go back in the index to find the lane's
@@ -296,7 +297,9 @@ func (ss *selectorSet) needs(l *Lane) bool {
 		if cl == nil || !cl.Slot.Listed() {
 			continue
 		}
-		if cl.Paging || cl.readAhead || l.Head.Seq < v.pagedFrom() && len(v.Lanes) <= 2*ss.lanes.Budget.laneLimit() {
+		// A new match behind an old head would make the cursor read most of the index again, so it may use more memory.
+		room := len(v.Lanes) <= 2*ss.lanes.Budget.laneLimit() || l.Count > 1 && v.hasRoom(2*v.bytes+eagerHeadroom)
+		if cl.Paging || cl.pinned || room && l.Head.Seq < v.pagedFrom() {
 			return true
 		}
 	}

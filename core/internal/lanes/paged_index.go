@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 )
 
-// indexBatch is how many heads PageOut updates each time it holds the queue's lock.
+// indexBatch is how many heads PageOutTask updates each time it holds the queue's lock.
 const indexBatch = 1024
 
 // A LaneWriter stores the lanes of a queue. Package core implements it, and documents the methods.
@@ -26,7 +26,7 @@ func (ls *Set) PageOutUnused() {
 	}
 }
 
-// requestPageOut has the queue call Pager.PageOut. New groups are indexed from now on.
+// requestPageOut has the queue call Pager.PageOutTask. New groups are indexed from now on.
 func (ls *Set) requestPageOut() {
 	if ls.paged == nil {
 		ls.paged = newPagedGroups()
@@ -37,9 +37,9 @@ func (ls *Set) requestPageOut() {
 	}
 }
 
-// PageOut returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and pages out the
+// PageOutTask returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and pages out the
 // idle groups. It must be called with the queue's lock, which it releases for reads and commits.
-func (pg *Pager) PageOut(w LaneWriter) func() error {
+func (pg *Pager) PageOutTask(w LaneWriter) func() error {
 	ls, g := pg.Lanes, pg.Lanes.paged
 	return func() error {
 		err := pg.updateIndex(g, w)
@@ -123,7 +123,7 @@ func (pg *Pager) updateHeads(batch []*Lane) (changed []*Lane, err error) {
 		if !s.idle || !ls.idle(l) || l.batch != s.batch {
 			l.Head = record.Head{Seq: s.head.Seq} // the message may have been deleted since
 		}
-		ls.paged.last = max(ls.paged.last, min(l.Head.Seq, ls.DurableTail))
+		ls.paged.maxHead = max(ls.paged.maxHead, min(l.Head.Seq, ls.DurableTail))
 		changed = append(changed, l)
 	}
 	return changed, nil

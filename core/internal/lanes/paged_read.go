@@ -125,10 +125,10 @@ func (p *groupPage) read(store change.Store, qid change.QID) error {
 func (pg *Pager) beginGroupPage() bool {
 	ls := pg.Lanes
 	switch {
-	case ls.paged.departed != nil:
+	case ls.paged.removedDuringRead != nil:
 		pg.Paged.Wait()
 		return false
-	case ls.crowded():
+	case ls.overLaneLimit():
 		pg.Dispatch.pageOutIdle()
 	case ls.paged.pagedIn > len(ls.ByPlace):
 		ls.advanceIndexFrom()
@@ -139,12 +139,12 @@ func (pg *Pager) beginGroupPage() bool {
 // readGroupPage reads p without the queue lock, and pages in its groups. It returns false if the queue was reset meanwhile.
 func (pg *Pager) readGroupPage(p *groupPage) (ok bool, _ error) {
 	ls, g, qid := pg.Lanes, pg.Lanes.paged, pg.QID
-	departed := make(map[uint64]record.Head)
-	g.departed = departed
+	removedDuringRead := make(map[uint64]record.Head)
+	g.removedDuringRead = removedDuringRead
 	pg.Paged.L.Unlock()
 	err := p.read(pg.Store, qid)
 	pg.Paged.L.Lock()
-	g.departed = nil
+	g.removedDuringRead = nil
 	pg.Paged.Broadcast()
 	if err != nil {
 		return false, fmt.Errorf("queue %q: %w", pg.Name, err)
@@ -152,14 +152,14 @@ func (pg *Pager) readGroupPage(p *groupPage) (ok bool, _ error) {
 	if ls.paged != g {
 		return false, nil
 	}
-	for group, head := range departed {
+	for group, head := range removedDuringRead {
 		if n := head.Key(p.from.Order); n != 0 && p.from.N <= n && n < p.next.N {
 			p.groups = append(p.groups, storedGroup{place: groupPlace(group)}) // the read may have missed its entry
 		}
 	}
 	for _, group := range p.groups {
 		l := ls.ByPlace[group.place]
-		if _, outdated := departed[group.place.N]; outdated {
+		if _, outdated := removedDuringRead[group.place.N]; outdated {
 			if l, err = pg.LoadLane(group.place); err != nil {
 				return false, err
 			}
@@ -185,8 +185,8 @@ func (g *pagedGroups) advance(p *groupPage) {
 		if from := int64(p.from.N); from < g.expiresFrom || from == g.expiresFrom && p.from.Group == 0 {
 			g.expiresFrom = max(g.expiresFrom, int64(next))
 		}
-	case change.Seq(p.from.N) > l.Next:
-	case change.Seq(next) > g.last:
+	case change.Seq(p.from.N) > l.Next: // older groups are still paged out
+	case change.Seq(next) > g.maxHead:
 		l.Next, g.backlog = change.MaxSeq, false
 	default:
 		l.Next = max(l.Next, change.Seq(next))
@@ -199,7 +199,7 @@ func (pg *Pager) readGroups(c *Candidate) error {
 		return nil
 	}
 	ls, g := pg.Lanes, pg.Lanes.paged
-	cfg, now, from, last := ls.Config, ls.clock.Now(), g.placeholder.Next, g.last
+	cfg, now, from, last := ls.Config, ls.clock.Now(), g.placeholder.Next, g.maxHead
 	p := groupPage{
 		end: uint64(min(last+1, g.delayedFrom)), size: min(groupsPerPage, ls.Budget.laneLimit()),
 		stop: func(head record.Head) bool { return delayEnd(cfg, head) > now },
@@ -208,9 +208,9 @@ func (pg *Pager) readGroups(c *Candidate) error {
 	switch {
 	case c.cl != nil:
 		from = c.cl.pos.Seq
-	case !roundRobin:
-	case ls.Budget.shortOfLanes() && len(ls.Ring) > DefaultMaxLanes:
-		ls.passPlaceholderTurn() // the ring is full of requeued messages, and further groups would only add to them
+	case !roundRobin: // starts with the oldest group
+	case len(ls.Ring) > DefaultMaxLanes && ls.Budget.groups.Room(ls.Usage.Payer) < 2*maxIndexEntries*groupBytes:
+		ls.passPlaceholderTurn() // requeued messages keep their groups in memory, and have used all of it
 		return nil
 	default:
 		from = ls.continueRound(&p)
@@ -229,7 +229,7 @@ func (pg *Pager) readGroups(c *Candidate) error {
 			for _, l := range p.lanes {
 				v.examine(l)
 			}
-			cl.Behind, cl.pos.Seq = next <= g.last, next
+			cl.Behind, cl.pos.Seq = next <= g.maxHead, next
 		}
 		return nil
 	}
@@ -251,13 +251,11 @@ func (ls *Set) continueRound(p *groupPage) change.Seq {
 	g := ls.paged
 	if max(g.roundNext, g.placeholder.Next) >= min(g.roundEnd, change.Seq(p.end)) {
 		g.round++
-		g.roundNext, g.roundEnd = 0, g.last+1
+		g.roundNext, g.roundEnd = 0, g.maxHead+1
 	}
 	p.end, p.skipRound = min(p.end, uint64(g.roundEnd)), g.round
 	// The lanes in the ring get a turn for every page, so a page that is as large keeps their advantage small.
-	if len(ls.Ring) <= ls.Budget.laneLimit() {
-		p.size = max(p.size, len(ls.Ring))
-	}
+	p.size = max(p.size, len(ls.Ring))
 	return max(g.roundNext, g.placeholder.Next)
 }
 
@@ -288,7 +286,7 @@ func (pg *Pager) ReadExpired(x *ExpiredGroups) (expired []*Lane, later Times, _ 
 	ls, g := pg.Lanes, pg.Lanes.paged
 	expiry, now := ls.Expiry(), ls.clock.Now()
 	p := groupPage{
-		from: x.next, end: uint64(g.last + 1), size: min(groupsPerPage, ls.Budget.laneLimit()),
+		from: x.next, end: uint64(g.maxHead + 1), size: min(groupsPerPage, ls.Budget.laneLimit()),
 		stop: func(head record.Head) bool { return !expiry.Expired(TimesOfHead(head), now) },
 	}
 	first := uint64(g.placeholder.Next)

@@ -123,9 +123,9 @@ type SelectorCursor struct {
 	order laneIndex // group and priority lanes that may have a match
 	// heads lists the FIFO lanes whose first message the cursor has yet to test. It starts as the lanes that were ready
 	// when the cursor started.
-	heads     minHeap[delayedHead]
-	Due       *cursorLane // state for the delayed lane
-	readAhead int         // number of lanes with cursorLane.readAhead
+	heads       minHeap[delayedHead]
+	Due         *cursorLane // state for the delayed lane
+	pinnedLanes int         // number of lanes with cursorLane.pinned
 }
 
 // cursorLane is the state of a selector cursor in one lane.
@@ -137,7 +137,7 @@ type cursorLane struct {
 	Behind        bool // the stored messages from pos onward still have to be tested
 	dueDuringRead bool // a delayed message became due during the page read
 	Paging        bool // a page read is in progress
-	readAhead     bool // the cursor has paged the group in, and has not taken or ruled out a match yet
+	pinned        bool // the cursor has paged the group in, and has not taken or ruled out a match yet
 	pos           Position
 
 	Ready  minHeap[match] // matching messages that may be ready for delivery
@@ -189,7 +189,7 @@ func (cl *cursorLane) remove(i int) {
 func (v *SelectorCursor) dropLane(cl *cursorLane) {
 	cl.Window.reset()
 	cl.Slot.remove()
-	cl.setReadAhead(false)
+	cl.setPinned(false)
 	delete(v.Lanes, cl.Lane)
 	v.charge(-cursorLaneBytes - positionBytes*(len(cl.Ready)+len(cl.Poison)))
 }
@@ -240,7 +240,7 @@ func (v *SelectorCursor) release() {
 		}
 	}
 	v.charge(-v.bytes)
-	v.readAhead = 0
+	v.pinnedLanes = 0
 	v.Started, v.full, v.matched, v.Lanes, v.order, v.heads, v.Due = false, false, false, nil, laneIndex{}, nil, nil
 }
 
@@ -270,7 +270,7 @@ func (v *SelectorCursor) enqueueHead(top *slot) bool {
 // cached and nothing is left to scan.
 func (v *SelectorCursor) dequeue(cl *cursorLane) {
 	cl.Slot.remove()
-	cl.setReadAhead(false)
+	cl.setPinned(false)
 	if !cl.available() && cl.headSeq == 0 {
 		v.dropLane(cl)
 	}

@@ -195,9 +195,15 @@ func (dp *Dispatcher) assignGroup(m *Candidate, c *GroupHolder) {
 	if m.Lane != nil && m.Lane.Holder == c {
 		return
 	}
-	if l := dp.lanes.ByPlace[groupPlace(m.tag.group)]; l == nil {
+	l := dp.lanes.ByPlace[groupPlace(m.tag.group)]
+	if l == nil {
 		dp.Sticky.remember(dp.lanes.Leases, idleGroup{m.tag.group, c, dp.lanes.Leases.seqOf(m)})
-	} else if l.Holder != c {
+		return
+	}
+	if m.Lane == nil {
+		l.lastDelayed = dp.lanes.Leases.seqOf(m)
+	}
+	if l.Holder != c {
 		dp.setHolder(l, c)
 	}
 }
@@ -249,7 +255,7 @@ func (g *stickyGroups) forget(k *list.Element) {
 func (dp *Dispatcher) rememberHolder(l *Lane) {
 	if c := l.Holder; c != nil {
 		dp.setHolder(l, nil)
-		dp.Sticky.remember(dp.lanes.Leases, idleGroup{group: l.Place.N, by: c})
+		dp.Sticky.remember(dp.lanes.Leases, idleGroup{group: l.Place.N, by: c, last: l.lastDelayed})
 	}
 }
 
@@ -259,7 +265,9 @@ func (dp *Dispatcher) restoreHolder(l *Lane) {
 		return
 	}
 	if k := dp.Sticky.Idle[l.Place.N]; k != nil {
-		dp.setHolder(l, k.Value.(*idleGroup).by)
+		group := k.Value.(*idleGroup)
+		l.lastDelayed = group.last
+		dp.setHolder(l, group.by)
 		dp.Sticky.forget(k)
 	}
 }
