@@ -296,7 +296,7 @@ func TestAnonymousBindingsLeaveRoomForTheOperator(t *testing.T) {
 }
 
 func TestBatchCannotMultiplyCopiesWithoutBound(t *testing.T) {
-	withUsers(t, func(o *core.Options) { o.BindingBytes = 1 << 20 }, func(t *testing.T, n *aclNode) { // 2,048 copies
+	withUsers(t, func(o *core.Options) { o.CopyBytes = 1 << 20 }, func(t *testing.T, n *aclNode) { // 2,048 copies
 		for i := range 100 {
 			n.ok(n.memoryQueue("ann", fmt.Sprint("session/a", i), core.Binding{Filter: "a/x"}, core.Binding{Filter: "news/x"}))
 		}

@@ -163,14 +163,14 @@ func (a *Account) report() {
 // OverShare reports whether the account's user holds too much memory during a shortage. That is the case if the pool is
 // above its capacity and the user holds more than an eighth of that capacity.
 func (a *Account) OverShare() bool {
-	if a == nil || a.pool.used.Load() <= a.pool.capacity {
+	if a == nil || a.pool.used.Load() <= a.pool.capacity() {
 		return false
 	}
 	u := a.user.Load()
-	return u != nil && u != &a.pool.pending && u.used.Load() > a.pool.capacity/8
+	return u != nil && u != &a.pool.pending && u.used.Load() > a.pool.capacity()/8
 }
 
-func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
+func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling() }
 
 // Throttle slows down heavy users when memory is very short. If the pool is above its hard limit (the ceiling) and
 // OverShare is true, Throttle waits for free memory, as Reserve does.

@@ -24,13 +24,54 @@ const (
 type Counter struct {
 	Capacity int    // in bytes; 0 means no limit
 	Purpose  string // names the memory in errors
-	Pool     *Pool  // counts the refusals; may be nil
+	// Pool counts the refusals, and may be nil. If it is from [NewSharedPool], the capacity is also limited to what the
+	// Counter can borrow there, and the Counter must be closed.
+	Pool *Pool
 
-	mu sync.Mutex
-	// total counts each payer with at most the largest share. A payer can exceed that by loading stored data, which must
-	// not take the shares of others.
-	total  int
-	payers map[Payer]int
+	mu     sync.Mutex
+	total  int // sum of usage.counted
+	payers map[Payer]usage
+	loan   int64
+	closed bool
+}
+
+type usage struct {
+	bytes int
+	// counted is the part of bytes that was within the largest share. A payer can exceed that by loading stored data,
+	// which must not take the shares of others.
+	counted int
+}
+
+func (c *Counter) borrows() bool { return c.Pool != nil && c.Pool.lender != nil }
+
+func (c *Counter) capacityLocked() int {
+	if !c.borrows() {
+		return c.Capacity
+	}
+	l := c.Pool.lender
+	return int(min(int64(c.Capacity), l.counterMinimum+c.loan+l.available()))
+}
+
+// resizeLoanLocked borrows enough for the current usage and a reserve. Without the reserve, a payer could exhaust the
+// other uses of the shared memory, and so take back the room that its share of this one leaves for other payers.
+func (c *Counter) resizeLoanLocked() {
+	if !c.borrows() {
+		return
+	}
+	l, total := c.Pool.lender, int64(c.total)
+	want := max(0, total+min(total/3, l.counterMinimum)-l.counterMinimum)
+	if c.closed {
+		want = 0
+	}
+	c.loan = l.resize(c.loan, want)
+}
+
+// Close returns the memory that c has borrowed. Later calls borrow nothing.
+func (c *Counter) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	c.resizeLoanLocked()
 }
 
 // Payer is the party to which a [Counter] charges memory: a user, or a queue that has no creator to charge.
@@ -51,15 +92,15 @@ func (c *Counter) Room(p Payer) int {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	used := c.payers[p]
-	return max((3*(c.Capacity-c.total)-used)/4, min(minShare-used, c.Capacity+c.Capacity/4-c.total))
+	used, capacity := c.payers[p].bytes, c.capacityLocked()
+	return max((3*(capacity-c.total)-used)/4, min(minShare-used, capacity+capacity/4-c.total))
 }
 
 // Overdrawn reports whether p alone uses more than the whole capacity.
 func (c *Counter) Overdrawn(p Payer) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.Capacity > 0 && c.payers[p] > c.Capacity
+	return c.Capacity > 0 && c.payers[p].bytes > c.capacityLocked()
 }
 
 // Admit returns the result of Refuse if p has no room for n more bytes. It does not add them.
@@ -89,12 +130,15 @@ func (c *Counter) Add(p Payer, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.payers == nil {
-		c.payers = make(map[Payer]int)
+		c.payers = make(map[Payer]usage)
 	}
-	used, largest := c.payers[p], c.Capacity-c.Capacity/4
-	c.total += min(used+n, largest) - min(used, largest)
-	c.payers[p] = used + n
-	if used+n == 0 {
+	u, capacity := c.payers[p], c.capacityLocked()
+	bytes := u.bytes + n
+	counted := min(bytes, max(u.counted, capacity-capacity/4))
+	c.total += counted - u.counted
+	c.payers[p] = usage{bytes, counted}
+	c.resizeLoanLocked()
+	if bytes == 0 {
 		delete(c.payers, p)
 	}
 }

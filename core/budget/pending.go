@@ -30,7 +30,7 @@ func (p *Pool) Admit(bytes int, remote net.Addr, disconnect func()) *Account {
 func (a *Account) Pending() bool { return a != nil && a.user.Load() == &a.pool.pending }
 
 func (p *Pool) tooManyPending() bool {
-	return p.pending.used.Load() > max(p.capacity/8, p.capacity-p.used.Load())
+	return p.pending.used.Load() > max(p.capacity()/8, p.capacity()-p.used.Load())
 }
 
 // trimPending evicts pending accounts until the rest fit. It does not leave that to Run, because new connections could

@@ -40,9 +40,10 @@ var ErrExhausted = errors.New("the broker's memory limit for this client is reac
 //
 // Stable: only the name, and the members that say so.
 type Pool struct {
-	capacity, ceiling int64
-	log               *slog.Logger
-	wake              chan struct{} // tells Run to look for connections to evict
+	maxCapacity int64
+	lender      *lender // nil if the pool shares no memory with its Counters
+	log         *slog.Logger
+	wake        chan struct{} // tells Run to look for connections to evict
 	// turn is used as a lock. Large allocations that must wait for memory take it in turn, so the allocation that has
 	// waited longest is served first.
 	turn chan struct{}
@@ -73,22 +74,41 @@ type user struct {
 // connections to free memory.
 func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
-		capacity: capacity, ceiling: capacity + capacity/4, log: log,
+		maxCapacity: capacity, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
 		pending: user{name: "(not logged in)"},
 	}
 }
 
+// NewSharedPool is like NewPool, but the pool's accounts and the Counters that refer to the pool together use at most
+// total bytes. Each of these uses has a guaranteed minimum, and borrows what the others leave free, up to its capacity.
+func NewSharedPool(total, capacity int64, log *slog.Logger) *Pool {
+	p := NewPool(capacity, log)
+	p.lender = newLender(total, &p.used)
+	return p
+}
+
+// capacity returns how much the accounts may hold now.
+func (p *Pool) capacity() int64 {
+	if p.lender == nil {
+		return p.maxCapacity
+	}
+	return min(p.maxCapacity, p.lender.forAccounts())
+}
+
+func (p *Pool) ceiling() int64 { return p.capacity() * 5 / 4 }
+
 // Stats describes the state of a [Pool].
 type Stats struct {
-	Capacity, Used int64 // in bytes
-	Refused        int64 // requests refused and messages dropped
-	Evicted        int64 // connections closed
+	Capacity int64 // the most that accounts may hold if other uses leave enough, in bytes
+	Used     int64 // in bytes
+	Refused  int64 // requests refused and messages dropped
+	Evicted  int64 // connections closed
 }
 
 // Stats returns the pool's current state.
 func (p *Pool) Stats() Stats {
-	return Stats{Capacity: p.capacity, Used: p.used.Load() + p.pending.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
+	return Stats{Capacity: p.maxCapacity, Used: p.used.Load() + p.pending.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
 }
 
 // Refuse increments the pool's counter of requests refused for lack of memory, and returns ErrExhausted. The pool may
@@ -101,8 +121,8 @@ func (p *Pool) Refuse() error {
 }
 
 func (p *Pool) add(n int64) {
-	used := p.used.Add(n)
-	if short, wasShort := used > p.capacity, used-n > p.capacity; short && !wasShort || n > 0 && p.tooManyPending() {
+	used, capacity := p.used.Add(n), p.capacity()
+	if short, wasShort := used > capacity, used-n > capacity; short && !wasShort || n > 0 && p.tooManyPending() {
 		p.signal()
 	} else if wasShort && !short {
 		p.recovered.Store(true)
@@ -133,11 +153,11 @@ func (p *Pool) Run(ctx context.Context) {
 		p.trimPending()
 		used := p.used.Load()
 		poll = nil
-		if used > p.capacity {
+		if used > p.capacity() {
 			poll = time.After(pollInterval)
 		}
 		p.mu.Lock()
-		if used > p.ceiling || used > p.capacity && time.Since(shortSince) >= evictAfter {
+		if used > p.ceiling() || used > p.capacity() && time.Since(shortSince) >= evictAfter {
 			p.reclaimLocked()
 		}
 		doomed := p.doomed
@@ -149,7 +169,7 @@ func (p *Pool) Run(ctx context.Context) {
 		if time.Since(warnedAt) >= warnInterval {
 			warnedAt = time.Now()
 			p.log.Warn("clients have reached the memory limit", "largest_user", p.largestUser(),
-				"used_bytes", used, "capacity_bytes", p.capacity, "evictions", p.evicted.Load(), "refusals", p.refused.Load())
+				"used_bytes", used, "capacity_bytes", p.capacity(), "evictions", p.evicted.Load(), "refusals", p.refused.Load())
 		}
 	}
 }
@@ -204,12 +224,12 @@ func (p *Pool) reclaimLocked() {
 	// changed during the loop above. Start from the lower of its values before and after the loop, so that no
 	// connection is evicted needlessly.
 	remaining := min(before, p.used.Load()) - leaving
-	if remaining <= p.capacity {
+	if remaining <= p.capacity() {
 		return
 	}
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
-	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
-		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
+	for ; len(all) > 0 && remaining > p.capacity()-p.capacity()/8; all = all[1:] {
+		if all[0].size < sizeClassStep && remaining <= p.capacity()-p.capacity()/64 {
 			break // the next account is small, and usage is already safely below the capacity
 		}
 		p.evictLocked(all[0].account)

@@ -70,8 +70,12 @@ type memory struct {
 
 func newMemory(c configs.Node, log *slog.Logger) *memory {
 	limit := memoryLimit(c)
-	return &memory{limit: limit, clients: budget.NewPool(limit/5, log), log: log}
+	return &memory{limit: limit, clients: budget.NewSharedPool(sharedBytes(limit), limit/5, log), log: log}
 }
+
+// sharedBytes returns the memory that connections, their buffers, stored subscriptions, message groups and leases share.
+// A small limit has a smaller part to share, because the rest of the process does not shrink with it.
+func sharedBytes(limit int64) int64 { return max(limit*3/8, limit*2/3-programBytes*3/2) }
 
 func (m *memory) fitStore(o *storage.Options) {
 	o.Profile.CacheBytes = int(min(int64(o.Profile.CacheBytes), m.limit/8))
@@ -81,8 +85,9 @@ func (m *memory) fitStore(o *storage.Options) {
 }
 
 func (m *memory) fitEngine(o *core.Options) {
-	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/8
-	o.GroupBytes, o.LeaseBytes = m.limit/8, m.limit/16
+	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/2
+	// Loading a queue can take groups and leases beyond their capacity, so they must not borrow all that is free.
+	o.GroupBytes, o.LeaseBytes, o.CopyBytes = m.limit/4, m.limit/8, m.limit/8
 	o.CommitBytes = max(minCommitBytes, m.limit/16)
 	// The store holds about a dozen copies of the largest messages at a time, in its log, tables and compactions.
 	if m.limit < fullBodyLimit {

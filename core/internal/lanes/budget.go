@@ -75,6 +75,12 @@ func (m *Budget) laneLimit() int {
 	return int(m.MaxLanes.Load())
 }
 
+// Close returns the memory that the budget has borrowed from its pool.
+func (m *Budget) Close() {
+	m.groups.Close()
+	m.leases.Close()
+}
+
 // QueueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
 // leases.
 type QueueShare struct {

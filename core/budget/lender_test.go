@@ -1,0 +1,79 @@
+package budget
+
+import (
+	"log/slog"
+	"testing"
+)
+
+const sharedBytes = 64 * mib
+
+func sharingPool() (*Pool, []*Counter) {
+	p := NewSharedPool(sharedBytes, 20*mib, slog.New(slog.DiscardHandler))
+	var counters []*Counter
+	for range sharingCounters {
+		counters = append(counters, &Counter{Capacity: sharedBytes, Pool: p})
+	}
+	return p, counters
+}
+
+// fill charges the user until the counter refuses, and returns the total.
+func fill(c *Counter, user string) (bytes int) {
+	const step = 16 << 10
+	for ; c.Admit(Payer{User: user}, step) == nil; bytes += step {
+		c.Add(Payer{User: user}, step)
+	}
+	return bytes
+}
+
+func TestCounterBorrowsFreeMemoryAndReturnsIt(t *testing.T) {
+	_, c := sharingPool()
+	alone := fill(c[0], "ann")
+	if alone < sharedBytes/2 {
+		t.Fatalf("one user got %d of %d free bytes", alone, sharedBytes)
+	}
+	c[0].Add(Payer{User: "ann"}, -alone)
+	if got := fill(c[1], "ann"); got != alone {
+		t.Errorf("after a release, another counter got %d bytes, want %d", got, alone)
+	}
+	c[1].Close()
+	c[1].Add(Payer{User: "ann"}, mib)
+	if got := fill(c[2], "ann"); got != alone {
+		t.Errorf("after Close, another counter got %d bytes, want %d", got, alone)
+	}
+}
+
+func TestOneUserCannotTakeAnyUseFromOthers(t *testing.T) {
+	p, counters := sharingPool()
+	total := 0
+	for range 3 {
+		for _, c := range counters {
+			total += fill(c, "eve")
+		}
+	}
+	p.Open(int(p.capacity()), func() {})
+	for i, c := range counters {
+		got := fill(c, "ann")
+		if got < mib/4 {
+			t.Errorf("counter %d has only %d bytes for another user", i, got)
+		}
+		total += got
+	}
+	if left := int(p.capacity()); left < sharedBytes/accountMinimumParts || total+left > sharedBytes {
+		t.Errorf("counters hold %d of %d bytes, and leave %d for accounts", total, sharedBytes, left)
+	}
+}
+
+func TestBorrowingCausesNoShortageForAccounts(t *testing.T) {
+	p, counters := sharingPool()
+	ann := p.Open(19*mib, func() {})
+	for _, user := range []string{"a", "b", "c", "d"} {
+		fill(counters[0], user)
+	}
+	counters[1].Add(Payer{User: "eve"}, 2*sharedBytes) // as when stored data is loaded
+	if ann.OverShare() {
+		t.Errorf("the accounts' capacity fell to %d bytes", p.capacity())
+	}
+	if got := fill(counters[1], "ann"); got < mib/4 || !counters[1].Overdrawn(Payer{User: "eve"}) {
+		t.Errorf("another user got %d bytes; want eve overdrawn, and room for others", got)
+	}
+}
