@@ -29,6 +29,9 @@ type Conn struct {
 	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
 	header    headerCounter
 	account   *budget.Account
+	relayed   bool // the connection comes from a standby, over TLS
+	// tlsBuffer is how far the input buffer of each TLS layer has grown beyond smallTLSBuffer.
+	tlsBuffer atomic.Int32
 	// loginBytes is the part of the account's usage that LogIn releases.
 	loginBytes atomic.Int64
 	onEvict    atomic.Pointer[func()] // see LogIn
@@ -39,6 +42,8 @@ func (c *Conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if c.handshake != nil && n > 0 {
 		c.handshake.Reset()
+	} else if c.relayed {
+		c.chargeTLSBuffer(min(2*n, fullTLSBuffer))
 	}
 	if c.account.Pending() {
 		c.chargeUntilLogin(inputExpansion * n)

@@ -161,7 +161,7 @@ func isTemporary(err error) bool {
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l}
 	if l.limits.TLS != nil {
-		c.handshake = &connlimit.HandshakeConn{Conn: inner}
+		c.handshake = &connlimit.HandshakeConn{Conn: inner, OnRead: c.chargeTLSBuffer}
 		c.Conn = tls.Server(c.handshake, l.limits.TLS)
 	}
 	err := l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})

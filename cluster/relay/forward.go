@@ -32,10 +32,8 @@ const (
 	bufferBytes = 16 << 10 // copy buffer size per direction, equal to the maximum TLS record size
 	// idleBufferBytes is the size of a copy buffer until a read fills it. Many clients never send or receive more at once.
 	idleBufferBytes = 2 << 10
-	// pairBytes estimates the memory of a connection with small buffers. It is no more than the primary charges for the
-	// same connection, so that the primary, which knows who has logged in, is the first to close connections.
-	pairBytes = 40 << 10
-	maxLinger = 10 * time.Second
+	pairBytes       = 26 << 10 // estimates the memory of a connection with small buffers
+	maxLinger       = 10 * time.Second
 	// maxDials limits the concurrent handshakes with the primary for one client address, so that the connections from
 	// other addresses do not wait behind a flood.
 	maxDials = 16
@@ -220,7 +218,9 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	f.relayed.Add(1)
 	p.link = link
 	f.slots.SetEvictable(&p.slot, false)
-	p.account.SetUser("(relayed) " + address.String()) // only the primary knows the user
+	// Only the primary knows the user, and can refuse a login. A connection that does not fit here stays open, and is
+	// charged like a buffer.
+	_ = p.account.LogIn("(relayed) "+address.String(), pairBytes)
 	defer p.close()
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()

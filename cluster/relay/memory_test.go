@@ -8,7 +8,7 @@ import (
 )
 
 func TestStandbyChargesRelayedConnections(t *testing.T) {
-	pool := budget.NewPool(3*pairBytes, discardLogger())
+	pool := budget.NewPool(2*pairBytes+2*bufferBytes+8<<10, discardLogger())
 	p := start(t, func(o *ForwarderOptions, _ *ReceiverOptions) { o.Memory = pool })
 	p.forwarder.SetPrimary(p.primary)
 	client, server := p.connect(t)

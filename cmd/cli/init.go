@@ -64,7 +64,7 @@ amqp:
 max_connections_per_address: 5000
 # These limits apply to each user.
 quotas:
-  connections: 10000
+  connections: 20000
   queues: 1000
   subscriptions: 100000
   retained_size: 256MiB

@@ -35,6 +35,7 @@ type Account struct {
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // the part of used that the pool's and the user's totals include
 	user     atomic.Pointer[user] // nil after Close
+	fixed    int                  // usage that Pool.connections counts instead of used; see LogIn
 	// gone is closed when the account is evicted. It is nil until a goroutine first needs to wait on it.
 	gone chan struct{}
 }
@@ -115,6 +116,7 @@ func (a *Account) leaveLocked() bool {
 		return true
 	}
 	a.pool.add(-a.reported.Load())
+	a.setFixedLocked(u.name, 0)
 	delete(u.accounts, a)
 	if len(u.accounts) == 0 {
 		delete(a.pool.users, u.name)

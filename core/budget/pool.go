@@ -8,6 +8,9 @@
 //     may grow.
 //
 // Clients that have not logged in never cause a shortage; see [Pool.Admit].
+//
+// Memory that is held for long is refused in advance instead, by a [Counter]. Accounts and Counters borrow from each
+// other; see [NewSharedPool].
 package budget
 
 import (
@@ -15,6 +18,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -54,6 +58,9 @@ type Pool struct {
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
 
+	connections Counter      // the fixed costs of connections; see Account.LogIn
+	fixed       atomic.Int64 // their total, which the used field excludes
+
 	pending   user            // accounts whose client has not logged in; the used field above excludes them
 	addresses connlimit.Table // the same accounts by client address, weighted by their memory
 
@@ -85,6 +92,7 @@ func NewPool(capacity int64, log *slog.Logger) *Pool {
 func NewSharedPool(total, capacity int64, log *slog.Logger) *Pool {
 	p := NewPool(capacity, log)
 	p.lender = newLender(total, &p.used)
+	p.connections = Counter{Capacity: int(min(total, math.MaxInt/4)), Purpose: "connections", Pool: p}
 	return p
 }
 
@@ -101,14 +109,19 @@ func (p *Pool) ceiling() int64 { return p.capacity() * 5 / 4 }
 // Stats describes the state of a [Pool].
 type Stats struct {
 	Capacity int64 // the most that accounts may hold if other uses leave enough, in bytes
-	Used     int64 // in bytes
+	Used     int64 // in bytes, including the fixed costs of connections
+	Limit    int64 // the value of Used at which a shortage would begin now
 	Refused  int64 // requests refused and messages dropped
 	Evicted  int64 // connections closed
 }
 
 // Stats returns the pool's current state.
 func (p *Pool) Stats() Stats {
-	return Stats{Capacity: p.maxCapacity, Used: p.used.Load() + p.pending.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
+	fixed := p.fixed.Load()
+	return Stats{
+		Capacity: p.maxCapacity, Used: fixed + p.used.Load() + p.pending.used.Load(), Limit: fixed + p.capacity(),
+		Refused: p.refused.Load(), Evicted: p.evicted.Load(),
+	}
 }
 
 // Refuse increments the pool's counter of requests refused for lack of memory, and returns ErrExhausted. The pool may

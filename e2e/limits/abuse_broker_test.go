@@ -144,9 +144,10 @@ func must(tb testing.TB, err error) {
 }
 
 type brokerOptions struct {
-	memory int // node.memory_limit in MiB
-	quotas bool
-	setup  setup
+	memory   int // node.memory_limit in MiB
+	quotas   bool
+	setup    setup
+	profiles bool // serve /debug/pprof
 }
 
 // configure writes a configuration file into dir, and returns its path.
@@ -160,6 +161,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 		delete(config, "quotas")
 		delete(config, "max_connections_per_address")
 	}
+	config["dev"] = o.profiles
 	var keys []object
 	for _, user := range []string{nobody, reader, writer, manager, victim} {
 		keys = append(keys, object{"id": user, "secret": abusePassword})
@@ -202,9 +204,15 @@ type target struct {
 
 // start starts a broker, which runs until stop is called or tb ends.
 func (in installation) start(tb testing.TB, o brokerOptions) *target {
-	b := &target{brokerOptions: o, dir: tb.TempDir(), admin: &http.Client{Timeout: hangTimeout, Transport: new(http.Transport)}}
+	return in.startIn(tb, tb.TempDir(), o)
+}
+
+// startIn is like start, but keeps the data in dir, which a previous broker may have used.
+func (in installation) startIn(tb testing.TB, dir string, o brokerOptions) *target {
+	b := &target{brokerOptions: o, dir: dir, admin: &http.Client{Timeout: hangTimeout, Transport: new(http.Transport)}}
 	config := in.configure(tb, b.dir, o)
 	spawn := func(name string, args ...string) *harness.Node {
+		_ = os.Remove(filepath.Join(b.dir, name+".json"))
 		command := []string{
 			os.Getenv(harness.BrokerVariable), "serve", "--config", config, "--memory-limit", fmt.Sprint(o.memory, "MiB"),
 			"--data", filepath.Join(b.dir, name), "--ports-file", filepath.Join(b.dir, name+".json"), "--log-level", "warn",

@@ -136,7 +136,7 @@ func TestLargeStoredBindingsLeaveRoomForOrdinaryOnes(t *testing.T) {
 	n := harness.StartNode(t, "--memory", "--memory-limit", "128MiB")
 	c, selector := harness.DialSTOMP(t, n.STOMP), strings.Repeat("a=1 OR ", 1000)+"a=2"
 	var err error
-	for i := 0; i < 30 && err == nil; i++ {
+	for i := 0; i < 70 && err == nil; i++ {
 		err = c.Do("SUBSCRIBE", "", "id", fmt.Sprint(i), "destination", "/topic/t", "durable", "true", "selector", selector)
 	}
 	if !strings.Contains(fmt.Sprint(err), "Quota exceeded") || memoryMetric(t, n, "refusals_total") != 1 {

@@ -157,7 +157,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 		return err
 	}
 	c.sender = cmp.Or(principal.Name, c.sender)
-	c.Account.Add(len(id) + len(c.sender))
+	c.Account.Add(connBytes + len(id) + len(c.sender))
 	c.Lock()
 	c.containerID, c.frameLimit = id, frameLimit
 	c.bridge = slices.Contains(theirs.Desired, convert.BridgeCapability)
@@ -218,3 +218,6 @@ func (c *conn) Read(p []byte) (int, error) {
 	}
 	return c.ReadBy(p, deadline)
 }
+
+// connBytes estimates the memory of a connection beyond what package push charges.
+const connBytes = 3 << 10

@@ -150,7 +150,7 @@ func (s *Server) closeSocket(socket net.Conn) {
 	s.mu.Unlock()
 	bytes, abort := connBytes, func() { _ = frontends.Unwrap(socket).Close() }
 	if _, ws := socket.(*webSocket); ws || frontends.IsTLS(socket) {
-		bytes = webSocketBytes
+		bytes = lingerBytes
 	}
 	defer s.options.Host.Memory.Admit(bytes, socket.RemoteAddr(), abort).Close()
 	_ = socket.Close()

@@ -9,8 +9,9 @@ import (
 
 // Estimates of memory use, including goroutine stacks.
 const (
-	connBytes      = 8 << 10
-	webSocketBytes = 48 << 10
+	connBytes      = 12 << 10
+	webSocketBytes = 32 << 10
+	lingerBytes    = 48 << 10 // a closing WebSocket or TLS connection, whose buffers may have grown
 	consumerBytes  = 1 << 10
 )
 

@@ -25,10 +25,33 @@ type conn struct {
 	// Used only by the connection's goroutine.
 	checkedHost string // the last Host header that isOwnHost allowed
 	tracked     *trackedConn
+	keptBytes   int // see chargeKeptBuffers
 }
 
 // connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
 const connBytes = 40 << 10
+
+// chargeKeptBuffers charges the connection for the buffers that fasthttp has enlarged for this request and its response.
+// They stay with the connection until it closes.
+func (req *request) chargeKeptBuffers() {
+	const (
+		smallBytes   = 8 << 10  // included in connBytes
+		maxBodyBytes = 32 << 10 // the rest of a body is streamed
+	)
+	c, ok := req.http.Conn().(*conn)
+	if !ok {
+		return
+	}
+	h := &req.http.Request.Header
+	kept := 2*(len(h.RawHeaders())+len(h.RequestURI())) + 2*min(h.ContentLength(), maxBodyBytes/2) - smallBytes
+	if cap(req.response.b) <= maxPooledBufferBytes {
+		kept += len(req.response.b)
+	}
+	if kept > c.keptBytes {
+		c.Account().Add(kept - c.keptBytes)
+		c.keptBytes = kept
+	}
+}
 
 // trackingListener returns each accepted connection as a *conn.
 type trackingListener struct{ *frontends.Listener }

@@ -205,6 +205,7 @@ func (req *request) finish() {
 	}
 	// fasthttp keeps a response's body buffer until the connection closes. Pass a large response as a stream instead,
 	// so that its memory is freed once it has been written.
+	req.chargeKeptBuffers()
 	if cap(req.response.b) > maxPooledBufferBytes {
 		req.http.Response.SetBodyStream(req.largeBody(), len(req.response.b))
 	} else {

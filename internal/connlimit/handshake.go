@@ -15,13 +15,20 @@ var ErrHandshakeTooLarge = errors.New("the TLS handshake exceeds 32 KiB")
 // HandshakeConn goes below a TLS server. It fails once the peer has sent MaxHandshakeBytes since the last Reset.
 type HandshakeConn struct {
 	net.Conn
-	read atomic.Int64
+	// OnRead, if set, is called before each read with an estimate of the size of the TLS connection's input buffers. Package
+	// tls enlarges them as needed, and never shrinks them.
+	OnRead func(bufferBytes int)
+	read   atomic.Int64
 }
 
 // Read implements net.Conn.
 func (c *HandshakeConn) Read(p []byte) (int, error) {
 	if c.read.Load() > MaxHandshakeBytes {
 		return 0, ErrHandshakeTooLarge
+	}
+	if c.OnRead != nil {
+		// p is the free part of the record buffer. What was read since Reset is in that buffer or in the one for handshakes.
+		c.OnRead(len(p) + 3*int(c.read.Load())/2)
 	}
 	n, err := c.Conn.Read(p)
 	c.read.Add(int64(n))

@@ -70,7 +70,11 @@ type memory struct {
 
 func newMemory(c configs.Node, log *slog.Logger) *memory {
 	limit := memoryLimit(c)
-	return &memory{limit: limit, clients: budget.NewSharedPool(sharedBytes(limit), limit/5, log), log: log}
+	shared := sharedBytes(limit)
+	if c.Memory {
+		shared = min(shared, limit*2/5) // the stored data takes a quarter
+	}
+	return &memory{limit: limit, clients: budget.NewSharedPool(shared, limit/5, log), log: log}
 }
 
 // sharedBytes returns the memory that connections, their buffers, stored subscriptions, message groups and leases share.
@@ -151,7 +155,7 @@ func (m *memory) collect(ch chan<- prometheus.Metric) {
 		alarm = 1
 	}
 	metric.Gauge(ch, "broker_memory_limit_bytes", "The node's memory limit.", m.limit)
-	metric.Gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Capacity)
+	metric.Gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Limit)
 	metric.Gauge(ch, "broker_memory_client_bytes", "Estimated memory that connections hold.", s.Used)
 	metric.Gauge(ch, "broker_memory_full", "1 while producers are refused because memory is low.", alarm)
 	metric.Counter(ch, "broker_memory_refusals_total", "Requests refused and buffered messages dropped for lack of memory.", s.Refused)

@@ -20,7 +20,7 @@ func (n *Node) resources() (r admin.Resources) {
 	clients := n.memory.clients.Stats()
 	r.Memory = admin.MemoryUsage{
 		ResidentBytes: residentBytes(), LimitBytes: n.memory.limit, Alarm: n.memory.alarm.Load(),
-		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Capacity,
+		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Limit,
 	}
 	r.Connections.ByProtocol = n.conns.countByProtocol()
 	for _, count := range r.Connections.ByProtocol {

@@ -1,0 +1,50 @@
+package budget
+
+// LogIn is like SetUser, but also decides whether the connection fits. The fixed argument is the part of the account's
+// usage that lasts as long as the connection. In a pool from [NewSharedPool], that part moves to a [Counter], where it can
+// borrow memory and never causes an eviction.
+//
+// If the user has no room for another connection, the error wraps quota.ErrQuota, and the caller should refuse the login.
+// The account then belongs to the user all the same, with its whole usage.
+func (a *Account) LogIn(name string, fixed int) error {
+	if a == nil || a.pool.lender == nil {
+		a.SetUser(name)
+		return nil
+	}
+	p, payer := a.pool, Payer{User: name}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if u := a.user.Load(); u == nil || u.name == name && a.fixed > 0 {
+		return nil
+	}
+	a.leaveLocked()
+	defer a.joinLocked(name)
+	if p.crowdedByLocked(name) || p.connections.Room(payer) < fixed {
+		return p.connections.Refuse(payer)
+	}
+	a.setFixedLocked(name, fixed)
+	return nil
+}
+
+// setFixedLocked moves usage between the account and Pool.connections. The account must belong to no user's total.
+func (a *Account) setFixedLocked(name string, bytes int) {
+	more := bytes - a.fixed
+	a.fixed = bytes
+	a.pool.connections.Add(Payer{User: name}, more)
+	a.pool.fixed.Add(int64(more))
+	a.used.Add(-int64(more))
+	a.reported.Add(-int64(more))
+}
+
+// crowdedByLocked reports whether the pool is nearly full, and the user holds much of it in many small accounts. Unlike
+// a shortage that large messages cause, this one will not pass, so a further connection would only be evicted.
+func (p *Pool) crowdedByLocked(name string) bool {
+	u, capacity := p.users[name], p.capacity()
+	if u == nil || p.used.Load() <= capacity-capacity/8 {
+		return false
+	}
+	used := u.used.Load()
+	return used > capacity/8 && used < int64(len(u.accounts))*SmallBytes
+}
