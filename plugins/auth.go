@@ -55,6 +55,14 @@ type UserDirectory interface {
 	HasUser(name string) bool
 }
 
+// A SecretRecognizer is an [Authenticator] with secrets that are too random to guess. [Guard] does not throttle a login
+// that presents one. The login must still pass Authenticate.
+type SecretRecognizer interface {
+	// RecognizesSecret reports whether the password is correct and was generated from at least 128 random bits. Calls are
+	// not throttled, so it must be cheap, and must return false for every password that a person may have chosen.
+	RecognizesSecret(Credentials) bool
+}
+
 // Credentials are presented by a client at login.
 type Credentials struct {
 	Protocol, User, Password, ClientID string
@@ -113,4 +121,14 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 		return core.Principal{}, cmp.Or(decoy(), ErrUnauthenticated)
 	}
 	return p, nil
+}
+
+// RecognizesSecret implements [SecretRecognizer].
+func (chain Chain) RecognizesSecret(c Credentials) bool {
+	for _, a := range chain {
+		if r, ok := a.(SecretRecognizer); ok && r.RecognizesSecret(c) {
+			return true
+		}
+	}
+	return false
 }

@@ -25,7 +25,8 @@ const (
 // account. The node wraps Host.Auth in a Guard.
 //
 // Each client address has a few slots for concurrent logins, and a failed login occupies its slot for at least half a
-// second. When all slots are in use, waiting logins are served round-robin by user name.
+// second. When all slots are in use, waiting logins are served round-robin by user name. A login that a
+// [SecretRecognizer] recognizes needs no slot.
 func Guard(inner Authenticator) Authenticator {
 	return &guard{
 		inner: inner, slots: max(minSlotsPerAddress, runtime.GOMAXPROCS(0)), seed: maphash.MakeSeed(),
@@ -58,6 +59,10 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	}
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
+	if r, ok := g.inner.(SecretRecognizer); ok && r.RecognizesSecret(c) {
+		p, err := g.inner.Authenticate(ctx, c)
+		return p, markUnavailable(err)
+	}
 	pair := g.pair(c.User, c.source())
 	g.mu.Lock()
 	c.returning = g.returning[pair]
@@ -81,11 +86,16 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 		release()
 	default:
 		time.AfterFunc(failurePenalty-time.Since(start), release)
-		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("%w: %w", ErrUnavailable, err)
-		}
 	}
-	return p, err
+	return p, markUnavailable(err)
+}
+
+// markUnavailable makes the error of an interrupted check a temporary one.
+func markUnavailable(err error) error {
+	if !errors.Is(err, ErrBusy) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	return err
 }
 
 // admit limits concurrent logins from one address by waiting for one of that address's slots. It returns a function

@@ -156,16 +156,17 @@ func generateSetup(dir string, hosts []string, list []plugins.Plugin) (files map
 	if files, err = generateCertificates(hosts); err != nil {
 		return nil, "", fmt.Errorf("generate the TLS certificate: %w", err)
 	}
-	admin, app, secret := rand.Text(), rand.Text(), rand.Text()
-	for _, user := range [][2]string{{"admin", admin}, {"app", app}} {
-		line, err := passwd.Line(user[0], user[1])
+	passwords, secret := map[string]string{}, rand.Text()
+	for _, user := range []string{"admin", "app"} {
+		password, line, err := passwd.Generate(user)
 		if err != nil {
 			return nil, "", err
 		}
+		passwords[user] = password
 		files["users"] += line + "\n"
 	}
 	values := map[string]any{
-		"Plugins": compiled, "AdminPassword": admin, "AppPassword": app, "SQSSecret": secret,
+		"Plugins": compiled, "AdminPassword": passwords["admin"], "AppPassword": passwords["app"], "SQSSecret": secret,
 		"Hosts": strings.Join(hosts, ", "), "Console": net.JoinHostPort(hosts[0], "9335"),
 	}
 	funcs := template.FuncMap{

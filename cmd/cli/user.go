@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -131,10 +130,13 @@ func (f *usersFile) add(ctx context.Context, std streams, name string, generate,
 			return err
 		}
 	}
-	if generate = password == ""; generate {
-		password = rand.Text()
+	var line string
+	generate = password == ""
+	if generate {
+		password, line, err = passwd.Generate(name)
+	} else {
+		line, err = passwd.Line(name, password)
 	}
-	line, err := passwd.Line(name, password)
 	if err != nil {
 		return fail(exitUsage, err)
 	}

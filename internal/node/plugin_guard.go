@@ -77,6 +77,13 @@ func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 	return principal, err
 }
 
+func (g guardedAuthenticator) RecognizesSecret(c plugins.Credentials) (recognized bool) {
+	if r, ok := g.inner.(plugins.SecretRecognizer); ok {
+		_ = g.plugin.do("RecognizesSecret", func() { recognized = r.RecognizesSecret(c) }) // do logs a panic
+	}
+	return recognized
+}
+
 // queuePolicies combines the plugins that implement plugins.QueuePolicy. An operation is allowed only if
 // every plugin allows it, and a panic counts as a refusal.
 type queuePolicies []*plugin

@@ -155,13 +155,26 @@ func readUsers(path string) (*Users, error) {
 
 // Authenticate implements [plugins.Authenticator]. It returns a [plugins.Decoy] for an unknown user.
 func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	users := p.users.Load()
 	switch {
 	case c.User == "":
 		return core.Principal{}, plugins.ErrSkip
-	case p.users.Load().accounts[c.User] == nil:
+	case users.matchesGenerated(c.User, c.Password):
+		return p.principal(c.User, users.accounts[c.User]), nil
+	case users.accounts[c.User] == nil:
 		return core.Principal{}, plugins.Decoy(func() error { _, err := p.verify(ctx, c); return err })
 	}
 	return p.verify(ctx, c)
+}
+
+// RecognizesSecret implements [plugins.SecretRecognizer].
+func (p *Plugin) RecognizesSecret(c plugins.Credentials) bool {
+	return p.users.Load().matchesGenerated(c.User, c.Password)
+}
+
+// principal returns an identity that is valid until a reload changes or removes the account.
+func (p *Plugin) principal(name string, a *account) core.Principal {
+	return core.Principal{Name: name, Valid: func() bool { return p.users.Load().accounts[name] == a }}
 }
 
 // verify waits for a slot in the login queue and then checks the password, by hashing it unless it is cached as
@@ -169,7 +182,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 //
 // A login waits in the queue even if its password is cached as correct. If such logins skipped the queue, a correct
 // password would get an immediate response and only wrong passwords would wait. An attacker could then treat any delay
-// as a failed guess, and try the next guess without waiting for the result.
+// as a failed guess, and try the next guess without waiting for the result. Only generated passwords, which cannot be
+// guessed at any rate, skip the queue.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
@@ -183,10 +197,8 @@ func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Princi
 		}
 		defer p.memory.Release(size)
 	}
-	account := users.accounts[name]
-	valid := func() bool { return p.users.Load().accounts[name] == account }
-	if users.Verify(name, c.Password) && valid() {
-		return core.Principal{Name: name, Valid: valid}, nil
+	if principal := p.principal(name, users.accounts[name]); users.Verify(name, c.Password) && principal.Valid() {
+		return principal, nil
 	}
 	return core.Principal{}, plugins.ErrUnauthenticated
 }

@@ -2,11 +2,14 @@ package passwd
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/base64"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -111,7 +114,13 @@ func TestUsersSetting(t *testing.T) {
 	login := func(password string) (core.Principal, error) {
 		return p.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: password})
 	}
+	a := p.users.Load().accounts["ann"]
+	slow := &countingHash{hash: a.hash}
+	a.hash = slow
 	ann, err := login("old")
+	if slow.n != 0 {
+		t.Error("the first login computed the slow hash")
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,6 +141,59 @@ func TestUsersSetting(t *testing.T) {
 	} {
 		if err := p.Reload(&Config{Users: users}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want %q", err, want)
+		}
+	}
+}
+
+func generate(t *testing.T, name string) (plugins.Credentials, string) {
+	t.Helper()
+	password, line, err := Generate(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return plugins.Credentials{User: name, Password: password}, line
+}
+
+func TestGeneratedPasswordWaitsForNoOtherLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := New()
+		lamp, line := generate(t, "lamp")
+		loadUsers(t, p, line)
+		p.queue = plugins.NewFairQueue(0)
+		guard, start := plugins.Guard(plugins.Chain{p}), time.Now()
+		for range 300 {
+			go func() { _, _ = guard.Authenticate(t.Context(), plugins.Credentials{User: "lamp", Password: "guess"}) }()
+		}
+		synctest.Wait()
+		got, err := guard.Authenticate(t.Context(), lamp)
+		if err != nil || got.Name != "lamp" || !got.Valid() || time.Since(start) != 0 {
+			t.Fatalf("login = %+v, %v after %v; want immediate success", got, err, time.Since(start))
+		}
+		_, line = generate(t, "lamp")
+		loadUsers(t, p, line)
+		if got.Valid() || p.RecognizesSecret(lamp) {
+			t.Error("the replaced password is still valid")
+		}
+	})
+}
+
+func TestEveryFailedLoginComputesTheSlowHash(t *testing.T) {
+	p := New()
+	lamp, lampLine := generate(t, "lamp")
+	_, fanLine := generate(t, "fan")
+	const chosen = "a long password that a person chose"
+	sum := sha256.Sum256([]byte(chosen))
+	loadUsers(t, p, argonLine("ann", lamp.Password), lampLine, fanLine, "bob:"+generatedPrefix+base64.RawStdEncoding.EncodeToString(sum[:]))
+	if p.RecognizesSecret(plugins.Credentials{User: "ann", Password: lamp.Password}) {
+		t.Error("a supplied password is exempt from throttling")
+	}
+	decoy := &countingHash{hash: p.users.Load().decoy.(argonHash)}
+	p.users.Load().decoy = decoy
+	for user, password := range map[string]string{"lamp": "", "fan": lamp.Password, "nobody": lamp.Password, "bob": chosen} {
+		decoy.n = 0
+		_, err := plugins.Chain{p}.Authenticate(t.Context(), plugins.Credentials{User: user, Password: password})
+		if !errors.Is(err, plugins.ErrUnauthenticated) || decoy.n != 1 {
+			t.Errorf("login as %s: error %v after %d slow hashes, want a refusal after 1", user, err, decoy.n)
 		}
 	}
 }

@@ -53,7 +53,8 @@ var ErrNoUsers = errors.New("the file contains no users; if that is intended, le
 type Users struct {
 	accounts map[string]*account
 	// decoy is the hash against which an unknown user's password is checked. That check takes time too, so response
-	// times do not reveal which users exist. It is nil if there are no users.
+	// times do not reveal which users exist. A wrong password of a user with a generated one is checked against it
+	// for the same reason. It is nil if no user has a slow hash.
 	decoy hash
 }
 
@@ -62,7 +63,7 @@ type account struct {
 	hash
 	text     string                 // the hash as written in the file, or the fingerprint from addPassword
 	key      [16]byte               // random key for computing the HMAC in the verified field
-	verified atomic.Pointer[[]byte] // HMAC of the password, once a login has succeeded
+	verified atomic.Pointer[[]byte] // HMAC of the password, once it is known to be correct
 }
 
 // hash is the stored form of a password.
@@ -112,11 +113,30 @@ func ParseUsers(r io.Reader) (*Users, error) {
 func (u *Users) add(name string, h hash, text string) {
 	a := &account{hash: h, text: text}
 	_, _ = rand.Read(a.key[:]) // never fails
-	u.accounts[name], u.decoy = a, h
+	u.accounts[name] = a
+	if a.hasSlowHash() {
+		u.decoy = h
+	}
+}
+
+// hasSlowHash reports whether the account exists and its password was not generated.
+func (a *account) hasSlowHash() bool {
+	if a == nil {
+		return false
+	}
+	_, generated := a.hash.(generatedHash)
+	return !generated
+}
+
+// digest returns the value that a.verified holds if the password is correct.
+func (a *account) digest(password string) []byte {
+	mac := hmac.New(sha256.New, a.key[:])
+	_, _ = io.WriteString(mac, password)
+	return mac.Sum(nil)
 }
 
 // addPassword adds a user whose password is given in plain text. The password is stored as a bcrypt hash, so that
-// guessing it is as slow as for a user from the password file.
+// guessing it is as slow as for a user from the password file. It is cached as correct from the start.
 func (u *Users) addPassword(name, password string) error {
 	if u.accounts[name] != nil {
 		return errors.New("defined twice")
@@ -132,6 +152,8 @@ func (u *Users) addPassword(name, password string) error {
 		return err
 	}
 	u.add(name, bcryptHash(strings.TrimPrefix(line, name+":")), base64.StdEncoding.EncodeToString(fingerprint))
+	a := u.accounts[name]
+	a.verified.Store(new(a.digest(password)))
 	return nil
 }
 
@@ -155,6 +177,17 @@ func Line(name, password string) (string, error) {
 	return name + ":" + string(h), err
 }
 
+// Generate returns a password with at least 128 random bits, and the password file entry that gives it to the user. Such a
+// password cannot be guessed, so the entry has a fast hash.
+func Generate(name string) (password, line string, err error) {
+	if err := checkName(name); err != nil {
+		return "", "", err
+	}
+	password = rand.Text()
+	sum := sha256.Sum256([]byte(password))
+	return password, name + ":" + generatedPrefix + base64.RawStdEncoding.EncodeToString(sum[:]), nil
+}
+
 // Len returns the number of users.
 func (u *Users) Len() int { return len(u.accounts) }
 
@@ -166,16 +199,17 @@ func (u *Users) Verify(name, password string) bool {
 	if len(password) > maxPasswordBytes {
 		return false
 	}
+	if u.matchesGenerated(name, password) {
+		return true
+	}
 	a := u.accounts[name]
-	if a == nil {
+	if !a.hasSlowHash() {
 		if u.decoy != nil {
 			u.decoy.matches(password)
 		}
 		return false
 	}
-	mac := hmac.New(sha256.New, a.key[:])
-	_, _ = io.WriteString(mac, password)
-	digest := mac.Sum(nil)
+	digest := a.digest(password)
 	if known := a.verified.Load(); known != nil && hmac.Equal(digest, *known) {
 		return true
 	}
@@ -186,10 +220,21 @@ func (u *Users) Verify(name, password string) bool {
 	return true
 }
 
+// matchesGenerated reports whether the password is the one that was generated for the user. It computes the hash even if
+// there is no such user.
+func (u *Users) matchesGenerated(name, password string) bool {
+	var h generatedHash
+	found := false
+	if a := u.accounts[name]; a != nil {
+		h, found = a.hash.(generatedHash)
+	}
+	return h.matches(password) && found
+}
+
 // hashMemory returns the KiB of memory that Verify may need for the user. It is 0 unless the hash is Argon2.
 func (u *Users) hashMemory(name string) int64 {
 	h := u.decoy
-	if a := u.accounts[name]; a != nil {
+	if a := u.accounts[name]; a.hasSlowHash() {
 		h = a.hash
 	}
 	argon, _ := h.(argonHash)
@@ -209,6 +254,8 @@ func (u *Users) keepUnchanged(old *Users) {
 
 func parseHash(s string) (hash, error) {
 	switch {
+	case strings.HasPrefix(s, generatedPrefix):
+		return parseGenerated(s)
 	case strings.HasPrefix(s, "$2"):
 		return parseBcrypt(s)
 	case strings.HasPrefix(s, "$argon2id$"):
@@ -217,6 +264,32 @@ func parseHash(s string) (hash, error) {
 		return parseMosquitto(s)
 	}
 	return nil, errors.New("unsupported hash format: use bcrypt, argon2id or mosquitto_passwd")
+}
+
+const (
+	generatedPrefix   = "$generated$"
+	minGeneratedBytes = 26 // base32 characters that hold 128 bits
+)
+
+// generatedHash is the SHA-256 hash of a password from Generate. The password is random, so it needs no salt.
+type generatedHash [sha256.Size]byte
+
+func parseGenerated(s string) (hash, error) {
+	sum, err := base64.RawStdEncoding.DecodeString(s[len(generatedPrefix):])
+	if err != nil || len(sum) != sha256.Size {
+		return nil, errors.New("the hash of the generated password is malformed")
+	}
+	return generatedHash(sum), nil
+}
+
+// matches refuses a password that Generate cannot have returned, so that a handwritten entry cannot exempt an ordinary
+// password from throttling.
+func (h generatedHash) matches(password string) bool {
+	if len(password) < minGeneratedBytes || len(password) > maxPasswordBytes {
+		return false
+	}
+	sum := sha256.Sum256([]byte(password))
+	return subtle.ConstantTimeCompare(sum[:], h[:]) == 1 && strings.Trim(password, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == ""
 }
 
 type bcryptHash []byte
