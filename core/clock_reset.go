@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/paced"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
@@ -176,10 +177,15 @@ func (r *rewind) message(ref Ref, rec []byte) bool {
 }
 
 func (r *rewind) retained() error {
-	return walkRetained(r.store, "", "", func(topic string, rec []byte) (bool, error) {
+	var bad error
+	err := paced.Walk(r.store, retainedPrefix, "", func(name string, rec []byte) bool {
+		if bad = message.CheckRecord(rec); bad != nil {
+			return false
+		}
 		rec = r.correct(rec)
-		return rec == nil || r.add(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedPrefix + topic), Value: rec}), nil
+		return rec == nil || r.add(change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: rec})
 	})
+	return cmp.Or(err, bad)
 }
 
 // correct returns a new message record with corrected times, or nil if rec needs no change or is damaged.

@@ -1,16 +1,16 @@
 package core
 
 import (
-	"bytes"
 	"cmp"
 	"hash/maphash"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/internal/paced"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -186,13 +186,28 @@ type retainedUsage struct {
 	stored *budget.Counter
 	ledger *quota.Ledger
 	seed   maphash.Seed
-	// This lock keeps the retained messages from changing while they are counted. Counting takes the write lock,
-	// whereas storing or deleting a retained message takes the read lock. Acquire it before any other engine lock.
-	changing sync.RWMutex
-	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
-	// topics holds the cost of each topic's retained message, keyed by a hash of the topic. There are two ways to lock
-	// this map: hold the write lock of u.changing, or hold both its read lock and the sequencer lock.
+	count  atomic.Pointer[retainedCount] // the latest count, or nil; replaced only under the sequencer lock
+	// topics holds the cost of each topic's retained message, keyed by a hash of the topic. The sequencer lock guards it.
 	topics map[uint64]retainedCharge
+}
+
+// retainedCountWait is how long a count can delay users whose retained messages are limited only by their share of the node.
+const retainedCountWait = 20 * time.Millisecond
+
+// retainedCount is a background scan that charges the stored retained messages to their publishers.
+type retainedCount struct {
+	policy  *quota.Policy
+	started time.Time
+	// written holds the topics that have changed since the start. They are already charged, and the scan may have read an
+	// older message. It is nil after the scan. The sequencer lock guards it.
+	written map[uint64]bool
+	done    chan struct{}
+	err     error // valid once done is closed
+}
+
+// covers reports whether n is a running or successful count for the policy.
+func (n *retainedCount) covers(policy *quota.Policy) bool {
+	return n != nil && n.policy == policy && (!isClosed(n.done) || n.err == nil)
 }
 
 // retainedCharge is the cost of one retained message. The zero value means that the message is not counted.
@@ -205,43 +220,122 @@ func chargeFor(user, topic string, rec []byte) retainedCharge {
 	return retainedCharge{user, int64(len(topic) + len(rec) + retainedOverhead)}
 }
 
-// loadFor scans the stored retained messages to compute each user's usage. It does so only if c has a quota on retained
-// bytes and no scan has run since the quotas last changed.
+// loadFor starts a count if c has a quota on retained bytes and none has run since the quotas last changed. It waits for
+// the result, but only briefly if the quota is math.MaxInt64, which nobody can exceed.
 func (u *retainedUsage) loadFor(c *Client) error {
-	if u.policy.Load() == u.ledger.Policy() || !c.Account().Limited(quota.RetainedBytes) {
-		return nil
-	}
-	u.changing.Lock()
-	defer u.changing.Unlock()
-	e, policy := c.engine, u.ledger.Policy()
-	if err := e.life.CheckServing(); err != nil || u.policy.Load() == policy {
-		return err
-	}
-	e.seq.flush()
-	for key := range u.topics {
-		u.set(key, retainedCharge{})
-	}
-	var readErr error
-	err := paced.Walk(e.store, retainedByPrefix, "", func(name string, v []byte) bool {
-		if len(v) < retainedByHeader || v[0] != retainedByVersion {
-			return true
-		}
-		topic, user := name[len(retainedByPrefix):], string(v[retainedByHeader:])
-		var rec []byte
-		if policy.Limit(user, quota.RetainedBytes) > 0 {
-			rec, readErr = e.store.Record(retainedPrefix + topic)
-		}
-		if rec != nil && message.CheckRecord(rec) == nil {
-			if id := message.RecordID(rec); bytes.Equal(id[:], v[1:retainedByHeader]) {
-				u.set(u.key(topic), chargeFor(user, topic, rec))
+	for c.Account().Limited(quota.RetainedBytes) {
+		n := u.startCount(c.engine)
+		if !isClosed(n.done) {
+			var timeout <-chan time.Time
+			if n.policy.Limit(c.principal.Name, quota.RetainedBytes) == math.MaxInt64 {
+				timeout = time.After(retainedCountWait - time.Since(n.started))
+			}
+			select {
+			case <-n.done:
+			case <-timeout:
+				return nil
+			case <-c.engine.life.Closing:
+				return ErrStopped
 			}
 		}
-		return readErr == nil && !e.life.Stopped()
-	})
-	if err = cmp.Or(err, readErr); err == nil {
-		u.policy.Store(policy)
+		if n == u.count.Load() {
+			return n.err
+		}
 	}
-	return err
+	return nil
+}
+
+// startCount returns the count for the current quotas, and starts it if necessary.
+func (u *retainedUsage) startCount(e *Engine) *retainedCount {
+	if n := u.count.Load(); n.covers(u.ledger.Policy()) {
+		return n
+	}
+	e.seq.mu.Lock()
+	n, policy := u.count.Load(), u.ledger.Policy()
+	if n.covers(policy) {
+		e.seq.mu.Unlock()
+		return n
+	}
+	n = &retainedCount{policy: policy, started: time.Now(), written: make(map[uint64]bool), done: make(chan struct{})}
+	u.count.Store(n)
+	e.seq.mu.Unlock()
+	e.life.Background(func() {
+		defer close(n.done)
+		n.err = u.runCount(e, n)
+		e.seq.mu.Lock()
+		defer e.seq.mu.Unlock()
+		n.written = nil
+	})
+	return n
+}
+
+// runCount charges the stored messages page by page. It stops early if another count replaces n.
+func (u *retainedUsage) runCount(e *Engine, n *retainedCount) error {
+	e.seq.flush()
+	for after := ""; u.count.Load() == n; {
+		if e.life.Stopped() {
+			return ErrStopped
+		}
+		page, err := readRetainedOwners(e.store, n.policy, after)
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		e.seq.mu.Lock()
+		for _, o := range page {
+			if key := u.key(o.topic); !n.written[key] && u.count.Load() == n {
+				u.set(key, o.charge)
+			}
+		}
+		e.seq.mu.Unlock()
+		after = page[len(page)-1].topic
+	}
+	return nil
+}
+
+// retainedOwner is a decoded publisher record, with the cost of the message that it refers to.
+type retainedOwner struct {
+	topic, user string
+	id          MessageID
+	charge      retainedCharge
+}
+
+// readRetainedOwners returns a page of publisher records, starting after the given topic.
+func readRetainedOwners(store change.Index, policy *quota.Policy, after string) ([]retainedOwner, error) {
+	page, user := make([]retainedOwner, 0, retainedPage), ""
+	err := store.Records(retainedByPrefix, retainedByPrefix+after, func(name string, v []byte) bool {
+		if len(v) >= retainedByHeader && v[0] == retainedByVersion {
+			if user != string(v[retainedByHeader:]) { // consecutive charges share one copy of the name
+				user = string(v[retainedByHeader:])
+			}
+			page = append(page, retainedOwner{topic: name[len(retainedByPrefix):], user: user, id: MessageID(v[1:retainedByHeader])})
+		}
+		return len(page) < retainedPage
+	})
+	if err != nil || len(page) == 0 {
+		return nil, err
+	}
+	rest := page
+	err = store.SeekRecords(retainedPrefix, retainedPrefix+rest[0].topic, func(name string, rec []byte) (string, bool) {
+		for topic := name[len(retainedPrefix):]; len(rest) > 0; rest = rest[1:] {
+			o := &rest[0]
+			if o.topic > topic {
+				return retainedPrefix + o.topic, true
+			}
+			current := o.topic == topic && message.CheckRecord(rec) == nil && message.RecordID(rec) == o.id
+			if current && policy.Limit(o.user, quota.RetainedBytes) > 0 {
+				o.charge = chargeFor(o.user, topic, rec)
+			}
+		}
+		return "", false
+	})
+	return page, err
+}
+
+// noteWrite tells a running count that the topic's retained message has changed. The sequencer lock is held.
+func (u *retainedUsage) noteWrite(topic string) {
+	if n := u.count.Load(); n != nil && n.written != nil {
+		n.written[u.key(topic)] = true
+	}
 }
 
 func (u *retainedUsage) key(topic string) uint64 { return maphash.String(u.seed, topic) }
@@ -267,8 +361,8 @@ func (u *retainedUsage) set(key uint64, next retainedCharge) {
 // The exception is a message published on behalf of a disconnected client, such as an MQTT will, because nobody could
 // handle the error. If such a message exceeds the quota, it is delivered but not retained.
 func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
-	policy := u.policy.Load()
-	if policy == nil {
+	count := u.count.Load()
+	if count == nil {
 		return nil
 	}
 	previous := make([]retainedCharge, 0, 1)
@@ -279,7 +373,7 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 		if len(f.msgs) == 0 {
 			continue
 		}
-		if rec := f.retainedRecord(); rec != nil && !by.Broker && policy.Limit(by.Name, quota.RetainedBytes) > 0 {
+		if rec := f.retainedRecord(); rec != nil && !by.Broker && count.policy.Limit(by.Name, quota.RetainedBytes) > 0 {
 			next = chargeFor(by.Name, f.publish.Topic, rec)
 		}
 		growth := next.bytes

@@ -42,6 +42,13 @@ func (s *countingStore) Records(prefix, after string, visit func(name string, va
 	})
 }
 
+func (s *countingStore) SeekRecords(prefix, from string, visit func(name string, value []byte) (string, bool)) error {
+	return s.Store.SeekRecords(prefix, from, func(name string, value []byte) (string, bool) {
+		s.records.Add(1)
+		return visit(name, value)
+	})
+}
+
 func (s *countingStore) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func(core.Seq, []byte) bool) error {
 	return s.Store.Messages(q, lane, from, to, func(seq core.Seq, rec []byte) bool {
 		s.walked.Add(1)

@@ -5,11 +5,12 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync/atomic"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/due"
 	"github.com/leasemq/broker/core/internal/fence"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/paced"
@@ -23,6 +24,9 @@ const retainedPrefix = "retained/"
 
 // retainedSlots is the length of retainedStore.wrote, which is indexed by a hash of the topic.
 const retainedSlots = 1 << 12
+
+// retainedPage is the number of retained messages that a background scan reads at a time.
+const retainedPage = 256
 
 // retainedStore writes, lists and expires retained messages.
 type retainedStore struct {
@@ -41,9 +45,8 @@ type retainedStore struct {
 	// lets the sweep detect a replacement. It is indexed by topic hash, and each element holds the number of the newest
 	// commit batch that wrote a topic with that hash. The sequencer lock guards the array.
 	wrote [retainedSlots]uint64
-	// expiry is the earliest time at which a retained message can expire. Sweeps are skipped until then. Set expiry to
-	// 0 to force the next sweep to run.
-	expiry atomic.Int64
+	// expiry tells the sweep which ranges of topics can hold expired messages.
+	expiry due.Ranges
 	// watches holds the open watches by topic. The sequencer lock guards it.
 	watches map[string][]*retainedWatch
 }
@@ -118,13 +121,14 @@ func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
 // put replaces the retained message of a topic with rec, or removes it if rec is nil. The sequencer lock is held.
 func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 	t.wrote[settings.GroupHash(topic)%retainedSlots] = batch.n
+	t.usage.noteWrite(topic)
 	if rec == nil {
 		batch.dropRetained(topic)
 		return
 	}
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedPrefix + topic), Value: rec})
-	if at := message.ExpiresAt(rec); at != 0 && at < t.expiry.Load() {
-		t.expiry.Store(at)
+	if at := message.ExpiresAt(rec); at != 0 {
+		t.expiry.Schedule(topic, at)
 	}
 }
 
@@ -141,42 +145,53 @@ func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after str
 	}
 	store := paced.Open(ctx, e.store, e.budget.Pool, &e.retainedReads, c.principal.Name)
 	defer store.Close()
-	more := true
-	show := func(topic string, rec []byte) (bool, error) {
-		if at := e.retained.expiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
-			return true, ctx.Err()
+	var failed error
+	show := func(name string, rec []byte) bool {
+		if failed = cmp.Or(ctx.Err(), message.CheckRecord(rec)); failed != nil {
+			return false
+		}
+		topic := name[len(retainedPrefix):]
+		if at := e.retained.expiresAt(rec); at != 0 && at <= e.clock.Now() || !c.mayRead(topic) {
+			return true
 		}
 		var m Stored
-		if err := message.Decode(rec, &m); err != nil {
-			return false, err
+		if failed = message.Decode(rec, &m); failed != nil {
+			return false
 		}
 		e.adjustExpiry(&m)
-		more = visit(topic, &m)
-		return more, ctx.Err()
+		return visit(topic, &m)
 	}
-	literal, wild := cutLiteral(filter)
-	name := literal
-	if wild {
-		name = strings.TrimSuffix(literal, "/")
-	}
-	if name > after && (!wild || name != literal) {
-		// Look up a single topic directly, in two cases:
-		//   - The filter has no wildcard.
-		//   - The filter is like "a/#". It also matches topic "a", which the scan of prefix "a/" below would miss.
-		rec, err := store.Record(retainedPrefix + name)
-		if err == nil && rec != nil {
-			if err = message.CheckRecord(rec); err == nil {
-				_, err = show(name, rec)
-			}
+	wildcard := strings.IndexAny(filter, "+#")
+	if wildcard < 0 {
+		rec, err := store.Record(retainedPrefix + filter)
+		if rec != nil && filter > after {
+			show(retainedPrefix+filter, rec)
 		}
-		if err != nil || !more {
-			return err
+		return cmp.Or(err, failed, ctx.Err())
+	}
+	prefix := filter[:wildcard]
+	if filter[wildcard] == '#' {
+		prefix = strings.TrimSuffix(prefix, "/") // "a/#" also matches "a"
+	}
+	err := store.Search(retainedPrefix+prefix, retainedPrefix+after, retainedFilter(c, filter), show)
+	return cmp.Or(err, failed, ctx.Err())
+}
+
+// retainedFilter selects the retained messages that match filter and that c may read. It skips ahead by both conditions,
+// because a device may subscribe to "#" and rely on the ACL to select its topics.
+func retainedFilter(c *Client, filter string) paced.Filter {
+	return func(name string) (wanted bool, next string, more bool) {
+		topic, rights := name[len(retainedPrefix):], c.rights()
+		switch {
+		case !match.Matches(filter, topic):
+			next, more = match.Seek(filter, topic)
+		case rights != nil && !rights.Topic(access.Read, topic):
+			next, more = rights.SeekTopic(access.Read, topic)
+		default:
+			return true, "", true
 		}
+		return false, retainedPrefix + next, more
 	}
-	if !wild {
-		return nil
-	}
-	return walkRetained(store, literal, after, show)
 }
 
 // isRetained implements Client.IsRetained on the home shard.
@@ -212,8 +227,6 @@ func (e *Engine) DeleteRetained(ctx context.Context, topics []string) error {
 }
 
 func (t *retainedStore) delete(topics []string) (*commit, error) {
-	t.usage.changing.RLock()
-	defer t.usage.changing.RUnlock()
 	batch, err := t.seq.begin()
 	if err != nil {
 		return nil, err
@@ -226,86 +239,111 @@ func (t *retainedStore) delete(topics []string) (*commit, error) {
 	return batch.done, nil
 }
 
-// cutLiteral returns the part of filter before the first wildcard, and whether there is a wildcard.
-func cutLiteral(filter string) (string, bool) {
-	i := strings.IndexAny(filter, "+#")
-	if i < 0 {
-		return filter, false
-	}
-	return filter[:i], true
-}
-
-// walkRetained visits, in order, the retained messages whose topics have the prefix and sort after the given topic.
-func walkRetained(store change.Index, prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
-	var bad error
-	err := paced.Walk(store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
-		if bad = message.CheckRecord(rec); bad != nil {
-			return false
-		}
-		var more bool
-		more, bad = visit(name[len(retainedPrefix):], rec)
-		return more && bad == nil
-	})
-	return cmp.Or(err, bad)
-}
-
-// sweep deletes expired retained messages.
+// sweep deletes expired retained messages. An engine's first sweep reads all retained messages. Later ones read only the
+// ranges of topics in which a message is due.
 func (t *retainedStore) sweep() {
-	if at := t.expiry.Load(); at > t.clock.Now() {
-		return
-	}
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	// Reset the next expiry time to "never". The scan below, or a concurrent publish, lowers it again if a retained
-	// message is going to expire.
-	t.expiry.Store(message.MaxTime + 1)
+	ranges := t.expiry.Take(t.clock.Now())
 	t.seq.end()
+	if len(ranges) == 0 {
+		return
+	}
 	t.seq.flush() // makes earlier publishes visible to the scan
-	next := int64(message.MaxTime + 1)
-	durable := t.seq.durableBatch()
-	err := walkRetained(t.store, "", "", func(topic string, rec []byte) (bool, error) {
-		at := t.expiresAt(rec)
-		switch {
-		case at == 0:
-		case at > t.clock.Now():
-			next = min(next, at)
-		default:
-			if err := t.drop(topic, durable); err != nil {
-				return false, err
+	var failed error
+	for _, r := range ranges {
+		failed = cmp.Or(failed, t.sweepRange(r))
+	}
+	if failed != nil {
+		t.life.LogError("failed to expire retained messages", failed)
+	}
+}
+
+// sweepRange deletes the expired messages in r, splits r into pages, and schedules the next sweep of each page.
+func (t *retainedStore) sweepRange(r due.Range) error {
+	kept := 0 // messages since the start of r or the latest split
+	for !t.life.Stopped() {
+		durable := t.seq.durableBatch()
+		page, err := t.readExpiry(r)
+		for _, topic := range page.expired {
+			err = cmp.Or(err, t.drop(topic, durable))
+		}
+		if err != nil {
+			t.expiry.Schedule(r.From, 0)
+			return err
+		}
+		kept += page.kept
+		// Splitting less often at long names limits the boundaries to one byte per message.
+		if page.next != "" && kept >= max(retainedPage/2, len(page.next)) {
+			t.expiry.Split(page.next)
+			kept = 0
+		}
+		t.expiry.Schedule(r.From, page.earliest)
+		if page.next == "" {
+			if kept == 0 {
+				t.expiry.Merge(r.From)
 			}
+			break
 		}
-		return !t.life.Stopped(), nil
+		r.From = page.next
+	}
+	return nil
+}
+
+// expiryPage describes consecutive retained messages.
+type expiryPage struct {
+	expired  []string // topics
+	kept     int      // number of the other messages
+	earliest int64    // when the first of those expires
+	next     string   // first topic of the next page, or "" at the end of the range
+}
+
+// readExpiry reads the first page of r.
+func (t *retainedStore) readExpiry(r due.Range) (expiryPage, error) {
+	page, now := expiryPage{earliest: due.Never}, t.clock.Now()
+	var bad error
+	err := t.store.SeekRecords(retainedPrefix, retainedPrefix+r.From, func(name string, rec []byte) (string, bool) {
+		topic := name[len(retainedPrefix):]
+		if r.To != "" && topic >= r.To {
+			return "", false
+		}
+		if page.kept+len(page.expired) == retainedPage {
+			page.next = topic
+			return "", false
+		}
+		if bad = message.CheckRecord(rec); bad != nil {
+			return "", false
+		}
+		if at := cmp.Or(t.expiresAt(rec), due.Never); at > now {
+			page.kept++
+			page.earliest = min(page.earliest, at)
+		} else {
+			page.expired = append(page.expired, topic)
+		}
+		return "", true
 	})
-	if err != nil {
-		t.life.LogError("failed to expire retained messages", err)
-		next = 0
-	}
-	for {
-		at := t.expiry.Load()
-		if at <= next || t.expiry.CompareAndSwap(at, next) {
-			return
-		}
-	}
+	return page, cmp.Or(err, bad)
 }
 
 // drop deletes a retained message that the sweep has found to be expired.
 //
 // If a client replaced the message during the sweep, the replacement must be kept. The durable argument is the number
 // of the last batch committed before the sweep began its scan. If a later batch may have written to the topic, drop
-// does nothing.
+// leaves the topic to the next sweep.
 func (t *retainedStore) drop(topic string, durable uint64) error {
-	t.usage.changing.RLock()
-	defer t.usage.changing.RUnlock()
 	batch, err := t.seq.begin()
 	if err != nil {
 		return err
 	}
 	defer t.seq.end()
-	if t.wrote[settings.GroupHash(topic)%retainedSlots] <= durable {
-		t.discards.Add(discard.Expired, topic, 1)
-		batch.dropRetained(topic)
-		t.usage.set(t.usage.key(topic), retainedCharge{})
+	if t.wrote[settings.GroupHash(topic)%retainedSlots] > durable {
+		t.expiry.Schedule(topic, 0)
+		return nil
 	}
+	t.discards.Add(discard.Expired, topic, 1)
+	batch.dropRetained(topic)
+	t.usage.noteWrite(topic)
+	t.usage.set(t.usage.key(topic), retainedCharge{})
 	return nil
 }

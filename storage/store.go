@@ -329,6 +329,31 @@ func (d *DB) Records(prefix, after string, visit func(name string, value []byte)
 	})
 }
 
+// SeekRecords implements change.Index.
+func (d *DB) SeekRecords(prefix, from string, visit func(name string, value []byte) (next string, more bool)) error {
+	s := d.scan()
+	defer s.release()
+	s.within(spaceRecord, prefix, "")
+	s.lower = append(s.lower[:1], max(prefix, from)...)
+	return s.iterate("records", func(it *pebble.Iterator) error {
+		key := []byte{spaceRecord}
+		for ok := it.First(); ok; {
+			v, err := it.ValueAndErr()
+			if err != nil {
+				return err
+			}
+			next, more := visit(string(it.Key()[1:]), v)
+			// A step is much cheaper than a seek, and often goes far enough.
+			ok = more && it.Next()
+			if ok && string(it.Key()[1:]) < next {
+				key = append(key[:1], next...)
+				ok = it.SeekGE(key)
+			}
+		}
+		return nil
+	})
+}
+
 // scan holds the reusable buffers of one read. A range read sets both scan.lower and scan.upper. A read of a single key
 // puts that key in scan.lower.
 type scan struct {
@@ -359,6 +384,11 @@ func (s *scan) release() { s.db.scans.Put(s) }
 // walk visits the records in [lower, upper) in order, until visit returns false or an error. The key and
 // value are valid only during the call.
 func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err error)) error {
+	return s.iterate(what, func(it *pebble.Iterator) error { return visitAll(it, visit) })
+}
+
+// iterate calls read with an iterator over [lower, upper), unless that range is empty.
+func (s *scan) iterate(what string, read func(*pebble.Iterator) error) error {
 	d := s.db
 	if string(s.lower) >= string(s.upper) {
 		return nil
@@ -372,7 +402,7 @@ func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err e
 	if err != nil {
 		return fmt.Errorf("read %s: %w", what, d.readError(err))
 	}
-	err = visitAll(it, visit)
+	err = read(it)
 	if closeErr := it.Close(); err == nil {
 		err = closeErr // Close also returns any iteration error
 	}

@@ -42,6 +42,24 @@ func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	}), deny
 }
 
+// SeekTopic is like [match.Seek] for the topics on which r may grant permission v. It ignores deny rules.
+func (r *Rights) SeekTopic(v Verb, topic string) (next string, ok bool) {
+	for _, rules := range r.rules {
+		for _, u := range rules {
+			if u.queue || u.deny || u.verbs&v == 0 {
+				continue
+			}
+			if match.Matches(u.pattern, topic) {
+				return topic + "\x00", true
+			}
+			if candidate, more := match.Seek(u.pattern, topic); more && (!ok || candidate < next) {
+				next, ok = candidate, true
+			}
+		}
+	}
+	return next, ok
+}
+
 // Key returns a short hash of the rules. If two Rights have the same key, they have the same rules.
 func (r *Rights) Key() string {
 	h := sha256.New()

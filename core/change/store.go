@@ -61,6 +61,9 @@ type Index interface {
 	Record(name string) ([]byte, error)
 	// Records walks the node-wide records that have the prefix and sort after the given name.
 	Records(prefix, after string, visit func(name string, value []byte) bool) error
+	// SeekRecords walks the node-wide records that have the prefix, starting at the name "from". After each record, it
+	// skips the names that sort before next. It never moves backward, so an empty next skips nothing.
+	SeekRecords(prefix, from string, visit func(name string, value []byte) (next string, more bool)) error
 }
 
 // Boot describes the state of storage at startup.

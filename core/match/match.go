@@ -93,6 +93,37 @@ func Matches(filter, topic string) bool {
 	}
 }
 
+// Seek lets a search of sorted topics skip those that cannot match filter. Given a topic that does not match, it returns
+// a greater string, such that no topic between the two matches. If ok is false, no greater topic matches.
+func Seek(filter, topic string) (next string, ok bool) {
+	// The names that start with "a/" end before "a0". They do not follow "a" directly: "a-b" sorts in between.
+	const afterSlash, afterDollar = string('/' + 1), string('$' + 1)
+	if strings.HasPrefix(topic, "$") && (strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")) {
+		return afterDollar, true
+	}
+	for rest := topic; ; {
+		parent := topic[:len(topic)-len(rest)] // the levels that match, each with its slash
+		want, filterRest, filterMore := strings.Cut(filter, "/")
+		have, topicRest, topicMore := strings.Cut(rest, "/")
+		switch {
+		case filterMore && topicMore && (want == "+" || want == have):
+			filter, rest = filterRest, topicRest
+		case want == "+" && topicMore:
+			return parent + have + afterSlash, true
+		case want == "+":
+			return topic + "\x00", true
+		case rest < want && (!filterMore || filterRest == "#"):
+			return parent + want, true
+		case filterMore && rest < want+"/":
+			return parent + want + "/", true
+		case parent == "":
+			return "", false
+		default:
+			return parent[:len(parent)-1] + afterSlash, true
+		}
+	}
+}
+
 // Tree is a trie that maps filters to sets of values. It is safe for concurrent use. The zero value is empty.
 type Tree[V comparable] struct {
 	mu    sync.RWMutex

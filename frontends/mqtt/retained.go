@@ -37,7 +37,15 @@ const (
 	cutoffMessages = 1000        // per filter
 	cutoffBytes    = 4 << 20     // per filter
 	cutoffTimeout  = time.Second // per SUBSCRIBE
+
+	maxSoleTopicBytes = 256 // limits the memory of replayScope.sole
 )
+
+// replayScope tells a replay which retained messages to copy.
+type replayScope struct {
+	cutoff int64
+	sole   string // if not empty, the only topic that matches, so that the replay need not search again
+}
 
 // pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
 // and 2 subscriptions of persistent sessions.
@@ -79,7 +87,7 @@ type replayer struct {
 type replay struct {
 	sub            state.Sub
 	after          string // last topic whose retained message was read; the replay continues after it
-	cutoff         int64  // see findCutoff
+	scope          replayScope
 	reliable, qos0 replayBatch
 	bytes          int64            // memory of both batches, charged to the account
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
@@ -91,17 +99,18 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// findCutoff returns the time of the newest retained message that matches filter. It returns noRetained if none
-// matches. It returns noCutoff if the matches exceed cutoffMessages or cutoffBytes, the read fails, or ctx ends.
+// findCutoff returns a scope whose cutoff is the time of the newest retained message that matches filter, or noRetained.
+// The cutoff is noCutoff if the matches exceed cutoffMessages or cutoffBytes, the read fails, or ctx ends.
 //
 // Call it after binding the filter and before sending SUBACK. Any newer message is then delivered through the binding.
 // The cutoff is not the current time, because the messages may have been stamped by another shard's clock.
-func (p *replayer) findCutoff(ctx context.Context, filter string) int64 {
+func (p *replayer) findCutoff(ctx context.Context, filter string) replayScope {
 	if ctx.Err() != nil {
-		return noCutoff
+		return replayScope{cutoff: noCutoff}
 	}
-	cutoff, messages, size := noRetained, 0, 0
-	err := p.session.client.Retained(ctx, filter, func(_ string, m *core.Stored) bool {
+	cutoff, last, messages, size := noRetained, "", 0, 0
+	err := p.session.client.Retained(ctx, filter, func(topic string, m *core.Stored) bool {
+		last = topic
 		cutoff, messages, size = max(cutoff, m.EnqueuedAt), messages+1, size+m.SizeBytes()
 		if messages > cutoffMessages || size > cutoffBytes {
 			cutoff = noCutoff
@@ -109,9 +118,12 @@ func (p *replayer) findCutoff(ctx context.Context, filter string) int64 {
 		return cutoff != noCutoff
 	})
 	if err != nil {
-		return noCutoff // the replay reports the error if it persists
+		return replayScope{cutoff: noCutoff} // the replay reports the error if it persists
 	}
-	return cutoff
+	if messages == 1 && cutoff != noCutoff && len(last) <= maxSoleTopicBytes {
+		return replayScope{cutoff: cutoff, sole: strings.Clone(last)}
+	}
+	return replayScope{cutoff: cutoff}
 }
 
 // register sets the cutoff of each request that wants retained messages. For a QoS 1 or 2 subscription of a persistent
@@ -122,8 +134,8 @@ func (p *replayer) register(ctx context.Context, requests []subscribeRequest) er
 	var filters []string
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
-			r.cutoff = p.findCutoff(search, r.Filter)
-			if p.session.persistent && r.QoS > 0 && r.cutoff != noRetained {
+			r.scope = p.findCutoff(search, r.Filter)
+			if p.session.persistent && r.QoS > 0 && r.scope.cutoff != noRetained {
 				filters = append(filters, r.Filter)
 			}
 		}
@@ -157,7 +169,7 @@ func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) 
 	p.mu.Unlock()
 	for _, r := range unfinished {
 		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
-			p.start(ctx, *sub, r.After, noCutoff, reliableQueue, qos0Queue)
+			p.start(ctx, *sub, r.After, replayScope{cutoff: noCutoff}, reliableQueue, qos0Queue)
 		} else {
 			err = cmp.Or(err, p.cancel(ctx, r.Filter))
 		}
@@ -202,8 +214,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 
 // start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
 // set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
-func (p *replayer) start(ctx context.Context, sub state.Sub, after string, cutoff int64, reliableQueue, qos0Queue string) {
-	if cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
+func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string) {
+	if scope.cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
 		return
 	}
 	p.mu.Lock()
@@ -211,11 +223,13 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, cutof
 	i := slices.IndexFunc(p.queue, func(r *replay) bool { return r.sub.Filter == sub.Filter })
 	if i < 0 {
 		i = len(p.queue)
-		p.queue = append(p.queue, &replay{after: after})
+		p.queue = append(p.queue, &replay{after: after, scope: scope})
 	}
 	r := p.queue[i]
 	r.sub, r.pending, r.reliable.queue, r.qos0.queue = sub, p.pending[sub.Filter], reliableQueue, qos0Queue
-	r.cutoff = max(r.cutoff, cutoff)
+	if r.scope != scope {
+		r.scope = replayScope{cutoff: max(r.scope.cutoff, scope.cutoff)}
+	}
 	r.passes++
 	if !p.running {
 		p.running = true
@@ -283,12 +297,12 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	}
 	defer p.release(r)
 	batchSize, _, maxBytes := p.limits()
-	readErr := p.session.client.RetainedAfter(ctx, r.sub.Filter, r.after, func(topic string, m *core.Stored) bool {
+	readErr := p.session.client.RetainedAfter(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
 		}
 		r.after = topic
-		if m.EnqueuedAt > r.cutoff || p.session.skipsOwn(&r.sub, m) {
+		if m.EnqueuedAt > r.scope.cutoff || p.session.skipsOwn(&r.sub, m) {
 			return true
 		}
 		batch := &r.reliable

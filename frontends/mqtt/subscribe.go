@@ -31,9 +31,9 @@ type subscribeRequest struct {
 	state.Sub
 	retainHandling byte
 	shared         bool
-	previous       *state.Sub // the subscription that this one replaces, or nil
-	cutoff         int64      // see replayer.findCutoff
-	code           byte       // code for the SUBACK: the granted QoS, or the reason for failure
+	previous       *state.Sub  // the subscription that this one replaces, or nil
+	scope          replayScope // see replayer.findCutoff
+	code           byte        // code for the SUBACK: the granted QoS, or the reason for failure
 	err            error
 }
 
@@ -125,7 +125,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
-			c.replayer.start(c.Context(), r.Sub, "", r.cutoff, c.reliableQueue, c.qos0Queue)
+			c.replayer.start(c.Context(), r.Sub, "", r.scope, c.reliableQueue, c.qos0Queue)
 		}
 	}
 	return nil

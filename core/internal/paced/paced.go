@@ -9,10 +9,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Index is a change.Index whose record reads wait for the user's turn, and for memory if the user holds too much. The
-// result of each read counts toward the user's memory until the next read. An Index is not safe for concurrent use.
+// Index reads records from a change.Index. Each read waits for the user's turn, and for memory if the user holds too much.
+// The result of a read counts toward the user's memory until the next read. An Index is not safe for concurrent use.
 type Index struct {
-	change.Index
+	store   change.Index
 	ctx     context.Context
 	turns   *budget.Turns
 	user    string
@@ -22,7 +22,7 @@ type Index struct {
 
 // Open returns an Index that reads from store until ctx ends. The pool may be nil. The caller must close the Index.
 func Open(ctx context.Context, store change.Index, pool *budget.Pool, turns *budget.Turns, user string) *Index {
-	x := &Index{Index: store, ctx: ctx, turns: turns, user: user, account: pool.Open(0, func() {})}
+	x := &Index{store: store, ctx: ctx, turns: turns, user: user, account: pool.Open(0, func() {})}
 	x.account.SetUser(user)
 	return x
 }
@@ -30,24 +30,54 @@ func Open(ctx context.Context, store change.Index, pool *budget.Pool, turns *bud
 // Close releases the memory of the last read.
 func (x *Index) Close() { x.account.Close() }
 
-// Record implements change.Index. It returns budget.ErrExhausted if no memory becomes free.
+// Record returns a copy of a record, or nil. It returns budget.ErrExhausted if no memory becomes free.
 func (x *Index) Record(name string) (value []byte, err error) {
 	err = x.read(func() error {
-		value, err = x.Index.Record(name)
+		value, err = x.store.Record(name)
 		x.held = len(value)
 		return err
 	})
 	return value, err
 }
 
-// Records implements change.Index, with the same errors as Record. The visit function must not block.
-func (x *Index) Records(prefix, after string, visit func(name string, value []byte) bool) error {
-	return x.read(func() error {
-		return x.Index.Records(prefix, after, func(name string, value []byte) bool {
-			x.held += len(value)
-			return visit(name, value)
+// A Filter reports whether a search wants a record. The next and more results are as in change.Index.SeekRecords. A Filter
+// must not block.
+type Filter func(name string) (wanted bool, next string, more bool)
+
+// Search is like Walk, but copies and visits only the records that filter wants. It returns the same errors as Record.
+// One turn examines at most a page of records, wanted or not.
+func (x *Index) Search(prefix, after string, filter Filter, visit func(name string, value []byte) bool) error {
+	for from := after + "\x00"; x.ctx.Err() == nil; {
+		var page []record
+		examined, full := 0, false
+		err := x.read(func() error {
+			return x.store.SeekRecords(prefix, from, func(name string, value []byte) (string, bool) {
+				if examined == recordPage || x.held >= recordPageBytes {
+					from, full = name, true
+					return "", false
+				}
+				examined++
+				wanted, next, more := filter(name)
+				if wanted {
+					page = append(page, record{name, slices.Clone(value)})
+					x.held += len(name) + len(value)
+				}
+				return next, more
+			})
 		})
-	})
+		if err != nil {
+			return err
+		}
+		for _, r := range page {
+			if !visit(r.name, r.value) {
+				return nil
+			}
+		}
+		if !full {
+			return nil
+		}
+	}
+	return x.ctx.Err()
 }
 
 func (x *Index) read(f func() error) error {
@@ -68,7 +98,12 @@ func (x *Index) read(f func() error) error {
 	return err
 }
 
-// Page size limits for Walk.
+type record struct {
+	name  string
+	value []byte
+}
+
+// Page size limits for Walk and Index.Search.
 const (
 	recordPage      = 256
 	recordPageBytes = 1 << 20
@@ -77,10 +112,6 @@ const (
 // Walk visits the stored records whose names have the prefix, starting after the given name. It copies a page of
 // records at a time, so that no iterator is open while the callback runs.
 func Walk(store change.Index, prefix, after string, visit func(name string, value []byte) bool) error {
-	type record struct {
-		name  string
-		value []byte
-	}
 	for {
 		var page []record
 		size := 0
