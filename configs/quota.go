@@ -7,7 +7,7 @@ type Quotas struct {
 	Subscriptions int64       `yaml:"subscriptions" reload:"true" min:"0" doc:"Maximum number of subscriptions per user, including durable subscriptions and offline sessions. 0: unlimited."`
 	RetainedSize  int64       `yaml:"retained_size" reload:"true" unit:"bytes" min:"0" doc:"Maximum total size of one user's retained messages. 0: unlimited."`
 	PublishRate   int64       `yaml:"publish_rate" reload:"true" min:"0" max:"1000000000" doc:"Maximum number of messages that one user can publish per second. 0: unlimited."`
-	Fanout        *int64      `yaml:"fanout" reload:"true" min:"0" doc:"Maximum work that one user's subscriptions can add to a publish. A subscription counts 1, a stored one 4, and a costly selector more. Default: 10000 with acl_file, otherwise 0. 0: unlimited."`
+	Fanout        *int64      `yaml:"fanout" reload:"true" min:"0" doc:"Maximum work that one user's subscriptions can add to a publish. A subscription counts 1, a stored one 4, and a costly selector more. Default: with acl_file, 10000 for subscriptions that have selectors; otherwise 0. 0: unlimited."`
 	Users         []UserQuota `yaml:"users" reload:"true" doc:"Limits for individual users. If an entry omits a limit, the general limit applies."`
 }
 

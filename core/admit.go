@@ -11,9 +11,10 @@ import (
 type source uint8
 
 const (
-	fromPublish source = iota
-	fromCopy           // made by a topic or a forwarding rule
-	fromBacklog        // a deferred copy for a queue that could have refused the publish
+	fromPublish   source = iota
+	fromCopy             // made by a topic or a forwarding rule
+	fromBacklog          // a deferred copy for a queue that could have refused the publish
+	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
 	fromDeadLetter
 )
@@ -46,7 +47,8 @@ func (a *admission) exemptions() limits {
 		fromCopy:    0,
 		fromMove:    0,
 		// The publish has been acknowledged, and waiting for this queue would hold up the user's other subscriptions.
-		fromBacklog: limitLength,
+		fromBacklog:   limitLength,
+		fromBroadcast: limitLength | limitShares,
 		// A refused dead letter would be delivered again and again, and block its FIFO group.
 		fromDeadLetter: limitSize | limitLength,
 	}[a.from]
@@ -109,7 +111,7 @@ func (q *queue) refusesLocked(n, size int64) bool {
 	if q.memory != nil {
 		return q.memory.Rejects(c, &q.journal.state, int(n), size)
 	}
-	if c.Overflow != settings.OverflowReject || c.MaxMessages == 0 && c.MaxBytes == 0 {
+	if !mayRefuse(c) {
 		return false
 	}
 	if c.InOrder && q.wouldExceedLocked(n+c.MaxMessages/8, size+c.MaxBytes/8) {

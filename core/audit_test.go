@@ -366,3 +366,6 @@ func DropCache(e *Engine, name string) {
 		return q.loadLocked()
 	})
 }
+
+// Broadcasts returns the number of unfinished broadcasts.
+func Broadcasts(e *Engine) int { return int(e.broadcasts.count.Load()) }

@@ -14,7 +14,7 @@ import (
 // evictAfter is how many runs of Engine.evictIdle must find a queue unused before the queue is unloaded from memory.
 const evictAfter = 2
 
-// minLoadedLimit is the lowest value of queueTable.limit. When the number of loaded queues exceeds
+// minLoadedLimit is queueTable.minLimit, unless memory is small. When the number of loaded queues exceeds
 // queueTable.limit, the engine unloads idle queues without waiting for the next sweep.
 const minLoadedLimit = 16 << 10
 
@@ -27,13 +27,14 @@ type queueTable struct {
 	byName    map[string]*queue
 	demanded  map[*queue]struct{} // the queues that may have demand; see Client.Demand
 	limit     int                 // size above which idle queues are evicted
+	minLimit  int                 // lowest value of limit
 	overLimit chan struct{}       // signaled when limit is exceeded
 }
 
 func newQueueTable() queueTable {
 	return queueTable{
 		byName: make(map[string]*queue), demanded: make(map[*queue]struct{}),
-		limit: minLoadedLimit, overLimit: make(chan struct{}, 1),
+		limit: minLoadedLimit, minLimit: minLoadedLimit, overLimit: make(chan struct{}, 1),
 	}
 }
 
@@ -110,27 +111,47 @@ func (c *queueTable) setDemanded(q *queue, demanded bool) {
 func (c *queueTable) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.limit = max(minLoadedLimit, len(c.byName)+len(c.byName)/8)
+	c.limit = max(c.minLimit, len(c.byName)+len(c.byName)/8)
 }
 
 // acquire returns the named queue, which stays loaded until the caller calls unref. It may be marked as deleted.
+//
+// The queue has its copies of all earlier broadcasts. That can take a commit, so the caller must hold no queue lock.
 func (e *Engine) acquire(name string) (*queue, error) {
-	if err := e.life.CheckServing(); err != nil {
+	q, _, err := e.acquireAsIs(name)
+	if err != nil {
 		return nil, err
 	}
-	q := e.queues.acquire(name)
+	// The caller's own operation reports a queue that cannot be loaded, or a failed commit.
+	_ = e.broadcasts.catchUp(q)
+	if n := q.broadcastBatch.Load(); n != 0 {
+		if n >= e.seq.durableBatch() { // the newest durable batch may not be visible yet
+			e.seq.flush()
+		}
+		q.broadcastBatch.CompareAndSwap(n, 0)
+	}
+	return q, nil
+}
+
+// acquireAsIs is like acquire, but ignores broadcasts. It also reports whether it had to load the queue.
+func (e *Engine) acquireAsIs(name string) (q *queue, loaded bool, err error) {
+	if err := e.life.CheckServing(); err != nil {
+		return nil, false, err
+	}
+	q = e.queues.acquire(name)
 	if q != nil {
-		return q, nil
+		return q, false, nil
 	}
 	e.loadMu.Lock()
 	defer e.loadMu.Unlock()
-	return e.loadQueue(name)
+	q, err = e.loadQueue(name)
+	return q, true, err
 }
 
 // queueRecord returns the record of the named queue, for callers that only read its settings. The queue may be marked as
 // deleted.
 func (e *Engine) queueRecord(name string) (*record.Queue, error) {
-	q, err := e.acquire(name)
+	q, _, err := e.acquireAsIs(name)
 	if err != nil {
 		return nil, err
 	}
@@ -232,6 +253,14 @@ func (q *queue) evict() {
 		return
 	}
 	q.closeLocked()
+}
+
+// unload is like evict, but does not wait for the queue to become idle.
+func (q *queue) unload() {
+	q.mu.Lock()
+	q.idleSweeps = evictAfter
+	q.mu.Unlock()
+	q.evict()
 }
 
 // limitLoaded calls evictIdle whenever too many queues are loaded, so that a client that uses very many queues cannot

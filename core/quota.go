@@ -49,7 +49,7 @@ func (e *Engine) payerOf(rec *record.Queue) budget.Payer {
 }
 
 // queueUsage counts stored queues toward the quotas of their creators. If there is an ACL, it also charges the creators
-// for the memory that the queues would use if they were all loaded. The initial count has to read every queue's
+// for the queues' memory. The initial count has to read every queue's
 // record, so it is postponed until the first time that a limit is checked.
 type queueUsage struct {
 	engine *Engine
@@ -112,12 +112,20 @@ func (u *queueUsage) load() error {
 	return nil
 }
 
+// offlineQueueBytes replaces record.LoadedQueueBytes for the queue of a session or subscription, which is not loaded while
+// its client is offline. It covers the queue's meter and timers, and the frontend's state.
+const offlineQueueBytes = 1 << 10
+
 // memoryBytes returns the memory to charge to the creator of a stored queue.
 func (u *queueUsage) memoryBytes(rec *record.Queue) int {
 	if rec.Creator == nil || u.engine.acl() == nil {
 		return 0
 	}
-	return rec.WithoutPolicies().MemoryBytes()
+	n := rec.WithoutPolicies().MemoryBytes()
+	if u.engine.reservedQueue(rec.Name) {
+		n -= record.LoadedQueueBytes - offlineQueueBytes
+	}
+	return n
 }
 
 // take counts a new queue toward its creator's limits, or returns ErrQuota. The caller holds the u.changing lock.

@@ -89,8 +89,7 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 // the bindings of all queues.
 func (b *Binding) After() string { return b.recordName()[len(record.BindingPrefix):] }
 
-// binding is an entry in the bindingTable. Once it is in the table, only its access field changes, which caches an ACL
-// decision.
+// binding is an entry in the bindingTable. Once it is in the table, only its atomic fields change, which are caches.
 type binding struct {
 	Binding
 	id    QID    // permanent ID of the bound queue (Queue.ID)
@@ -106,6 +105,16 @@ type binding struct {
 	// subscribed is set if the entry stands for a Subscription. It is then only in the tree, and has no queue ID.
 	subscribed *Subscribed
 	session    *Owner // owner of the bound memory queue; nil for a stored binding
+	// unlimitedUnder is the value of resolver.policies under which the queue is known never to be full, or nil.
+	unlimitedUnder atomic.Pointer[settings.Policies]
+}
+
+// stored reports whether b binds a stored queue.
+func (b *binding) stored() bool { return b.subscribed == nil && b.session == nil }
+
+// filtered reports whether b has a selector or filter policy that a publish must evaluate.
+func (b *binding) filtered() bool {
+	return b.sel != nil && b.Options.Selector != SelectNothing || b.subscribed != nil && b.subscribed.Cost > 0
 }
 
 // setUsers sets the users of a stored binding, or of one that is not bound yet.
@@ -282,6 +291,23 @@ func (t *bindingTable) list(id QID) []*binding {
 	return slices.Clone(t.byQueue[id])
 }
 
+// queueName returns the name of the queue with the given ID, or "" if it has no bindings.
+func (t *bindingTable) queueName(id QID) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if of := t.byQueue[id]; len(of) > 0 {
+		return of[0].Queue
+	}
+	return ""
+}
+
+// recheckLimits makes the next broadcast check whether a queue can take its copy.
+func (t *bindingTable) recheckLimits(id QID) {
+	for _, b := range t.list(id) {
+		b.unlimitedUnder.Store(nil)
+	}
+}
+
 // page returns up to limit bindings of a queue, starting after the given filter.
 func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	for _, b := range t.list(id) {
@@ -429,6 +455,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	}
 	defer e.seq.end()
 	batch.putBinding(b, q.id)
+	q.noteLimitsLocked(b)
 	e.bindings.put(b)
 	return batch.done, nil
 }
@@ -719,9 +746,10 @@ func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b
 
 // Estimates of the memory that the core and a frontend together use for each object, in bytes.
 const (
-	memoryQueueBytes = 2 << 10
-	bindingBytes     = 256
-	filterLevelBytes = 128
+	memoryQueueBytes   = 2 << 10
+	bindingBytes       = 256
+	storedBindingBytes = 256 // in addition, for the users, their permissions and the names
+	filterLevelBytes   = 128
 
 	// largeBindingBytes is the size above which a binding of a memory queue may be refused when memory is short. Typical bindings are
 	// smaller.
@@ -734,7 +762,11 @@ func (b *binding) memoryBytes() int {
 	if b.subscribed != nil {
 		return bindingBytes + b.subscribed.MemoryBytes
 	}
-	return bindingBytes + 2*len(b.Filter) + filterLevelBytes*strings.Count(b.Filter, "/") +
+	n := bindingBytes
+	if b.stored() {
+		n += storedBindingBytes
+	}
+	return n + 2*len(b.Filter) + filterLevelBytes*strings.Count(b.Filter, "/") +
 		len(b.Options.NoLocal) + len(b.Options.Data) + b.sel.MemoryBytes()
 }
 
@@ -792,14 +824,18 @@ func (b *binding) sameRoute(o *binding) bool {
 func (e *Engine) admitFanout(bindings ...*binding) error {
 	for _, b := range bindings {
 		limit := b.fanoutLimit(e.quotas.Policy())
-		if limit == 0 {
+		auto := limit == quota.AutoFanout
+		if limit == 0 || auto && !b.filtered() {
 			continue
+		}
+		if auto {
+			limit = quota.DefaultFanout
 		}
 		others := e.bindings.tree.Append(nil, b.Filter)
 		for _, p := range []*TopicPublish{{}, {Unreliable: true}} {
 			total := b.weight()
 			for _, o := range others {
-				if o.payer == b.payer && o.Options.accepts(p) && !b.sameRoute(o) {
+				if o.payer == b.payer && o.Options.accepts(p) && !b.sameRoute(o) && (!auto || o.filtered()) {
 					total += o.weight()
 				}
 			}
@@ -811,16 +847,23 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 	return nil
 }
 
-// limitFanout defers the users whose bindings together exceed twice their quota.Fanout limit.
-func (l *queueOpsList) limitFanout(bindings []*binding) {
-	policy, used := l.publisher.engine.quotas.Policy(), make(map[string]int64)
+// limitFanout defers the users whose bindings together exceed twice their quota.Fanout limit. With quota.AutoFanout,
+// a binding without a selector counts only if its users must not affect the topic's publishers.
+func (l *queueOpsList) limitFanout(bindings []*binding, topic string) {
+	e := l.publisher.engine
+	policy, used := e.quotas.Policy(), make(map[string]int64)
 	for _, b := range bindings {
-		if b.deferrable() {
+		exempt := b.stored() && !b.filtered() && b.fanoutLimit(policy) == quota.AutoFanout && b.mayBlock(e, topic)
+		if b.deferrable() && !exempt {
 			used[b.payer] += b.weight()
 		}
 	}
 	for user, weight := range used {
-		if limit := policy.Limit(user, quota.Fanout); limit > 0 && weight/2 > limit {
+		limit := policy.Limit(user, quota.Fanout)
+		if limit == quota.AutoFanout {
+			limit = quota.DefaultFanout
+		}
+		if limit > 0 && weight/2 > limit {
 			l.deferUser(user, "fanout quota")
 		}
 	}

@@ -180,6 +180,12 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	return t.open.id, s
 }
 
+// holds reports whether a body that was stored earlier can still take new references.
+func (t *bodyStore) holds(ref *message.BodyRef) bool {
+	seg := t.byID[ref.Segment()]
+	return seg != nil && seg.live > 0
+}
+
 // addRefs adds n to a segment's reference count. If the segment is missing or the count would become negative, the data
 // is corrupt. addRefs then logs an error and changes nothing.
 func (t *bodyStore) addRefs(batch *commitBatch, id QID, n int64) {

@@ -285,7 +285,7 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 		}
 	}
 	if largest == 0 {
-		return fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
+		return errTooManyCopies
 	}
 	for user, n := range savings {
 		if n > largest/2 {
@@ -557,13 +557,23 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	}
 	slices.SortFunc(own, func(a, b *binding) int { return strings.Compare(a.Queue, b.Queue) })
 	headerBytes := m.CountedBytes() - len(m.Body) + len(p.Topic)
-	var bytes, work int
+	var bytes, work, offline int
 	for _, b := range own {
 		if b.Queue != last && (bytes > backlogStepBytes || work > backlogStepWork) {
 			return last, nil
 		}
 		d.bindings, last = append(d.bindings, b), b.Queue
-		bytes += headerBytes + minDetachBytes
+		size := headerBytes + minDetachBytes
+		if len(own) > maxDirectOffline && e.offline(b) {
+			// Such a copy takes little space once there are enough for a broadcast. The step must get that far unless the
+			// headers are large.
+			size = headerBytes / 2
+			offline++
+			if offline > maxDirectOffline {
+				size = 8 + headerBytes/32
+			}
+		}
+		bytes += size
 		// A filter's cost assumes values of up to 256 bytes.
 		if b.subscribed != nil {
 			work += b.subscribed.Cost * (1 + (headerBytes+len(m.Body))/256)

@@ -66,7 +66,7 @@ max_connections_per_address: 5000
 quotas:
   connections: 20000
   queues: 1000
-  subscriptions: 100000
+  subscriptions: 1000000
   retained_size: 256MiB
 `
 

@@ -48,6 +48,13 @@ func FanoutWeight(stored bool, selectorCost int) int64 {
 	return 1 + int64(selectorCost/32)
 }
 
+// AutoFanout is a special Fanout limit. It stands for DefaultFanout, but refuses only subscriptions with a selector or
+// filter policy.
+const AutoFanout = -1
+
+// DefaultFanout limits the work for one user to about ten milliseconds.
+const DefaultFanout = 10_000
+
 // Limits holds one user's limit for each resource. Zero means unlimited.
 type Limits [NumResources]int64
 

@@ -13,16 +13,13 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// defaultFanout is quotas.fanout if there is an ACL. It limits the work for one user to about ten milliseconds.
-const defaultFanout = 10_000
-
 // setQuotas puts the configured limits into effect.
 func (n *Node) setQuotas(c configs.Quotas) {
 	var fanout, retained int64
 	if n.config.ACLFile != "" {
 		// The core counts a user's retained messages only if they have a limit, and needs the count for the user's share
 		// of the store.
-		fanout, retained = defaultFanout, math.MaxInt64
+		fanout, retained = quota.AutoFanout, math.MaxInt64
 	}
 	limits := func(u configs.UserQuota) quota.Limits {
 		return quota.Limits{

@@ -68,11 +68,14 @@ func (r *Queue) GrantFor(to settings.Destination) *Grant {
 	return nil
 }
 
+// LoadedQueueBytes is the part of [Queue.MemoryBytes] that does not depend on the settings.
+const LoadedQueueBytes = 4 << 10
+
 // MemoryBytes estimates the memory that the queue uses while it is loaded and empty.
 func (r *Queue) MemoryBytes() int {
-	const queueBytes, entryBytes, grantBytes = 4 << 10, 64, 512
+	const entryBytes, grantBytes = 64, 512
 	c := r.Config
-	return queueBytes + c.MetadataBytes() + entryBytes*(len(c.Attributes)+len(c.Tags)) + grantBytes*len(r.Grants)
+	return LoadedQueueBytes + c.MetadataBytes() + entryBytes*(len(c.Attributes)+len(c.Tags)) + grantBytes*len(r.Grants)
 }
 
 // WithoutPolicies returns the record as it is stored.

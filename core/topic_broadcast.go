@@ -1,0 +1,596 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/loglimit"
+)
+
+// A stored queue is offline if it has no consumer. A publish to many offline queues does not load them. It stores a
+// broadcast instead: the message and the queues' IDs. Engine.acquire appends a queue's copies before anything else can
+// use the queue, and a background worker visits the queues that nobody uses. See ADR 34.
+const (
+	maxDirectOffline = 1024 // most bindings of offline queues that a publish serves in its own commit
+	// minBroadcast replaces maxDirectOffline once an operation has loaded a quarter of the queues that it may.
+	minBroadcast  = 8
+	maxBroadcasts = 64  // with this many unfinished broadcasts, the next one waits
+	broadcastStep = 512 // copies in one of the worker's commits
+
+	// maxBroadcastBytes limits the total size of the copies that one operation leaves to broadcasts. Each copy counts at
+	// least minBroadcastCopyBytes.
+	maxBroadcastBytes     = 1 << 30
+	minBroadcastCopyBytes = 1 << 10
+)
+
+// errBehind means that an operation must start again after broadcastTable.awaitRoom. It is never returned to clients.
+var errBehind = errors.New("too many unfinished broadcasts")
+
+// broadcast is a message that has yet to be appended to some of its queues.
+type broadcast struct {
+	record.Broadcast
+	copyBytes int // stored size of one copy
+
+	// These fields and the record's progress are guarded by broadcastTable.mu.
+	fan  *fanout // makes the copies
+	left int     // targets that are not done
+
+	// These fields are guarded by the sequencer lock.
+	stubs         map[*byte][]byte // see share; keyed by the address of the full record
+	progress      []byte           // value of the latest progress edit
+	progressBatch uint64           // batch of that edit
+	progressPage  int
+}
+
+func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
+	var s Stored
+	if err := message.Decode(r.Message, &s); err != nil {
+		return nil, err
+	}
+	m := republished(&s)
+	m.Topic = string(s.Topic)
+	if r.Immediate {
+		m.Delay = Immediately
+	}
+	f := &fanout{engine: e, group: m.Topic[:min(len(m.Topic), MaxGroupBytes)], msgs: []Message{m}, base: []pendingMessage{{
+		rec: r.Message, id: s.ID, at: s.EnqueuedAt, counted: message.CountedBytes(r.Message), size: int64(m.SizeBytes()),
+		copy: true, from: fromBroadcast,
+	}}}
+	f.prepareSharing()
+	b := &broadcast{Broadcast: r, fan: f, stubs: make(map[*byte][]byte)}
+	b.copyBytes, _ = f.base[0].storedBytes()
+	for i := range r.Targets {
+		if !r.Done(i) {
+			b.left++
+		}
+	}
+	return b, nil
+}
+
+func (b *broadcast) memoryBytes() int { return len(b.Message) + 8*cap(b.Targets) }
+
+// owes reports whether the queue with the given ID has yet to get its copy.
+func (b *broadcast) owes(id QID) bool {
+	i, found := slices.BinarySearch(b.Targets, id)
+	return found && !b.Done(i)
+}
+
+// share replaces the record of copy d with one that only refers to the body. The broadcast holds no reference of its own,
+// so it stores the body again if all earlier copies have been deleted.
+func (b *broadcast) share(batch *commitBatch, bodies *bodyStore, d *pendingMessage) {
+	stub := b.stubs[&d.rec[0]]
+	if stub == nil || !bodies.holds(message.RecordRef(stub)) {
+		body := sharedBody{length: d.share.length}
+		stub = slices.Clone(body.place(batch, bodies, body.record(d.rec)))
+		b.stubs[&d.rec[0]] = stub
+	}
+	d.rec, d.share = stub, nil
+}
+
+// broadcastTable holds the unfinished broadcasts.
+type broadcastTable struct {
+	engine  *Engine
+	count   atomic.Int32 // len(pending)
+	wakeup  chan struct{}
+	warning loglimit.Limiter
+
+	mu       sync.Mutex    // taken after the sequencer lock
+	pending  []*broadcast  // oldest first
+	bytes    int           // their memory
+	finished chan struct{} // closed and replaced when a broadcast ends
+}
+
+// load reads the broadcasts of an earlier run. Call it before any queue is used.
+func (t *broadcastTable) load(e *Engine) error {
+	t.engine, t.wakeup, t.finished = e, make(chan struct{}, 1), make(chan struct{})
+	stored, err := record.ReadBroadcasts(e.store)
+	if err != nil {
+		return err
+	}
+	for _, r := range stored {
+		b, err := e.newBroadcast(r)
+		if err != nil {
+			return err
+		}
+		t.add(b)
+	}
+	return nil
+}
+
+func (t *broadcastTable) add(b *broadcast) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pending, t.bytes = append(t.pending, b), t.bytes+b.memoryBytes()
+	t.count.Add(1)
+	signal(t.wakeup)
+}
+
+// full returns nil if there is room for more broadcasts, and otherwise a channel that is closed when one ends.
+func (t *broadcastTable) full() chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.pending) < maxBroadcasts && t.bytes < t.engine.commitBytes/2 {
+		return nil
+	}
+	return t.finished
+}
+
+// awaitRoom slows a publisher down to the speed of the worker.
+func (t *broadcastTable) awaitRoom(c *Client) error {
+	e := t.engine
+	for finished := t.full(); finished != nil; finished = t.full() {
+		if isClosed(c.Done) {
+			return context.Canceled
+		}
+		if e.life.IsDraining() {
+			return ErrStopped
+		}
+		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
+			return err
+		}
+		e.life.Sleep(maintenanceRetry, finished)
+	}
+	return nil
+}
+
+// owed returns the broadcasts of which a queue has yet to get its copy, oldest first.
+func (t *broadcastTable) owed(id QID) (owed []*broadcast) {
+	if t.count.Load() == 0 {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, b := range t.pending {
+		if b.owes(id) {
+			owed = append(owed, b)
+		}
+	}
+	return owed
+}
+
+// markDone records in the batch that a queue needs no further copy of b, and ends b if that was its last queue.
+func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	i, _ := slices.BinarySearch(b.Targets, id)
+	if b.Done(i) {
+		return
+	}
+	b.MarkDone(i)
+	b.left--
+	switch page := i / record.BroadcastPage; {
+	case b.left == 0:
+		b.Drop(batch.put)
+		t.pending = slices.DeleteFunc(t.pending, func(o *broadcast) bool { return o == b })
+		t.bytes -= b.memoryBytes()
+		t.count.Add(-1)
+		close(t.finished)
+		t.finished = make(chan struct{})
+	case b.progressBatch == batch.n && b.progressPage == page:
+		b.AppendProgress(b.progress[:0], page)
+	default:
+		edit := b.PutProgress(page)
+		b.progress, b.progressBatch, b.progressPage = edit.Value, batch.n, page
+		batch.put(edit)
+	}
+}
+
+// catchUp appends the copies that q has yet to get. The caller holds a reference, and no lock.
+func (t *broadcastTable) catchUp(q *queue) error {
+	e, size := t.engine, 0
+	for _, b := range t.owed(q.id) {
+		size += b.copyBytes
+	}
+	if size == 0 {
+		return nil
+	}
+	e.seq.admit(size)
+	defer e.seq.releaseAdmission(size)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	owed := t.owed(q.id)
+	if err := q.usableLocked(); err != nil || len(owed) == 0 {
+		return err
+	}
+	p := queueOps{q: q, pending: make([]pendingMessage, len(owed))}
+	t.mu.Lock()
+	for i, b := range owed {
+		p.pending[i] = b.fan.copyFor(0, q.rec.Config)
+	}
+	t.mu.Unlock()
+	if err := p.checkSends(); err != nil {
+		return err
+	}
+	batch, err := e.seq.begin()
+	if err != nil {
+		return err
+	}
+	defer e.seq.end()
+	q.broadcastBatch.Store(batch.n)
+	for i, b := range owed {
+		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && d.original == nil && d.sameAs == nil {
+			b.share(batch, &e.bodies, d)
+		}
+		t.markDone(batch, b, q.id)
+	}
+	p.write(batch)
+	e.countRefused([]queueOps{p})
+	return nil
+}
+
+// run finishes the broadcasts until the engine stops.
+func (t *broadcastTable) run() {
+	e := t.engine
+	for e.bindings.awaitLoaded() == nil && !e.life.Stopped() {
+		t.mu.Lock()
+		pending := slices.Clone(t.pending)
+		t.mu.Unlock()
+		var err error
+		for i, b := range pending {
+			err, pending[i] = cmp.Or(err, t.finish(b)), nil
+		}
+		if err != nil {
+			if e.life.CheckServing() == nil && t.warning.Allow() {
+				e.life.Log.Warn("cannot copy a message to an offline subscription; retrying", "error", err)
+			}
+			e.life.Sleep(maintenanceRetry, nil)
+			continue
+		}
+		select {
+		case <-t.wakeup:
+		case <-e.life.Closing:
+		case <-e.life.Failed:
+		}
+	}
+}
+
+// finish visits the remaining queues of b. Each visit also appends the queue's copies of later broadcasts. A queue that
+// fails does not hold up the others.
+func (t *broadcastTable) finish(b *broadcast) (failed error) {
+	e, copies := t.engine, 0
+	var loaded []*queue
+	flush := func() {
+		e.seq.flush()
+		for _, q := range loaded {
+			q.unload()
+		}
+		loaded, copies = loaded[:0], 0
+	}
+	defer flush()
+	for i, id := range b.Targets {
+		t.mu.Lock()
+		done := b.Done(i)
+		t.mu.Unlock()
+		if done {
+			continue
+		}
+		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
+			return err
+		}
+		q, err := t.visit(b, id)
+		if q != nil {
+			loaded = append(loaded, q)
+		}
+		if err != nil {
+			failed = err
+			e.bindings.recheckLimits(id) // later publishes must not add to what the queue cannot take
+		}
+		copies += int(t.count.Load())
+		if copies >= broadcastStep {
+			flush()
+		}
+	}
+	return failed
+}
+
+// visit serves one target of b. It returns the queue if it had to load it.
+func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, _ error) {
+	e := t.engine
+	// Removing a binding acquires its queue. A target without bindings has thus lost them while b was being published.
+	name := e.bindings.queueName(id)
+	q, fresh, err := e.acquireBound(name, id)
+	if err == nil {
+		defer q.unref()
+		if fresh {
+			loaded = q
+		}
+		err = t.catchUp(q)
+	}
+	if err != ErrNoQueue {
+		return loaded, err
+	}
+	batch, err := e.seq.begin()
+	if err == nil {
+		t.markDone(batch, b, id)
+		e.seq.end()
+	}
+	return nil, err
+}
+
+// acquireBound is like acquireAsIs for the queue of a binding.
+func (e *Engine) acquireBound(name string, id QID) (_ *queue, loaded bool, _ error) {
+	q, loaded, err := e.acquireAsIs(name)
+	if err == nil && q.id != id {
+		q.unref()
+		return nil, false, ErrNoQueue
+	}
+	return q, loaded, err
+}
+
+// offline reports whether b binds a stored queue that has no consumer.
+func (e *Engine) offline(b *binding) bool {
+	if !b.stored() {
+		return false
+	}
+	q := e.queues.get(b.Queue)
+	if q == nil {
+		return true
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.use.consumers == 0 && q.dispatch.Parked() == 0 && len(q.owners) == 0
+}
+
+// mayRefuse reports whether a stored queue with these settings can be too full for a message.
+func mayRefuse(c *settings.QueueConfig) bool {
+	return c.Overflow == settings.OverflowReject && (c.MaxMessages > 0 || c.MaxBytes > 0)
+}
+
+// noteLimitsLocked updates binding.unlimitedUnder for one of q's bindings.
+func (q *queue) noteLimitsLocked(b *binding) {
+	if !mayRefuse(q.rec.Config) {
+		b.unlimitedUnder.Store(q.engine.resolver.policies.Load())
+	}
+}
+
+// offlineCopies is the part of a publish that goes to offline queues. Its slices have one element for each message.
+type offlineCopies struct {
+	fan        *fanout
+	first      int32 // index of the first message in the caller's results; negative if it has none
+	results    []TopicResult
+	targets    [][]QID
+	broadcasts []*broadcast // nil for a message without targets
+	values     [][]byte     // the encoded broadcasts
+}
+
+// addBroadcasts adds broadcasts to l if many of the bindings have offline queues, and returns the bindings that are left.
+// The bindings of one queue must be adjacent.
+func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding, error) {
+	e, limit := f.engine, maxDirectOffline
+	if l.loads > e.maxLoads()/4 {
+		limit = minBroadcast
+	}
+	if len(bindings) <= limit {
+		return bindings, nil
+	}
+	var direct []*binding
+	offline, isOffline := make([]target, 0, len(bindings)), false
+	for i, b := range bindings {
+		if i == 0 || b.id != bindings[i-1].id {
+			isOffline = !l.direct[b.id] && e.offline(b)
+		}
+		if isOffline {
+			offline = append(offline, target{binding: b})
+		} else {
+			direct = append(direct, b)
+		}
+	}
+	if len(offline) <= limit {
+		return bindings, nil
+	}
+	if e.broadcasts.full() != nil {
+		return nil, errBehind
+	}
+	if err := l.chargeBroadcasts(f, offline); err != nil {
+		return nil, err
+	}
+	c := &offlineCopies{fan: f, first: f.firstResult, results: make([]TopicResult, len(f.msgs)), targets: make([][]QID, len(f.msgs))}
+	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
+	for n := 0; len(offline) > 0; offline = offline[n:] {
+		for n = 1; n < len(offline) && offline[n].id == offline[0].id; n++ {
+		}
+		add := c.add
+		if scarce || offline[0].unlimitedUnder.Load() != e.resolver.policies.Load() {
+			add = c.checkAndAdd
+		}
+		if err := add(l, offline[:n]); err != nil {
+			return nil, err
+		}
+	}
+	l.offline = append(l.offline, c)
+	return direct, c.encode()
+}
+
+// chargeBroadcasts is like count for the copies that f leaves to broadcasts.
+func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
+	for i := range f.base {
+		size, _ := f.base[i].storedBytes()
+		l.offlineBytes += int64(len(offline)) * int64(max(size, minBroadcastCopyBytes))
+		l.broadcastBytes += len(f.base[i].rec) + 4*len(offline)
+	}
+	if l.byWorker || l.offlineBytes <= maxBroadcastBytes && l.broadcastBytes <= f.engine.fanoutBytes {
+		return nil
+	}
+	counts := make(map[string]int)
+	for _, t := range offline {
+		if t.deferrable() && !l.owns(t.binding) {
+			counts[t.payer]++
+		}
+	}
+	for user, n := range counts {
+		if n > minBroadcast {
+			l.deferUser(user, "size of the copies")
+		}
+	}
+	if l.restart {
+		return errRetry
+	}
+	return errTooManyCopies
+}
+
+var errTooManyCopies = fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
+
+// add makes one queue a target of the messages that its bindings select.
+func (c *offlineCopies) add(l *queueOpsList, bindings []target) error {
+	for i := range c.targets {
+		if c.fan.msgs[i].Delay > 0 {
+			continue
+		}
+		b, err := c.fan.selectedBy(l, bindings, i)
+		if err != nil {
+			return err
+		}
+		if b != nil {
+			c.targets[i] = append(c.targets[i], b.id)
+			c.results[i].Matched++
+		}
+	}
+	return nil
+}
+
+// checkAndAdd is like add for a queue that may refuse its copies. The queue is loaded only for the check.
+func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
+	e := c.fan.engine
+	q, loaded, err := e.acquireBound(bindings[0].Queue, bindings[0].id)
+	if err == ErrNoQueue {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if loaded {
+		defer q.unload()
+	}
+	defer q.unref()
+	if mayRefuse(q.config()) {
+		_ = e.broadcasts.catchUp(q) // the check reports a queue that cannot be loaded
+	}
+	bindings = slices.Clone(bindings) // the caller's slice must not keep the queue in memory
+	for i := range bindings {
+		bindings[i].q = q
+	}
+	copies := l.copies
+	parts, err := c.fan.addTargets(l, nil, bindings)
+	l.copies = copies
+	if err != nil {
+		return err
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for i := range parts {
+		p := &parts[i]
+		if err := cmp.Or(p.usable(), p.check(), p.checkSkipped()); err != nil {
+			return err
+		}
+		for _, d := range p.pending {
+			switch d.skip {
+			case skipNone, skipTooLarge: // catchUp counts a copy that is too large
+				c.targets[d.op] = append(c.targets[d.op], q.id)
+			case skipFull:
+				e.refused[refusedFull].Add(1)
+				l.miss(discard.Overflow, q.name)
+			}
+		}
+	}
+	countCopies(parts, c.results)
+	for i := 0; i < len(bindings) && (q.loaded || len(parts) == 0); i++ {
+		q.noteLimitsLocked(bindings[i].binding)
+	}
+	return nil
+}
+
+func (c *offlineCopies) encode() error {
+	f := c.fan
+	c.broadcasts, c.values = make([]*broadcast, len(c.targets)), make([][]byte, len(c.targets))
+	for i, ids := range c.targets {
+		if len(ids) == 0 {
+			continue
+		}
+		slices.Sort(ids)
+		b, err := f.engine.newBroadcast(record.Broadcast{Message: f.base[i].rec, Immediate: f.msgs[i].Delay == Immediately, Targets: slices.Compact(ids)})
+		if err != nil {
+			return err
+		}
+		c.broadcasts[i], c.values[i] = b, b.Encode()
+	}
+	return nil
+}
+
+// write stores the broadcasts.
+func (c *offlineCopies) write(batch *commitBatch) {
+	e := c.fan.engine
+	for i, b := range c.broadcasts {
+		if b != nil && !c.fan.isDuplicate(i) {
+			b.Seq = e.seq.takeSeq()
+			batch.put(b.Put(c.values[i]))
+			e.broadcasts.add(b)
+		}
+	}
+}
+
+// countResults adds the outcome of all copies to the results of the operation's topic messages.
+func (l *queueOpsList) countResults(results []TopicResult) {
+	countCopies(l.parts, results)
+	for _, c := range l.offline {
+		for i := 0; i < len(c.results) && c.first >= 0; i++ {
+			to, r := &results[int(c.first)+i], &c.results[i]
+			to.Matched, to.Full, to.TooLarge = to.Matched+r.Matched, to.Full+r.Full, to.TooLarge+r.TooLarge
+		}
+	}
+}
+
+// mixesRoutes reports whether a queue would get some of the operation's messages directly and others from a broadcast,
+// which would reorder them. The next attempt then serves that queue directly.
+func (l *queueOpsList) mixesRoutes() (found bool) {
+	for _, c := range l.offline {
+		for i := range l.parts {
+			id := l.parts[i].q.id
+			if slices.ContainsFunc(c.broadcasts, func(b *broadcast) bool { return b != nil && b.owes(id) }) {
+				if l.direct == nil {
+					l.direct = make(map[QID]bool)
+				}
+				l.direct[id], found = true, true
+			}
+		}
+	}
+	return found
+}
+
+// overtakesBroadcast reports whether a queue has become the target of a broadcast since the operation made its topic
+// copies. Subscribers would then see the two in different orders. The caller has locked the queues and the sequencer.
+func (l *queueOpsList) overtakesBroadcast() bool {
+	t := &l.publisher.engine.broadcasts
+	return t.count.Load() > 0 && slices.ContainsFunc(l.parts, func(p queueOps) bool {
+		return p.q.loaded && slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.via != nil }) && t.owed(p.q.id) != nil
+	})
+}
