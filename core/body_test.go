@@ -445,3 +445,75 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 		t.Errorf("body segments have reference counts %v, want one segment with 15 references", got)
 	}
 }
+
+// scanHook calls a function before the state of a queue is read, as a collection of shared bodies does for each queue.
+type scanHook struct {
+	core.Store
+	before func(core.QID)
+}
+
+func (s scanHook) QueueState(q core.QID) ([]byte, error) {
+	s.before(q)
+	return s.Store.QueueState(q)
+}
+
+func TestWaitingMessagesKeepOnlyTheirOwnBodies(t *testing.T) {
+	for _, variant := range []string{"plain", "restart", "move during the scan"} {
+		t.Run(variant, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var moveAt atomic.Uint64
+				n := &node{t: t, opened: func(e *core.Engine) { core.SetSegmentBytes(e, 10_000) }}
+				n.tune = func(o *core.Options) {
+					o.Store = scanHook{o.Store, func(q core.QID) {
+						if moveAt.CompareAndSwap(uint64(q), 0) {
+							_, _ = n.client.StartMove(t.Context(), core.MoveOptions{Source: "waiting", Destination: "q0"})
+							time.Sleep(time.Second)
+						}
+					}}
+				}
+				openFanOut(t, n, "q0", "q1", "q2", "q3")
+				defer func() { n.close() }()
+				waiting, _, err := n.client.DeclareBound(t.Context(), "waiting", settings.QueueConfig{}, core.Binding{Filter: "a/0"})
+				if err != nil {
+					t.Fatal(err)
+				}
+				for i := range 101 {
+					body := largeBody(fmt.Sprint(i))
+					publishTo(t, n, core.TopicPublish{Topic: fmt.Sprint("a/", i%10), Messages: []core.Message{{Body: body}}})
+					for q := range 4 {
+						takeBody(t, n, fmt.Sprint("q", q), body, core.SettleDelete)
+					}
+				}
+				holder := "waiting"
+				switch variant {
+				case "restart":
+					n.close()
+					n.open()
+				case "move during the scan":
+					holder = "q0"
+					moveAt.Store(uint64(waiting.QID))
+					core.CollectBodies(n.engine)
+					core.CollectBodies(n.engine)
+				}
+				if holder == "waiting" {
+					time.Sleep(121 * time.Second)
+				}
+				synctest.Wait()
+				stored := 0
+				err = n.db.Segments(func(segment core.QID, _ []byte) bool {
+					return n.db.SegmentBodies(segment, func(core.Seq) bool {
+						stored++
+						return true
+					}) == nil
+				})
+				if err != nil || stored != 11 {
+					t.Errorf("%d bodies are stored for 11 messages: %v", stored, err)
+				}
+				core.DropCache(n.engine, holder)
+				for i := range 11 {
+					takeBody(t, n, holder, largeBody(fmt.Sprint(10*i)), core.SettleDelete)
+				}
+			})
+		})
+	}
+}

@@ -80,6 +80,15 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 			return fmt.Errorf("edit writes a body to an old segment, although the newer segment %d already exists", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
+	case change.EditDropBody:
+		for _, q := range l.queues {
+			for ref, m := range q.bodies {
+				if m.shares && m.body == e.Seq {
+					return fmt.Errorf("edit deletes a shared body, but message %v still refers to it", ref)
+				}
+			}
+		}
+		delete(l.segment(e.QID).bodies, e.Seq)
 	case change.EditPutSegment:
 		b := l.segment(e.QID)
 		b.stored = true

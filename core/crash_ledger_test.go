@@ -116,7 +116,7 @@ func (l *ledger) apply(c *change.Change, term uint32) error {
 
 func (l *ledger) edit(e *change.Edit, term uint32) error {
 	var s *ledgerQueue
-	if e.Kind != change.EditPutBody && e.Kind != change.EditPutSegment && e.Kind != change.EditReapSegments {
+	if e.Kind != change.EditPutBody && e.Kind != change.EditDropBody && e.Kind != change.EditPutSegment && e.Kind != change.EditReapSegments {
 		s = l.queue(e.QID)
 	}
 	switch e.Kind {
@@ -132,7 +132,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 			delete(l.where, m.id)
 		}
 		return l.updateRefs(m, false)
-	case change.EditPutBody, change.EditPutSegment, change.EditReapSegments:
+	case change.EditPutBody, change.EditDropBody, change.EditPutSegment, change.EditReapSegments:
 		return l.bodyEdit(e)
 	case change.EditPutState:
 		return s.putState(e, term)

@@ -66,3 +66,6 @@ func IsLoaded(e *Engine, name string) bool { return e.queues.get(name) != nil }
 
 // FirstSeq returns the first sequence number that e assigns.
 func FirstSeq(e *Engine) Seq { return e.firstSeq }
+
+// CollectBodies does what each sweep does to delete unused shared bodies.
+func CollectBodies(e *Engine) { e.reaper.collectBodies() }

@@ -37,6 +37,7 @@ type reapTask struct {
 	after *commit
 
 	next Ref // where the search for shared bodies continues
+	from Seq // that search may skip older messages
 }
 
 // reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
@@ -224,7 +225,7 @@ func (r *reapTask) walkPage(store Store, visit func(r Ref, rec []byte)) (err err
 			r.shared = room == 0
 			break
 		}
-		err = store.Messages(r.qid, p, r.next.Seq, change.MaxSeq, func(s Seq, rec []byte) bool { return each(p, s, rec) })
+		err = store.Messages(r.qid, p, max(r.next.Seq, r.from), change.MaxSeq, func(s Seq, rec []byte) bool { return each(p, s, rec) })
 		if room > 0 {
 			r.next = Ref{Place: Place{Kind: PlaceDelayed}}
 			err = cmp.Or(err, store.Lanes(r.qid, p, func(next Place, _ []byte) bool {

@@ -20,7 +20,7 @@ import (
 // Shared bodies are grouped into segments:
 //   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
 //   - A segment counts the copies that refer to it. Every Change keeps that count exact.
-//   - The reaper removes a closed segment when its count reaches zero.
+//   - The reaper removes a closed segment when its count reaches zero. Until then, a bodyCollection can delete the unused bodies.
 const (
 	minShareBytes   = 512
 	minShareCopies  = 4
@@ -141,14 +141,20 @@ type bodyStore struct {
 	open     *bodySegment
 	dead     int // number of segments that are marked dead and await removal
 	maxBytes int // size at which a segment closes
+	marked   int // bodies that the current bodyCollection has marked
 }
 
 // bodySegment is a set of shared bodies that are deleted together. Its ID is the sequence number of its first body.
 type bodySegment struct {
 	id    QID
 	live  int64 // reference count
-	bytes int   // size of the bodies added to this segment since startup
+	bytes int   // size of the bodies; an estimate if they were added before the engine started
 	dead  bool  // the segment can be removed: it is closed, and the removal of its last reference is durable
+
+	released    bool          // a reference has been removed since the last bodyCollection
+	collectable bool          // the next bodyCollection includes the segment
+	collected   bool          // a body without references may have been deleted
+	marks       *segmentMarks // nil unless the segment is being collected
 
 	deltaBatch uint64
 	deltaIndex int
@@ -163,7 +169,7 @@ type segmentDelta struct {
 // add appends a body to the open segment and returns its location.
 func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
-	if e := t.open; e != nil && e.bytes >= t.maxBytes {
+	if e := t.open; e != nil && (e.bytes >= t.maxBytes || e.bytes+len(value) > maxSegmentBytes+largeShareBytes) {
 		t.open = nil
 		// The segment is full and takes no more bodies. If all its messages are already deleted, it can be removed now.
 		// However, markDead checks only the segments that a batch lists. Add 0 to the reference count to get this
@@ -183,7 +189,13 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 // holds reports whether a body that was stored earlier can still take new references.
 func (t *bodyStore) holds(ref *message.BodyRef) bool {
 	seg := t.byID[ref.Segment()]
-	return seg != nil && seg.live > 0
+	return seg != nil && seg.live > 0 && !seg.collected
+}
+
+// refer adds a reference to a body.
+func (t *bodyStore) refer(batch *commitBatch, ref *message.BodyRef) {
+	t.addRefs(batch, ref.Segment(), 1)
+	t.mark(ref)
 }
 
 // addRefs adds n to a segment's reference count. If the segment is missing or the count would become negative, the data
@@ -194,6 +206,7 @@ func (t *bodyStore) addRefs(batch *commitBatch, id QID, n int64) {
 		t.log.Error("inconsistent reference count for shared bodies", "segment", uint64(id), "references", n)
 		return
 	}
+	seg.released = seg.released || n < 0
 	batch.touchSegment(seg, n)
 }
 
@@ -244,7 +257,7 @@ func (t *bodyStore) load(store change.Bodies) error {
 			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
-		seg := &bodySegment{id: id, live: live, dead: live == 0}
+		seg := &bodySegment{id: id, live: live, dead: live == 0, bytes: maxSegmentBytes, collectable: true}
 		t.byID[id] = seg
 		t.order = append(t.order, seg)
 		if seg.dead {

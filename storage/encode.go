@@ -56,7 +56,7 @@ func (e *encoder) edit(edit *change.Edit) error {
 	case change.EditPutDedup, change.EditDropDedup, change.EditPutReap, change.EditDropReap,
 		change.EditReapQueue, change.EditPutRecord, change.EditDropRecord:
 		return e.nodeEdit(edit)
-	case change.EditPutBody, change.EditPutSegment, change.EditReapSegments:
+	case change.EditPutBody, change.EditDropBody, change.EditPutSegment, change.EditReapSegments:
 		return e.bodyEdit(edit)
 	}
 	return fmt.Errorf("unknown kind")
@@ -166,6 +166,9 @@ func (e *encoder) bodyEdit(edit *change.Edit) error {
 	case change.EditPutBody:
 		e.key = appendSeq(appendQID(e.key[:0], spaceBody, edit.QID), edit.Seq)
 		return e.batch.Set(e.key, edit.Value, nil)
+	case change.EditDropBody:
+		e.key = appendSeq(appendQID(e.key[:0], spaceBody, edit.QID), edit.Seq)
+		return e.batch.Delete(e.key, nil)
 	case change.EditPutSegment:
 		e.key = appendQID(e.key[:0], spaceSegment, edit.QID)
 		return e.batch.Set(e.key, edit.Value, nil)

@@ -93,7 +93,8 @@ func editKind(t *testing.T, td *datadriven.TestData, name string) change.EditKin
 		"put-dedup": change.EditPutDedup, "drop-dedup": change.EditDropDedup,
 		"put-reap": change.EditPutReap, "drop-reap": change.EditDropReap, "reap-queue": change.EditReapQueue,
 		"put-record": change.EditPutRecord, "drop-record": change.EditDropRecord,
-		"put-body": change.EditPutBody, "put-segment": change.EditPutSegment, "reap-segments": change.EditReapSegments,
+		"put-body": change.EditPutBody, "drop-body": change.EditDropBody,
+		"put-segment": change.EditPutSegment, "reap-segments": change.EditReapSegments,
 		"unknown": 200,
 	}
 	k, ok := kinds[name]
@@ -140,7 +141,7 @@ func formatBatch(t *testing.T, b *pebble.Batch) string {
 }
 
 func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
-	for kind := change.EditPutMessage; kind <= change.EditDropLaneEntry; kind++ {
+	for kind := change.EditPutMessage; kind <= change.EditDropBody; kind++ {
 		c := &change.Change{Edits: []change.Edit{{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}}}
 		b := new(pebble.Batch)
 		if err := Encode(c, b); err != nil {

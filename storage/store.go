@@ -109,6 +109,18 @@ func (d *DB) Body(segment change.QID, seq change.Seq) ([]byte, error) {
 	return s.copyOf("body")
 }
 
+// SegmentBodies implements change.Bodies.
+func (d *DB) SegmentBodies(segment change.QID, visit func(s change.Seq) bool) error {
+	s := d.scan()
+	defer s.release()
+	s.lower = appendQID(s.lower, spaceBody, segment)
+	s.upper = successor(append(s.upper, s.lower...))
+	return s.walk("bodies", func(key, _ []byte) (bool, error) {
+		seq, err := parseSeq(key[len(s.lower):])
+		return err == nil && visit(seq), err
+	})
+}
+
 // Segments implements change.Bodies.
 func (d *DB) Segments(visit func(segment change.QID, value []byte) bool) error {
 	s := d.scan()

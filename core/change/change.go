@@ -9,7 +9,7 @@ type EditKind uint8
 // Edit kinds. Each comment lists the fields of Edit that the kind uses. Storage does not interpret Value.
 //
 // A shared body is a message body that is stored once for several queues. Shared bodies are grouped into segments, and
-// a segment is deleted as a whole. Edits for shared bodies carry the segment ID in QID.
+// a segment is normally deleted as a whole. Edits for shared bodies carry the segment ID in QID.
 const (
 	EditPutMessage    EditKind = 1  // stores the message record Value at Ref
 	EditDropMessage   EditKind = 2  // deletes the message at Ref
@@ -34,6 +34,7 @@ const (
 	EditReapSegments  EditKind = 21 // deletes a range of body segments; QID holds the first ID and Seq the last
 	EditPutLaneEntry  EditKind = 22 // stores Value under Key in the lane index of queue QID
 	EditDropLaneEntry EditKind = 23 // deletes Key from the lane index of queue QID
+	EditDropBody      EditKind = 24 // deletes shared body number Seq from body segment QID
 )
 
 // Edit is one write to storage. It has the same effect on every node, because applying it does not involve reading

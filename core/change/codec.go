@@ -76,7 +76,7 @@ func (k EditKind) fields() editFields {
 		return fieldQID | fieldSeq | fieldValue
 	case EditPutSegment:
 		return fieldQID | fieldValue
-	case EditReapSegments:
+	case EditReapSegments, EditDropBody:
 		return fieldQID | fieldSeq
 	}
 	return 0

@@ -63,15 +63,16 @@ func sharedEdits() *change.Change {
 	}}
 }
 
-// indexEdits returns the edits of a lane index.
+// indexEdits returns the edits of a lane index, and the deletion of a shared body.
 func indexEdits() *change.Change {
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
 		{Kind: change.EditPutLaneEntry, Ref: change.Ref{QID: 5}, Key: []byte{1, 2}, Value: []byte{3}},
 		{Kind: change.EditDropLaneEntry, Ref: change.Ref{QID: 5}, Key: []byte{4}},
+		{Kind: change.EditDropBody, Ref: change.Ref{QID: 5, Seq: 6}},
 	}}
 }
 
-const indexEditsHex = "0380a0abfef96202160a020102010317000104"
+const indexEditsHex = "0380a0abfef96203160a02010201031700010418000c"
 
 // sharedEditsHex is the stored form of sharedEdits.
 const sharedEditsHex = "0380a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"

@@ -37,6 +37,8 @@ type Bodies interface {
 	Message(r Ref) ([]byte, error)
 	// Body returns a copy of the value stored by EditPutBody, or nil.
 	Body(segment QID, s Seq) ([]byte, error)
+	// SegmentBodies walks the numbers of the bodies in a segment, in order.
+	SegmentBodies(segment QID, visit func(s Seq) bool) error
 	// Segments walks the values stored by EditPutSegment in segment order.
 	Segments(visit func(segment QID, value []byte) bool) error
 }

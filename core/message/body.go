@@ -26,7 +26,8 @@ func (r *BodyRef) Segment() change.QID { return change.QID(binary.BigEndian.Uint
 // Seq returns the sequence number of the body.
 func (r *BodyRef) Seq() change.Seq { return change.Seq(binary.BigEndian.Uint64(r[8:])) }
 
-func (r *BodyRef) length() int { return int(binary.BigEndian.Uint32(r[16:])) }
+// Length returns the size of the body in bytes.
+func (r *BodyRef) Length() int { return int(binary.BigEndian.Uint32(r[16:])) }
 
 // Set sets the location of the body.
 func (r *BodyRef) Set(segment change.QID, s change.Seq) {
@@ -38,7 +39,7 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 //
 // Unstable: for use by the broker's own packages.
 func (s *Stored) LoadBody(value []byte) error {
-	if r := s.ref; len(value) != 1+r.length() || value[0] != bodyVersion {
+	if r := s.ref; len(value) != 1+r.Length() || value[0] != bodyVersion {
 		return fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
 	}
 	s.Body = value[1:]

@@ -172,7 +172,7 @@ func (s *Stored) SizeBytes() int { return len(s.Body) + len(s.attributes) }
 func (s *Stored) SentBytes() int {
 	n := len(s.Body)
 	if s.ref != nil {
-		n = s.ref.length()
+		n = s.ref.Length()
 		if s.insertion != nil {
 			n += len(s.insertion.Text)
 		}

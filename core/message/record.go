@@ -494,7 +494,7 @@ func Decode(rec []byte, s *Stored) error {
 	s.attributes = start[:len(start)-len(r.Rest)]
 	if rec[1]&recordInsertion != 0 {
 		at, text := r.Uvarint(), r.Bytes()
-		if r.Failed || s.ref == nil || at > uint64(s.ref.length()) {
+		if r.Failed || s.ref == nil || at > uint64(s.ref.Length()) {
 			return fmt.Errorf("message record has an invalid insertion: %w", change.ErrCorrupt)
 		}
 		s.insertion = &Insertion{At: int(at), Text: text}

@@ -1,0 +1,176 @@
+package core
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+)
+
+const (
+	// minCollectSegments is the amount of possible garbage that justifies a collection, in full segments.
+	minCollectSegments = 4
+	// maxMarks limits the bodies that one collection marks. Further segments wait for the next.
+	maxMarks = 256 << 10
+	// A collection works for collectSlice, and then pauses for collectPause.
+	collectSlice, collectPause = 10 * time.Millisecond, 40 * time.Millisecond
+)
+
+// segmentMarks records which bodies of a segment a collection has found to be in use.
+type segmentMarks struct {
+	bodies     map[Seq]struct{}
+	bytes      int   // their total size
+	references int64 // that were found or added
+}
+
+// A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies that stored
+// messages refer to, and deletes the others. A reference that is added meanwhile, as by a move, also marks its body.
+type bodyCollection struct {
+	*reaper
+	segments []*bodySegment // oldest first
+	resumed  time.Time      // end of the latest pause
+}
+
+// collectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
+func (rp *reaper) collectBodies() {
+	c := bodyCollection{reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
+	if len(c.segments) == 0 {
+		return
+	}
+	defer rp.bodies.endMarking(c.segments)
+	rp.seq.flush() // every earlier reference is now in the store
+	err := record.WalkQueues(rp.store, c.markQueue)
+	for i := 0; i < len(c.segments) && err == nil; i++ {
+		err = cmp.Or(c.sweep(c.segments[i]), c.pace())
+	}
+	if err != nil {
+		rp.life.LogError("failed to remove unused shared bodies", err)
+	}
+}
+
+// pace limits the collection's share of a processor. It returns ErrStopped once the engine has stopped.
+func (c *bodyCollection) pace() error {
+	if time.Since(c.resumed) >= collectSlice {
+		c.life.Sleep(collectPause, nil)
+		c.resumed = time.Now()
+	}
+	if c.life.Stopped() {
+		return ErrStopped
+	}
+	return nil
+}
+
+func (c *bodyCollection) markQueue(qid QID) error {
+	st, err := record.ReadQueueState(c.store, qid)
+	// A message gets its sequence number just before its body does, so no earlier one can refer to these segments.
+	walk := reapTask{qid: qid, shared: st.Shared > 0, from: Seq(c.segments[0].id) - 1, next: Ref{Seq: min(st.OldState, st.Cursor)}}
+	var found []message.BodyRef
+	for err = cmp.Or(err, c.pace()); walk.shared && err == nil; err = cmp.Or(err, c.pace()) {
+		found = found[:0]
+		err = walk.walkPage(c.store, func(_ Ref, rec []byte) {
+			if message.CheckRecord(rec) == nil && message.RecordRef(rec) != nil {
+				found = append(found, *message.RecordRef(rec))
+			}
+		})
+		c.seq.mu.Lock()
+		for i := range found {
+			c.bodies.mark(&found[i])
+		}
+		c.seq.mu.Unlock()
+	}
+	return err
+}
+
+// sweep deletes the bodies of a segment that are not marked.
+func (c *bodyCollection) sweep(seg *bodySegment) error {
+	c.seq.mu.Lock()
+	wanted := seg.fullyMarked()
+	c.seq.mu.Unlock()
+	if !wanted {
+		return nil
+	}
+	var stored []Seq
+	err := c.store.SegmentBodies(seg.id, func(s Seq) bool {
+		stored = append(stored, s)
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	c.seq.admit(0)
+	batch, err := c.seq.begin()
+	if err != nil {
+		return err
+	}
+	defer c.seq.end()
+	if !seg.fullyMarked() {
+		return nil
+	}
+	for _, s := range stored {
+		if _, used := seg.marks.bodies[s]; !used {
+			batch.put(change.Edit{Kind: change.EditDropBody, Ref: Ref{QID: seg.id, Seq: s}})
+		}
+	}
+	seg.bytes, seg.collected, seg.marks = seg.marks.bytes, true, nil
+	return nil
+}
+
+// fullyMarked reports whether the marks account for every reference to the segment. They do not if a message is damaged, or belongs
+// to a purged queue.
+func (seg *bodySegment) fullyMarked() bool {
+	return seg.marks != nil && seg.live > 0 && seg.marks.references >= seg.live
+}
+
+// beginMarking chooses the segments for a collection. They lost a reference before the previous call, so consumers that keep up
+// cause no collection.
+func (t *bodyStore) beginMarking() (chosen []*bodySegment) {
+	t.seq.mu.Lock()
+	defer t.seq.mu.Unlock()
+	bytes := 0
+	for _, seg := range t.order {
+		if seg.collectable && seg.live > 0 && seg != t.open {
+			chosen, bytes = append(chosen, seg), bytes+seg.bytes
+		}
+		seg.collectable = seg.collectable || seg.released
+	}
+	if bytes < minCollectSegments*t.maxBytes {
+		return nil
+	}
+	t.marked = 0
+	for _, seg := range chosen {
+		seg.released, seg.collectable, seg.marks = false, false, &segmentMarks{bodies: make(map[Seq]struct{})}
+	}
+	return chosen
+}
+
+// endMarking frees the marks that a collection has left.
+func (t *bodyStore) endMarking(chosen []*bodySegment) {
+	t.seq.mu.Lock()
+	defer t.seq.mu.Unlock()
+	for _, seg := range chosen {
+		seg.marks = nil
+	}
+}
+
+// mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three quarters of it
+// are known to be in use.
+func (t *bodyStore) mark(ref *message.BodyRef) {
+	seg := t.byID[ref.Segment()]
+	if seg == nil || seg.marks == nil {
+		return
+	}
+	m := seg.marks
+	m.references++
+	if _, known := m.bodies[ref.Seq()]; known {
+		return
+	}
+	m.bodies[ref.Seq()] = struct{}{}
+	m.bytes += ref.Length()
+	t.marked++
+	if dense := m.bytes >= seg.bytes/4*3; dense || t.marked > maxMarks {
+		t.marked -= len(m.bodies)
+		seg.marks, seg.collectable = nil, !dense
+	}
+}
