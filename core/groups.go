@@ -58,6 +58,30 @@ func (q *queue) openLaneLocked(p Place) error {
 	return q.pagerLocked().OpenLane(p)
 }
 
+// maxLockedLookups is how many groups an operation may look up in storage without releasing the queue's lock, for which commits wait.
+const maxLockedLookups = 64
+
+// pinLanes opens the lanes for a large operation before it locks the queue, and keeps them in memory until lanes.Set.Unpin. It leaves
+// errors to admitLocked.
+func (q *queue) pinLanes(pending []pendingMessage) (pinned []*lanes.Lane) {
+	for i, ok := 0, len(pending) > maxLockedLookups; i < len(pending) && ok; i++ {
+		p := pending[i].lane
+		if p.Kind != PlaceGroup {
+			continue
+		}
+		q.mu.Lock()
+		ok = q.usableLocked() == nil && q.lanes.PagedFrom() != change.MaxSeq
+		if ok && q.lanes.MayBePagedOut(p) {
+			ok = q.lanes.AdmitGroups(len(pinned)+1) == nil && q.openLaneLocked(p) == nil
+			if ok {
+				pinned = append(pinned, q.lanes.Pin(p))
+			}
+		}
+		q.mu.Unlock()
+	}
+	return pinned
+}
+
 // readDeadLetterLocked is like readLocked, and also opens the message's lane in dlq, which may be nil.
 func (q *queue) readDeadLetterLocked(le *lanes.Lease, dlq *queue) ([]byte, error) {
 	rec, err := q.readLocked(le)

@@ -177,6 +177,20 @@ func TestPagedGroupsKeepTheSendOrder(t *testing.T) {
 	})
 }
 
+func TestLargeTransactionJoinsPagedGroups(t *testing.T) {
+	withPagedGroups(t, settings.QueueConfig{Kind: settings.KindFIFO}, func(n *groupNode) {
+		n.send(core.Message{}, 0, 300)
+		tx := n.client.Begin()
+		for group := range 600 {
+			n.ok(tx.Publish("q", n.numbered(core.Message{}, group)))
+		}
+		_, err := tx.Commit(n.Context())
+		n.ok(err)
+		n.wantFewLanes("q")
+		n.consume("q", core.ReceiveOptions{}, 900)
+	})
+}
+
 // No group's first message matches, so the oldest match could be in any of them.
 func TestSelectorHoldsALimitedNumberOfPagedGroups(t *testing.T) {
 	tier.Integration(t)

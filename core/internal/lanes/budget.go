@@ -51,7 +51,7 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 	m.leases = budget.Counter{Capacity: int(leases), Purpose: "messages in flight", Pool: pool}
 	m.ReturnedMax.Store(maxReturned)
 	m.MaxLanes.Store(DefaultMaxLanes)
-	m.maxNodeLanes = cmp.Or(groups, math.MaxInt64) / 2 / groupBytes
+	m.maxNodeLanes = cmp.Or(groups, math.MaxInt64) / 4 / groupBytes
 }
 
 // Numbers of lanes above which a queue pages out its idle message groups.
@@ -60,7 +60,7 @@ const (
 	minLanes        = 16 // applies to unused queues, and while the node is short of lanes; exceeds the number of priorities
 )
 
-// overSoftLimit reports whether the lanes of all queues fill half of their budget. The rest is for selectors, and for groups with
+// overSoftLimit reports whether the lanes of all queues fill a quarter of their budget. The rest is for selectors, and for groups with
 // messages in flight.
 func (m *Budget) overSoftLimit() bool { return m.lanes.Load() > m.maxNodeLanes }
 
@@ -99,9 +99,10 @@ func (ls *Set) countGroups(n int) {
 	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes)
 }
 
-// StartsGroup reports whether a message for the lane at p would bring another message group into memory.
+// StartsGroup reports whether a message for the lane at p would bring another message group into memory, or may have
+// done so through Pin.
 func (ls *Set) StartsGroup(p change.Place) bool {
-	return p.Kind == change.PlaceGroup && ls.ByPlace[p] == nil
+	return p.Kind == change.PlaceGroup && (ls.ByPlace[p] == nil || ls.ByPlace[p].batch == 0)
 }
 
 // AdmitGroups returns an error if one operation may not bring n message groups into memory. They can be paged out once the

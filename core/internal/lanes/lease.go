@@ -236,7 +236,7 @@ func (t *LeaseTable) Remove(i int32) {
 	l := &t.Slab[i]
 	t.BySeq.remove(l.Seq)
 	if l.Lane != nil {
-		l.Lane.leases--
+		l.Lane.users--
 	}
 	*l = Lease{next: t.free, prev: -1}
 	t.free = i
@@ -336,7 +336,7 @@ func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int
 func (l *Lease) join(p change.Place, lane *Lane) {
 	l.Place, l.Lane = p, lane
 	if lane != nil {
-		lane.leases++
+		lane.users++
 		lane.awaitsTurn = false
 		lane.uncached.forget(l.Seq)
 	}

@@ -97,7 +97,27 @@ func (ls *Set) overLaneLimit() bool {
 
 // idle reports whether a lane holds nothing that storage does not.
 func (ls *Set) idle(l *Lane) bool {
-	return l.leases == 0 && l.Spill == 0 && !l.Paging && l.batch <= ls.durableBatch
+	return l.users == 0 && l.Spill == 0 && !l.Paging && l.batch <= ls.durableBatch
+}
+
+// Pin keeps the lane at p, which is in memory, from being paged out. It returns the lane.
+func (ls *Set) Pin(p change.Place) *Lane {
+	l := ls.ByPlace[p]
+	l.users++
+	return l
+}
+
+// Unpin undoes Pin for the given lanes.
+func (ls *Set) Unpin(pinned []*Lane) {
+	for _, l := range pinned {
+		l.users--
+	}
+	if g := ls.paged; g != nil && len(pinned) > 0 {
+		g.kept = max(g.kept-len(pinned), 0)
+		if ls.overLaneLimit() {
+			ls.requestPageOut()
+		}
+	}
 }
 
 // mayPageOut reports whether the lane can be dropped from memory, and is not about to be used.
