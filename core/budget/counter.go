@@ -52,6 +52,13 @@ func (c *Counter) capacityLocked() int {
 	return int(min(int64(c.Capacity), l.counterMinimum+c.loan+l.available()))
 }
 
+// CurrentCapacity returns c.Capacity, or less if other uses have borrowed the shared memory.
+func (c *Counter) CurrentCapacity() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.capacityLocked()
+}
+
 // resizeLoanLocked borrows enough for the current usage and a reserve. Without the reserve, a payer could exhaust the
 // other uses of the shared memory, and so take back the room that its share of this one leaves for other payers.
 func (c *Counter) resizeLoanLocked() {

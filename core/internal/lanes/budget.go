@@ -29,9 +29,9 @@ type Budget struct {
 	ReturnedMax atomic.Int64
 
 	// MaxLanes is the number of lanes above which a queue pages out its idle message groups.
-	MaxLanes     atomic.Int64
-	lanes        atomic.Int64 // group and priority lanes of all queues
-	maxNodeLanes int64        // see overSoftLimit
+	MaxLanes  atomic.Int64
+	lanes     atomic.Int64 // group and priority lanes of all queues
+	softLimit atomic.Int64 // see overSoftLimit
 
 	groups budget.Counter // counts message groups and selector cursors
 	leases budget.Counter // counts the leases that no session holds
@@ -51,7 +51,7 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 	m.leases = budget.Counter{Capacity: int(leases), Purpose: "messages in flight", Pool: pool}
 	m.ReturnedMax.Store(maxReturned)
 	m.MaxLanes.Store(DefaultMaxLanes)
-	m.maxNodeLanes = cmp.Or(groups, math.MaxInt64) / 4 / groupBytes
+	m.updateSoftLimit()
 }
 
 // Numbers of lanes above which a queue pages out its idle message groups.
@@ -62,10 +62,14 @@ const (
 
 // overSoftLimit reports whether the lanes of all queues fill a quarter of their budget. The rest is for selectors, and for groups with
 // messages in flight.
-func (m *Budget) overSoftLimit() bool { return m.lanes.Load() > m.maxNodeLanes }
+func (m *Budget) overSoftLimit() bool { return m.lanes.Load() > m.softLimit.Load() }
+
+func (m *Budget) updateSoftLimit() {
+	m.softLimit.Store(int64(cmp.Or(m.groups.CurrentCapacity(), math.MaxInt) / 4 / groupBytes))
+}
 
 // overHardLimit reports whether the lanes have kept growing after overSoftLimit became true.
-func (m *Budget) overHardLimit() bool { return m.lanes.Load() > m.maxNodeLanes+m.maxNodeLanes/4 }
+func (m *Budget) overHardLimit() bool { return m.lanes.Load() > m.softLimit.Load()/4*5 }
 
 // laneLimit returns the number of lanes above which a queue now pages out its idle groups.
 func (m *Budget) laneLimit() int {
@@ -94,7 +98,10 @@ func (ls *Set) countGroups(n int) {
 	if ls.Closed {
 		n = 0
 	}
-	ls.Budget.lanes.Add(int64(n - ls.Usage.lanes))
+	const checkInterval = 64
+	if total := ls.Budget.lanes.Add(int64(n - ls.Usage.lanes)); total%checkInterval == checkInterval-1 {
+		ls.Budget.updateSoftLimit()
+	}
 	ls.Usage.lanes = n
 	ls.Budget.groups.Set(&ls.Usage.groups, ls.Usage.Payer, n*groupBytes)
 }
