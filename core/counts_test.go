@@ -345,3 +345,25 @@ func TestOldestAtOfMemoryQueue(t *testing.T) {
 		}
 	})
 }
+
+func TestSweepSkipsOfflineSessionsUntilTheyGetARetention(t *testing.T) {
+	withPagedGroups(t, settings.QueueConfig{InOrder: true}, func(n *groupNode) {
+		var reads atomic.Int64
+		n.tune = func(o *core.Options) { o.Store = scanHook{o.Store, func(core.QID) { reads.Add(1) }} }
+		n.send(core.Message{}, 0, 1)
+		n.crash()
+		time.Sleep(90 * time.Second)
+		reads.Store(0)
+		time.Sleep(10 * time.Minute)
+		if got := reads.Load(); got != 0 {
+			t.Errorf("the sweeps read the queue %d times", got)
+		}
+		_, err := n.client.Configure(t.Context(), "q", func(c *settings.QueueConfig) error {
+			c.Retention = time.Hour
+			return nil
+		})
+		n.ok(err)
+		time.Sleep(time.Hour)
+		n.holds("q", 0)
+	})
+}
