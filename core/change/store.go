@@ -8,6 +8,7 @@ package change
 type Store interface {
 	Index
 	Bodies
+	LaneReader
 	// QueueState returns the value stored by EditPutQueueState, or nil.
 	QueueState(q QID) ([]byte, error)
 	// State returns the delivery record at r and whether it exists.
@@ -19,6 +20,13 @@ type Store interface {
 	Delayed(q QID, due uint64, seq Seq, dueEnd uint64, visit func(due uint64, s Seq, record []byte) bool) error
 	// States walks the delivery records of r.QID starting at r, ordered by place and sequence number.
 	States(r Ref, visit func(r Ref, st MessageState) bool) error
+	// HoldCache keeps the store's cache from growing until release is called. A walk of a whole queue would otherwise
+	// fill the cache with data that is not read again.
+	HoldCache() (release func())
+}
+
+// LaneReader is the part of a Store that reads the records and the index of a queue's lanes.
+type LaneReader interface {
 	// Lanes walks the lane records (the values stored by EditPutLane) of queue q in order. It starts with the first
 	// lane whose Place is greater than "after". Pass Place{} to start at the beginning.
 	Lanes(q QID, after Place, visit func(p Place, value []byte) bool) error
@@ -26,9 +34,6 @@ type Store interface {
 	Lane(q QID, p Place) ([]byte, error)
 	// LaneEntries walks the entries stored by EditPutLaneEntry in order. It visits those with from <= key < to.
 	LaneEntries(q QID, from, to []byte, visit func(key, value []byte) bool) error
-	// HoldCache keeps the store's cache from growing until release is called. A walk of a whole queue would otherwise
-	// fill the cache with data that is not read again.
-	HoldCache() (release func())
 }
 
 // Bodies is the part of a Store that reads individual messages and shared bodies.
@@ -45,6 +50,7 @@ type Bodies interface {
 
 // Index is the part of a Store that looks up queues and node-wide records.
 type Index interface {
+	RecordReader
 	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the stored configuration of queue q, or nil.
@@ -59,6 +65,10 @@ type Index interface {
 	// DedupFrom returns the oldest minute that has deduplication entries, which are stored in one bucket per minute. If
 	// there are no entries, ok is false.
 	DedupFrom() (minute uint32, ok bool, err error)
+}
+
+// RecordReader is the part of an Index that reads node-wide records.
+type RecordReader interface {
 	// Record returns a copy of a node-wide record, or nil.
 	Record(name string) ([]byte, error)
 	// Records walks the node-wide records that have the prefix and sort after the given name.

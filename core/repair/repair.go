@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -244,7 +243,7 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[change.Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
 	delete(q.lanes, change.Place{})
 	for place, lane := range q.lanes {
-		if len(q.lanes) <= lanes.DefaultMaxLanes {
+		if len(q.lanes) <= record.MaxUnindexedLanes {
 			lane.Head = record.Head{} // the queue needs no lane index
 		}
 		q.state.IndexFrom = min(cmp.Or(q.state.IndexFrom, lane.Head.Seq), lane.Head.Seq)

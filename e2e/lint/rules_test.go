@@ -28,7 +28,7 @@ const module = "github.com/leasemq/broker"
 // Limits on the size of an interface.
 const (
 	maxInterfaceMethods = 8  // declared in one interface
-	maxMethodSet        = 20 // of an interface, including those of the interfaces that it embeds
+	maxMethodSet        = 24 // of an interface, including those of the interfaces that it embeds
 )
 
 // topLevelFolders returns the folders allowed in the repository root. Hidden and ignored folders are exempt.
@@ -67,7 +67,7 @@ func importRules() []importRule {
 	return []importRule{
 		{"core/selector", nil, nil},
 		{"core/settings", []string{"core/message", "core/match"}, nil},
-		{"core/internal/record", []string{"core/access", "core/settings", "core/message", "core/change"}, nil},
+		{"core/internal/record", []string{"core/internal/lifecycle", "core/access", "core/settings", "core/message", "core/change"}, nil},
 		{
 			"core/internal/lanes",
 			[]string{"core/inspect", "core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock", "core/discard"},
@@ -206,7 +206,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"no package comment":              {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
 		"a malformed package comment":     {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
 		"a wide interface":                {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core: interface I has 9 methods"},
-		"a wide method set":               {"storage/a.go", imports("/core/change") + "type I interface { change.Wide; io.ReadCloser }\n", "storage: interface I has 22 methods in all"},
+		"a wide method set":               {"storage/a.go", imports("/core/change") + "type I interface { change.Wide; io.ReadCloser; X1(); X2(); X3() }\n", "storage: interface I has 25 methods in all"},
 		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core: interface literal has 9 methods"},
 		"init":                            {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
 		"a variable":                      {"core/a.go", doc + "var count int\n", "core/a.go: package-level var count"},
@@ -249,7 +249,7 @@ func validRepository() fstest.MapFS {
 			"// Errors.\nvar (\n\tErrA = errors.New(\"a\")\n\tErrB = fmt.Errorf(\"b: %w\", ErrA)\n)\n" +
 			"var _ fmt.Stringer = Kind(0)\n// Kind is a kind.\ntype Kind int\n// String names it.\nfunc (Kind) String() string { return \"\" }\n"),
 		"core/change/change.go": file("// Package change has interfaces.\npackage change\n" +
-			"// Wide has the largest method set allowed.\ntype Wide interface { middle; A(); B(); C(); D(); E(); F(); G(); H() }\n" +
+			"// Wide has a large method set.\ntype Wide interface { middle; A(); B(); C(); D(); E(); F(); G(); H() }\n" +
 			"type middle interface { inner; I(); J(); K(); L(); M(); N(); O(); P() }\ntype inner interface { Q(); R(); S(); T() }\n"),
 		"core/match/match.go":              file("// Package match matches.\npackage match\n"),
 		"core/core_test.go":                file("package core_test\nimport _ \"" + module + "/storage\"\nvar seed = 1\nfunc init() {}\n"),

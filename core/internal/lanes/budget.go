@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -56,7 +57,7 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 
 // Numbers of lanes above which a queue pages out its idle message groups.
 const (
-	DefaultMaxLanes = 8192
+	DefaultMaxLanes = record.MaxUnindexedLanes
 	minLanes        = 16 // applies to unused queues, and while the node is short of lanes; exceeds the number of priorities
 )
 

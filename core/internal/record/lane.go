@@ -11,10 +11,13 @@ import (
 
 // Format versions.
 const (
-	laneVersion        = 1
+	laneStateVersion   = 1
 	indexedLaneVersion = 2 // adds Lane.Head
 	laneEntryVersion   = 1
 )
+
+// MaxUnindexedLanes is the number of message groups above which a queue needs a lane index.
+const MaxUnindexedLanes = 8192
 
 // Lane holds the stored cursor and message count of the lane for one message group or priority. Nothing is stored
 // for an empty lane.
@@ -43,7 +46,7 @@ func (h Head) Current() bool { return h.EnqueuedAt != 0 }
 // Append encodes the version, and the fields as uvarints.
 func (s Lane) Append(b []byte) []byte {
 	version := len(b)
-	b = append(b, laneVersion)
+	b = append(b, laneStateVersion)
 	b = binary.AppendUvarint(b, uint64(s.Cursor))
 	b = binary.AppendUvarint(b, uint64(s.Count))
 	if s.Head == (Head{}) {
@@ -63,7 +66,7 @@ func DecodeLane(b []byte) (Lane, error) {
 	if v == indexedLaneVersion {
 		s.Head = Head{s.Cursor + change.Seq(r.Varint()), int64(r.Uvarint()), int64(r.Uvarint())}
 	}
-	if r.Failed || v != laneVersion && v != indexedLaneVersion {
+	if r.Failed || v != laneStateVersion && v != indexedLaneVersion {
 		return Lane{}, fmt.Errorf("decode lane state: %w", change.ErrCorrupt)
 	}
 	return s, nil
