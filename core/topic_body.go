@@ -207,6 +207,9 @@ func (t *bodyStore) addRefs(batch *commitBatch, id QID, n int64) {
 		return
 	}
 	seg.released = seg.released || n < 0
+	if n > 0 && seg.marks != nil {
+		seg.marks.added = true
+	}
 	batch.touchSegment(seg, n)
 }
 

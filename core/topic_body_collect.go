@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"errors"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -23,6 +24,7 @@ type segmentMarks struct {
 	bodies     map[Seq]struct{}
 	bytes      int   // their total size
 	references int64 // that were found or added
+	added      bool  // a reference was added, and may be counted twice
 }
 
 // A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies that stored
@@ -31,6 +33,7 @@ type bodyCollection struct {
 	*reaper
 	segments []*bodySegment // oldest first
 	resumed  time.Time      // end of the latest pause
+	damaged  bool           // a queue or a message could not be read
 }
 
 // collectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
@@ -70,8 +73,10 @@ func (c *bodyCollection) markQueue(qid QID) error {
 	for err = cmp.Or(err, c.pace()); walk.shared && err == nil; err = cmp.Or(err, c.pace()) {
 		found = found[:0]
 		err = walk.walkPage(c.store, func(_ Ref, rec []byte) {
-			if message.CheckRecord(rec) == nil && message.RecordRef(rec) != nil {
-				found = append(found, *message.RecordRef(rec))
+			if message.CheckRecord(rec) != nil {
+				c.damaged = true
+			} else if ref := message.RecordRef(rec); ref != nil {
+				found = append(found, *ref)
 			}
 		})
 		c.seq.mu.Lock()
@@ -80,13 +85,17 @@ func (c *bodyCollection) markQueue(qid QID) error {
 		}
 		c.seq.mu.Unlock()
 	}
+	if errors.Is(err, ErrCorrupt) {
+		c.damaged = true
+		return nil
+	}
 	return err
 }
 
 // sweep deletes the bodies of a segment that are not marked.
 func (c *bodyCollection) sweep(seg *bodySegment) error {
 	c.seq.mu.Lock()
-	wanted := seg.fullyMarked()
+	wanted := c.fullyMarked(seg)
 	c.seq.mu.Unlock()
 	if !wanted {
 		return nil
@@ -105,7 +114,7 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 		return err
 	}
 	defer c.seq.end()
-	if !seg.fullyMarked() {
+	if !c.fullyMarked(seg) {
 		return nil
 	}
 	for _, s := range stored {
@@ -117,10 +126,11 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 	return nil
 }
 
-// fullyMarked reports whether the marks account for every reference to the segment. They do not if a message is damaged, or belongs
-// to a purged queue.
-func (seg *bodySegment) fullyMarked() bool {
-	return seg.marks != nil && seg.live > 0 && seg.marks.references >= seg.live
+// fullyMarked reports whether the marks account for every reference to the segment. If some data was unreadable, only an exact
+// count proves that.
+func (c *bodyCollection) fullyMarked(seg *bodySegment) bool {
+	m := seg.marks
+	return m != nil && seg.live > 0 && m.references >= seg.live && !(c.damaged && (m.added || seg.released))
 }
 
 // beginMarking chooses the segments for a collection. They lost a reference before the previous call, so consumers that keep up

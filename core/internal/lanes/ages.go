@@ -191,6 +191,9 @@ func (r *agePage) readLane(p change.Place) error {
 		old := 0
 		err := r.store.Messages(r.qid, p, max(r.next.Seq, r.low), r.end, func(s change.Seq, rec []byte) bool {
 			r.next.Seq = s + 1
+			if message.CheckRecord(rec) != nil {
+				return true // a receive reports the damage
+			}
 			if at := message.EnqueuedAt(rec); at > r.after {
 				r.found = append(r.found, agedMessage{s, at})
 				return len(r.found) < pageEntries
@@ -215,7 +218,7 @@ func (r *agePage) bisect(p change.Place) error {
 		middle := r.low + (high-r.low)/2
 		old := false
 		err := r.store.Messages(r.qid, p, middle, high, func(s change.Seq, rec []byte) bool {
-			if old = message.EnqueuedAt(rec) <= r.after; old {
+			if old = message.CheckRecord(rec) == nil && message.EnqueuedAt(rec) <= r.after; old {
 				r.low = s + 1
 			}
 			return false
