@@ -200,8 +200,11 @@ func (q *queue) auditLaneIndex() (errs []error) {
 	want := map[record.LaneKey]bool{}
 	err = errors.Join(err, store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
 		st, err := record.DecodeLane(value)
-		first, readErr := record.FirstMessage(store, Ref{QID: qid, Place: p})
-		check(err == nil && readErr == nil, "lane %v: %v, %v", p, err, readErr)
+		var first record.Head
+		if st.Head.Seq != 0 {
+			first, err = record.FirstMessage(store, Ref{QID: qid, Place: p})
+		}
+		check(err == nil, "lane %v: %v", p, err)
 		check(st.Head == first || !st.Head.Current() && st.Head.Seq <= first.Seq, "lane %v has the head %v, but starts with %v", p, st.Head, first)
 		check(st.Head.Seq >= state.IndexFrom, "lane %v has the head %v, but the index starts at %d", p, st.Head, state.IndexFrom)
 		check(q.lanes.Get(p) != nil || st.Head.Current() && st.Head.Seq >= q.lanes.PagedFrom(),

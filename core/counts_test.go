@@ -358,7 +358,7 @@ func TestSweepSkipsOfflineSessionsUntilTheyGetARetention(t *testing.T) {
 		if got := reads.Load(); got != 0 {
 			t.Errorf("the sweeps read the queue %d times", got)
 		}
-		_, err := n.client.Configure(t.Context(), "q", func(c *settings.QueueConfig) error {
+		_, err := n.client.Configure(n.Context(), "q", func(c *settings.QueueConfig) error {
 			c.Retention = time.Hour
 			return nil
 		})

@@ -165,7 +165,7 @@ func TestMalformedChangeIsRejected(t *testing.T) {
 		"next version":          append([]byte{4}, whole[1:]...),
 		"previous version":      append([]byte{2}, whole[1:]...),
 		"a byte too many":       append(bytes.Clone(whole), 0),
-		"unknown kind":          {3, 0, 1, 22, 0},
+		"unknown kind":          {3, 0, 1, 200, 0},
 		"kind 0":                {3, 0, 1, 0, 0},
 		"count of 2^63":         {3, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f},
 		"place of unknown kind": {3, 0, 1, byte(change.EditDropMessage), 0, 9, 0, 0},
@@ -187,7 +187,7 @@ func TestMalformedChangeIsRejected(t *testing.T) {
 
 func TestInvalidEditIsNotEncoded(t *testing.T) {
 	for name, e := range map[string]change.Edit{
-		"unknown kind":   {Kind: 22},
+		"unknown kind":   {Kind: 200},
 		"no kind":        {},
 		"tail number":    {Kind: change.EditDropMessage, Ref: change.Ref{Place: change.Place{N: 1}}},
 		"priority 256":   {Kind: change.EditDropLane, Ref: change.Ref{Place: change.Place{Kind: change.PlacePriority, N: 256}}},
