@@ -100,6 +100,7 @@ func (d *DB) finish() error {
 	d.pipe.stop(change.ErrStopped)
 	d.pipe.running.Wait()
 	d.interval.close()
+	d.shrinker.close()
 	d.watch.close()
 	d.reclaim.close()
 	d.backlogs.close()

@@ -290,7 +290,7 @@ func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncC
 // apply writes b to the WAL and makes it visible to readers. Pass ranges=true if b deletes a range of keys, so that a
 // flush is scheduled to free their disk space.
 func (d *DB) apply(b *pebble.Batch, ranges bool) error {
-	n := b.Len() // read the size first, because Apply takes ownership of a large batch's data
+	n, encoded := b.Len(), b.Repr() // read these first, because Apply takes ownership of a large batch's data
 	if err := d.pauseWrites(); err != nil {
 		return err
 	}
@@ -311,6 +311,7 @@ func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 	d.commits.Add(1)
 	d.committedBytes.Add(uint64(n))
 	d.watch.wrote(n)
+	d.shrinker.record(encoded)
 	return nil
 }
 

@@ -41,6 +41,7 @@ type DB struct {
 	interval     intervalSync
 	watch        *watcher
 	reclaim      reclaimer
+	shrinker     *shrinker
 	backlogs     backlogs
 	events       events
 	damage       damage
@@ -173,6 +174,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
+	d.shrinker = newShrinker(d)
 	d.backlogs.init(o.Profile.MemTableBytes)
 	d.damage.found, d.damage.compactionBlocked = make(chan struct{}), make(chan struct{})
 	d.guard = &guardFS{
@@ -221,6 +223,7 @@ func (d *DB) open() (change.Boot, error) {
 	d.guard.armed.Store(true)
 	d.pipe.start()
 	d.backlogs.start(d)
+	d.shrinker.start()
 	// The watcher's first check can take a while, because it reserves disk space. Metrics must not report 0 until then.
 	if usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir); err == nil {
 		d.watch.free.Store(usage.AvailBytes)

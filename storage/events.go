@@ -78,6 +78,7 @@ func (d *DB) listener() *pebble.EventListener {
 			if info.Err == nil {
 				d.guard.flushed()
 				d.backlogs.wake()
+				d.shrinker.wake() // the new tables may hold data that was deleted during the flush
 			}
 			wake()
 		},

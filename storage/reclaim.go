@@ -151,7 +151,7 @@ func (r *reclaimer) maybeStart() {
 	due := r.ready
 	r.ready, r.collectedAt = r.take(), now
 	if !r.db.watch.needsSpace() || len(due.spans) == 0 {
-		return // with enough space, Pebble's own compactions remove the deleted keys
+		return // with enough space, the shrinker decides what is worth a compaction
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	r.done, r.cancel = make(chan struct{}), cancel
