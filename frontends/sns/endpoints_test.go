@@ -1,10 +1,16 @@
 package sns
 
 import (
+	"context"
 	"errors"
+	"io"
+	"net"
+	"net/http"
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 func TestAllowList(t *testing.T) {
@@ -65,4 +71,21 @@ func TestAllowList(t *testing.T) {
 			t.Errorf("the invalid entry %q was accepted", entry)
 		}
 	}
+}
+
+func TestConnectionToSilentHTTPSEndpointIsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		defer far.Close()
+		client := new(Plugin).newClient()
+		client.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
+		if resp, err := client.Get("https://192.0.2.1"); err == nil {
+			_ = resp.Body.Close()
+			t.Fatal("the request succeeded")
+		}
+		_ = far.SetReadDeadline(time.Now().Add(requestTimeout))
+		if _, err := io.Copy(io.Discard, far); err != nil {
+			t.Errorf("the connection is still open: %v", err)
+		}
+	})
 }

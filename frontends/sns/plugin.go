@@ -129,6 +129,7 @@ func (p *Plugin) newClient() *http.Client {
 		Transport: &http.Transport{
 			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: p.roots}, DisableCompression: true,
 			MaxIdleConns: 2 * maxWindow, MaxIdleConnsPerHost: maxWindow, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+			TLSHandshakeTimeout: requestTimeout, // a handshake continues after its request has timed out
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       requestTimeout,

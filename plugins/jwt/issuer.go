@@ -195,7 +195,7 @@ func parseKeys(text []byte) (*keySet, error) {
 func fetch(url string) ([]byte, error) {
 	client := http.Client{
 		Timeout:   fetchTimeout,
-		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
+		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSHandshakeTimeout: fetchTimeout},
 		// Do not follow redirects. One could lead from HTTPS to plain HTTP, where an attacker could replace the keys.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
