@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 
@@ -21,14 +22,18 @@ const (
 // Each [Payer], usually a user, may use up to three quarters of the capacity that the other payers leave free. For
 // example, if the capacity is 10 MB and others use 2 MB, the payer may use 6 MB. Likewise, one [Entry] may use three
 // quarters of what is left of its user's share. Users who can write to one queue of a user thus cannot block the others.
+// The same rule limits what a payer borrows through all Counters of a [Pool] together.
 type Counter struct {
 	Capacity int    // in bytes; 0 means no limit
 	Purpose  string // names the memory in errors
 	// Pool counts the refusals, and may be nil. If it is from [NewSharedPool], the capacity is also limited to what the
-	// Counter can borrow there, and the Counter must be closed.
+	// Counter can borrow there, and the Counter must be emptied or closed.
 	Pool *Pool
+	// Private is memory outside the Pool, in bytes. If set, it replaces the minimum that the Pool guarantees.
+	Private int
 
 	mu     sync.Mutex
+	bytes  int // sum of usage.bytes
 	total  int // sum of usage.counted
 	payers map[Payer]usage
 	loan   int64
@@ -44,12 +49,18 @@ type usage struct {
 
 func (c *Counter) borrows() bool { return c.Pool != nil && c.Pool.lender != nil }
 
+// minimum returns the capacity that c has without a loan.
+func (c *Counter) minimum() int64 { return cmp.Or(int64(c.Private), c.Pool.lender.counterMinimum) }
+
+// beyondMinimum returns by how much a payer's usage exceeds the largest share of the minimum. It can be negative.
+func (c *Counter) beyondMinimum(used int) int { return used - int(c.minimum()/4*3) }
+
 func (c *Counter) capacityLocked() int {
 	if !c.borrows() {
 		return c.Capacity
 	}
 	l := c.Pool.lender
-	return int(min(int64(c.Capacity), l.counterMinimum+c.loan+l.available()))
+	return int(min(int64(c.Capacity), c.minimum()+c.loan+l.available()))
 }
 
 // CurrentCapacity returns c.Capacity, or less if other uses have borrowed the shared memory.
@@ -65,18 +76,28 @@ func (c *Counter) resizeLoanLocked() {
 	if !c.borrows() {
 		return
 	}
-	l, total := c.Pool.lender, int64(c.total)
-	want := max(0, total+min(total/3, l.counterMinimum)-l.counterMinimum)
+	l, total := c.Pool.lender, int64(c.bytes)
+	want := max(0, total+min(total/3, c.minimum())-c.minimum())
 	if c.closed {
 		want = 0
 	}
 	c.loan = l.resize(c.loan, want)
 }
 
+// chargeLenderLocked reports a change in p's usage to the lender.
+func (c *Counter) chargeLenderLocked(p Payer, before, after int) {
+	if c.borrows() && !c.closed {
+		c.Pool.lender.charge(p, max(0, c.beyondMinimum(after))-max(0, c.beyondMinimum(before)))
+	}
+}
+
 // Close returns the memory that c has borrowed. Later calls borrow nothing.
 func (c *Counter) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	for p, u := range c.payers {
+		c.chargeLenderLocked(p, u.bytes, 0)
+	}
 	c.closed = true
 	c.resizeLoanLocked()
 }
@@ -100,8 +121,22 @@ func (c *Counter) Room(p Payer) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	used, capacity := c.payers[p].bytes, c.capacityLocked()
-	return max((3*(capacity-c.total)-used)/4, min(minShare-used, capacity+capacity/4-c.total))
+	room := shareOf(int64(capacity-c.total), used)
+	if c.borrows() {
+		l := c.Pool.lender
+		borrowed := l.borrowedBy(p)
+		// If other uses have taken the shared memory, the reserve is for the payers who hold little of it. A payer must
+		// leave an eighth of what it holds.
+		reserve := c.minimum() + c.loan - int64(c.bytes)
+		room = max(room, (8*reserve-int64(max(used, borrowed)))/9)
+		ofAllUses := max(shareOf(l.unlent.Load(), borrowed), -int64(c.beyondMinimum(used)))
+		room = min(room, ofAllUses, shareOf(int64(c.Capacity-c.total), used))
+	}
+	return max(int(room), min(minShare-used, capacity+capacity/4-c.total))
 }
+
+// shareOf returns how much of the free memory a payer may add to its usage, to reach three quarters of their sum.
+func shareOf(free int64, used int) int64 { return (3*free - int64(used)) / 4 }
 
 // Overdrawn reports whether p alone uses more than the whole capacity.
 func (c *Counter) Overdrawn(p Payer) bool {
@@ -142,6 +177,8 @@ func (c *Counter) Add(p Payer, n int) {
 	u, capacity := c.payers[p], c.capacityLocked()
 	bytes := u.bytes + n
 	counted := min(bytes, max(u.counted, capacity-capacity/4))
+	c.chargeLenderLocked(p, u.bytes, bytes)
+	c.bytes += n
 	c.total += counted - u.counted
 	c.payers[p] = usage{bytes, counted}
 	c.resizeLoanLocked()

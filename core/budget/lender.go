@@ -1,6 +1,9 @@
 package budget
 
-import "sync/atomic"
+import (
+	"sync"
+	"sync/atomic"
+)
 
 const (
 	counterMinimumParts = 32 // each Counter is guaranteed one such part of the shared memory
@@ -19,10 +22,14 @@ type lender struct {
 	counterMinimum, accountMinimum int64
 	accounts                       *atomic.Int64 // the usage of the accounts
 	unlent                         atomic.Int64  // excludes the minimums
+
+	mu       sync.Mutex    // taken after Counter.mu
+	borrowed map[Payer]int // what each payer uses beyond its share of the minimums, in all Counters
 }
 
 func newLender(total int64, accounts *atomic.Int64) *lender {
 	l := &lender{counterMinimum: total / counterMinimumParts, accountMinimum: total / accountMinimumParts, accounts: accounts}
+	l.borrowed = make(map[Payer]int)
 	l.unlent.Store(total - sharingCounters*l.counterMinimum - l.accountMinimum)
 	return l
 }
@@ -48,4 +55,23 @@ func (l *lender) resize(loan, want int64) int64 {
 			return loan + more
 		}
 	}
+}
+
+// charge records that p has borrowed n more bytes.
+func (l *lender) charge(p Payer, n int) {
+	if n == 0 {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.borrowed[p] += n
+	if l.borrowed[p] == 0 {
+		delete(l.borrowed, p)
+	}
+}
+
+func (l *lender) borrowedBy(p Payer) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.borrowed[p]
 }

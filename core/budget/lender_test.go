@@ -77,3 +77,55 @@ func TestBorrowingCausesNoShortageForAccounts(t *testing.T) {
 		t.Errorf("another user got %d bytes; want eve overdrawn, and room for others", got)
 	}
 }
+
+// gibPool returns the pool of a node with 1 GiB, and its counters for stored subscriptions and leases.
+func gibPool() (p *Pool, stored, leases *Counter) {
+	p = NewSharedPool(610*mib, 205*mib, slog.New(slog.DiscardHandler))
+	return p, &Counter{Capacity: 512 * mib, Pool: p}, &Counter{Capacity: 128 * mib, Pool: p}
+}
+
+func TestOneUserLeavesMostOfTheAccountsCapacity(t *testing.T) {
+	p, stored, leases := gibPool()
+	for _, c := range []*Counter{stored, &p.connections, leases} {
+		if got := fill(c, "eve"); got < 14*mib {
+			t.Errorf("the user got %d bytes, want its share of the minimum", got)
+		}
+	}
+	if got := p.capacity() / mib; got < 180 {
+		t.Errorf("the accounts' capacity fell to %d MiB", got)
+	}
+}
+
+func TestShortageIsRefusedToTheUserWhoCausesIt(t *testing.T) {
+	for _, held := range []int{15 * mib, 30 * mib, 100 * mib} {
+		p, stored, leases := gibPool()
+		p.connections.Add(Payer{User: "ann"}, held)
+		fill(stored, "eve")
+		fill(leases, "eve")
+		p.Open(int(p.capacity()), func() {}).SetUser("eve")
+		if got := fill(&p.connections, "ann"); got < 2*mib {
+			t.Errorf("a user with %d MiB got only %d more bytes", held/mib, got)
+		}
+		if got := fill(&p.connections, "bob"); got < mib {
+			t.Errorf("a third user got only %d bytes", got)
+		}
+	}
+}
+
+func TestOneUserFitsOfflineSessionsAndConnections(t *testing.T) {
+	p, stored, _ := gibPool()
+	ann := Payer{User: "ann"}
+	stored.Add(ann, 240*mib)
+	p.connections.Add(ann, 6000*17<<10)
+	if s, c := stored.Room(ann), p.connections.Room(ann); s <= 0 || c <= 0 {
+		t.Errorf("got room for %d bytes of sessions and %d of connections", s, c)
+	}
+}
+
+func TestLoadedStateIsNotLentAgain(t *testing.T) {
+	_, stored, leases := gibPool()
+	stored.Add(Payer{User: "eve"}, 477*mib)
+	if got := leases.CurrentCapacity() / mib; got != 19 {
+		t.Errorf("another counter has %d MiB, want its minimum", got)
+	}
+}
