@@ -42,7 +42,7 @@ func (c *Conn) chargeTLSBuffer(size int) {
 	if c.relayed && c.handshake != nil {
 		more *= 2
 	}
-	c.account.Add(more)
+	c.account.Keep(more)
 }
 
 func (c *Conn) openAccount() {

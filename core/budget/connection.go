@@ -28,6 +28,31 @@ func (a *Account) LogIn(name string, fixed int) error {
 	return nil
 }
 
+// Keep is like Add for memory that the connection holds until it closes, such as a buffer that never shrinks. Once the
+// accounts have used half of their capacity, it joins the fixed usage (see LogIn) if the user has room there. Doing so
+// earlier would take the room for logins while the accounts' memory is unused.
+func (a *Account) Keep(n int) {
+	if a != nil && (a.pool.used.Load() < a.pool.capacity()/2 || !a.growFixed(n)) {
+		a.Add(n)
+	}
+}
+
+func (a *Account) growFixed(n int) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.fixed == 0 {
+		return false
+	}
+	p, payer := a.pool, Payer{User: a.user.Load().name}
+	if p.connections.Room(payer) < n {
+		return false
+	}
+	a.fixed += n
+	p.connections.Add(payer, n)
+	p.fixed.Add(int64(n))
+	return true
+}
+
 // setFixedLocked moves usage between the account and Pool.connections. The account must belong to no user's total.
 func (a *Account) setFixedLocked(name string, bytes int) {
 	more := bytes - a.fixed

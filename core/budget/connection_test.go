@@ -35,3 +35,33 @@ func TestLoginIsRefusedBeforeAShortage(t *testing.T) {
 		}
 	}
 }
+
+func TestKeptBuffersBorrowMemory(t *testing.T) {
+	const devices, fixed, buffer = 12_000, 17 << 10, 17 << 10
+	p, stored, _ := gibPool()
+	stored.Add(Payer{User: "ann"}, 29*mib)
+	var all []*Account
+	for i := range devices {
+		a := p.Open(fixed, func() {})
+		if err := a.LogIn("ann", fixed); err != nil {
+			t.Fatalf("login %d: %v", i, err)
+		}
+		a.Keep(buffer)
+		all = append(all, a)
+	}
+	if s := p.Stats(); s.Used != devices*(fixed+buffer) || s.Limit-s.Used < 90*mib {
+		t.Errorf("got %+v, want everything charged, and room for messages", s)
+	}
+	all[0].Keep(200 * mib)
+	if !all[0].OverShare() {
+		t.Error("a buffer beyond the user's share caused no shortage")
+	}
+	for _, a := range all {
+		a.Close()
+		a.Keep(buffer)
+	}
+	stored.Close()
+	if s := p.Stats(); s.Used != 0 || p.connections.loan != 0 || len(p.lender.borrowed) != 0 {
+		t.Errorf("closed accounts left state behind: %+v", s)
+	}
+}

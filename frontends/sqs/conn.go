@@ -48,7 +48,7 @@ func (req *request) chargeKeptBuffers() {
 		kept += len(req.response.b)
 	}
 	if kept > c.keptBytes {
-		c.Account().Add(kept - c.keptBytes)
+		c.Account().Keep(kept - c.keptBytes)
 		c.keptBytes = kept
 	}
 }
