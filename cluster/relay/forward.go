@@ -270,14 +270,14 @@ func (d *dialedConn) Close() error {
 // connect also returns the current term, which ends when the primary changes. The caller must close the connection when
 // that term ends. The term may already have ended when connect returns.
 func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader []byte) (*tls.Conn, *term, error) {
-	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
+	waiting, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
 	reason := errNoPrimary
 	pause := minRetry
 	for {
 		e := f.current()
 		if e.primary != (Primary{}) {
-			link, err := f.dial(ctx, e, client, proxyHeader)
+			link, err := f.dial(ctx, waiting, e, client, proxyHeader)
 			if err == nil {
 				return link, e, nil
 			}
@@ -292,7 +292,7 @@ func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader 
 			pause = min(2*pause, maxPause)
 		case <-e.ended.Done():
 			pause = minRetry
-		case <-ctx.Done():
+		case <-waiting.Done():
 			retry.Stop()
 			return nil, nil, reason
 		}
@@ -302,14 +302,17 @@ func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader 
 
 // dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes. The client address
 // is zero for this node's own connections.
-func (f *Forwarder) dial(ctx context.Context, e *term, client netip.Addr, proxyHeader []byte) (*tls.Conn, error) {
+//
+// The waiting context limits only the wait for a turn. In a long queue, every turn comes just before that limit, so no
+// handshake would finish within it.
+func (f *Forwarder) dial(ctx, waiting context.Context, e *term, client netip.Addr, proxyHeader []byte) (*tls.Conn, error) {
 	if client.IsValid() {
 		turns := f.dials[maphash.Comparable(f.seed, client)%uint64(len(f.dials))]
 		select {
 		case turns <- struct{}{}:
 			defer func() { <-turns }()
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		case <-waiting.Done():
+			return nil, waiting.Err()
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
@@ -407,7 +410,7 @@ func (f *Forwarder) copy(to, from net.Conn, stall time.Duration, account *budget
 			}
 		}
 		if n == idleBufferBytes && len(buffer) == n {
-			account.Add(2 * bufferBytes) // the TLS buffer grows too
+			account.Keep(2 * bufferBytes) // the TLS buffer grows too
 			buffer = make([]byte, bufferBytes)
 		}
 		if err == io.EOF {

@@ -1,8 +1,10 @@
 package relay
 
 import (
+	"crypto/tls"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core/budget"
 )
@@ -50,4 +52,20 @@ func TestOneAddressHasLimitedHandshakesWithThePrimary(t *testing.T) {
 	if next := accept(t, silent); next.RemoteAddr().String() != own.LocalAddr().String() {
 		t.Errorf("the standby opened more than %d connections", maxDials)
 	}
+}
+
+func TestHandshakeOutlastsPrimaryWait(t *testing.T) {
+	p := start(t, func(o *ForwarderOptions, _ *ReceiverOptions) {
+		o.HandshakeTimeout, o.PrimaryWait = testTimeout, 20*time.Millisecond
+	})
+	p.forwarder.tls.VerifyConnection = func(tls.ConnectionState) error {
+		time.Sleep(2 * p.forwarder.o.PrimaryWait)
+		return nil
+	}
+	p.forwarder.SetPrimary(p.primary)
+	link, err := p.forwarder.Dial(t.Context(), "stomp")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = link.Close()
 }

@@ -85,7 +85,7 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 	if err != nil {
 		return nil, err
 	}
-	link, err := f.dial(ctx, e, netip.Addr{}, proxyHeader)
+	link, err := f.dial(ctx, ctx, e, netip.Addr{}, proxyHeader)
 	if err != nil {
 		return nil, err
 	}
