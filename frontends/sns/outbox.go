@@ -188,7 +188,7 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 		var err error
 		began := time.Now()
 		retry, err = r.post(ctx, sub, policy, d)
-		sub.outbox.window.observe(err == nil, time.Since(began) >= requestTimeout)
+		sub.outbox.window.observe(err == nil, time.Since(began))
 		switch {
 		case err == nil:
 			if len(d.Topic) > 0 { // not a confirmation

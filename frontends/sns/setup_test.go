@@ -28,6 +28,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
@@ -60,7 +61,8 @@ type broker struct {
 	users       []string          // if set, requests are signed, by default as the first user
 	endpoints   http.RoundTripper // replaces the network. There is no listener then, so that fake time works.
 	hooks       []core.Interceptor
-	commitBytes int64 // core.Options.CommitBytes
+	commitBytes int64        // core.Options.CommitBytes
+	memory      *budget.Pool // replaces the very large pool of the test host
 
 	t      testing.TB
 	fs     vfs.FS
@@ -93,6 +95,7 @@ func (b *broker) start(t testing.TB) *broker {
 	host, front := plugintest.NewHost(), sqs.New()
 	b.plugin, b.admin, b.url, b.config.Enabled = New(), http.NewServeMux(), "http://broker.test", true
 	b.plugin.config, host.Dev, host.Admin = b.config, b.dev, b.admin.Handle
+	host.Memory = cmp.Or(b.memory, host.Memory)
 	for _, user := range b.users {
 		c := front.Config().(*sqs.Config)
 		c.AccessKeys = append(c.AccessKeys, sqs.AccessKey{ID: user, Secret: secret})

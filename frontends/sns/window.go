@@ -1,7 +1,9 @@
 package sns
 
 import (
+	"math/bits"
 	"sync"
+	"time"
 
 	"github.com/leasemq/broker/core/budget"
 )
@@ -13,6 +15,9 @@ const (
 
 	requestBytes      = 32 << 10 // memory of a request, apart from its message
 	smallMessageBytes = 32 << 10
+	privateBytes      = 4 << 20 // the part of each budget that is not borrowed from the node's shared memory
+
+	fastResponse = 250 * time.Millisecond // slower endpoints leave memory for faster ones
 )
 
 // requestMemory limits the memory of all HTTP requests in progress. A request can hold its memory until it times out, so
@@ -25,11 +30,13 @@ type requestMemory struct {
 
 // init sizes the budgets in proportion to the node's memory for connections. The pool may be nil.
 func (m *requestMemory) init(pool *budget.Pool) {
-	n := 4 << 20
+	n := privateBytes
 	if pool != nil {
 		n = max(n, int(min(pool.Stats().Capacity/8, 64<<20)))
 	}
-	m.small.Capacity, m.large.Capacity, m.further.Capacity, m.stalled.Capacity = n, n, n, n
+	for _, c := range []*budget.Counter{&m.small, &m.large, &m.further, &m.stalled} {
+		c.Capacity, c.Private, c.Pool = n, privateBytes, pool
+	}
 }
 
 // window decides whether a subscription may start another request. Its limit grows while the endpoint keeps up with a
@@ -42,8 +49,8 @@ type window struct {
 	limit    int
 	requests int
 	bytes    int
-	hasFirst bool // a reservation with first set is in progress
-	stalled  bool // the last request timed out
+	hasFirst bool          // a reservation with first set is in progress
+	latency  time.Duration // of the last request
 }
 
 // reservation is the memory of one request. The zero value holds nothing.
@@ -64,17 +71,18 @@ func (w *window) reserve(payer budget.Payer, size int) (reservation, bool) {
 	defer w.mu.Unlock()
 	m := w.memory
 	r, keepFree := reservation{payer: payer, bytes: requestBytes + size, first: !w.hasFirst}, 0
+	stalled := w.latency >= requestTimeout
 	switch {
-	case w.stalled && r.first:
+	case stalled && r.first:
 		r.from = &m.stalled
-	case w.stalled:
+	case stalled:
 		r.from, keepFree = &m.stalled, m.stalled.Capacity/2 // for endpoints that may have recovered
 	case !r.first:
 		r.from, keepFree = &m.further, w.bytes+r.bytes // busy subscriptions converge on equal parts, and leave one free
 	case size <= smallMessageBytes:
-		r.from = &m.small
+		r.from, keepFree = &m.small, w.roomForFaster(r.bytes)
 	default:
-		r.from = &m.large
+		r.from, keepFree = &m.large, w.roomForFaster(r.bytes)
 	}
 	if w.requests >= w.limit || r.from.Room(payer) <= keepFree {
 		return reservation{}, false
@@ -82,6 +90,12 @@ func (w *window) reserve(payer budget.Payer, size int) (reservation, bool) {
 	r.from.Add(payer, r.bytes)
 	w.requests, w.bytes, w.hasFirst = w.requests+1, w.bytes+r.bytes, true
 	return r, true
+}
+
+// roomForFaster returns the memory that a request of the given size must leave for faster endpoints: as much again for
+// each doubling of the latency. The caller must hold w.mu.
+func (w *window) roomForFaster(bytes int) int {
+	return min(bytes*bits.Len64(uint64(w.latency/fastResponse)), privateBytes/2)
 }
 
 // release undoes reserve.
@@ -93,7 +107,7 @@ func (w *window) release(r reservation) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.requests, w.bytes, w.hasFirst = w.requests-1, w.bytes-r.bytes, w.hasFirst && !r.first
-	if !w.stalled { // otherwise, give other subscriptions the chance to take the memory
+	if w.latency < requestTimeout { // otherwise, give other subscriptions the chance to take the memory
 		select {
 		case w.freed <- struct{}{}:
 		default:
@@ -102,10 +116,10 @@ func (w *window) release(r reservation) {
 }
 
 // observe adapts the window to the outcome of a request that has not been released yet.
-func (w *window) observe(delivered, timedOut bool) {
+func (w *window) observe(delivered bool, latency time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.stalled = timedOut
+	w.latency = latency
 	if !delivered {
 		w.limit = max(w.limit/2, minWindow)
 	} else if 2*w.requests >= w.limit {

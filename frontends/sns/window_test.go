@@ -36,7 +36,9 @@ func (e *slowEndpoints) RoundTrip(r *http.Request) (*http.Response, error) {
 // startSlowEndpoints subscribes n endpoints to a new topic.
 func startSlowEndpoints(t *testing.T, n int, latency string) (b *broker, e *slowEndpoints, topic string) {
 	e = new(slowEndpoints)
-	b = (&broker{endpoints: e, users: []string{"ann"}, config: Config{AllowedEndpoints: []string{"192.0.2.1"}}}).start(t)
+	b = &broker{endpoints: e, users: []string{"ann"}, config: Config{AllowedEndpoints: []string{"192.0.2.1"}}}
+	b.memory = budget.NewSharedPool(96<<20, 32<<20, nil) // for the smallest request budgets
+	b.start(t)
 	topic = b.topic("slow")
 	for i := range n {
 		b.call("Subscribe", topic, raw, "Protocol=http", fmt.Sprintf("Endpoint=%s/%d?latency=%s", endpointURL, i, latency))
@@ -70,6 +72,38 @@ func TestSlowEndpointsDoNotDelayAnother(t *testing.T) {
 	}
 }
 
+func TestSlowEndpointsLeaveMemoryForAFasterOne(t *testing.T) {
+	for _, latency := range []time.Duration{2 * time.Second, 14 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			b, e, slow := startSlowEndpoints(t, 16, latency.String())
+			healthy, message := b.topic("healthy"), "Message="+strings.Repeat("x", 200_000)
+			b.confirmed(&e.endpoint, healthy, raw)
+			for range 10 {
+				b.call("Publish", slow, message)
+			}
+			time.Sleep(2*latency + time.Second) // every endpoint has responded once
+			b.call("Publish", healthy, message)
+			b.equal(fmt.Sprint("delays behind endpoints that take ", latency), e.during(7*time.Second), "[0]")
+		})
+	}
+}
+
+func TestRequestsBorrowSharedMemory(t *testing.T) {
+	pool := budget.NewSharedPool(610<<20, 205<<20, nil)
+	other := budget.Counter{Capacity: 1 << 30, Pool: pool}
+	before := other.CurrentCapacity()
+	var m requestMemory
+	m.init(pool)
+	for i := range 64 {
+		if _, ok := newWindow(&m).reserve(budget.Payer{}, 256<<10); !ok {
+			t.Fatalf("request %d was refused", i)
+		}
+	}
+	if got := before - other.CurrentCapacity(); got < 14<<20 {
+		t.Errorf("requests of 18 MiB borrowed %d bytes", got)
+	}
+}
+
 func TestDistantEndpointGetsMoreConcurrentRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, e, topic := startSlowEndpoints(t, 1, "500ms")
@@ -88,7 +122,7 @@ func TestRequestMemoryIsBounded(t *testing.T) {
 	var releases []func()
 	for i := range 1000 {
 		w, size := newWindow(&m), i%2*200_000
-		w.observe(false, i%3 == 0)
+		w.observe(false, requestTimeout*time.Duration(i%3/2))
 		for {
 			r, ok := w.reserve(budget.Payer{}, size)
 			if !ok {
