@@ -455,7 +455,7 @@ func consumerAttacks(body string) []attack {
 			c.subscribe(sub)
 		}}
 	}
-	small := backlog(110_000, 1, func(t turn) destination { return t.shared("small") }, false)
+	small := backlog(300_000, 1, func(t turn) destination { return t.shared("small") }, false)
 	small.scaled = true
 	crowd := step{stall: inResponse, clients: 300, bound: 300, do: func(c client, t turn) {
 		if t.i > 1 {
