@@ -372,3 +372,19 @@ func DropCache(e *Engine, name string) {
 
 // Broadcasts returns the number of unfinished broadcasts.
 func Broadcasts(e *Engine) int { return int(e.broadcasts.count.Load()) }
+
+// AlwaysBroadcast makes e use a broadcast even for one offline queue. Call it before using the engine.
+func AlwaysBroadcast(e *Engine) { e.broadcasts.maxDirect = 0 }
+
+// HoldAdmission makes operations wait just before they commit.
+func HoldAdmission(e *Engine) (resume func()) {
+	e.seq.admit(2 * targetBatchBytes)
+	return func() { e.seq.releaseAdmission(2 * targetBatchBytes) }
+}
+
+// Overdraw charges the payer of a queue for far more leases than the node allows.
+func Overdraw(e *Engine, name string) {
+	other := lanes.Set{Budget: &e.budget, Leases: &lanes.LeaseTable{InSessions: -1 << 20}}
+	other.Usage.Payer = e.queues.get(name).lanes.Usage.Payer
+	other.CountLeases()
+}

@@ -61,7 +61,7 @@ func loadClock(o *Options, log *slog.Logger) (clock.State, error) {
 	}
 	r := rewind{store: o.Store, committer: o.Committer, log: log, clock: state, from: o.Boot.LastTime, to: o.Boot.LastTime - int64(distance)}
 	log.Warn("setting the broker time back", "from", time.UnixMilli(r.from).UTC(), "to", time.UnixMilli(r.to).UTC())
-	if err := cmp.Or(walkQueueRecords(o.Store, r.queue), r.skipDamage(r.retained()), r.err); err != nil {
+	if err := cmp.Or(walkQueueRecords(o.Store, r.queue), r.skipDamage(r.retained()), r.skipDamage(r.broadcasts()), r.err); err != nil {
 		return state, err
 	}
 	state, o.Boot.LastTime = state.Rewound(r.to), r.to
@@ -186,6 +186,17 @@ func (r *rewind) retained() error {
 		return rec == nil || r.add(change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: rec})
 	})
 	return cmp.Or(err, bad)
+}
+
+func (r *rewind) broadcasts() error {
+	all, err := record.ReadBroadcasts(r.store)
+	for _, b := range all {
+		b.Message = r.correct(b.Message)
+		if b.Message != nil {
+			r.add(b.Put(b.Encode()))
+		}
+	}
+	return err
 }
 
 // correct returns a new message record with corrected times, or nil if rec needs no change or is damaged.

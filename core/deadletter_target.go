@@ -91,6 +91,8 @@ func (t deadLetterTarget) resolve() *queue {
 		refusal = ErrForbidden
 	} else if exists {
 		refusal = t.admit(dlq)
+	} else if errors.Is(err, ErrQuota) || errors.Is(err, ErrCorrupt) {
+		refusal = err
 	}
 	if refusal != nil {
 		t.markUnusable(name, refusal)

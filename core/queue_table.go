@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -122,8 +123,10 @@ func (e *Engine) acquire(name string) (*queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The caller's own operation reports a queue that cannot be loaded, or a failed commit.
-	_ = e.broadcasts.catchUp(q)
+	if err := e.broadcasts.catchUp(q); err != nil && err != ErrNoQueue {
+		q.unref()
+		return nil, err
+	}
 	if n := q.broadcastBatch.Load(); n != 0 {
 		if n >= e.seq.durableBatch() { // the newest durable batch may not be visible yet
 			e.seq.flush()
@@ -203,6 +206,32 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	defer q.mu.Unlock()
 	if err := q.usableLocked(); err != nil {
 		return err
+	}
+	return f(q)
+}
+
+// withQueueToEmpty is like withQueue for a purge or deletion, which must also work if the queue is damaged or its payer has no
+// memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is errInUse if the condition is false.
+func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f func(q *queue) error) error {
+	q, err := e.acquire(name)
+	if errors.Is(err, ErrCorrupt) || errors.Is(err, ErrQuota) {
+		q, _, err = e.acquireAsIs(name)
+	}
+	if err != nil {
+		return err
+	}
+	defer q.unref()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	err = q.usableLocked()
+	if errors.Is(err, ErrQuota) && condition(q) {
+		err = q.forceLoadLocked() // finds the rejected messages
+	}
+	switch {
+	case err != nil && !errors.Is(err, ErrCorrupt):
+		return err
+	case !condition(q):
+		return errInUse
 	}
 	return f(q)
 }

@@ -149,10 +149,7 @@ func (e *Engine) removeMessages(name string, condition func(*queue) bool, remove
 		var last *deadLetterJob
 		var waiting *queue
 		e.queueUsage.changing.RLock()
-		err := e.withQueue(name, func(q *queue) error {
-			if !condition(q) {
-				return errInUse
-			}
+		err := e.withQueueToEmpty(name, condition, func(q *queue) error {
 			if last = q.lastDeadLetterJobLocked(); last == nil {
 				return remove(q)
 			}

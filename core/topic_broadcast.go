@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
@@ -32,6 +33,9 @@ const (
 	// least minBroadcastCopyBytes.
 	maxBroadcastBytes     = 1 << 30
 	minBroadcastCopyBytes = 1 << 10
+	maxBroadcastsPerOp    = 4096 // each broadcast counts at least as this fraction of maxBroadcastBytes
+
+	catchUpBytes = 1 << 20 // size of the messages that a queue appends at a time
 )
 
 // errBehind means that an operation must start again after broadcastTable.awaitRoom. It is never returned to clients.
@@ -40,11 +44,13 @@ var errBehind = errors.New("too many unfinished broadcasts")
 // broadcast is a message that has yet to be appended to some of its queues.
 type broadcast struct {
 	record.Broadcast
-	copyBytes int // stored size of one copy
+	user string // whose share of the table it takes; empty after a restart
 
 	// These fields and the record's progress are guarded by broadcastTable.mu.
 	fan  *fanout // makes the copies
 	left int     // targets that are not done
+	// failedAt is when the worker last visited all remaining targets in vain, or zero. Only the worker sets it.
+	failedAt time.Time
 
 	// These fields are guarded by the sequencer lock.
 	stubs         map[*byte][]byte // see share; keyed by the address of the full record
@@ -58,7 +64,7 @@ func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
 	if err := message.Decode(r.Message, &s); err != nil {
 		return nil, err
 	}
-	m := republished(&s)
+	m := republishedWithTTL(&s)
 	m.Topic = string(s.Topic)
 	if r.Immediate {
 		m.Delay = Immediately
@@ -69,7 +75,6 @@ func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
 	}}}
 	f.prepareSharing()
 	b := &broadcast{Broadcast: r, fan: f, stubs: make(map[*byte][]byte)}
-	b.copyBytes, _ = f.base[0].storedBytes()
 	for i := range r.Targets {
 		if !r.Done(i) {
 			b.left++
@@ -78,7 +83,10 @@ func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
 	return b, nil
 }
 
-func (b *broadcast) memoryBytes() int { return len(b.Message) + 8*cap(b.Targets) }
+func (b *broadcast) memoryBytes() int {
+	const overhead = 1 << 10
+	return overhead + len(b.Message) + 8*cap(b.Targets)
+}
 
 // owes reports whether the queue with the given ID has yet to get its copy.
 func (b *broadcast) owes(id QID) bool {
@@ -100,20 +108,25 @@ func (b *broadcast) share(batch *commitBatch, bodies *bodyStore, d *pendingMessa
 
 // broadcastTable holds the unfinished broadcasts.
 type broadcastTable struct {
-	engine  *Engine
-	count   atomic.Int32 // len(pending)
-	wakeup  chan struct{}
-	warning loglimit.Limiter
+	engine    *Engine
+	maxDirect int          // maxDirectOffline, except in tests
+	count     atomic.Int32 // len(pending)
+	wakeup    chan struct{}
+	warning   loglimit.Limiter
+	// front is held by the operation that gets the next room. The others line up to send to it.
+	front chan struct{}
+	names map[QID]string // see targetName; used only by the worker
 
 	mu       sync.Mutex    // taken after the sequencer lock
 	pending  []*broadcast  // oldest first
-	bytes    int           // their memory
-	finished chan struct{} // closed and replaced when a broadcast ends
+	finished chan struct{} // closed and replaced when a broadcast ends or fails
 }
 
 // load reads the broadcasts of an earlier run. Call it before any queue is used.
 func (t *broadcastTable) load(e *Engine) error {
 	t.engine, t.wakeup, t.finished = e, make(chan struct{}, 1), make(chan struct{})
+	t.maxDirect = maxDirectOffline
+	t.front = make(chan struct{}, 1)
 	stored, err := record.ReadBroadcasts(e.store)
 	if err != nil {
 		return err
@@ -131,37 +144,108 @@ func (t *broadcastTable) load(e *Engine) error {
 func (t *broadcastTable) add(b *broadcast) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pending, t.bytes = append(t.pending, b), t.bytes+b.memoryBytes()
+	t.pending = append(t.pending, b)
 	t.count.Add(1)
 	signal(t.wakeup)
 }
 
-// full returns nil if there is room for more broadcasts, and otherwise a channel that is closed when one ends.
-func (t *broadcastTable) full() chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.pending) < maxBroadcasts && t.bytes < t.engine.commitBytes/2 {
-		return nil
-	}
-	return t.finished
+// broadcastRoom describes which limits the unfinished broadcasts have reached.
+type broadcastRoom struct {
+	full, userFull bool
+	tooManyFailed  bool
+	changed        chan struct{}
 }
 
-// awaitRoom slows a publisher down to the speed of the worker.
-func (t *broadcastTable) awaitRoom(c *Client) error {
-	e := t.engine
-	for finished := t.full(); finished != nil; finished = t.full() {
-		if isClosed(c.Done) {
-			return context.Canceled
+// room returns the state of the limits for a user. Failed broadcasts have their own limit, because waiting does not end them.
+func (t *broadcastTable) room(user string) broadcastRoom {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	slot := t.engine.commitBytes / 2 / maxBroadcasts
+	var all, own, failed int
+	for _, b := range t.pending {
+		if !b.failedAt.IsZero() {
+			failed += b.memoryBytes()
+			continue
 		}
+		size := max(b.memoryBytes(), slot)
+		all += size
+		if b.user == user {
+			own += size
+		}
+	}
+	return broadcastRoom{
+		full: all >= slot*maxBroadcasts, userFull: own >= slot*maxBroadcasts*3/4,
+		tooManyFailed: failed >= 2*t.engine.commitBytes, changed: t.finished,
+	}
+}
+
+// admit returns errBehind if l must wait before it adds broadcasts. Success is final only under the sequencer lock.
+func (t *broadcastTable) admit(l *queueOpsList) error {
+	switch r := t.room(l.broadcastUser); {
+	case r.tooManyFailed:
+		return fmt.Errorf("%w: too many messages are waiting for unreadable queues; purge or delete those queues", ErrQuota)
+	case r.full, r.userFull, len(t.front) > 0 && !l.atFront:
+		return errBehind
+	}
+	return nil
+}
+
+// awaitRoom slows a publisher down to the speed of the worker. Publishers that are within their user's share get room in the order
+// of their arrival. The caller must call l.leaveFront.
+func (t *broadcastTable) awaitRoom(l *queueOpsList) error {
+	e := t.engine
+	for !isClosed(l.publisher.Done) {
 		if e.life.IsDraining() {
 			return ErrStopped
 		}
 		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
 			return err
 		}
-		e.life.Sleep(maintenanceRetry, finished)
+		switch r := t.room(l.broadcastUser); {
+		case r.userFull:
+			l.leaveFront()
+			e.life.Sleep(maintenanceRetry, r.changed)
+		case !l.atFront:
+			select {
+			case t.front <- struct{}{}:
+				l.atFront = true
+			case <-l.publisher.Done:
+			}
+		case r.full:
+			e.life.Sleep(maintenanceRetry, r.changed)
+		default:
+			return nil
+		}
 	}
-	return nil
+	return context.Canceled
+}
+
+func (l *queueOpsList) leaveFront() {
+	if l.atFront {
+		<-l.publisher.engine.broadcasts.front
+		l.atFront = false
+	}
+}
+
+func (t *broadcastTable) wakePublishersLocked() {
+	close(t.finished)
+	t.finished = make(chan struct{})
+}
+
+// hasFailed reports whether a queue still lacks a copy that the worker could not append.
+func (t *broadcastTable) hasFailed(id QID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.ContainsFunc(t.pending, func(b *broadcast) bool { return !b.failedAt.IsZero() && b.owes(id) })
+}
+
+// dropCopies cancels the missing copies of a queue that the batch purges or deletes, and returns their number.
+func (t *broadcastTable) dropCopies(batch *commitBatch, id QID) int64 {
+	owed := t.owed(id)
+	for _, b := range owed {
+		t.markDone(batch, b, id)
+	}
+	return int64(len(owed))
 }
 
 // owed returns the broadcasts of which a queue has yet to get its copy, oldest first.
@@ -193,10 +277,8 @@ func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
 	case b.left == 0:
 		b.Drop(batch.put)
 		t.pending = slices.DeleteFunc(t.pending, func(o *broadcast) bool { return o == b })
-		t.bytes -= b.memoryBytes()
 		t.count.Add(-1)
-		close(t.finished)
-		t.finished = make(chan struct{})
+		t.wakePublishersLocked()
 	case b.progressBatch == batch.n && b.progressPage == page:
 		b.AppendProgress(b.progress[:0], page)
 	default:
@@ -208,18 +290,30 @@ func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
 
 // catchUp appends the copies that q has yet to get. The caller holds a reference, and no lock.
 func (t *broadcastTable) catchUp(q *queue) error {
-	e, size := t.engine, 0
-	for _, b := range t.owed(q.id) {
-		size += b.copyBytes
+	for owed := t.owed(q.id); len(owed) > 0; {
+		// Any copy may have to store its body; see broadcast.share.
+		n, size := 1, len(owed[0].Message)
+		for ; n < len(owed) && size+len(owed[n].Message) <= catchUpBytes; n++ {
+			size += len(owed[n].Message)
+		}
+		if err := t.appendCopies(q, owed[:n], size+n*editOverhead); err != nil {
+			return err
+		}
+		owed = owed[n:]
 	}
-	if size == 0 {
-		return nil
-	}
+	return nil
+}
+
+// appendCopies is one step of catchUp. It overwrites owed.
+func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) error {
+	e := t.engine
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	owed := t.owed(q.id)
+	t.mu.Lock()
+	owed = slices.DeleteFunc(owed, func(b *broadcast) bool { return !b.owes(q.id) })
+	t.mu.Unlock()
 	if err := q.usableLocked(); err != nil || len(owed) == 0 {
 		return err
 	}
@@ -257,18 +351,26 @@ func (t *broadcastTable) run() {
 		pending := slices.Clone(t.pending)
 		t.mu.Unlock()
 		var err error
+		var retry <-chan time.Time
 		for i, b := range pending {
-			err, pending[i] = cmp.Or(err, t.finish(b)), nil
-		}
-		if err != nil {
-			if e.life.CheckServing() == nil && t.warning.Allow() {
-				e.life.Log.Warn("cannot copy a message to an offline subscription; retrying", "error", err)
+			if time.Since(b.failedAt) >= maintenanceRetry {
+				err = cmp.Or(err, t.finish(b))
 			}
+			pending[i] = nil
+		}
+		if err != nil && e.life.CheckServing() == nil && t.warning.Allow() {
+			e.life.Log.Warn("cannot copy a message to an offline subscription; retrying", "error", err)
+		}
+		if err != nil && cmp.Or(e.life.CheckServing(), e.producersBlocked()) != nil {
 			e.life.Sleep(maintenanceRetry, nil)
 			continue
 		}
+		if t.count.Load() > 0 {
+			retry = time.After(maintenanceRetry)
+		}
 		select {
 		case <-t.wakeup:
+		case <-retry:
 		case <-e.life.Closing:
 		case <-e.life.Failed:
 		}
@@ -298,7 +400,7 @@ func (t *broadcastTable) finish(b *broadcast) (failed error) {
 		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
 			return err
 		}
-		q, err := t.visit(b, id)
+		q, overdrawn, err := t.visit(b, id)
 		if q != nil {
 			loaded = append(loaded, q)
 		}
@@ -307,35 +409,80 @@ func (t *broadcastTable) finish(b *broadcast) (failed error) {
 			e.bindings.recheckLimits(id) // later publishes must not add to what the queue cannot take
 		}
 		copies += int(t.count.Load())
-		if copies >= broadcastStep {
+		if copies >= broadcastStep || overdrawn {
 			flush()
 		}
+	}
+	if failed != nil {
+		t.mu.Lock()
+		b.failedAt = time.Now()
+		t.wakePublishersLocked()
+		t.mu.Unlock()
 	}
 	return failed
 }
 
-// visit serves one target of b. It returns the queue if it had to load it.
-func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, _ error) {
+// visit serves one target of b. It returns the queue if it had to load it, and reports whether that exceeded the memory of the
+// queue's payer.
+func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn bool, _ error) {
 	e := t.engine
-	// Removing a binding acquires its queue. A target without bindings has thus lost them while b was being published.
-	name := e.bindings.queueName(id)
+	name, err := t.targetName(b, id)
+	if err != nil {
+		return nil, false, err
+	}
 	q, fresh, err := e.acquireBound(name, id)
 	if err == nil {
 		defer q.unref()
-		if fresh {
+		q.mu.Lock()
+		err = q.loadLocked()
+		if errors.Is(err, ErrQuota) {
+			overdrawn, err = true, q.forceLoadLocked()
+		}
+		q.mu.Unlock()
+		if fresh || overdrawn {
 			loaded = q
 		}
+	}
+	if err == nil {
 		err = t.catchUp(q)
 	}
-	if err != ErrNoQueue {
-		return loaded, err
+	switch {
+	case err == nil:
+		return loaded, overdrawn, nil
+	case err != ErrNoQueue:
+		return loaded, overdrawn, fmt.Errorf("copy to %q: %w", name, err)
 	}
 	batch, err := e.seq.begin()
 	if err == nil {
 		t.markDone(batch, b, id)
 		e.seq.end()
 	}
-	return nil, err
+	return nil, false, err
+}
+
+// targetName returns the name of a target of b, or "" if it needs no copy.
+//
+// Removing a binding acquires its queue, so a target without bindings has unsubscribed while b was being published. But if b is from
+// an earlier run, a salvage may have lost the bindings.
+func (t *broadcastTable) targetName(b *broadcast, id QID) (string, error) {
+	e := t.engine
+	if name := e.bindings.queueName(id); name != "" || b.Seq >= e.firstSeq {
+		return name, nil
+	}
+	if t.names == nil {
+		names := make(map[QID]string)
+		err := walkQueueRecords(e.store, func(_ QID, rec *record.Queue, _ record.QueueState) error {
+			if e.bindings.queueName(rec.ID) == "" && t.owed(rec.ID) != nil {
+				names[rec.ID] = rec.Name
+			}
+			return e.life.CheckServing()
+		})
+		if err != nil {
+			return "", err
+		}
+		t.names = names
+	}
+	return t.names[id], nil
 }
 
 // acquireBound is like acquireAsIs for the queue of a binding.
@@ -387,7 +534,7 @@ type offlineCopies struct {
 // addBroadcasts adds broadcasts to l if many of the bindings have offline queues, and returns the bindings that are left.
 // The bindings of one queue must be adjacent.
 func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding, error) {
-	e, limit := f.engine, maxDirectOffline
+	e, limit := f.engine, f.engine.broadcasts.maxDirect
 	if l.loads > e.maxLoads()/4 {
 		limit = minBroadcast
 	}
@@ -409,8 +556,12 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if len(offline) <= limit {
 		return bindings, nil
 	}
-	if e.broadcasts.full() != nil {
-		return nil, errBehind
+	l.broadcastUser = l.publisher.principal.Name
+	if d := f.publish.deferred; d != nil {
+		l.broadcastUser = d.user
+	}
+	if err := e.broadcasts.admit(l); err != nil {
+		return nil, err
 	}
 	if err := l.chargeBroadcasts(f, offline); err != nil {
 		return nil, err
@@ -436,7 +587,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	for i := range f.base {
 		size, _ := f.base[i].storedBytes()
-		l.offlineBytes += int64(len(offline)) * int64(max(size, minBroadcastCopyBytes))
+		l.offlineBytes += max(int64(len(offline))*int64(max(size, minBroadcastCopyBytes)), maxBroadcastBytes/maxBroadcastsPerOp)
 		l.broadcastBytes += len(f.base[i].rec) + 4*len(offline)
 	}
 	if l.byWorker || l.offlineBytes <= maxBroadcastBytes && l.broadcastBytes <= f.engine.fanoutBytes {
@@ -492,8 +643,10 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		defer q.unload()
 	}
 	defer q.unref()
-	if mayRefuse(q.config()) {
-		_ = e.broadcasts.catchUp(q) // the check reports a queue that cannot be loaded
+	if mayRefuse(q.config()) || e.broadcasts.hasFailed(q.id) {
+		if err := l.catchUp(q); err != nil {
+			return err
+		}
 	}
 	bindings = slices.Clone(bindings) // the caller's slice must not keep the queue in memory
 	for i := range bindings {
@@ -547,11 +700,11 @@ func (c *offlineCopies) encode() error {
 }
 
 // write stores the broadcasts.
-func (c *offlineCopies) write(batch *commitBatch) {
+func (c *offlineCopies) write(batch *commitBatch, user string) {
 	e := c.fan.engine
 	for i, b := range c.broadcasts {
 		if b != nil && !c.fan.isDuplicate(i) {
-			b.Seq = e.seq.takeSeq()
+			b.Seq, b.user = e.seq.takeSeq(), user
 			batch.put(b.Put(c.values[i]))
 			e.broadcasts.add(b)
 		}
@@ -586,11 +739,33 @@ func (l *queueOpsList) mixesRoutes() (found bool) {
 	return found
 }
 
+// catchUp is like broadcastTable.catchUp, but leaves a deleted queue and a lack of memory to queueOps.usable.
+func (l *queueOpsList) catchUp(q *queue) error {
+	err := l.publisher.engine.broadcasts.catchUp(q)
+	if err == ErrNoQueue || errors.Is(err, ErrQuota) {
+		l.lacksCopies = true
+		return nil
+	}
+	return err
+}
+
+// checkBroadcasts returns an error if other broadcasts keep l from committing now. The caller has locked the queues and the sequencer.
+func (l *queueOpsList) checkBroadcasts() error {
+	switch {
+	case l.overtakesBroadcast():
+		return errRetry
+	case l.offline != nil:
+		return l.publisher.engine.broadcasts.admit(l)
+	}
+	return nil
+}
+
 // overtakesBroadcast reports whether a queue has become the target of a broadcast since the operation made its topic
 // copies. Subscribers would then see the two in different orders. The caller has locked the queues and the sequencer.
 func (l *queueOpsList) overtakesBroadcast() bool {
 	t := &l.publisher.engine.broadcasts
 	return t.count.Load() > 0 && slices.ContainsFunc(l.parts, func(p queueOps) bool {
-		return p.q.loaded && slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.via != nil }) && t.owed(p.q.id) != nil
+		return p.q.loaded && slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.via != nil || l.lacksCopies }) &&
+			t.owed(p.q.id) != nil
 	})
 }

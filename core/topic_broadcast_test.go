@@ -41,10 +41,14 @@ func (n *serviceNode) addFleet(user string, size int) {
 
 // stallWorker keeps the worker from copying the next broadcast for a second.
 func (n *serviceNode) stallWorker() {
-	var once sync.Once
 	e := n.engine
-	n.gate.seen = func(*change.Change) { once.Do(func() { e.BlockProducers(core.ErrDiskFull) }) }
-	n.send("first")
+	resume := core.HoldAdmission(e)
+	var send sync.WaitGroup
+	send.Go(func() { n.sendAs("", serviceTopic, text("first")) })
+	synctest.Wait()
+	e.BlockProducers(core.ErrDiskFull)
+	resume()
+	send.Wait()
 	synctest.Wait()
 	e.BlockProducers(nil)
 }

@@ -391,16 +391,10 @@ func encodeDeferred(user string, p *TopicPublish, m *Message) Attribute {
 	return Attribute{Kind: AttributeSystem, Name: deferredAttribute, Value: value}
 }
 
-// decodeDeferred rebuilds a publish from a backlog entry. It returns nil if the message is not such an entry.
-func decodeDeferred(entry *Stored) *TopicPublish {
-	var s Stored
-	options, end := slices.Collect(entry.Attributes), len(entry.Body)-SequenceDigits
-	if len(options) != 1 || options[0].Kind != AttributeSystem || options[0].Name != deferredAttribute ||
-		end < 0 || message.Decode(entry.Body[:end], &s) != nil {
-		return nil
-	}
-	m := republished(&s)
-	// A clock reset changes the entry's time but not those in its body, so only their difference is valid.
+// republishedWithTTL is like republished for a message that keeps its enqueue time. It turns the expiry time into a TTL, because
+// Message.ExpiresAt refers to the client's clock.
+func republishedWithTTL(s *Stored) Message {
+	m := republished(s)
 	switch ttl := s.ExpiresAt - s.EnqueuedAt; {
 	case s.ExpiresAt == 0:
 	case ttl < 0:
@@ -410,6 +404,19 @@ func decodeDeferred(entry *Stored) *TopicPublish {
 	case ttl < math.MaxInt64/int64(time.Millisecond):
 		m.ExpiresAt, m.TTL = 0, time.Duration(ttl)*time.Millisecond
 	}
+	return m
+}
+
+// decodeDeferred rebuilds a publish from a backlog entry. It returns nil if the message is not such an entry.
+func decodeDeferred(entry *Stored) *TopicPublish {
+	var s Stored
+	options, end := slices.Collect(entry.Attributes), len(entry.Body)-SequenceDigits
+	if len(options) != 1 || options[0].Kind != AttributeSystem || options[0].Name != deferredAttribute ||
+		end < 0 || message.Decode(entry.Body[:end], &s) != nil {
+		return nil
+	}
+	// A clock reset changes the entry's time but not those in its body, so only their difference is valid.
+	m := republishedWithTTL(&s)
 	r := change.Reader{Rest: options[0].Value}
 	p := &TopicPublish{Topic: string(s.Topic), Unreliable: r.Byte() == 1, SkipFull: r.Byte() == 1, ownerOnly: r.Byte() == 1}
 	if r.Byte() == 1 {

@@ -39,9 +39,10 @@ type Queue struct {
 type repairer struct {
 	store    Store
 	queues   map[change.QID]*queueRepair
-	current  map[string]change.QID // newest QID found for each queue name
-	segments map[change.QID]int64  // reference counts of the body segments
-	highest  change.Seq            // the highest sequence number or QID found
+	current  map[string]change.QID     // newest QID found for each queue name
+	segments map[change.QID]int64      // reference counts of the body segments
+	newIDs   map[change.QID]change.QID // the ID of each bound queue, by its ID before the repair
+	highest  change.Seq                // the highest sequence number or QID found
 	edits    []change.Edit
 	err      error // the first commit error
 }
@@ -67,7 +68,10 @@ type queueRepair struct {
 //
 // It returns the queues sorted by name. The store must not be in use by an engine.
 func Repair(store Store) ([]Queue, error) {
-	rp := &repairer{store: store, queues: map[change.QID]*queueRepair{}, current: map[string]change.QID{}, segments: map[change.QID]int64{}}
+	rp := &repairer{
+		store: store, queues: map[change.QID]*queueRepair{}, current: map[string]change.QID{}, segments: map[change.QID]int64{},
+		newIDs: map[change.QID]change.QID{},
+	}
 	err := errors.Join(
 		rp.loadQueues(),
 		store.Scan(change.EditPutBody, func(r change.Ref, _ []byte) error {
@@ -90,9 +94,6 @@ func Repair(store Store) ([]Queue, error) {
 			return true
 		}),
 	)
-	// The stored limit may be lost or older than the messages. New messages must sort after all of them.
-	limit, limitErr := record.ReadSeq(store, record.SeqLimit)
-	rp.put(record.PutSeq(record.SeqLimit, max(limit, rp.highest+1)))
 	for id, references := range rp.segments {
 		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: record.AppendSegment(nil, references)})
 	}
@@ -107,7 +108,10 @@ func Repair(store Store) ([]Queue, error) {
 		}
 	}
 	slices.SortFunc(all, func(a, b Queue) int { return cmp.Compare(a.Name, b.Name) })
-	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding))
+	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding), rp.repairBroadcasts())
+	// The stored limit may be lost or older than the messages. New messages must sort after all of them.
+	limit, limitErr := record.ReadSeq(store, record.SeqLimit)
+	rp.put(record.PutSeq(record.SeqLimit, max(limit, rp.highest+1)))
 	return all, errors.Join(err, limitErr, rp.err, store.Commit(rp.edits))
 }
 
@@ -259,12 +263,40 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	return result
 }
 
+// repairBroadcasts rewrites each broadcast for the present IDs of its remaining targets, and deletes the unreadable ones.
+func (rp *repairer) repairBroadcasts() error {
+	all, err := record.ReadBroadcasts(rp.store)
+	if err != nil && !errors.Is(err, change.ErrCorrupt) {
+		return err
+	}
+	err = rp.store.Records(record.BroadcastPrefix, "", func(name string, _ []byte) bool {
+		rp.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(name)})
+		return true
+	})
+	for _, b := range all {
+		rp.highest = max(rp.highest, b.Seq) // its targets are older
+		var left []change.QID
+		for i, id := range b.Targets {
+			if !b.Done(i) {
+				left = append(left, cmp.Or(rp.newIDs[id], id))
+			}
+		}
+		slices.Sort(left)
+		b.Targets = slices.Compact(left)
+		if len(left) > 0 && message.CheckRecord(b.Message) == nil && message.Decode(b.Message, new(message.Stored)) == nil {
+			rp.put(b.Put(b.Encode()))
+		}
+	}
+	return err
+}
+
 // repairBinding updates the queue ID in a stored binding, because the repair may have changed that ID. It finds the
 // queue by name, and deletes the binding if the queue no longer exists.
 func (rp *repairer) repairBinding(name string, value []byte) bool {
 	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
 	if b, err := record.DecodeBinding(name, value); err == nil {
 		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
+			rp.newIDs[b.QueueID] = q.rec.ID
 			b.QueueID = q.rec.ID
 			edit.Kind, edit.Value = change.EditPutRecord, b.Append(nil)
 		}

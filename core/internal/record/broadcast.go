@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	broadcastPrefix  = "broadcast/"
+	// BroadcastPrefix starts the names of all records of broadcasts.
+	BroadcastPrefix  = "broadcast/"
 	broadcastVersion = 1
 	// BroadcastPage is the number of targets that one progress record covers.
 	BroadcastPage = 1024
@@ -27,7 +28,7 @@ type Broadcast struct {
 	done []byte // one bit for each target, in whole pages; nil until the first is set
 }
 
-func (b *Broadcast) name() []byte { return fmt.Appendf(nil, "%s%016x", broadcastPrefix, uint64(b.Seq)) }
+func (b *Broadcast) name() []byte { return fmt.Appendf(nil, "%s%016x", BroadcastPrefix, uint64(b.Seq)) }
 
 func (b *Broadcast) pageName(page int) []byte { return fmt.Appendf(b.name(), "/%x", page) }
 
@@ -94,17 +95,22 @@ func (b *Broadcast) decode(v []byte) bool {
 	return !r.Failed && len(b.Targets) > 0
 }
 
-// ReadBroadcasts returns the stored broadcasts, oldest first.
+// ReadBroadcasts returns the stored broadcasts, oldest first. If it cannot decode a record, it returns the others together with
+// an error that wraps change.ErrCorrupt.
 func ReadBroadcasts(store change.Index) (all []Broadcast, _ error) {
 	add := func(name string, v []byte) bool {
-		seqText, pageText, isPage := strings.Cut(name[len(broadcastPrefix):], "/")
+		seqText, pageText, isPage := strings.Cut(name[len(BroadcastPrefix):], "/")
 		seq, err := strconv.ParseUint(seqText, 16, 64)
 		switch {
 		case err != nil || len(v) == 0 || v[0] != broadcastVersion:
 			return false
 		case !isPage:
-			all = append(all, Broadcast{Seq: change.Seq(seq)})
-			return all[len(all)-1].decode(v[1:])
+			b := Broadcast{Seq: change.Seq(seq)}
+			if !b.decode(v[1:]) {
+				return false
+			}
+			all = append(all, b)
+			return true
 		case len(all) == 0 || all[len(all)-1].Seq != change.Seq(seq):
 			return true // a salvage has lost the broadcast
 		}
@@ -113,11 +119,11 @@ func ReadBroadcasts(store change.Index) (all []Broadcast, _ error) {
 		return err == nil && int(page) < b.pages() && copy(b.page(int(page)), v[1:]) == BroadcastPage/8
 	}
 	var bad error
-	err := store.Records(broadcastPrefix, "", func(name string, v []byte) bool {
+	err := store.Records(BroadcastPrefix, "", func(name string, v []byte) bool {
 		if !add(name, v) {
 			bad = fmt.Errorf("record %q: %w", name, change.ErrCorrupt)
 		}
-		return bad == nil
+		return true
 	})
 	if err != nil {
 		return nil, err
