@@ -132,7 +132,7 @@ func (q *queue) wouldExceedLocked(n, size int64) bool {
 func (q *queue) checkSpaceLocked(size int64) error {
 	used := q.journal.state.StoredBytes()
 	if q.journal.space != nil {
-		used = q.journal.space.Load()
+		used = q.journal.space.Bytes(q.engine.bodies.bytes.Load())
 	}
 	return q.engine.space.Check(q.lanes.Usage.Payer, used+size)
 }

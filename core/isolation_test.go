@@ -403,6 +403,21 @@ func TestStoreHasASharePerUser(t *testing.T) {
 	})
 }
 
+func TestCopiesOfASharedBodyDoNotUseUpTheShareOfTheStore(t *testing.T) {
+	tune := func(o *core.Options) { o.Space = func() (used, free int64) { return 11 << 20, 10 << 20 } }
+	withUsers(t, tune, func(t *testing.T, n *aclNode) {
+		for i := range 50 {
+			n.ok(n.declare("ann", fmt.Sprint("a-", i), settings.QueueConfig{}, core.Binding{Filter: "news/x"}))
+		}
+		n.ok(n.publish("bob", "news/x", core.Message{Body: make([]byte, 1<<20)}))
+		n.ok(n.publish("bob", "news/x", core.Message{}))
+		n.restart()
+		synctest.Wait()
+		n.ok(n.publish("bob", "news/x", core.Message{}))
+		n.holds("a-0", 3)
+	})
+}
+
 func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
 	withUsers(t, func(o *core.Options) { o.GroupBytes = 128 << 10 }, func(t *testing.T, n *aclNode) { // 256 groups
 		msgs := make([]core.Message, 140)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -270,6 +271,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		want.Bytes += core.CountedBytes(rec)
 		if r.refers(q, rec, refs) {
 			want.Shared++
+			want.SharedBytes += int64(message.RecordRef(rec).Length())
 		}
 		_, recorded := states[ref]
 		delete(states, ref)

@@ -77,8 +77,8 @@ func (u *queueUsage) load() error {
 	}
 	e.seq.flush()
 	type usage struct {
-		queues        [quota.NumResources]int64
-		memory, space int64
+		queues                     [quota.NumResources]int64
+		memory, space, sharedSpace int64
 	}
 	users := make(map[string]usage)
 	var readErr error
@@ -94,6 +94,7 @@ func (u *queueUsage) load() error {
 				of.queues[chargedResource(rec.Config)]++
 			}
 			of.memory, of.space = of.memory+int64(u.memoryBytes(rec)), of.space+st.StoredBytes()
+			of.sharedSpace += st.SharedBytes
 			users[*rec.Creator] = of
 		}
 		return readErr == nil && !e.life.Stopped()
@@ -106,7 +107,8 @@ func (u *queueUsage) load() error {
 			e.quotas.Add(name, quota.Resource(r), n)
 		}
 		e.stored.Add(budget.Payer{User: name}, int(of.memory))
-		e.space.Of(name).Store(of.space) // misses the traffic during the scan, which is small next to the store
+		e.space.Of(name).Shared.Store(of.sharedSpace)
+		e.space.Of(name).Total.Store(of.space) // misses the traffic during the scan, which is small next to the store
 	}
 	u.loaded.Store(true)
 	return nil

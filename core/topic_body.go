@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
@@ -135,6 +136,8 @@ type bodyStore struct {
 	log *slog.Logger
 	seq *sequencer
 
+	bytes atomic.Int64 // sum of bodySegment.bytes; may be read without the lock
+
 	byID  map[QID]*bodySegment
 	order []*bodySegment // sorted by ID
 	// open is the segment to which new bodies are added. It is created when first needed.
@@ -181,9 +184,14 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 		t.byID[t.open.id] = t.open
 		t.order = append(t.order, t.open)
 	}
-	t.open.bytes += len(value)
+	t.resize(t.open, t.open.bytes+len(value))
 	batch.put(change.Edit{Kind: change.EditPutBody, Ref: Ref{QID: t.open.id, Seq: s}, Value: value})
 	return t.open.id, s
+}
+
+func (t *bodyStore) resize(seg *bodySegment, bytes int) {
+	t.bytes.Add(int64(bytes - seg.bytes))
+	seg.bytes = bytes
 }
 
 // holds reports whether a body that was stored earlier can still take new references.
@@ -260,7 +268,8 @@ func (t *bodyStore) load(store change.Bodies) error {
 			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
-		seg := &bodySegment{id: id, live: live, dead: live == 0, bytes: maxSegmentBytes, collectable: true}
+		seg := &bodySegment{id: id, live: live, dead: live == 0, collectable: true}
+		t.resize(seg, maxSegmentBytes)
 		t.byID[id] = seg
 		t.order = append(t.order, seg)
 		if seg.dead {
@@ -291,6 +300,7 @@ func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 			continue
 		}
 		delete(t.byID, e.id)
+		t.resize(e, 0)
 		t.dead--
 	}
 	clear(t.order[len(left):])

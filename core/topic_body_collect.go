@@ -122,7 +122,8 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 			batch.put(change.Edit{Kind: change.EditDropBody, Ref: Ref{QID: seg.id, Seq: s}})
 		}
 	}
-	seg.bytes, seg.collected, seg.marks = seg.marks.bytes, true, nil
+	c.bodies.resize(seg, seg.marks.bytes)
+	seg.collected, seg.marks = true, nil
 	return nil
 }
 

@@ -11,23 +11,35 @@ import (
 // Space keeps one payer from filling the store. It is safe for concurrent use.
 //
 // A payer's messages may take three quarters of the space that the others leave free. Their size is counted before
-// compression and once per copy, so it can far exceed the space that they really take. The limit therefore applies only
+// compression, so it can far exceed the space that they really take. The limit therefore applies only
 // while the store is more than half full.
 type Space struct {
 	// Measure returns the bytes that the store uses, and how many more it can take. It must be cheap. If it is nil,
 	// there is no limit.
 	Measure func() (used, free int64)
 
-	users sync.Map // maps a user's name to an *atomic.Int64
+	users sync.Map // maps a user's name to a *SpaceUsage
+}
+
+// SpaceUsage is the size of the messages in one user's queues, in bytes.
+type SpaceUsage struct {
+	Total  atomic.Int64 // counts every copy
+	Shared atomic.Int64 // the part of Total that is in shared bodies
+}
+
+// Bytes returns the space to charge. The user's shared bodies count at most as much as all of those in the store, however many
+// queues refer to them.
+func (u *SpaceUsage) Bytes(allSharedBodies int64) int64 {
+	return u.Total.Load() - max(u.Shared.Load()-allSharedBodies, 0)
 }
 
 // Of returns the total size of the messages in the user's queues. The caller keeps it up to date.
-func (s *Space) Of(user string) *atomic.Int64 {
+func (s *Space) Of(user string) *SpaceUsage {
 	total, ok := s.users.Load(user)
 	if !ok {
-		total, _ = s.users.LoadOrStore(user, new(atomic.Int64))
+		total, _ = s.users.LoadOrStore(user, new(SpaceUsage))
 	}
-	return total.(*atomic.Int64)
+	return total.(*SpaceUsage)
 }
 
 // Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.

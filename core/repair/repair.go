@@ -176,6 +176,7 @@ func (rp *repairer) countMessage(r change.Ref, rec []byte) error {
 		}
 		if readable = body != nil; readable {
 			q.state.Shared++
+			q.state.SharedBytes += int64(ref.Length())
 			rp.segments[ref.Segment()]++
 		}
 	}

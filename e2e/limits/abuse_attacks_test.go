@@ -323,7 +323,8 @@ func selectorAttacks(body string) []attack {
 
 func groupAttacks() []attack {
 	newGroups := func(queue func(turn) destination, perConn int) step {
-		return step{perConn: perConn, batch: 100, do: func(c client, t turn) {
+		// Only the disk limits groups. The bound is more than could be kept in memory.
+		return step{perConn: perConn, batch: 100, bound: 200_000, scaled: true, do: func(c client, t turn) {
 			if t.nth == 0 {
 				c.create(queue(t))
 			}

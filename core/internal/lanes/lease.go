@@ -51,6 +51,8 @@ type Lease struct {
 	rank   uint8
 	tagged bool
 
+	SharedBytes int32 // length of the shared body; valid if Segment is set
+
 	// DeadLetter says why the message was dead-lettered into this queue, if it was.
 	DeadLetter message.DeadLetterReason
 
@@ -118,7 +120,7 @@ func (t *LeaseTable) describe(le *Lease, e *entry) {
 	le.setTag(tagOf(e.Record))
 	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, TimesOf(e.Record, le.Place), message.RecordDeadLetterReason(e.Record)
 	if ref := message.RecordRef(e.Record); ref != nil {
-		le.Segment = ref.Segment()
+		le.Segment, le.SharedBytes = ref.Segment(), int32(ref.Length())
 	}
 }
 

@@ -194,6 +194,8 @@ type QueueState struct {
 	// queue is empty.
 	OldestAt int64
 	Shared   int64 // messages whose body is stored once for several queues
+	// SharedBytes is the part of Bytes that is in those bodies. It omits messages that were stored before it was counted.
+	SharedBytes int64
 	// IndexFrom is 0 unless every message group is in the lane index. It is then a lower bound on their Head.Seq.
 	IndexFrom change.Seq
 }
@@ -211,11 +213,11 @@ func (s *QueueState) fields() [queueStateFields]uint64 {
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
 		s.Ordinal, uint64(s.OldestAt),
 		encodeSeqDelta(s.OldState, s.Cursor), encodeSeqDelta(s.Watermark, s.Cursor), encodeSeqDelta(s.DueSeq, s.Cursor),
-		uint64(s.Shared), uint64(s.IndexFrom),
+		uint64(s.Shared), uint64(s.IndexFrom), uint64(s.SharedBytes),
 	}
 }
 
-const queueStateFields = 13
+const queueStateFields = 14
 
 // encodeSeqDelta encodes s as its difference from base, using zigzag encoding to keep negative differences small. It
 // adds 1 to the result, so that an encoded 0 can stand for s == 0.
@@ -271,7 +273,7 @@ func DecodeQueueState(b []byte) (QueueState, error) {
 		Messages: int64(f[0]), Bytes: int64(f[1]), Received: int64(f[2]), Delayed: int64(f[3]), Cursor: cursor, DueCursor: f[5],
 		Ordinal: f[6], OldestAt: int64(f[7]),
 		OldState: decodeSeqDelta(f[8], cursor), Watermark: decodeSeqDelta(f[9], cursor), DueSeq: decodeSeqDelta(f[10], cursor),
-		Shared: int64(f[11]), IndexFrom: change.Seq(f[12]),
+		Shared: int64(f[11]), IndexFrom: change.Seq(f[12]), SharedBytes: int64(f[13]),
 	}, nil
 }
 
