@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/tier"
 )
 
 // latencyCommitter simulates a slow disk by delaying each commit. It also records how many messages each commit stores.
@@ -280,6 +281,7 @@ func sendLatency(t *testing.T, commit, commitDelay time.Duration, load func(send
 }
 
 func TestLocalCommitsWaitOnlyIfThatHelps(t *testing.T) {
+	tier.SlowRace(t)
 	const slow, fast = 2 * time.Millisecond, 500 * time.Microsecond
 	synchronous := func(clients, messages int) func(func(int)) {
 		return func(send func(int)) {

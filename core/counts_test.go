@@ -129,6 +129,7 @@ func TestDelayedCountsAfterRestart(t *testing.T) { checkDelayedCounts(t, 1200) }
 
 func TestDelayedCountsOfLargeBacklogs(t *testing.T) {
 	tier.Integration(t)
+	tier.SlowRace(t)
 	checkDelayedCounts(t, 101_000)
 }
 

@@ -148,6 +148,7 @@ func (n *groupNode) wantSequence(numbers []int, first, step int) {
 }
 
 func TestBacklogOfGroupsStaysOnDiskAndIsDeliveredOldestFirst(t *testing.T) {
+	tier.SlowRace(t)
 	withPagedGroups(t, settings.QueueConfig{Kind: settings.KindFIFO}, func(n *groupNode) {
 		n.send(core.Message{}, 0, 2000)
 		n.wantFewLanes("q")
@@ -194,17 +195,22 @@ func TestLargeTransactionJoinsPagedGroups(t *testing.T) {
 // No group's first message matches, so the oldest match could be in any of them.
 func TestSelectorHoldsALimitedNumberOfPagedGroups(t *testing.T) {
 	tier.Integration(t)
+	tier.SlowRace(t)
 	withPagedGroups(t, settings.QueueConfig{}, func(n *groupNode) {
 		const groups = 12_000
 		n.send(core.Message{}, 0, groups)
 		n.send(core.Message{}, 0, groups)
 		o := core.ReceiveOptions{Selector: parse(t, fmt.Sprint("n >= ", groups))}
+		n.reads.Store(0)
 		n.consume("q", o, 1)
 		if got := core.LanesInMemory(n.engine, "q"); got > 9000 {
 			n.Errorf("the selector keeps %d groups in memory", got)
 		}
 		n.consume("q", o, groups-1)
 		n.holds("q", groups)
+		if got := n.reads.Load(); got > 8*groups {
+			n.Errorf("%d deliveries made %d reads", groups, got)
+		}
 	})
 }
 
@@ -252,6 +258,7 @@ func TestDropOldestSparesNewGroupsInMemory(t *testing.T) {
 }
 
 func TestDelayedGroupsStayOnDisk(t *testing.T) {
+	tier.SlowRace(t)
 	for _, text := range []string{"", "n >= 0"} {
 		withPagedGroups(t, settings.QueueConfig{Kind: settings.KindFIFO, Delay: time.Minute}, func(n *groupNode) {
 			o, began := core.ReceiveOptions{Wait: time.Hour}, time.Now()
@@ -281,6 +288,7 @@ func TestDelayedGroupsStayOnDisk(t *testing.T) {
 }
 
 func TestExpiryReadsOnlyTheExpiredGroups(t *testing.T) {
+	tier.SlowRace(t)
 	for _, deadLetters := range []bool{false, true} {
 		cfg := settings.QueueConfig{Retention: time.Hour, ExpiredToDLQ: deadLetters, Redelivery: settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 5}}
 		withPagedGroups(t, cfg, func(n *groupNode) {
@@ -364,7 +372,11 @@ func TestPagedGroupsCanBeMovedAndPurged(t *testing.T) {
 
 // Consumers compete while groups are paged in and out. They only ever wait, so a missed message or wakeup stalls the test.
 func TestPagedGroupsUnderConcurrentUse(t *testing.T) {
-	for seed := range uint64(max(runBudgetOf(t, 12).runs, 12)) {
+	seeds := max(runBudgetOf(t, 12).runs, 12)
+	if raceEnabled && testing.Short() {
+		seeds = 3
+	}
+	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cfg := settings.QueueConfig{Kind: []settings.QueueKind{settings.KindStandard, settings.KindFIFO}[seed%2]}
 			if seed%4 == 3 {

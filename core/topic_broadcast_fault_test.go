@@ -240,6 +240,7 @@ func TestRepairKeepsBroadcasts(t *testing.T) {
 
 func TestBroadcastSurvivesACrashAfterEveryCommit(t *testing.T) {
 	tier.Integration(t)
+	tier.SlowRace(t)
 	withService(t, func(n *serviceNode) {
 		n.addFleet("", fleetSize)
 		n.stallWorker()

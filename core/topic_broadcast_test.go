@@ -130,6 +130,7 @@ func TestFullQueueRefusesAWholeBroadcast(t *testing.T) {
 
 func TestBroadcastsWaitForTheWorker(t *testing.T) {
 	tier.Integration(t)
+	tier.SlowRace(t)
 	withService(t, func(n *serviceNode) {
 		n.addFleet("", fleetSize)
 		n.stallWorker()
@@ -147,6 +148,7 @@ func TestBroadcastsWaitForTheWorker(t *testing.T) {
 
 func TestDefaultFanoutAdmitsAFleet(t *testing.T) {
 	tier.Integration(t)
+	tier.SlowRace(t)
 	const size = 5100 // more than twice quota.DefaultFanout
 	for permission, wantBodies := range map[string]int64{"readwrite": 2, "read": 3} {
 		withService(t, func(n *serviceNode) {
