@@ -162,7 +162,7 @@ func (t deadLetterTarget) admit(dlq *queue) error {
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
 	if !dlq.loaded && dlq.engine.acl() != nil && dlq.lanes.AdmitLoad() != nil {
-		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no groups or leases to load
+		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no leases to load
 			return err
 		}
 	}

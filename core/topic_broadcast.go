@@ -156,7 +156,8 @@ type broadcastRoom struct {
 	changed        chan struct{}
 }
 
-// room returns the state of the limits for a user. Failed broadcasts have their own limit, because waiting does not end them.
+// room reports which limits keep a user from adding a broadcast. Broadcasts whose remaining queues have failed have a
+// separate limit, because they would make publishers wait forever.
 func (t *broadcastTable) room(user string) broadcastRoom {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -460,7 +461,7 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 	return nil, false, err
 }
 
-// targetName returns the name of a target of b, or "" if it needs no copy.
+// targetName returns the name of one of the queues that b goes to, or "" if that queue no longer needs a copy.
 //
 // Removing a binding acquires its queue, so a target without bindings has unsubscribed while b was being published. But if b is from
 // an earlier run, a salvage may have lost the bindings.

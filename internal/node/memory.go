@@ -117,7 +117,7 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 // memory.
 //
 // Blocking producers is a last resort. It is needed because some allocations cannot be refused in advance, such as
-// those for loading message groups from storage.
+// those for loading in-flight messages from storage.
 func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	full := func() bool {

@@ -122,7 +122,7 @@ func (ls *Set) AdmitGroups(n int) error {
 	return ls.Budget.groups.Refuse(ls.Usage.Payer)
 }
 
-// AdmitLoad returns an error if the queue must not load stored message groups or leases now, because its payer's other
+// AdmitLoad returns an error if the queue must not load stored leases and their groups now, because its payer's other
 // queues have already loaded more than the whole budget.
 func (ls *Set) AdmitLoad() error {
 	for _, c := range [...]*budget.Counter{&ls.Budget.groups, &ls.Budget.leases} {

@@ -24,7 +24,7 @@ const (
 //
 // A delayed lane is sorted by due time, so its oldest message can be anywhere. One scan divides the lane into ranges, and notes
 // the oldest message of each. A range is read again only when that message has been deleted and would have been the result.
-// Later messages are younger, so the next scan is needed only when all scanned messages are gone.
+// A message that arrives after the scan is younger, so another scan is needed only when all scanned messages are gone.
 type DelayedAges struct {
 	store change.Store
 	life  *lifecycle.State
