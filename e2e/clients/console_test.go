@@ -67,6 +67,7 @@ func consoleScript(t *testing.T) func(n *harness.Node, args ...string) {
 	}
 	harness.NeedPackage(t, "playwright-core")
 	harness.NeedPackage(t, "axe-core")
+	harness.HoldHostNetwork(t)
 	return func(n *harness.Node, args ...string) {
 		t.Helper()
 		harness.RunScript(t, n, node, append([]string{filepath.Join("testdata", "js", "console.mjs"), chromium, "http://" + n.Admin}, args...)...)

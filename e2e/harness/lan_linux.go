@@ -51,6 +51,7 @@ func NewLAN(t testing.TB, prefix string, n int) *LAN {
 	if _, err := exec.LookPath("ip"); err != nil {
 		tier.Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
 	}
+	lockHostNetwork(t, syscall.LOCK_SH) // see HoldHostNetwork
 	l := &LAN{t: t, prefix: prefix}
 	l.removeStale()
 	// Interface names are limited to 15 characters. The prefix's third number distinguishes this process's networks.

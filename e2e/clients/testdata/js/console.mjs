@@ -23,7 +23,7 @@ page.setDefaultTimeout(120_000);
 const failures = [];
 page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
-// Chromium aborts requests with ERR_NETWORK_CHANGED when another test creates a network interface.
+// Chromium aborts requests with ERR_NETWORK_CHANGED when the host gains or loses an IP address.
 const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || /ERR_INTERNET_DISCONNECTED|ERR_NETWORK_CHANGED/.test(m.text());
 // The broker that the test removes may be the primary. Requests to the cluster then fail until a standby is promoted.
 const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m.text().includes("503");
