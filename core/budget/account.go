@@ -96,6 +96,7 @@ func (a *Account) joinLocked(name string) {
 	if u == nil {
 		u = &user{name: name, accounts: make(map[*Account]struct{})}
 		a.pool.users[name] = u
+		a.pool.lender.setUser(name, u)
 	}
 	u.accounts[a] = struct{}{}
 	u.used.Add(a.reported.Load())
@@ -120,6 +121,7 @@ func (a *Account) leaveLocked() bool {
 	delete(u.accounts, a)
 	if len(u.accounts) == 0 {
 		delete(a.pool.users, u.name)
+		a.pool.lender.setUser(u.name, nil)
 	}
 	return true
 }
@@ -163,13 +165,13 @@ func (a *Account) report() {
 }
 
 // OverShare reports whether the account's user holds too much memory during a shortage. That is the case if the pool is
-// above its capacity and the user holds more than an eighth of that capacity.
+// above its capacity and the user holds more than an eighth of the maximum capacity, including what it has borrowed of it.
 func (a *Account) OverShare() bool {
 	if a == nil || a.pool.used.Load() <= a.pool.capacity() {
 		return false
 	}
 	u := a.user.Load()
-	return u != nil && u != &a.pool.pending && u.used.Load() > a.pool.capacity()/8
+	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.maxCapacity/8
 }
 
 func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling() }

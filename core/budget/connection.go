@@ -71,5 +71,5 @@ func (p *Pool) crowdedByLocked(name string) bool {
 		return false
 	}
 	used := u.used.Load()
-	return used > capacity/8 && used < int64(len(u.accounts))*SmallBytes
+	return used > p.maxCapacity/8 && used < int64(len(u.accounts))*SmallBytes
 }

@@ -61,7 +61,7 @@ func TestKeptBuffersBorrowMemory(t *testing.T) {
 		a.Keep(buffer)
 	}
 	stored.Close()
-	if s := p.Stats(); s.Used != 0 || p.connections.loan != 0 || len(p.lender.borrowed) != 0 {
+	if s := p.Stats(); s.Used != 0 || p.connections.loan != 0 || len(p.lender.borrowed)+len(p.lender.users) != 0 {
 		t.Errorf("closed accounts left state behind: %+v", s)
 	}
 }

@@ -72,7 +72,10 @@ func (c *Counter) CurrentCapacity() int {
 
 // resizeLoanLocked borrows enough for the current usage and a reserve. Without the reserve, a payer could exhaust the
 // other uses of the shared memory, and so take back the room that its share of this one leaves for other payers.
-func (c *Counter) resizeLoanLocked() {
+//
+// The usage has just changed by n bytes of p. The reserve grows only with that change, and only as far as p may borrow,
+// so that p cannot borrow through a reserve that others refill.
+func (c *Counter) resizeLoanLocked(p Payer, n int) {
 	if !c.borrows() {
 		return
 	}
@@ -80,6 +83,10 @@ func (c *Counter) resizeLoanLocked() {
 	want := max(0, total+min(total/3, c.minimum())-c.minimum())
 	if c.closed {
 		want = 0
+	}
+	if want > c.loan {
+		more := min(2*int64(max(0, n)), l.spareFor(p, c.Pool.maxCapacity))
+		want = min(want, max(0, total-c.minimum(), c.loan+more))
 	}
 	c.loan = l.resize(c.loan, want)
 }
@@ -99,7 +106,7 @@ func (c *Counter) Close() {
 		c.chargeLenderLocked(p, u.bytes, 0)
 	}
 	c.closed = true
-	c.resizeLoanLocked()
+	c.resizeLoanLocked(Payer{}, 0)
 }
 
 // Payer is the party to which a [Counter] charges memory: a user, or a queue that has no creator to charge.
@@ -125,6 +132,7 @@ func (c *Counter) Room(p Payer) int {
 	if c.borrows() {
 		l := c.Pool.lender
 		borrowed := l.borrowedBy(p)
+		room = min(room, max(l.spareFor(p, c.Pool.maxCapacity), -int64(c.beyondMinimum(used))))
 		// If other uses have taken the shared memory, the reserve is for the payers who hold little of it. A payer must
 		// leave an eighth of what it holds.
 		reserve := c.minimum() + c.loan - int64(c.bytes)
@@ -181,7 +189,7 @@ func (c *Counter) Add(p Payer, n int) {
 	c.bytes += n
 	c.total += counted - u.counted
 	c.payers[p] = usage{bytes, counted}
-	c.resizeLoanLocked()
+	c.resizeLoanLocked(p, n)
 	if bytes == 0 {
 		delete(c.payers, p)
 	}

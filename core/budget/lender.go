@@ -23,13 +23,15 @@ type lender struct {
 	accounts                       *atomic.Int64 // the usage of the accounts
 	unlent                         atomic.Int64  // excludes the minimums
 
-	mu       sync.Mutex    // taken after Counter.mu
-	borrowed map[Payer]int // what each payer uses beyond its share of the minimums, in all Counters
+	mu       sync.Mutex      // taken after Counter.mu
+	borrowed map[Payer]int   // what each payer uses beyond its share of the minimums, in all Counters
+	users    map[Payer]*user // a copy of Pool.users, because Counters cannot take Pool.mu
 }
 
 func newLender(total int64, accounts *atomic.Int64) *lender {
 	l := &lender{counterMinimum: total / counterMinimumParts, accountMinimum: total / accountMinimumParts, accounts: accounts}
 	l.borrowed = make(map[Payer]int)
+	l.users = make(map[Payer]*user)
 	l.unlent.Store(total - sharingCounters*l.counterMinimum - l.accountMinimum)
 	return l
 }
@@ -68,6 +70,32 @@ func (l *lender) charge(p Payer, n int) {
 	if l.borrowed[p] == 0 {
 		delete(l.borrowed, p)
 	}
+}
+
+// setUser records the accounts of the named user, or removes the record if u is nil. The lender may be nil.
+func (l *lender) setUser(name string, u *user) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if u == nil {
+		delete(l.users, Payer{User: name})
+	} else {
+		l.users[Payer{User: name}] = u
+	}
+}
+
+// spareFor returns how much p can borrow and still leave the accounts twice what other users hold in them, or
+// maxCapacity if that is less. To cause a shortage, p must then hold more than those users, and so is evicted first.
+func (l *lender) spareFor(p Payer, maxCapacity int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	others := l.accounts.Load()
+	if u := l.users[p]; u != nil {
+		others -= u.used.Load()
+	}
+	return max(0, l.forAccounts()-min(maxCapacity, 2*others))
 }
 
 func (l *lender) borrowedBy(p Payer) int {

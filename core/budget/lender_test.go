@@ -129,3 +129,89 @@ func TestLoadedStateIsNotLentAgain(t *testing.T) {
 		t.Errorf("another counter has %d MiB, want its minimum", got)
 	}
 }
+
+// openMiB opens n accounts of 1 MiB for the user, and returns the one that would be evicted first.
+func openMiB(p *Pool, user string, n int64) (newest *Account) {
+	for range n {
+		newest = p.Open(mib, func() {})
+		newest.SetUser(user)
+	}
+	return newest
+}
+
+// borrowedPool returns a pool in which the user's loans have reduced the accounts' capacity from 205 to under 190 MiB.
+func borrowedPool(user string) *Pool {
+	p, stored, leases := gibPool()
+	for _, c := range []*Counter{stored, &p.connections, leases} {
+		fill(c, user)
+	}
+	return p
+}
+
+func TestLoansCountTowardEviction(t *testing.T) {
+	p := borrowedPool("eve")
+	ann, eve := openMiB(p, "ann", 100), p.Open(95*mib, func() {})
+	eve.SetUser("eve")
+	p.reclaimLocked()
+	if ann.Evicted() || !eve.Evicted() {
+		t.Errorf("ann evicted = %v, eve evicted = %v; want only the borrower evicted", ann.Evicted(), eve.Evicted())
+	}
+}
+
+func TestLoansReduceOnlyTheBorrowersShare(t *testing.T) {
+	p := borrowedPool("eve")
+	openMiB(p, "bob", 150)
+	ann, eve := openMiB(p, "ann", 24), openMiB(p, "eve", 15)
+	if ann.OverShare() || !eve.OverShare() {
+		t.Errorf("OverShare is %v for ann and %v for eve, want it only for the borrower", ann.OverShare(), eve.OverShare())
+	}
+	for range 500 {
+		if err := p.Open(1<<10, func() {}).LogIn("ann", 1<<10); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestIdleBorrowerIsNotBlamedForBuffers(t *testing.T) {
+	p := borrowedPool("ann")
+	ann := openMiB(p, "ann", 2)
+	for _, user := range "abcdefghij" {
+		openMiB(p, string(user), 20)
+	}
+	p.reclaimLocked()
+	if ann.Evicted() || ann.OverShare() || p.Stats().Evicted == 0 {
+		t.Errorf("ann evicted = %v, over share = %v, %+v; want only others affected", ann.Evicted(), ann.OverShare(), p.Stats())
+	}
+}
+
+func TestBorrowerCannotGetAFleetEvicted(t *testing.T) {
+	const devices, fixed, buffer = 12_000, 17 << 10, 17 << 10
+	for _, reconnects := range []int{0, 10} {
+		p, stored, leases := gibPool()
+		stored.Add(Payer{User: "ann"}, 29*mib)
+		connect := func() *Account {
+			a := p.Open(fixed, func() {})
+			if err := a.LogIn("ann", fixed); err != nil {
+				t.Fatal(err)
+			}
+			a.Keep(buffer)
+			return a
+		}
+		for range devices {
+			connect()
+		}
+		for range 1 + reconnects {
+			for _, c := range []*Counter{stored, &p.connections, leases} {
+				c.Add(Payer{User: "ann"}, -min(fixed, c.payers[Payer{User: "ann"}].bytes))
+				c.Add(Payer{User: "ann"}, fixed)
+				fill(c, "eve")
+			}
+		}
+		eve := p.Open(int(p.capacity()-p.used.Load())+4*mib, func() {})
+		eve.SetUser("eve")
+		p.reclaimLocked()
+		if n := p.Stats().Evicted; n != 1 || !eve.Evicted() {
+			t.Errorf("after %d reconnects, %d MiB of buffers caused %d evictions, want only their own", reconnects, eve.used.Load()/mib, n)
+		}
+	}
+}

@@ -106,6 +106,20 @@ func (p *Pool) capacity() int64 {
 
 func (p *Pool) ceiling() int64 { return p.capacity() * 5 / 4 }
 
+// lentTo returns how much of the accounts' maximum capacity is missing because of u's loans. Loans from the rest of the
+// shared memory do not count, because they do not contribute to a shortage.
+func (p *Pool) lentTo(u *user) int64 {
+	missing := p.maxCapacity - p.capacity()
+	if missing == 0 {
+		return 0
+	}
+	return min(missing, int64(p.lender.borrowedBy(Payer{User: u.name})))
+}
+
+// weight returns a user's contribution to a shortage, given the usage of its accounts and the result of lentTo. Loans
+// at most double it, because evicting or delaying nearly empty accounts would not end the shortage.
+func weight(used, lent int64) int64 { return used + min(used, lent) }
+
 // Stats describes the state of a [Pool].
 type Stats struct {
 	Capacity int64 // the most that accounts may hold if other uses leave enough, in bytes
@@ -202,14 +216,14 @@ func (p *Pool) largestUser() (name string) {
 	return name
 }
 
-// reclaimLocked evicts enough accounts to free an eighth of the capacity. It repeatedly finds the user who holds the
-// most memory and evicts that user's largest account.
+// reclaimLocked evicts enough accounts to free an eighth of the capacity. It repeatedly finds the user with the
+// highest weight and evicts that user's largest account.
 func (p *Pool) reclaimLocked() {
 	type candidate struct {
 		account *Account
 		size    int64
-		// rank orders the candidates for eviction, highest first. It is the memory that the account's user would still
-		// hold after losing all accounts that come before this one.
+		// rank orders the candidates for eviction, highest first. It is the weight that the account's user would still
+		// have after losing all accounts that come before this one.
 		rank int64
 	}
 	var all []candidate
@@ -224,12 +238,12 @@ func (p *Pool) reclaimLocked() {
 				total += size
 			}
 		}
-		own := all[from:]
+		own, lent := all[from:], p.lentTo(u)
 		slices.SortFunc(own, func(a, b candidate) int {
-			return cmp.Or(cmp.Compare(b.size/sizeClassStep, a.size/sizeClassStep), cmp.Compare(b.account.number, a.account.number))
+			return cmp.Or(cmp.Compare(sizeClass(b.size), sizeClass(a.size)), cmp.Compare(b.account.number, a.account.number))
 		})
 		for i := range own {
-			own[i].rank = total
+			own[i].rank = weight(total, lent)
 			total -= own[i].size
 		}
 	}
@@ -248,6 +262,15 @@ func (p *Pool) reclaimLocked() {
 		p.evictLocked(all[0].account)
 		remaining -= all[0].size
 	}
+}
+
+// sizeClass orders a user's accounts for eviction, highest first. Nearly empty accounts come last, because thousands of
+// them could be closed without ending the shortage.
+func sizeClass(size int64) int64 {
+	if size < reportBytes {
+		return -1
+	}
+	return size / sizeClassStep
 }
 
 func (p *Pool) evictLocked(a *Account) {

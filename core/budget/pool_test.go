@@ -108,3 +108,16 @@ func TestEvictionEndsTheWaitForMemory(t *testing.T) {
 		}
 	})
 }
+
+func TestEvictsNearlyEmptyAccountsLast(t *testing.T) {
+	withPool(t, func(t *testing.T, p *Pool, open func(string, int) *Account) {
+		for range 81 * mib / SmallBytes {
+			open("ann", SmallBytes)
+		}
+		newest := open("ann", 500)
+		time.Sleep(2 * evictAfter)
+		if s := p.Stats(); newest.Evicted() || s.Used > s.Limit {
+			t.Errorf("the nearly empty account evicted = %v, stats = %+v; want the shortage ended without it", newest.Evicted(), s)
+		}
+	})
+}
