@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	requestTimeout = 15 * time.Second // as on AWS
-	outboxBytes    = 16 << 10         // memory of an idle outbox: its goroutine and its queue
+	requestTimeout = 15 * time.Second      // as on AWS
+	outboxBytes    = 16<<10 + requestBytes // memory of an outbox: its goroutine, its queue and one request
 	// deadLetterRetry is the wait before another attempt if the dead-letter queue cannot take a message now.
 	deadLetterRetry = 10 * time.Second
 )
@@ -107,14 +107,7 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 		_ = r.broker.ReleaseOwner(owner, nil) // after an error, the engine has stopped and the leases have ended
 	}()
 	for ctx.Err() == nil {
-		var held reservation
-		// Charge the message before it is read, because many outboxes can be reading at the same time.
-		grant := func(size int64) (ok bool) {
-			o.window.release(held)
-			held, ok = o.window.reserve(budget.Payer{User: o.subscription.Load().userName()}, cmp.Or(int(size), maxMaxBytes))
-			return ok
-		}
-		got, err := r.broker.Receive(ctx, o.subscription.Load().queue, core.ReceiveOptions{Owner: owner, Wait: time.Minute, Grant: grant}, nil)
+		got, held, err := r.receive(ctx, o, owner)
 		if len(got) == 0 || err != nil {
 			o.window.release(held)
 			r.pause(ctx, o, err)
@@ -123,12 +116,40 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 		sub := o.subscription.Load()
 		policy := sub.topic.settings.Load().delivery.apply(sub.delivery)
 		requests.Go(func() {
-			r.deliver(ctx, sub, &policy, &got[0])
+			p := newPayload(r.broker, sub.queue, &got[0], held)
+			r.deliver(ctx, sub, &policy, &got[0], p)
+			p.close()
 			o.window.release(held)
+			signal(o.window.freed)
 		})
 		if policy.Throttle != nil {
 			wait.For(ctx.Done(), time.Second/time.Duration(policy.Throttle.PerSecond))
 		}
+	}
+}
+
+// receive leases the next message. It reserves the memory before the message is read, because many outboxes can be reading
+// at the same time. The caller must release the reservation, even after an error.
+func (r *outboxRunner) receive(ctx context.Context, o *outbox, owner *core.Owner) (got []core.Delivery, held *reservation, err error) {
+	var size int
+	reserve := func(block bool) bool {
+		if held == nil || held.size < size {
+			o.window.release(held)
+			held = o.window.reserve(ctx, budget.Payer{User: o.subscription.Load().userName()}, size, block)
+		}
+		return held != nil
+	}
+	options := core.ReceiveOptions{Owner: owner, Wait: time.Minute, Grant: func(n int64) bool {
+		size = cmp.Or(int(n), maxMaxBytes)
+		return reserve(false) // the engine's locks are held
+	}}
+	for {
+		got, err = r.broker.Receive(ctx, o.subscription.Load().queue, options, nil)
+		refused := errors.Is(err, context.Canceled) && ctx.Err() == nil && held == nil
+		if !refused || !reserve(true) {
+			return got, held, err
+		}
+		options.Wait = 0 // do not hold the memory if the message has gone
 	}
 }
 
@@ -153,7 +174,7 @@ func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 }
 
 // deliver makes one attempt, and settles the message according to its outcome.
-func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery) {
+func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) {
 	client := r.broker
 	if u := sub.User; u != nil {
 		client = r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
@@ -175,20 +196,21 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 	case client.ConfirmPrimary() != nil:
 		settlement.Action, settlement.Delay = core.SettleUnseen, time.Second
 	default:
-		settlement = r.attempt(ctx, client, sub, policy, d)
+		settlement = r.attempt(ctx, client, sub, policy, d, p)
 	}
 	r.settle(ctx, sub.queue, settlement)
 }
 
 // attempt posts a message unless its attempts are used up, and returns its settlement. Only an attempt that has failed
 // counts, not one that a shutdown or crash has interrupted.
-func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery) core.Settlement {
+func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) core.Settlement {
 	retry, failures := true, int(d.State.Failures)
 	if failures <= policy.Retry.Retries {
 		var err error
-		began := time.Now()
-		retry, err = r.post(ctx, sub, policy, d)
-		sub.outbox.window.observe(err == nil, time.Since(began))
+		retry, err = r.post(ctx, sub, policy, d, p)
+		if len(d.Topic) > 0 {
+			sub.outbox.window.observe(err == nil)
+		}
 		switch {
 		case err == nil:
 			if len(d.Topic) > 0 { // not a confirmation
@@ -198,13 +220,16 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 			return core.Settlement{Receipt: d.Receipt}
 		case ctx.Err() != nil:
 			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen}
+		case p.failed():
+			r.report(sub, outcomeRetried, err)
+			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen, Delay: time.Second}
 		case retry && failures < policy.Retry.Retries:
 			r.report(sub, outcomeRetried, err)
 			return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: policy.Retry.delay(failures)}
 		}
 		r.report(sub, outcomeFailed, err)
 	}
-	if len(d.Topic) == 0 || r.giveUp(ctx, c, sub, d, retry) {
+	if len(d.Topic) == 0 || r.giveUp(ctx, c, sub, d, p, retry) {
 		return core.Settlement{Receipt: d.Receipt}
 	}
 	return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: deadLetterRetry}
@@ -229,18 +254,28 @@ func (r *outboxRunner) report(sub *subscription, outcome string, err error) {
 }
 
 // post sends a message to the endpoint. After an error, it reports whether another attempt could succeed.
-func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery) (retry bool, _ error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, sub.Endpoint, bytes.NewReader(d.Body))
+func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) (retry bool, _ error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, sub.Endpoint, nil)
 	if err != nil {
 		return false, errors.New("invalid URL")
 	}
+	req.ContentLength = int64(p.length)
+	req.GetBody = func() (io.ReadCloser, error) { return p.open(ctx) }
+	if req.Body, err = req.GetBody(); err != nil {
+		return true, err
+	}
 	h := req.Header
-	for a := range d.Attributes {
-		if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
-			h.Set(a.Name, string(a.Value))
-		} else if a.Kind == core.AttributeSystem && a.Name == traceAttribute && !bytes.ContainsAny(a.Value, "\r\n") {
-			h.Set("X-Amzn-Trace-Id", string(a.Value))
+	err = p.use(ctx, func(m *core.Stored) {
+		for a := range m.Attributes {
+			if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
+				h.Set(a.Name, string(a.Value))
+			} else if a.Kind == core.AttributeSystem && a.Name == traceAttribute && !bytes.ContainsAny(a.Value, "\r\n") {
+				h.Set("X-Amzn-Trace-Id", string(a.Value))
+			}
 		}
+	})
+	if err != nil {
+		return true, err
 	}
 	if h.Get(awswire.DeliveryHeader) != typeSubscribe {
 		h.Set("X-Amz-Sns-Subscription-Arn", sub.arn)
@@ -269,22 +304,16 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 
 // giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message
 // must stay, because that queue cannot take it now.
-func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, exhausted bool) bool {
+func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, p *payload, exhausted bool) bool {
 	reason := discard.Rejected
 	if exhausted {
 		reason = discard.MaxReceives
 	}
 	if sub.deadLetterQueue != "" {
-		m := core.Message{Body: d.Body, Group: string(d.Group), ContentType: string(d.ContentType), Topic: string(d.Topic), Origin: d.Origin, Internal: true}
-		for a := range d.Attributes {
-			if a.Kind != core.AttributeSystem || !strings.HasPrefix(a.Name, headerAttribute) {
-				m.Attributes = append(m.Attributes, a)
-			}
-		}
-		tx := c.Begin()
-		err := errors.Join(tx.Publish(sub.deadLetterQueue, m), tx.SettleHeld(sub.queue, core.Settlement{Receipt: d.Receipt}))
-		if err == nil {
-			_, err = tx.Commit(ctx)
+		var err error
+		if unread := p.use(ctx, func(m *core.Stored) { err = moveToDeadLetterQueue(ctx, c, sub, m, d.Receipt) }); unread != nil {
+			sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", unread), time.Now()})
+			return false
 		}
 		switch {
 		case errors.Is(err, core.ErrForbidden):
@@ -300,4 +329,19 @@ func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscrip
 	}
 	c.CountDiscarded(reason, prefix+sub.Topic, 1)
 	return true
+}
+
+func moveToDeadLetterQueue(ctx context.Context, c *core.Client, sub *subscription, d *core.Stored, receipt core.Receipt) error {
+	m := core.Message{Body: d.Body, Group: string(d.Group), ContentType: string(d.ContentType), Topic: string(d.Topic), Origin: d.Origin, Internal: true}
+	for a := range d.Attributes {
+		if a.Kind != core.AttributeSystem || !strings.HasPrefix(a.Name, headerAttribute) {
+			m.Attributes = append(m.Attributes, a)
+		}
+	}
+	tx := c.Begin()
+	err := errors.Join(tx.Publish(sub.deadLetterQueue, m), tx.SettleHeld(sub.queue, core.Settlement{Receipt: receipt}))
+	if err == nil {
+		_, err = tx.Commit(ctx)
+	}
+	return err
 }
