@@ -373,6 +373,19 @@ func DropCache(e *Engine, name string) {
 // Broadcasts returns the number of unfinished broadcasts.
 func Broadcasts(e *Engine) int { return int(e.broadcasts.count.Load()) }
 
+// BroadcastMemory counts what the unfinished broadcasts keep in memory.
+func BroadcastMemory(e *Engine) (messages, targets int) {
+	e.broadcasts.mu.Lock()
+	defer e.broadcasts.mu.Unlock()
+	for _, b := range e.broadcasts.pending {
+		if b.content != nil || b.Message != nil {
+			messages++
+		}
+		targets += len(b.Targets)
+	}
+	return messages, targets
+}
+
 // AlwaysBroadcast makes e use a broadcast even for one offline queue. Call it before using the engine.
 func AlwaysBroadcast(e *Engine) { e.broadcasts.maxDirect = 0 }
 

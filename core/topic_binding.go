@@ -301,6 +301,18 @@ func (t *bindingTable) queueName(id QID) string {
 	return ""
 }
 
+// queueID returns the ID of the named queue, or 0 if it has no bindings. It scans the table.
+func (t *bindingTable) queueID(name string) QID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, of := range t.byQueue {
+		if of[0].Queue == name {
+			return id
+		}
+	}
+	return 0
+}
+
 // recheckLimits makes the next broadcast check whether a queue can take its copy.
 func (t *bindingTable) recheckLimits(id QID) {
 	for _, b := range t.list(id) {

@@ -43,23 +43,29 @@ var errBehind = errors.New("too many unfinished broadcasts")
 
 // broadcast is a message that has yet to be appended to some of its queues.
 type broadcast struct {
-	record.Broadcast
-	user string // whose share of the table it takes; empty after a restart
+	record.Broadcast        // without its Message
+	size             int    // of the message record
+	user             string // whose share of the table it takes; empty after a restart
 
-	// These fields and the record's progress are guarded by broadcastTable.mu.
-	fan  *fanout // makes the copies
-	left int     // targets that are not done
+	// These fields and the record's targets and progress are guarded by broadcastTable.mu.
+	content *broadcastContent // nil while the message is only in the store
+	left    int               // targets that are not done
 	// failedAt is when the worker last visited all remaining targets in vain, or zero. Only the worker sets it.
 	failedAt time.Time
 
 	// These fields are guarded by the sequencer lock.
-	stubs         map[*byte][]byte // see share; keyed by the address of the full record
-	progress      []byte           // value of the latest progress edit
-	progressBatch uint64           // batch of that edit
+	progress      []byte // value of the latest progress edit
+	progressBatch uint64 // batch of that edit
 	progressPage  int
 }
 
-func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
+// broadcastContent makes the copies of a broadcast's message.
+type broadcastContent struct {
+	fan   *fanout          // guarded by broadcastTable.mu
+	stubs map[*byte][]byte // see share; keyed by the address of the full record; guarded by the sequencer lock
+}
+
+func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, error) {
 	var s Stored
 	if err := message.Decode(r.Message, &s); err != nil {
 		return nil, err
@@ -74,18 +80,12 @@ func (e *Engine) newBroadcast(r record.Broadcast) (*broadcast, error) {
 		copy: true, from: fromBroadcast,
 	}}}
 	f.prepareSharing()
-	b := &broadcast{Broadcast: r, fan: f, stubs: make(map[*byte][]byte)}
-	for i := range r.Targets {
-		if !r.Done(i) {
-			b.left++
-		}
-	}
-	return b, nil
+	return &broadcastContent{fan: f, stubs: make(map[*byte][]byte)}, nil
 }
 
 func (b *broadcast) memoryBytes() int {
 	const overhead = 1 << 10
-	return overhead + len(b.Message) + 8*cap(b.Targets)
+	return overhead + b.size + 8*cap(b.Targets)
 }
 
 // owes reports whether the queue with the given ID has yet to get its copy.
@@ -96,12 +96,12 @@ func (b *broadcast) owes(id QID) bool {
 
 // share replaces the record of copy d with one that only refers to the body. The broadcast holds no reference of its own,
 // so it stores the body again if all earlier copies have been deleted.
-func (b *broadcast) share(batch *commitBatch, bodies *bodyStore, d *pendingMessage) {
-	stub := b.stubs[&d.rec[0]]
+func (c *broadcastContent) share(batch *commitBatch, bodies *bodyStore, d *pendingMessage) {
+	stub := c.stubs[&d.rec[0]]
 	if stub == nil || !bodies.holds(message.RecordRef(stub)) {
 		body := sharedBody{length: d.share.length}
 		stub = slices.Clone(body.place(batch, bodies, body.record(d.rec)))
-		b.stubs[&d.rec[0]] = stub
+		c.stubs[&d.rec[0]] = stub
 	}
 	d.rec, d.share = stub, nil
 }
@@ -127,16 +127,67 @@ func (t *broadcastTable) load(e *Engine) error {
 	t.engine, t.wakeup, t.finished = e, make(chan struct{}, 1), make(chan struct{})
 	t.maxDirect = maxDirectOffline
 	t.front = make(chan struct{}, 1)
-	stored, err := record.ReadBroadcasts(e.store)
+	stored, sizes, err := record.ReadBroadcastTargets(e.store)
 	if err != nil {
 		return err
 	}
-	for _, r := range stored {
-		b, err := e.newBroadcast(r)
-		if err != nil {
-			return err
-		}
-		t.add(b)
+	for i, r := range stored {
+		t.add(&broadcast{Broadcast: r, size: sizes[i], left: len(r.Remaining())})
+	}
+	return nil
+}
+
+// loadContent returns the content of b, which it reads from the store if necessary.
+func (t *broadcastTable) loadContent(b *broadcast) (*broadcastContent, error) {
+	t.mu.Lock()
+	content, seq := b.content, b.Seq
+	t.mu.Unlock()
+	if content != nil {
+		return content, nil
+	}
+	r, err := record.ReadBroadcast(t.engine.store, seq)
+	if err == nil {
+		content, err = t.engine.newBroadcastContent(r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	b.content = cmp.Or(b.content, content)
+	return b.content, nil
+}
+
+// pageOut frees the message and the finished targets of a durable broadcast that has only failed queues left. It also removes
+// those targets from the store, because progress is recorded by position. Only the worker calls it.
+func (t *broadcastTable) pageOut(b *broadcast) error {
+	e := t.engine
+	t.mu.Lock()
+	b.content = nil
+	compact := b.left == 0 || b.left == len(b.Targets)
+	t.mu.Unlock()
+	if compact {
+		return nil
+	}
+	r, err := record.ReadBroadcast(e.store, b.Seq)
+	if err != nil {
+		return err
+	}
+	e.seq.admit(b.size)
+	defer e.seq.releaseAdmission(b.size)
+	batch, err := e.seq.begin()
+	if err != nil {
+		return err
+	}
+	defer e.seq.end()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if b.left > 0 {
+		r.Targets = b.Remaining()
+		b.Drop(batch.put)
+		batch.put(r.Put(r.Encode()))
+		r.Message = nil
+		b.Broadcast, b.progress, b.progressBatch = r, nil, 0
 	}
 	return nil
 }
@@ -152,20 +203,18 @@ func (t *broadcastTable) add(b *broadcast) {
 // broadcastRoom describes which limits the unfinished broadcasts have reached.
 type broadcastRoom struct {
 	full, userFull bool
-	tooManyFailed  bool
 	changed        chan struct{}
 }
 
-// room reports which limits keep a user from adding a broadcast. Broadcasts whose remaining queues have failed have a
-// separate limit, because they would make publishers wait forever.
+// room reports which limits keep a user from adding a broadcast. Broadcasts whose remaining queues have failed take no
+// room: they are paged out, and those queues refuse further publishes.
 func (t *broadcastTable) room(user string) broadcastRoom {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	slot := t.engine.commitBytes / 2 / maxBroadcasts
-	var all, own, failed int
+	var all, own int
 	for _, b := range t.pending {
 		if !b.failedAt.IsZero() {
-			failed += b.memoryBytes()
 			continue
 		}
 		size := max(b.memoryBytes(), slot)
@@ -175,17 +224,13 @@ func (t *broadcastTable) room(user string) broadcastRoom {
 		}
 	}
 	return broadcastRoom{
-		full: all >= slot*maxBroadcasts, userFull: own >= slot*maxBroadcasts*3/4,
-		tooManyFailed: failed >= 2*t.engine.commitBytes, changed: t.finished,
+		full: all >= slot*maxBroadcasts, userFull: own >= slot*maxBroadcasts*3/4, changed: t.finished,
 	}
 }
 
 // admit returns errBehind if l must wait before it adds broadcasts. Success is final only under the sequencer lock.
 func (t *broadcastTable) admit(l *queueOpsList) error {
-	switch r := t.room(l.broadcastUser); {
-	case r.tooManyFailed:
-		return fmt.Errorf("%w: too many messages are waiting for unreadable queues; purge or delete those queues", ErrQuota)
-	case r.full, r.userFull, len(t.front) > 0 && !l.atFront:
+	if r := t.room(l.broadcastUser); r.full || r.userFull || len(t.front) > 0 && !l.atFront {
 		return errBehind
 	}
 	return nil
@@ -268,8 +313,8 @@ func (t *broadcastTable) owed(id QID) (owed []*broadcast) {
 func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	i, _ := slices.BinarySearch(b.Targets, id)
-	if b.Done(i) {
+	i, found := slices.BinarySearch(b.Targets, id)
+	if !found || b.Done(i) {
 		return
 	}
 	b.MarkDone(i)
@@ -292,10 +337,10 @@ func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
 // catchUp appends the copies that q has yet to get. The caller holds a reference, and no lock.
 func (t *broadcastTable) catchUp(q *queue) error {
 	for owed := t.owed(q.id); len(owed) > 0; {
-		// Any copy may have to store its body; see broadcast.share.
-		n, size := 1, len(owed[0].Message)
-		for ; n < len(owed) && size+len(owed[n].Message) <= catchUpBytes; n++ {
-			size += len(owed[n].Message)
+		// Any copy may have to store its body; see broadcastContent.share.
+		n, size := 1, owed[0].size
+		for ; n < len(owed) && size+owed[n].size <= catchUpBytes; n++ {
+			size += owed[n].size
 		}
 		if err := t.appendCopies(q, owed[:n], size+n*editOverhead); err != nil {
 			return err
@@ -319,11 +364,16 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 		return err
 	}
 	p := queueOps{q: q, pending: make([]pendingMessage, len(owed))}
-	t.mu.Lock()
+	contents := make([]*broadcastContent, len(owed))
 	for i, b := range owed {
-		p.pending[i] = b.fan.copyFor(0, q.rec.Config)
+		content, err := t.loadContent(b)
+		if err != nil {
+			return err
+		}
+		t.mu.Lock()
+		contents[i], p.pending[i] = content, content.fan.copyFor(0, q.rec.Config)
+		t.mu.Unlock()
 	}
-	t.mu.Unlock()
 	if err := p.checkSends(); err != nil {
 		return err
 	}
@@ -335,7 +385,7 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 	q.broadcastBatch.Store(batch.n)
 	for i, b := range owed {
 		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && d.original == nil && d.sameAs == nil {
-			b.share(batch, &e.bodies, d)
+			contents[i].share(batch, &e.bodies, d)
 		}
 		t.markDone(batch, b, q.id)
 	}
@@ -348,17 +398,8 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 func (t *broadcastTable) run() {
 	e := t.engine
 	for e.bindings.awaitLoaded() == nil && !e.life.Stopped() {
-		t.mu.Lock()
-		pending := slices.Clone(t.pending)
-		t.mu.Unlock()
-		var err error
 		var retry <-chan time.Time
-		for i, b := range pending {
-			if time.Since(b.failedAt) >= maintenanceRetry {
-				err = cmp.Or(err, t.finish(b))
-			}
-			pending[i] = nil
-		}
+		err := t.finishAll()
 		if err != nil && e.life.CheckServing() == nil && t.warning.Allow() {
 			e.life.Log.Warn("cannot copy a message to an offline subscription; retrying", "error", err)
 		}
@@ -378,13 +419,42 @@ func (t *broadcastTable) run() {
 	}
 }
 
+// finishAll makes one pass over the broadcasts, and pages out those that have failed.
+func (t *broadcastTable) finishAll() (err error) {
+	t.mu.Lock()
+	pending := slices.Clone(t.pending)
+	t.mu.Unlock()
+	failures := make(map[QID]error)
+	var stuck []*broadcast
+	for i, b := range pending {
+		pending[i] = nil
+		if time.Since(b.failedAt) < maintenanceRetry {
+			continue
+		}
+		failed := t.finish(b, failures)
+		if failed != nil && !b.failedAt.IsZero() {
+			stuck = append(stuck, b)
+		}
+		err = cmp.Or(err, failed)
+	}
+	if len(stuck) > 0 {
+		t.engine.seq.flush()
+	}
+	for _, b := range stuck {
+		err = cmp.Or(err, t.pageOut(b))
+	}
+	return err
+}
+
 // finish visits the remaining queues of b. Each visit also appends the queue's copies of later broadcasts. A queue that
-// fails does not hold up the others.
-func (t *broadcastTable) finish(b *broadcast) (failed error) {
+// fails does not hold up the others: finish adds it to failures, and skips the queues that are already there.
+func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed error) {
 	e, copies := t.engine, 0
 	var loaded []*queue
 	flush := func() {
-		e.seq.flush()
+		if copies > 0 {
+			e.seq.flush()
+		}
 		for _, q := range loaded {
 			q.unload()
 		}
@@ -401,15 +471,19 @@ func (t *broadcastTable) finish(b *broadcast) (failed error) {
 		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
 			return err
 		}
+		if err := failures[id]; err != nil {
+			failed = err
+			continue
+		}
+		copies += max(len(t.owed(id)), 1)
 		q, overdrawn, err := t.visit(b, id)
 		if q != nil {
 			loaded = append(loaded, q)
 		}
 		if err != nil {
-			failed = err
+			failed, failures[id] = err, err
 			e.bindings.recheckLimits(id) // later publishes must not add to what the queue cannot take
 		}
-		copies += int(t.count.Load())
 		if copies >= broadcastStep || overdrawn {
 			flush()
 		}
@@ -638,7 +712,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	if err == ErrNoQueue {
 		return nil
 	} else if err != nil {
-		return err
+		return c.fan.failIfSelected(l, bindings, err)
 	}
 	if loaded {
 		defer q.unload()
@@ -646,7 +720,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	defer q.unref()
 	if mayRefuse(q.config()) || e.broadcasts.hasFailed(q.id) {
 		if err := l.catchUp(q); err != nil {
-			return err
+			return c.fan.failIfSelected(l, bindings, err)
 		}
 	}
 	bindings = slices.Clone(bindings) // the caller's slice must not keep the queue in memory
@@ -691,11 +765,14 @@ func (c *offlineCopies) encode() error {
 			continue
 		}
 		slices.Sort(ids)
-		b, err := f.engine.newBroadcast(record.Broadcast{Message: f.base[i].rec, Immediate: f.msgs[i].Delay == Immediately, Targets: slices.Compact(ids)})
+		r := record.Broadcast{Message: f.base[i].rec, Immediate: f.msgs[i].Delay == Immediately, Targets: slices.Compact(ids)}
+		content, err := f.engine.newBroadcastContent(r)
 		if err != nil {
 			return err
 		}
-		c.broadcasts[i], c.values[i] = b, b.Encode()
+		b := &broadcast{Broadcast: r, size: len(r.Message), content: content, left: len(r.Targets)}
+		b.Message = nil
+		c.broadcasts[i], c.values[i] = b, r.Encode()
 	}
 	return nil
 }

@@ -263,3 +263,134 @@ func TestBroadcastSurvivesACrashAfterEveryCommit(t *testing.T) {
 		}
 	})
 }
+
+func TestStuckBroadcastsWaitInTheStore(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
+			store := new(failingLanes)
+			tune := func(o *core.Options) {
+				store.install(o)
+				o.CommitBytes = 64 << 10
+			}
+			withBroadcasts(t, settings.KindStandard, tune, func(n *serviceNode) {
+				n.subscribe("other", "other", settings.QueueConfig{}, core.BindingOptions{})
+				n.sendAndUnload("old")
+				n.subscribeQueue("", "healthy", settings.QueueConfig{}, "")
+				store.failures.Store(1 << 30)
+				want := []string{"old"}
+				var msgs []core.Message
+				for i := range 110 {
+					want = append(want, fmt.Sprintf("%0300d", i))
+					msgs = append(msgs, text(want[i+1]))
+				}
+				n.sendAs("", serviceTopic, msgs...)
+				n.holds("healthy", want[1:]...)
+				if restart {
+					n.crash()
+				}
+				n.unfinished(110)
+				n.sendAs("", "other", text("m"))
+				n.holds("other", "m")
+				_, err := n.try(text("refused"))
+				n.fails(err, core.ErrCorrupt)
+				if messages, targets := core.BroadcastMemory(n.engine); messages != 0 || targets != 110 {
+					t.Errorf("%d messages and %d targets are in memory, want 0 and 110", messages, targets)
+				}
+				store.failures.Store(0)
+				time.Sleep(3 * time.Second)
+				n.unfinished(0)
+				n.crash()
+				n.holds("q", want...)
+				n.holds("healthy")
+			})
+		})
+	}
+}
+
+// undecodableQueue is a Store that damages the record or the state of one QID.
+type undecodableQueue struct {
+	core.Store
+	part string
+	qid  atomic.Uint64
+}
+
+func (s *undecodableQueue) install(o *core.Options) { s.Store, o.Store = o.Store, s }
+
+func (s *undecodableQueue) damage(n *serviceNode, name string) {
+	synctest.Wait()
+	core.Trim(n.engine)
+	qid, err := s.QueueID(name)
+	n.ok(err)
+	s.qid.Store(uint64(qid))
+}
+
+func (s *undecodableQueue) QueueRecord(qid core.QID) ([]byte, error) {
+	if s.part == "record" && uint64(qid) == s.qid.Load() {
+		return []byte{0}, nil
+	}
+	return s.Store.QueueRecord(qid)
+}
+
+func (s *undecodableQueue) QueueState(qid core.QID) ([]byte, error) {
+	if s.part == "state" && uint64(qid) == s.qid.Load() {
+		return []byte{0}, nil
+	}
+	return s.Store.QueueState(qid)
+}
+
+func TestUndecodableQueueCanBeDeleted(t *testing.T) {
+	for _, part := range []string{"record", "state"} {
+		for _, restart := range []bool{false, true} {
+			t.Run(fmt.Sprint(part, "/restart=", restart), func(t *testing.T) {
+				store := &undecodableQueue{part: part}
+				withBroadcasts(t, settings.KindStandard, store.install, func(n *serviceNode) {
+					ctx := n.t.Context()
+					n.declare(settings.QueueConfig{}, "dead")
+					_, err := n.client.Configure(ctx, "q", func(c *settings.QueueConfig) error {
+						c.Redelivery.DeadLetterQueue, c.Redelivery.MaxReceives = "dead", 3
+						return nil
+					})
+					n.ok(err)
+					n.ok(n.client.Purge(ctx, "q")) // its QID now differs from its ID
+					n.send(strings.Repeat("shared", 200))
+					store.damage(n, "q")
+					n.send("stuck")
+					if restart {
+						n.crash()
+					}
+					n.unfinished(1)
+					n.ok(n.client.Delete(ctx, "q"))
+					n.unfinished(0)
+					n.discarded(discard.QueueDeleted, map[string]int64{"record": 2, "state": 1}[part])
+					n.fails(n.client.Delete(ctx, "q"), core.ErrNoQueue)
+					n.send("unrouted")
+					n.crash()
+					for _, prefix := range []string{bindingsPrefix, "broadcast/", "source/"} {
+						n.ok(n.db.Records(prefix, "", func(name string, _ []byte) bool {
+							n.t.Errorf("record %q remains", name)
+							return true
+						}))
+					}
+					n.subscribeQueue("", "q", settings.QueueConfig{}, "")
+					n.send("new")
+					n.holds("q", "new")
+				})
+			})
+		}
+	}
+}
+
+func TestUndecodableQueueRefusesOnlyWhatItSelects(t *testing.T) {
+	store := &undecodableQueue{part: "record"}
+	withBroadcasts(t, settings.KindStandard, store.install, func(n *serviceNode) {
+		n.subscribeQueue("", "bad", settings.QueueConfig{}, "JMSXGroupID = 'bad'")
+		store.damage(n, "bad")
+		for _, n.opened = range []func(*core.Engine){core.AlwaysBroadcast, nil} {
+			n.crash()
+			_, err := n.try(text("refused"), core.Message{Group: "bad"})
+			n.fails(err, core.ErrCorrupt)
+			n.send("m")
+			n.holds("q", "m")
+		}
+	})
+}

@@ -47,6 +47,16 @@ func (b *Broadcast) Done(i int) bool { return b.done != nil && b.done[i/8]&(1<<(
 // MarkDone records that the target with index i needs no further copy. PutProgress stores that.
 func (b *Broadcast) MarkDone(i int) { b.page(i / BroadcastPage)[i%BroadcastPage/8] |= 1 << (i % 8) }
 
+// Remaining returns the targets that are not done.
+func (b *Broadcast) Remaining() (ids []change.QID) {
+	for i, id := range b.Targets {
+		if !b.Done(i) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // Encode returns the value for Put. It does not depend on Seq.
 func (b *Broadcast) Encode() []byte {
 	v := change.AppendBool([]byte{broadcastVersion}, b.Immediate)
@@ -84,7 +94,7 @@ func (b *Broadcast) Drop(put func(change.Edit)) {
 func (b *Broadcast) decode(v []byte) bool {
 	r := change.Reader{Rest: v}
 	b.Immediate = r.Byte() == 1
-	b.Message = slices.Clone(r.Bytes())
+	b.Message = r.Bytes()
 	for id := change.QID(0); len(r.Rest) > 0 && !r.Failed; {
 		next := id + change.QID(r.Uvarint())
 		if next <= id {
@@ -97,7 +107,31 @@ func (b *Broadcast) decode(v []byte) bool {
 
 // ReadBroadcasts returns the stored broadcasts, oldest first. If it cannot decode a record, it returns the others together with
 // an error that wraps change.ErrCorrupt.
-func ReadBroadcasts(store change.Index) (all []Broadcast, _ error) {
+func ReadBroadcasts(store change.Index) ([]Broadcast, error) {
+	return readBroadcasts(store, slices.Clone)
+}
+
+// ReadBroadcastTargets is like ReadBroadcasts, but leaves the messages in the store. It returns their sizes instead.
+func ReadBroadcastTargets(store change.Index) (all []Broadcast, sizes []int, err error) {
+	all, err = readBroadcasts(store, func(message []byte) []byte {
+		sizes = append(sizes, len(message))
+		return nil
+	})
+	return all, sizes, err
+}
+
+// ReadBroadcast returns one stored broadcast, without its progress.
+func ReadBroadcast(store change.Index, seq change.Seq) (Broadcast, error) {
+	b := Broadcast{Seq: seq}
+	v, err := store.Record(string(b.name()))
+	if err == nil && (len(v) == 0 || v[0] != broadcastVersion || !b.decode(v[1:])) {
+		err = fmt.Errorf("record %q: %w", b.name(), change.ErrCorrupt)
+	}
+	return b, err
+}
+
+// readBroadcasts sets each Message to the result of keep, whose argument is valid only during the call.
+func readBroadcasts(store change.Index, keep func(message []byte) []byte) (all []Broadcast, _ error) {
 	add := func(name string, v []byte) bool {
 		seqText, pageText, isPage := strings.Cut(name[len(BroadcastPrefix):], "/")
 		seq, err := strconv.ParseUint(seqText, 16, 64)
@@ -109,6 +143,7 @@ func ReadBroadcasts(store change.Index) (all []Broadcast, _ error) {
 			if !b.decode(v[1:]) {
 				return false
 			}
+			b.Message = keep(b.Message)
 			all = append(all, b)
 			return true
 		case len(all) == 0 || all[len(all)-1].Seq != change.Seq(seq):

@@ -75,6 +75,17 @@ func (x *SourceIndex) Put(write func(change.Edit), name, before, now string) {
 	}
 }
 
+// Find returns the dead-letter queue of a source, or "" if it has none. It scans all records.
+func (x *SourceIndex) Find(source string) (deadLetter string, err error) {
+	err = x.store.Records(SourceRecords, "", func(key string, _ []byte) bool {
+		if name := DeadLetterOf(key); key == SourcePrefix(name)+source {
+			deadLetter = name
+		}
+		return deadLetter == ""
+	})
+	return deadLetter, err
+}
+
 // HasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. If storage
 // cannot be read, HasSources assumes that there is such a queue and returns true.
 func (x *SourceIndex) HasSources(name string) (found bool) {
