@@ -85,7 +85,12 @@ func (e *Engine) countBlocked(name string) (n int64) {
 		for _, waiting := range q.dispatch.BlockedGroups(&q.mu) {
 			n += max(waiting, 0)
 		}
-		return nil
+		if q.dispatch.Sticky == nil {
+			return nil
+		}
+		assigned, err := q.pagerLocked().CountAssigned(q.checkCountLocked)
+		n += assigned
+		return err
 	})
 	return n
 }

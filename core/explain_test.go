@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -179,6 +180,58 @@ func TestPausedMessagesKeepTheirOtherStates(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestBlockedCountsAssignedGroupsInMixedLanes(t *testing.T) {
+	for name, tc := range map[string]struct {
+		config settings.QueueConfig
+		others int // groups that have no consumer
+	}{
+		"priority":    {settings.QueueConfig{Kind: settings.KindPriority}, 10},
+		"many groups": {settings.QueueConfig{Kind: settings.KindPriority}, lanes.MaxIdleGroups + 600},
+		"delayed":     {settings.QueueConfig{Delay: time.Second}, 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withExplained(t, tc.config, func(t *testing.T, n explained) {
+				send := func(msgs ...core.Message) {
+					for batch := range slices.Chunk(msgs, 100) {
+						_, err := n.client.Publish(t.Context(), "q", batch, nil)
+						n.check(err)
+					}
+					time.Sleep(2 * time.Second)
+				}
+				g, others := core.Message{Group: "g"}, make([]core.Message, tc.others)
+				for i := range others {
+					others[i].Group = fmt.Sprint(i)
+				}
+				send(g, g, g)
+				send(others...)
+				send(g, core.Message{Group: "g", Priority: 1}, core.Message{})
+				n.wantBlocked(0)
+				o := core.ReceiveOptions{Max: 1, Consumer: n.client.NewStickyConsumer(), Owner: n.client.NewOwner()}
+				for deleted, action := range []core.SettleAction{core.SettleRelease, core.SettleDelete} {
+					s := core.Settlement{Receipt: n.take("ann", o, 1)[0].Receipt, Action: action}
+					n.wantBlocked(4)
+					errs, err := n.client.Settle(t.Context(), "q", []core.Settlement{s}, nil)
+					n.check(err)
+					n.check(errs[0])
+					n.wantBlocked(int64(5 - deleted))
+				}
+				send(g)
+				n.wantBlocked(5)
+				if tc.config.Kind == settings.KindPriority {
+					send(core.Message{Group: "h", Priority: 9}, core.Message{Group: "h"})
+					n.wantBlocked(5)
+					n.take("ann", o, 1)
+					n.wantBlocked(6)
+				}
+				n.check(n.client.Purge(t.Context(), "q"))
+				send(g, g, core.Message{})
+				n.take("ann", o, 1)
+				n.wantBlocked(1)
+			})
+		})
+	}
 }
 
 func TestExplainFindsGroupsThatWaitForTheirConsumer(t *testing.T) {

@@ -69,3 +69,6 @@ func FirstSeq(e *Engine) Seq { return e.firstSeq }
 
 // CollectBodies does what each sweep does to delete unused shared bodies.
 func CollectBodies(e *Engine) { e.reaper.collectBodies() }
+
+// MaxIdleMeters returns how many unloaded queues keep their meters, given Options.BindingBytes.
+func MaxIdleMeters(bindingBytes int64) int { return maxIdleMeters(bindingBytes) }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/meter"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/tier"
 )
@@ -117,10 +118,6 @@ func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
 			if totals.Queues != queues || totals.Messages != 1 || visited["q"].Messages != 1 || len(visited) >= idle {
 				t.Errorf("%s: totals = %+v with %d queues visited; want %d queues, 1 message and fewer visits", when, totals, len(visited), queues)
 			}
-			all := len(visited)
-			if err := n.engine.SurveyRest(t.Context(), func(core.Activity) { all++ }); err != nil || all != queues {
-				t.Errorf("%s: %d queues visited with SurveyRest (error %v), want %d", when, all, err, queues)
-			}
 		}
 		awaitEviction(t, n)
 		check("after eviction", idle+1)
@@ -130,6 +127,45 @@ func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
 			}
 		}
 		check("after deletions", idle-99)
+	})
+}
+
+func TestIdleMetersFollowTheMemoryLimit(t *testing.T) {
+	const sessions = 111_000
+	table := meter.NewTable(core.MaxIdleMeters(512<<20), func(string) bool { return true }) // a node with 1 GiB
+	for i := range sessions {
+		name := fmt.Sprint(i)
+		m := table.Load(name, 1, false, meter.Backlog{Messages: 1}, true)
+		m.Published.Add(1)
+		table.Unload(name, m)
+		if c, _ := table.Counters(name); c.Published != 1 {
+			t.Fatalf("idle queue %d has lost its counters", i)
+		}
+	}
+}
+
+func TestSurveyRangeVisitsQueuesWithoutMeters(t *testing.T) {
+	onNode(t, &node{tune: func(o *core.Options) { o.BindingBytes = 1 }}, func(t *testing.T, n *node) {
+		for i, name := range []string{"a", "b", "c", "d"} {
+			declareAll(t, n, name)
+			if _, err := n.client.Publish(t.Context(), name, numbered(0, i+1), nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		awaitEviction(t, n)
+		check := func(after, last, want string, maxSkipped int64) {
+			t.Helper()
+			got := ""
+			err := n.engine.SurveyRange(t.Context(), after, last, func(a core.Activity) { got += fmt.Sprint(a.Name, a.Messages) })
+			if totals, _ := survey(t, n); err != nil || got != want || totals.MaxSkipped != maxSkipped {
+				t.Errorf("visited %q (error %v) with MaxSkipped %d, want %q and %d", got, err, totals.MaxSkipped, want, maxSkipped)
+			}
+		}
+		check("a", "c", "b2c3", 4)
+		if err := n.client.Delete(t.Context(), "d"); err != nil {
+			t.Fatal(err)
+		}
+		check("", "", "a1b2c3q0", 3)
 	})
 }
 

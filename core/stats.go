@@ -128,7 +128,12 @@ func (q *queue) countDelayedLocked() (int64, error) {
 	if q.lanes.Due.Count == 0 && (!q.lanes.FIFO() || q.rec.Config.Delay == 0) {
 		return 0, nil
 	}
-	return q.pagerLocked().CountDelayed(&q.ages, func() error { return cmp.Or(q.engine.life.CheckServing(), q.usableLocked()) })
+	return q.pagerLocked().CountDelayed(&q.ages, q.checkCountLocked)
+}
+
+// checkCountLocked returns an error if a count that reads storage must stop.
+func (q *queue) checkCountLocked() error {
+	return cmp.Or(q.engine.life.CheckServing(), q.usableLocked())
 }
 
 // OldestAt returns the enqueue time of the named queue's oldest message in Unix milliseconds, or 0 if the queue is
@@ -243,6 +248,13 @@ func backlogOf(st *record.QueueState) meter.Backlog {
 	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt, Received: st.Received > 0}
 }
 
+// maxIdleMeters returns how many unloaded queues keep their meters, given Options.BindingBytes. With an ACL, clients cannot
+// create that many queues, because each is charged at least offlineQueueBytes.
+func maxIdleMeters(bindingBytes int64) int {
+	const unlimited = 1 << 40
+	return int(cmp.Or(bindingBytes, unlimited) / offlineQueueBytes)
+}
+
 // scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
 // failure, the next call resumes the scan.
 func (e *Engine) scanMeters(ctx context.Context) error {
@@ -301,7 +313,8 @@ func (e *Engine) scanMeter(name string) (err error) {
 //
 // The totals are always complete, but some unloaded queues are not visited:
 //   - With more than 10,000 unloaded queues, empty queues whose counters are all zero may be skipped.
-//   - With more than 100,000 unloaded queues, others may be skipped too. Their Counters restart from zero.
+//   - Beyond the limit set by maxIdleMeters, others may be skipped too; see Totals.MaxSkipped. Their Counters restart
+//     from zero.
 //
 // Activity.ID is 0 for a queue that has not been loaded since the engine was opened.
 func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, error) {
@@ -314,18 +327,29 @@ func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, erro
 	return e.meters.Survey(e.Now(), visit), nil
 }
 
-// SurveyRest calls visit for the stored queues that Survey skips. It reads their state from storage, and loads no queue.
-func (e *Engine) SurveyRest(ctx context.Context, visit func(Activity)) error {
-	if err := e.life.CheckServing(); err != nil {
+// SurveyRange calls visit, in order, for the stored queues whose names are greater than after and at most last. An empty
+// last means no upper bound. It loads no queue, but unlike Survey, it reads storage and skips only empty queues. The rates
+// are those of the latest Survey. The visit function may call the engine.
+func (e *Engine) SurveyRange(ctx context.Context, after, last string, visit func(Activity)) error {
+	if err := cmp.Or(e.life.CheckServing(), e.scanMeters(ctx)); err != nil {
 		return err
 	}
-	return record.WalkNames(e.store, func(name string, qid QID) error {
-		if _, known := e.meters.Counters(name); !known {
+	var largest int64
+	setMaxSkipped := e.meters.MeasureSkipped()
+	err := record.WalkNames(e.store, after, last, func(name string, qid QID) error {
+		if a, known, empty := e.meters.Activity(name); known {
+			visit(a)
+		} else if !empty {
 			st, _ := record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
+			largest = max(largest, st.Messages)
 			visit(Activity{Name: name, Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt})
 		}
 		return ctx.Err()
 	})
+	if err == nil && after == "" && last == "" {
+		setMaxSkipped(largest)
+	}
+	return err
 }
 
 // Counters returns the counters of the named queue without loading the queue. They are zero for an unknown queue.

@@ -54,6 +54,8 @@ type Totals struct {
 	Internal int // how many of Queues are internal queues
 	Messages int64
 	Enqueued uint64
+	// MaxSkipped is an upper bound on the messages in any one queue that the survey did not visit.
+	MaxSkipped int64
 	Counters
 }
 
@@ -140,30 +142,26 @@ func (m *Meter) counters() Counters {
 func (m *Meter) activity(name string) Activity {
 	return Activity{
 		Name: name, ID: m.id, Messages: m.messages.Load(), Enqueued: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
-		OldestAt: m.oldestAt.Load(),
+		OldestAt: m.oldestAt.Load(), Rates: m.rates(),
 	}
 }
 
-// These limits bound the number of meters that are kept for unloaded queues. When a queue is unloaded, its meter is
-// discarded if that number has reached the limit for the queue. Busier queues have higher limits, so that idle queues
-// cannot use up all the room.
 const (
-	maxBlankMeters = 10_000  // applies to an empty queue whose counters are all zero
-	maxMeters      = 100_000 // applies to most other queues
-	maxLargeMeters = 110_000 // applies to a queue that holds or has handled at least largeQueue messages
-	largeQueue     = 1000
+	maxBlankMeters = 10_000 // limit for an empty queue whose counters are all zero
+	largeQueue     = 1000   // a queue that holds or has handled this many messages may exceed Table.maxIdle by a tenth
 )
 
-// limit returns the limit on the meters of unloaded queues that applies to m.
-func (m *Meter) limit() int {
+// limit returns the number of meters of unloaded queues at which m is discarded when its queue is unloaded. Busier queues
+// have higher limits, so that idle queues cannot use up the capacity.
+func (t *Table) limit(m *Meter) int {
 	c := m.counters()
 	switch n := uint64(m.messages.Load()) + c.Published + c.Delivered + c.Acknowledged + c.DeadLettered + c.Expired; {
 	case n == 0:
-		return maxBlankMeters
+		return min(maxBlankMeters, t.maxIdle)
 	case n < largeQueue:
-		return maxMeters
+		return t.maxIdle
 	}
-	return maxLargeMeters
+	return t.maxIdle + t.maxIdle/10
 }
 
 const (
@@ -179,11 +177,13 @@ const (
 // Once the scan has passed a stored queue's name, the queue is counted exactly once: in byName or in rest.
 type Table struct {
 	internal func(name string) bool
+	maxIdle  int // see limit
 
 	mu       sync.Mutex // no other lock is taken while mu is held
 	byName   map[string]*Meter
 	unloaded int    // number of meters in byName whose queues are not loaded
 	rest     Totals // stored queues that have no meter, and the counters of all removed meters
+	skips    uint64 // number of times that a queue with messages was added to rest
 
 	scanning, scanned bool
 	scannedTo         string // last name that the scan has handled
@@ -191,9 +191,10 @@ type Table struct {
 	ratedAt           int64  // time of the latest survey that updated the rates
 }
 
-// NewTable returns an empty table. The function reports whether a name is that of an internal queue.
-func NewTable(internal func(name string) bool) *Table {
-	return &Table{internal: internal, byName: make(map[string]*Meter)}
+// NewTable returns an empty table that keeps the meters of about maxIdle unloaded queues. The function reports whether a
+// name is that of an internal queue.
+func NewTable(maxIdle int, internal func(name string) bool) *Table {
+	return &Table{internal: internal, maxIdle: maxIdle, byName: make(map[string]*Meter)}
 }
 
 // coversLocked reports whether the scan has passed the given name.
@@ -212,6 +213,7 @@ func (t *Table) Load(name string, id change.QID, memory bool, b Backlog, isNew b
 		t.byName[name] = m
 		if !isNew && t.coversLocked(name) {
 			t.rest.addQueue(-1, t.internal(name), b.Messages, b.Enqueued)
+			t.rest.MaxSkipped = min(t.rest.MaxSkipped, t.rest.Messages)
 		}
 	}
 	m.id, m.memory = id, memory
@@ -224,15 +226,51 @@ func (t *Table) Unload(name string, m *Meter) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// Keep every meter during the scan. The scan could miss a queue that was created after its page of names was read.
-	if t.scanning || t.unloaded < m.limit() {
+	if t.scanning || t.unloaded < t.limit(m) {
 		t.unloaded++
 		return
 	}
 	delete(t.byName, name)
 	t.rest.Add(m.counters())
 	if t.coversLocked(name) {
-		t.rest.addQueue(1, t.internal(name), m.messages.Load(), m.arrived.Load())
+		t.skipLocked(name, m)
 	}
+}
+
+// skipLocked adds a queue whose meter is not kept to t.rest.
+func (t *Table) skipLocked(name string, m *Meter) {
+	n := m.messages.Load()
+	t.rest.addQueue(1, t.internal(name), n, m.arrived.Load())
+	if n > 0 {
+		t.rest.MaxSkipped = max(t.rest.MaxSkipped, n)
+		t.skips++
+	}
+}
+
+// MeasureSkipped is called before reading all queues that have no meter. Passing their largest backlog to the result
+// lowers Totals.MaxSkipped, unless another queue with messages has lost its meter meanwhile.
+func (t *Table) MeasureSkipped() (set func(largest int64)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	skips := t.skips
+	return func(largest int64) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.skips == skips {
+			t.rest.MaxSkipped = min(t.rest.MaxSkipped, largest)
+		}
+	}
+}
+
+// Activity returns the activity of the named queue, and reports whether the queue has a meter. If it has none, empty
+// reports whether the queue is certain to have no messages.
+func (t *Table) Activity(name string) (a Activity, known, empty bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.byName[name]; m != nil {
+		return m.activity(name), true, false
+	}
+	return a, false, t.scanned && t.rest.Messages == 0
 }
 
 // Remove discards the meter of a deleted queue. The queue's counters remain part of the totals.
@@ -275,11 +313,11 @@ func (t *Table) Scanned(name string, b *Backlog) {
 	}
 	m := new(Meter)
 	m.SetBacklog(*b)
-	if t.unloaded < m.limit() {
+	if t.unloaded < t.limit(m) {
 		t.byName[name] = m
 		t.unloaded++
 	} else {
-		t.rest.addQueue(1, t.internal(name), b.Messages, b.Enqueued)
+		t.skipLocked(name, m)
 	}
 }
 

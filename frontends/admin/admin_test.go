@@ -46,12 +46,19 @@ func start(t *testing.T, edit ...func(*admin.Options)) *node {
 // openEngine returns an engine that is closed at the end of the test.
 func openEngine(t *testing.T, interceptors ...core.Interceptor) *core.Engine {
 	t.Helper()
+	return openEngineWith(t, core.Options{Interceptors: interceptors})
+}
+
+// openEngineWith is like openEngine, and takes options other than the storage and the logger.
+func openEngineWith(t *testing.T, o core.Options) *core.Engine {
+	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Memory: true, Logger: log})
 	if err != nil {
 		t.Fatalf("open storage: %v", err)
 	}
-	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: interceptors, ReservedQueuePrefixes: []string{"reserved/"}})
+	o.Store, o.Committer, o.Boot, o.Logger, o.ReservedQueuePrefixes = db, db, boot, log, []string{"reserved/"}
+	engine, err := core.Open(o)
 	if err != nil {
 		t.Fatalf("open core: %v", err)
 	}

@@ -20,7 +20,8 @@ type backend struct {
 	shards        Shards         // nil on a standalone node
 	shardClient   *http.Client
 	history       history
-	exported      selection // the queues that have Prometheus series
+	exported      selection    // the queues that have Prometheus series
+	scoreRange    atomic.Int32 // how many queues rankQueues scores at a time; 0 means scanPage
 
 	// calls packs two values into one atomic integer:
 	//   - The low bits count the requests that are using the engine.

@@ -32,3 +32,6 @@ func MappedErrors() []error {
 	}
 	return out
 }
+
+// SetScoreRange sets how many queues a sorted list scores at a time.
+func (s *Server) SetScoreRange(n int32) { s.backend.Load().scoreRange.Store(n) }

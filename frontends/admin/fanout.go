@@ -21,6 +21,9 @@ import (
 // oneShardHeader marks a request that one primary repeats on another. The receiving primary does not repeat it again.
 const oneShardHeader = "Leasemq-One-Shard"
 
+// nameRangeHeader limits a repeated request for queue scores to a range of names; see backend.rankQueues.
+const nameRangeHeader = "Leasemq-Name-Range"
+
 // fanOutTimeout limits the wait for a shard that seemed reachable but does not respond.
 const fanOutTimeout = 2 * time.Second
 
@@ -49,7 +52,11 @@ func fanOutBody[T any](a *backend, r *http.Request, body []byte) (responses []T,
 	if isRepeated(r) {
 		return nil, nil
 	}
-	peers := a.peers()
+	return fanOutTo[T](a, r, body, a.peers())
+}
+
+// fanOutTo is like fanOutBody for the given shards. Those that map to false count as unreachable.
+func fanOutTo[T any](a *backend, r *http.Request, body []byte, peers map[int]bool) (responses []T, missing []int) {
 	shards := slices.Sorted(maps.Keys(peers))
 	statuses, bodies := make([]int, len(shards)), make([]T, len(shards))
 	var wg sync.WaitGroup
@@ -83,6 +90,7 @@ func (a *backend) repeat(r *http.Request, body []byte, shard int, out any) (stat
 	req.Host = "localhost" // passes the check against DNS rebinding
 	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
 	req.Header.Set(oneShardHeader, "1")
+	req.Header[nameRangeHeader] = r.Header[nameRangeHeader]
 	req.Header.Set("Content-Type", "application/json")
 	res, err := a.shardClient.Do(req)
 	if err != nil {

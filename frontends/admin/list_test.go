@@ -4,6 +4,7 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -96,6 +97,48 @@ func TestListsAreSortedAcrossShards(t *testing.T) {
 	if first.Connections[0].ID != 102 || len(second.Connections) != 1 || second.Connections[0].ID != 1 || second.Next != "" {
 		t.Errorf("pages = %+v and %+v, want the IDs from 102 down to 1", first, second)
 	}
+}
+
+func TestSortedListCoversEveryRangeOfEveryShard(t *testing.T) {
+	c := startShards(t, 2)
+	// The largest queue, e, is not among the two largest on either shard.
+	for name, messages := range map[string][2]int{"a": {7, 1}, "b": {1, 8}, "c": {1, 6}, "d": {6, 3}, "e": {5, 5}} {
+		c.nodes[1].create(name, `"shards":"all"`)
+		c.fill(t, 0, name, messages[0])
+		c.fill(t, 1, name, messages[1])
+	}
+	for shard, n := range c.nodes {
+		n.server.SetScoreRange(2)
+		for query, want := range map[string]string{"sort=messages": "e b d a c", "sort=messages&reverse=true": "c a d b e"} {
+			if got := queueNames(func(path string, out any) { n.want(200, "GET", path, "", out) }, query); got != want {
+				t.Errorf("shard %d lists %q for %s, want %q", shard, got, query, want)
+			}
+		}
+	}
+}
+
+func TestLargestQueueIsFoundWithoutItsMeter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		engine := openEngineWith(t, core.Options{BindingBytes: 2 << 10}) // two meters
+		server, err := admin.New(engine, admin.Options{MetricQueues: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m := monitored{t, engine.Client(core.Principal{Broker: true}), server}
+		m.send("a", 1, 0)
+		m.send("b", 1, 0)
+		time.Sleep(5 * time.Minute)
+		m.send("largest", 9, 0)
+		for _, path := range []string{"/api/v1/overview?limit=1", "/api/v1/queues?sort=messages&limit=1", "/metrics"} {
+			time.Sleep(5 * time.Minute)
+			if totals, err := engine.Survey(t.Context(), func(core.Activity) {}); err != nil || totals.MaxSkipped != 9 {
+				t.Fatalf("Survey = %+v, %v; want the largest queue to be skipped", totals, err)
+			}
+			if body := m.get(200, path, nil); !strings.Contains(body, `"name":"largest"`) && !strings.Contains(body, `queue="largest"`) {
+				t.Errorf("%s lacks the largest queue: %.500s", path, body)
+			}
+		}
+	})
 }
 
 func TestBindingsAreSearchedAndSorted(t *testing.T) {

@@ -200,14 +200,22 @@ func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Ac
 		slices.SortFunc(kept, func(x, y ranked) int { return compareRanked(&x, &y) })
 		kept, trimmed = kept[:min(len(kept), max(0, limit))], true
 	}
-	totals, err := e.Survey(ctx, func(a core.Activity) {
+	visit := func(a core.Activity) {
 		if r := rank(a); limit > 0 && (!trimmed || compareRanked(&r, &kept[limit-1]) < 0) {
 			if kept = append(kept, r); len(kept) == 2*limit {
 				trim()
 			}
 		}
-	})
+	}
+	totals, err := e.Survey(ctx, visit)
 	trim()
+	// Read storage only if a queue that the survey skipped can have a higher score than one of the result.
+	if err == nil && limit > 0 && totals.MaxSkipped > 0 &&
+		(len(kept) < limit || rank(core.Activity{Messages: totals.MaxSkipped}).score > kept[limit-1].score) {
+		kept, trimmed = nil, false
+		err = e.SurveyRange(ctx, "", "", visit)
+		trim()
+	}
 	return kept, totals, err
 }
 

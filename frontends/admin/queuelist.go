@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -12,16 +13,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// maxShardScores limits the queues that another shard ranks. Its other queues count as empty there.
-const maxShardScores = 20_000
-
 // queueScores maps queue names to the values by which a list is sorted. A missing queue has the score 0.
 type queueScores map[string]float64
-
-// best returns the names with the n highest scores.
-func (s queueScores) best(n int) []string {
-	return slices.SortedFunc(maps.Keys(s), func(a, b string) int { return cmp.Compare(s[b], s[a]) })[:min(n, len(s))]
-}
 
 func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	p, err := newPager[string](r, maxQueues, "name", "messages", "in_flight", "age", "in_rate", "out_rate")
@@ -37,28 +30,23 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	listed := func(name string) bool {
 		return strings.HasPrefix(name, prefix) && (internal || !a.client.ReservedQueue(name)) && p.matches(name)
 	}
-	var scores queueScores
-	if p.sort != "name" {
-		if scores, err = a.scoreQueues(r.Context(), p.sort, listed); err != nil {
-			return 0, nil, err
-		}
-		if isRepeated(r) {
-			best := queueScores{}
-			for _, name := range scores.best(maxShardScores) {
-				best[name] = scores[name]
-			}
-			return http.StatusOK, best, nil // the asking shard needs only the scores
-		}
-		others, _ := fanOut[queueScores](a, r) // the queues of a missing shard are marked as partial below
-		scores.merge(others, p.sort)
-	}
 	size := scanPage
 	if p.defaultOrder && p.search == "" {
 		size = p.limit + 1
 	}
-	err = a.eachQueue(r.Context(), prefix, p.start(), size, internal, func(name string) bool {
-		return !listed(name) || p.add(listKey{scores[name], name}, name)
-	})
+	each := func(visit func(string) bool) error {
+		return a.eachQueue(r.Context(), prefix, p.start(), size, internal, func(name string) bool { return !listed(name) || visit(name) })
+	}
+	switch {
+	case p.sort == "name":
+		err = each(func(name string) bool { return p.add(listKey{text: name}, name) })
+	case isRepeated(r):
+		bounds, _ := url.ParseQuery(r.Header.Get(nameRangeHeader)) // without bounds, all queues are scored
+		scores, err := a.scoreQueues(r.Context(), p.sort, bounds.Get("after"), bounds.Get("last"), listed)
+		return http.StatusOK, scores, err // the asking shard needs only the scores
+	default:
+		err = a.rankQueues(r, p, each, listed)
+	}
 	if err != nil {
 		return 0, nil, err
 	}
@@ -83,39 +71,70 @@ func (a *backend) eachQueue(ctx context.Context, prefix, after string, size int,
 	}
 }
 
-// scoreQueues returns this shard's scores of the listed queues for an order. It loads no queue.
-func (a *backend) scoreQueues(ctx context.Context, order string, listed func(name string) bool) (queueScores, error) {
+// rankQueues offers p the names that each visits, with their scores on all shards. To bound memory and the size of the
+// shards' responses, it scores one range of names at a time.
+func (a *backend) rankQueues(r *http.Request, p *pager[string], each func(func(string) bool) error, listed func(string) bool) error {
+	var names []string
+	after, peers := "", maps.Clone(a.peers())
+	r = r.Clone(r.Context())
+	flush := func() error {
+		last := names[len(names)-1]
+		scores, err := a.scoreQueues(r.Context(), p.sort, after, last, listed)
+		if err != nil {
+			return err
+		}
+		r.Header.Set(nameRangeHeader, url.Values{"after": {after}, "last": {last}}.Encode())
+		others, missing := fanOutTo[queueScores](a, r, nil, peers)
+		for _, shard := range missing {
+			delete(peers, shard) // wait for it only once; describeQueues marks an unreachable shard's queues as partial
+		}
+		scores.merge(others, p.sort)
+		for _, name := range names {
+			p.add(listKey{scores[name], name}, name)
+		}
+		names, after = names[:0], last
+		return nil
+	}
+	var flushErr error
+	err := each(func(name string) bool {
+		names = append(names, name)
+		if len(names) == cmp.Or(int(a.scoreRange.Load()), scanPage) {
+			flushErr = flush()
+		}
+		return flushErr == nil
+	})
+	if err := cmp.Or(err, flushErr); err != nil || len(names) == 0 {
+		return err
+	}
+	return flush()
+}
+
+// scoreQueues returns this shard's scores for an order, for the listed queues in a range of names. It loads no queue.
+func (a *backend) scoreQueues(ctx context.Context, order, after, last string, listed func(name string) bool) (queueScores, error) {
+	if after == "" { // update the rates once per list
+		if _, err := a.engine.Survey(ctx, func(core.Activity) {}); err != nil {
+			return nil, err
+		}
+	}
 	scores := queueScores{}
-	var surveyed int64
-	visit := func(q core.Activity) {
-		surveyed += q.Messages
+	err := a.engine.SurveyRange(ctx, after, last, func(q core.Activity) {
 		score := float64(q.Messages)
-		switch order {
-		case "in_rate":
+		switch {
+		case !listed(q.Name):
+			return
+		case order == "in_rate":
 			score = q.Rates.In
-		case "out_rate":
+		case order == "out_rate":
 			score = q.Rates.Out
+		case order == "in_flight" && q.Messages > 0:
+			score = float64(a.engine.InFlight(q.Name))
+		case order == "age" && q.Messages > 0:
+			score = float64(message.MaxTime - cmp.Or(a.engine.OldestAt(q.Name), message.MaxTime))
 		}
 		if score > 0 {
 			scores[q.Name] = score
 		}
-	}
-	totals, err := a.engine.Survey(ctx, visit)
-	if err == nil && surveyed < totals.Messages {
-		err = a.engine.SurveyRest(ctx, visit)
-	}
-	for name := range scores {
-		switch err = cmp.Or(err, ctx.Err()); {
-		case err != nil:
-			return nil, err
-		case !listed(name):
-			delete(scores, name)
-		case order == "in_flight":
-			scores[name] = float64(a.engine.InFlight(name))
-		case order == "age":
-			scores[name] = float64(message.MaxTime - cmp.Or(a.engine.OldestAt(name), message.MaxTime))
-		}
-	}
+	})
 	return scores, err
 }
 

@@ -20,10 +20,12 @@ func (t *tally) add(p Position, n int64) {
 	}
 }
 
+// longCount is the number of steps after which a count keeps the store's cache from growing.
+const longCount = 8
+
 // CountDelayed returns the number of messages that are not due yet. It releases the queue lock for each page that it reads.
 // Before each page it calls check, and stops if that returns an error.
 func (pg *Pager) CountDelayed(ages *AgeTracker, check func() error) (n int64, err error) {
-	const longCount = 8 // steps
 	for step, done := 0, false; !done && err == nil; step++ {
 		if step == longCount {
 			pg.Paged.L.Unlock()

@@ -163,6 +163,9 @@ func (t *LeaseTable) RecordWritten(le *Lease, n uint64) {
 func (ls *Set) DeletionWritten(le *Lease, n uint64) {
 	le.Batch = n
 	ls.Leases.releaseCursor(le)
+	if ls.tally.covers(le) {
+		ls.tally.add(le.group, -1)
+	}
 	l := le.Lane
 	if l == nil || l == ls.Tail {
 		return

@@ -27,6 +27,7 @@ type Set struct {
 	Due            *delayedLane           // may be Budget.NoDelays; add messages only through AddDelayed
 	ByPlace        map[change.Place]*Lane // group and priority lanes, except for the groups that are paged out
 	paged          *pagedGroups           // nil unless the queue has many groups
+	tally          *groupTally            // nil until Pager.CountAssigned needs it
 	durableBatch   uint64                 // newest durable batch that has changed the queue
 	Ring           []*Lane                // lanes that may have a ready message, in round-robin order
 	sleeping       minHeap[delayedHead]   // FIFO lanes whose first message is waiting out the queue's delay
@@ -60,7 +61,7 @@ func (ls *Set) Reset(st *record.QueueState) {
 	if ls.Config.Kind != settings.KindMemory {
 		ls.Due = ls.newDelayedLane(st)
 	}
-	ls.ByPlace, ls.Ring, ls.sleeping = nil, nil, nil
+	ls.ByPlace, ls.Ring, ls.sleeping, ls.tally = nil, nil, nil, nil
 	ls.resetPaged(st)
 }
 

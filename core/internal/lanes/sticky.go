@@ -86,7 +86,7 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 	}
 	dp.offerGroups(n)
 	if len(g.Consumers) == 0 {
-		dp.Sticky = nil
+		dp.Sticky, dp.lanes.tally = nil, nil
 	}
 }
 

@@ -10,16 +10,20 @@ import (
 
 // WalkQueues calls visit with the QID of each stored queue. It keeps no iterator open during the calls.
 func WalkQueues(store change.Index, visit func(change.QID) error) error {
-	return WalkNames(store, func(_ string, qid change.QID) error { return visit(qid) })
+	return WalkNames(store, "", "", func(_ string, qid change.QID) error { return visit(qid) })
 }
 
-// WalkNames is like WalkQueues, and also passes each queue's name.
-func WalkNames(store change.Index, visit func(string, change.QID) error) error {
+// WalkNames is like WalkQueues, and also passes each queue's name. It visits only the names that are greater than after
+// and, unless last is empty, at most last.
+func WalkNames(store change.Index, after, last string, visit func(string, change.QID) error) error {
 	const pageNames = 1000
-	for after := ""; ; {
+	for {
 		var page []change.QID
 		var names []string
 		err := store.Names("", after, func(name string, qid change.QID) bool {
+			if last != "" && name > last {
+				return false
+			}
 			page, names, after = append(page, qid), append(names, name), name
 			return len(page) < pageNames
 		})
