@@ -1,6 +1,8 @@
 package core_test
 
 import (
+	"fmt"
+	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -61,6 +63,39 @@ func TestConcurrentLargeMessagesAreSplitAcrossChanges(t *testing.T) {
 		all.Wait()
 		if largest.bytes > limit {
 			t.Errorf("a Change has %d bytes, want %d at most", largest.bytes, limit)
+		}
+	})
+}
+
+// The copies of a small message can be as large as a large message. The publishes must run in parallel to overfill a batch.
+func TestConcurrentFanOutsAreSplitAcrossChanges(t *testing.T) {
+	tier.NoRace(t)
+	const clients, queues, header, limit = 32, 250, 12 << 10, 8 << 20 // limit = target batch size + one publish + overhead
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8))
+
+	withService(t, func(n *serviceNode) {
+		for i := range queues {
+			name := fmt.Sprint("q", i)
+			n.declare(settings.QueueConfig{}, name)
+			n.ok(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: name}))
+		}
+		largest := &largestChange{Committer: n.db}
+		n.gate.through(largest)
+		n.gate.hold()
+		m := core.Message{Attributes: []core.Attribute{{Kind: core.AttributeProperty, Name: "h", Value: make([]byte, header)}}}
+		var all sync.WaitGroup
+		for range clients {
+			all.Go(func() {
+				if _, err := n.try(m); err != nil {
+					n.t.Error(err)
+				}
+			})
+		}
+		synctest.Wait()
+		n.gate.release()
+		all.Wait()
+		if largest.bytes > limit {
+			n.t.Errorf("a Change has %d bytes, want %d at most", largest.bytes, limit)
 		}
 	})
 }
