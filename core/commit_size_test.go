@@ -1,8 +1,10 @@
 package core_test
 
 import (
+	"errors"
 	"fmt"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -97,5 +99,38 @@ func TestConcurrentFanOutsAreSplitAcrossChanges(t *testing.T) {
 		if largest.bytes > limit {
 			n.t.Errorf("a Change has %d bytes, want %d at most", largest.bytes, limit)
 		}
+	})
+}
+
+// A Change that does not fit in the log stops the primary.
+func TestRetainedMessagesCountTowardTheSizeOfACommit(t *testing.T) {
+	tier.SlowRace(t)
+	const logBytes = 64 << 20
+	withService(t, func(n *serviceNode) {
+		tune := n.tune
+		n.tune = func(o *core.Options) {
+			tune(o)
+			o.LogBytes = logBytes
+		}
+		n.close()
+		n.open()
+		n.declare(settings.QueueConfig{}, "ann", "operator")
+		n.ok(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "operator"}))
+		largest := &largestChange{Committer: n.db}
+		n.gate.through(largest)
+		commit := func(halfMebibytes int) error {
+			tx, m := n.client.Begin(), text("costly"+strings.Repeat("x", 1<<19-100))
+			for range halfMebibytes {
+				n.ok(tx.PublishTopic(core.TopicPublish{Topic: serviceTopic, Messages: []core.Message{m}, Retain: true}))
+			}
+			_, err := tx.Commit(n.t.Context())
+			return err
+		}
+		n.ok(commit(39))
+		n.add("ann", costly(tagged("ann", "", ""), 0))
+		if err := commit(39); !errors.Is(err, core.ErrTooLarge) || largest.bytes > logBytes/10*9 {
+			n.t.Errorf("the commit returned %v, and a Change has %d MiB; want ErrTooLarge", err, largest.bytes>>20)
+		}
+		n.ok(commit(24))
 	})
 }

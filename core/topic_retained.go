@@ -114,6 +114,14 @@ func (f *fanout) retainedRecord() []byte {
 	return nil
 }
 
+// retainedBytes estimates how much retain adds to a Change. The topic is in the keys of the message and of its publisher.
+func (f *fanout) retainedBytes() int {
+	if len(f.msgs) == 0 {
+		return 0
+	}
+	return len(f.retainedRecord()) + 2*(editOverhead+len(f.publish.Topic))
+}
+
 // publisher returns the client that counts as the publisher. That is c, the client that commits the publish, unless
 // Tx.PublishTopicAs named another client.
 func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
