@@ -29,7 +29,7 @@ const (
 const (
 	// recent is how long a link counts as forwarding after a confirmation.
 	recent = 3 * time.Second
-	// warnInterval is the least time between two warnings about one link.
+	// warnInterval is the least time between two warnings of one kind about one link.
 	warnInterval   = 10 * time.Second
 	maxErrorBytes  = 1000
 	backlogTimeout = 2 * time.Second
@@ -40,6 +40,8 @@ type Counts struct {
 	Forwarded int64 `json:"forwarded"` // confirmed by their target
 	Skipped   int64 `json:"skipped"`   // topic messages that would have looped, or that RabbitMQ could not route
 	Poison    int64 `json:"poison"`    // refused permanently, and dead-lettered
+	// Gaps counts the occasions on which the link lost messages or may have. One gap can be any number of messages.
+	Gaps int64 `json:"gaps"`
 }
 
 // Status describes a link. GET /api/v1/plugins/bridge/links returns a list of them in the field "links".
@@ -60,6 +62,9 @@ type Status struct {
 	// LastError says why the link is blocked or disconnected. In the other states, it is the latest error, if any.
 	LastError   string    `json:"last_error,omitempty"`
 	LastErrorAt time.Time `json:"last_error_at,omitzero"`
+	// LastGap says why the link last missed messages, or may have.
+	LastGap   string    `json:"last_gap,omitempty"`
+	LastGapAt time.Time `json:"last_gap_at,omitzero"`
 }
 
 // problem is an error with its time.
@@ -77,17 +82,21 @@ type status struct {
 	counts      Counts
 	confirmedAt time.Time
 	last        problem
+	gap         problem // the latest one
 	// blocked holds why each queue makes no progress. It outlasts connections, so that a remote that accepts connections
 	// but no messages does not appear to recover.
 	blocked  map[string]problem
-	warnedAt time.Time
+	warnedAt map[string]time.Time // by event
 }
 
 func (s *status) recordLocked(event string, err error) problem {
 	text := printable.Escape(err.Error(), "")
 	s.last = problem{fmt.Sprintf("%.*s", maxErrorBytes, text), time.Now()}
-	if s.last.at.Sub(s.warnedAt) >= warnInterval {
-		s.warnedAt = s.last.at
+	if s.warnedAt == nil {
+		s.warnedAt = map[string]time.Time{}
+	}
+	if s.last.at.Sub(s.warnedAt[event]) >= warnInterval {
+		s.warnedAt[event] = s.last.at
 		s.log.Warn(event, "error", s.last.text)
 	}
 	return s.last
@@ -112,6 +121,14 @@ func (s *status) note(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.recordLocked("bridge link error", err)
+}
+
+// miss records that the link has missed messages, or may have.
+func (s *status) miss(reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts.Gaps++
+	s.gap = s.recordLocked("bridge link may have missed messages", reason)
 }
 
 func (s *status) block(queue string, err error) {
@@ -142,7 +159,9 @@ func (s *status) keepOnly(queues []string) {
 func (s *status) count(n Counts) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.counts = Counts{s.counts.Forwarded + n.Forwarded, s.counts.Skipped + n.Skipped, s.counts.Poison + n.Poison}
+	s.counts.Forwarded += n.Forwarded
+	s.counts.Skipped += n.Skipped
+	s.counts.Poison += n.Poison
 	if n.Forwarded > 0 {
 		s.confirmedAt = time.Now()
 	}
@@ -161,7 +180,10 @@ func (s *status) snapshot() Status {
 	case time.Since(s.confirmedAt) < recent:
 		state = StateForwarding
 	}
-	return Status{State: state, URL: s.url, Counts: s.counts, LastConfirmedAt: s.confirmedAt, LastError: last.text, LastErrorAt: last.at}
+	return Status{
+		State: state, URL: s.url, Counts: s.counts, LastConfirmedAt: s.confirmedAt,
+		LastError: last.text, LastErrorAt: last.at, LastGap: s.gap.text, LastGapAt: s.gap.at,
+	}
 }
 
 // statuses describes the running links.
@@ -244,5 +266,6 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 		report(prometheus.CounterValue, "forwarded_messages_total", "Messages that have crossed a bridge link.", s.Forwarded)
 		report(prometheus.CounterValue, "skipped_messages_total", "Topic messages that would have looped, or that RabbitMQ could not route.", s.Skipped)
 		report(prometheus.CounterValue, "poison_messages_total", "Messages that a bridge link has dead-lettered.", s.Poison)
+		report(prometheus.CounterValue, "gaps_total", "Occasions on which a bridge link missed messages, or may have.", s.Gaps)
 	}
 }

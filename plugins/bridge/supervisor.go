@@ -140,7 +140,11 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	o := driver.Options{
 		User: r.User, Password: string(r.Password), ClientID: s.plugin.config.Site + "." + r.Name, Window: s.links[0].window(),
 		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
-		Unmatched: func() { client.CountDiscarded(discard.NoQueue, queuePrefix+r.Name, 1) },
+		Missed: s.missed,
+		Unmatched: func() {
+			client.CountDiscarded(discard.NoQueue, queuePrefix+r.Name, 1)
+			s.missed("", errors.New("a message from the remote matched no link, and was dropped"))
+		},
 	}
 	for _, l := range s.links {
 		if l.incoming() && l.Topic != "" {
@@ -157,4 +161,13 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	return map[string]driver.Dial{protocolAMQP: amqp.Dial, protocolMQTT: mqtt.Dial, protocolSQS: sqs.Dial}[r.protocol()](ctx, o)
+}
+
+// missed implements [driver.Options.Missed].
+func (s *supervisor) missed(filter string, reason error) {
+	for _, l := range s.links {
+		if l.incoming() && (filter == "" || filter == l.address(s.remote.protocol(), l.Topic)) {
+			l.status.miss(reason)
+		}
+	}
 }

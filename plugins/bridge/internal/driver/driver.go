@@ -20,10 +20,16 @@ const PathAttribute = "bridge_path"
 // KeepAlive is the interval at which a remote must show that it is alive. It is taken to be gone after twice that time.
 const KeepAlive = 15 * time.Second
 
-// Results of a send, other than success and temporary failures.
+// Results of a send. A driver classifies each refusal by what it concerns. An error that wraps none of these concerns the
+// whole sender, which keeps its backlog, pauses and is opened again.
 var (
-	ErrPoison   = errors.New("refused permanently")         // sending the message again would not help
-	ErrUnrouted = errors.New("the topic has no subscriber") // the remote has dropped the message for that reason
+	// ErrPoison means that something is wrong with the message itself, so that sending it again would not help.
+	ErrPoison = errors.New("refused permanently")
+	// ErrDestination means that the remote refuses the message's topic or queue for now, for example because it is forbidden
+	// or full. The link keeps that destination's messages in order and retries them, while other destinations continue.
+	ErrDestination = errors.New("refused by the remote")
+	// ErrUnrouted means that the remote has dropped the message because nothing subscribes to its topic.
+	ErrUnrouted = errors.New("the topic has no subscriber")
 	// ErrForbidden means that the remote forbids either the message or, by now, the sender's address.
 	ErrForbidden = errors.New("forbidden by the remote")
 )
@@ -31,6 +37,11 @@ var (
 // Poison returns an error that wraps ErrPoison.
 func Poison(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrPoison, fmt.Sprintf(format, args...))
+}
+
+// Refused returns an error that wraps ErrDestination.
+func Refused(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrDestination, fmt.Sprintf(format, args...))
 }
 
 // Dial connects and logs in. The context limits only the call.
@@ -47,6 +58,9 @@ type Options struct {
 	Window  int
 	// Unmatched reports that a message matched none of the filters, and was dropped.
 	Unmatched func()
+	// Missed reports that messages from the remote were or may have been lost, and why. The filter is one of Filters, or
+	// empty if the loss can concern any of them. Missed does not block, and may be called during Dial.
+	Missed func(filter string, reason error)
 
 	Account      *budget.Account // charged for input until it is passed to ReceiverOptions.Deliver
 	MaxBodyBytes int             // of an incoming message
