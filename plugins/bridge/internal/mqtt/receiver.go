@@ -6,18 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/eclipse/paho.golang/paho"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
-
-// propertyBytes estimates the memory of a user property, not counting its name and value.
-const propertyBytes = 128
 
 // receiver implements [driver.Receiver].
 type receiver struct {
@@ -78,39 +72,6 @@ func (c *conn) received(in paho.PublishReceived) (bool, error) {
 	}
 	return true, nil
 }
-
-func convert(p *paho.Publish) driver.Incoming {
-	in := driver.Incoming{Topic: p.Topic, Retain: p.Retain, Unreliable: p.QoS == 0, Bytes: len(p.Payload) + len(p.Topic), Token: p}
-	m := core.Message{Body: p.Payload, Origin: core.OriginMQTT, ContentType: p.Properties.ContentType}
-	add := func(kind core.AttributeKind, name, typ string, value []byte) {
-		m.Attributes = append(m.Attributes, core.Attribute{Kind: kind, Name: name, Type: typ, Value: value})
-		in.Bytes += propertyBytes + 2*(len(name)+len(value))
-	}
-	add(core.AttributeProperty, message.PropertyQoS, "", []byte{'0' + min(p.QoS, 1)})
-	if p.Retain {
-		add(core.AttributeProperty, message.PropertyRetain, "", []byte("true"))
-	}
-	if topic := p.Properties.ResponseTopic; topic != "" {
-		add(core.AttributeProperty, message.PropertyReplyTo, "", []byte(topic))
-	}
-	if data := p.Properties.CorrelationData; len(data) > 0 {
-		add(core.AttributeProperty, message.PropertyCorrelationID, "", data)
-	}
-	if format := p.Properties.PayloadFormat; format != nil && *format == 1 {
-		add(core.AttributeProperty, propertyFormat, "", []byte("1"))
-	}
-	for _, u := range p.Properties.User {
-		add(core.AttributeUser, u.Key, "String", []byte(u.Value))
-	}
-	if seconds := p.Properties.MessageExpiry; seconds != nil {
-		m.TTL = max(time.Duration(*seconds)*time.Second, time.Millisecond)
-	}
-	in.Message = m
-	return in
-}
-
-// propertyFormat is the property in which the MQTT frontend stores that a payload is UTF-8.
-const propertyFormat = "mqtt.payloadFormat"
 
 // Grant implements [driver.Receiver]. The connection's Receive Maximum is the only limit that MQTT has.
 func (*receiver) Grant(int) error { return nil }

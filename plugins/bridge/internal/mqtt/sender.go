@@ -2,21 +2,14 @@ package mqtt
 
 import (
 	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
-	"math"
 	"strings"
 	"sync"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -85,57 +78,6 @@ func result(response packets.ControlPacket) error {
 	default:
 		return fmt.Errorf("the remote refused the message: %s", text)
 	}
-}
-
-// validText reports whether every broker accepts s as a string (MQTT 5, section 1.5.4).
-func validText(s string) bool {
-	return len(s) <= math.MaxUint16 && utf8.ValidString(s) &&
-		!strings.ContainsFunc(s, func(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Noncharacter_Code_Point, r) })
-}
-
-// packet converts a message. Like the MQTT frontend, it encodes a property that is not text as base64, and leaves out what
-// MQTT cannot represent.
-func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
-	if !validText(m.To) || match.CheckTopic(m.To) != nil {
-		return nil, driver.Poison("%.200q is not a valid MQTT topic", m.To)
-	}
-	if !validText(m.Path) {
-		return nil, driver.Poison("the attribute %s is not valid text", driver.PathAttribute)
-	}
-	properties := &packets.Properties{User: []packets.User{{Key: driver.PathAttribute, Value: m.Path}}}
-	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.limits.RetainAvailable, Properties: properties}
-	if text := string(m.ContentType); validText(text) {
-		properties.ContentType = text
-	}
-	if m.ExpiresAt > 0 {
-		properties.MessageExpiry = new(uint32(min(max(m.ExpiresAt-c.o.Now()+999, 1000)/1000, math.MaxUint32)))
-	}
-	m.Attributes(func(a core.Attribute) bool {
-		m.Normalize(&a)
-		switch value := string(a.Value); {
-		case a.Kind == core.AttributeUser && a.Name != driver.PathAttribute:
-			if !validText(value) {
-				value = base64.StdEncoding.EncodeToString(a.Value)
-			}
-			if validText(a.Name) && validText(value) {
-				properties.User = append(properties.User, packets.User{Key: a.Name, Value: value})
-			}
-		case a.Kind != core.AttributeProperty:
-		case a.Name == message.PropertyReplyTo && validText(value) && match.CheckTopic(value) == nil:
-			properties.ResponseTopic = value
-		case a.Name == message.PropertyCorrelationID && len(value) <= math.MaxUint16:
-			properties.CorrelationData = a.Value
-		case a.Name == propertyFormat:
-			properties.PayloadFormat = new(byte(1))
-		}
-		return true
-	})
-	if limit := c.limits.MaximumPacketSize; limit != nil {
-		if size, _ := p.WriteTo(io.Discard); size > int64(*limit) {
-			return nil, driver.Poison("the packet has %d bytes, but the remote accepts only %d", size, *limit)
-		}
-	}
-	return p, nil
 }
 
 // Close implements [driver.Sender].
