@@ -26,6 +26,9 @@ const (
 	generationPollInterval = 2 * time.Second
 	stepDownTimeout        = time.Second
 	stepDownPollInterval   = 20 * time.Millisecond
+	// maxLogSize is the largest Options.LogSize. The embedded server always allows that much, so that it can hold a stream
+	// that was sized with another setting. The primary keeps the log within the current one.
+	maxLogSize = 1 << 40
 )
 
 // logClient owns the NATS connections, the embedded log server and the log that is currently open.
@@ -53,7 +56,7 @@ func (l *logClient) startServer(ctx context.Context, id *identity.Identity) erro
 	l.routes = l.wantedRoutes()
 	o := natsserver.Options{
 		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
-		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
+		Routes: l.routes, Secret: id.Password(), MaxBytes: maxLogSize, Logger: l.opts.Logger,
 		MemoryLimit: l.opts.MemoryLimit,
 		HasRoom:     l.opts.Storage.HasRoom,
 		Quarantine:  func() (string, error) { return quarantine(l.opts.Dir, logDir) },

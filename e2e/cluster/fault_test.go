@@ -186,6 +186,30 @@ func TestClusterRollingRestart(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
+// TestLogSizeCanBeChanged raises and then lowers the log's size with rolling restarts.
+func TestLogSizeCanBeChanged(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	tc := startCluster(t, "--cluster-log-size", "128MiB")
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	for _, size := range []int64{512 << 20, 64 << 20} {
+		for _, m := range tc.members() {
+			l.awaitProgress(loadStep)
+			m.stop()
+			m.args = append(m.args, "--cluster-log-size", strconv.FormatInt(size, 10))
+			m.start()
+			tc.awaitFullRedundancy()
+		}
+		primary, _ := tc.awaitPrimary("")
+		if s, err := tc.status(primary); err != nil || s.Log.MaxBytes != size {
+			t.Errorf("log size = %d, %v; want %d", s.Log.MaxBytes, err, size)
+		}
+	}
+	l.awaitProgress(loadStep)
+	l.finish()
+	tc.verifyReplicas(tc.a)
+}
+
 // TestStandbyServesClients connects clients only to the standby, which proxies their connections to the primary. After
 // the primary is killed, the standby is promoted and must serve the clients directly.
 func TestStandbyServesClients(t *testing.T) {

@@ -268,8 +268,13 @@ func (l *Log) Info(ctx context.Context) (cluster.LogInfo, error) {
 	}
 	return cluster.LogInfo{
 		First: max(info.State.FirstSeq, 1), Last: info.State.LastSeq,
-		Bytes: info.State.Bytes, MaxBytes: uint64(max(info.Config.MaxBytes, 0)),
+		Bytes: info.State.Bytes, MaxBytes: uint64(l.capacity(info)),
 	}, nil
+}
+
+// capacity returns the size to which the log may grow. The stream's own limit can be higher; see grow.
+func (l *Log) capacity(info *jetstream.StreamInfo) int64 {
+	return max(min(info.Config.MaxBytes, l.o.MaxBytes), 0)
 }
 
 // State is the log's leader, bounds and size, as reported by the servers.
@@ -286,7 +291,7 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	s := State{First: info.State.FirstSeq, Last: info.State.LastSeq, Bytes: int64(info.State.Bytes), MaxBytes: info.Config.MaxBytes}
+	s := State{First: info.State.FirstSeq, Last: info.State.LastSeq, Bytes: int64(info.State.Bytes), MaxBytes: l.capacity(info)}
 	if info.Cluster == nil {
 		return s, nil
 	}

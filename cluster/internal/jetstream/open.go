@@ -201,10 +201,15 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 	var reason error
 	for {
 		info, err := l.tryStream(ctx)
-		switch {
-		case err == nil && info.Cluster != nil && info.Cluster.Leader != "":
-			return info, l.checkConfig(&info.Config)
-		case isPermanent(err):
+		if err == nil && info.Cluster != nil && info.Cluster.Leader != "" {
+			if err = l.checkConfig(&info.Config); err != nil {
+				return nil, err
+			}
+			if err = l.grow(ctx, info.Config); err == nil {
+				return info, nil
+			}
+		}
+		if isPermanent(err) {
 			return nil, err
 		}
 		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // a timeout must not replace a more specific error
@@ -218,6 +223,24 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 			return nil, errors.Join(reason, ctx.Err())
 		}
 	}
+}
+
+// grow raises the size limit of a stream with the given settings to Options.MaxBytes.
+//
+// It never lowers the limit, because NATS would delete the oldest records at once. Instead, Info reports the lower size,
+// to which the primary then trims the log.
+func (l *Log) grow(ctx context.Context, config jetstream.StreamConfig) error {
+	if config.MaxBytes >= l.o.MaxBytes {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, tryWait)
+	defer cancel()
+	from := config.MaxBytes
+	config.MaxBytes = l.o.MaxBytes
+	if _, err := l.js.UpdateStream(ctx, config); err != nil {
+		return fmt.Errorf("raise the log's size from %d to %d bytes (cluster.log_size): %w", from, l.o.MaxBytes, err)
+	}
+	return nil
 }
 
 // errNoLeader means that the stream exists but cannot be used yet.
