@@ -33,6 +33,7 @@ type producer struct {
 	coordinator, relay bool
 	targets            []destination.Target // nil if they must be looked up for each message
 	rejects            bool                 // the client's source supports the rejected outcome
+	ordered            bool                 // see convert.OrderedCapability
 
 	// Used only by the reader.
 	receiving    bool // more frames of the current message follow
@@ -40,7 +41,9 @@ type producer struct {
 	buffer       []byte       // the current message, if it has several frames
 	unfinishedIn *transaction // counts the current message as unfinished; may be nil
 
-	pending uint32 // messages that await their result; guarded by the connection's lock
+	// Guarded by the connection's lock.
+	pending uint32 // messages that await their result
+	refused bool   // an ordered link has refused a message for now
 }
 
 // incoming describes a delivery from the client.
@@ -83,6 +86,11 @@ func (l *link) attachProducer(theirs, ours *wire.Attach) error {
 		}
 		if len(targets) == 1 && !targets[0].Temporary {
 			p.targets = targets
+			queue := targets[0].Queue
+			p.ordered = queue != "" && slices.Contains(theirs.Desired, convert.OrderedCapability) && c.Client.RefusesAtOnce(queue)
+		}
+		if p.ordered {
+			ours.Offered = append(ours.Offered, convert.OrderedCapability)
 		}
 	}
 	l.producer = p
@@ -243,6 +251,9 @@ func (p *producer) send(in incoming, payload []byte) {
 		// Do not let the immediate response overtake those to the link's earlier messages outside the transaction.
 		c.Wait(func() bool { return p.pending == 1 })
 	}
+	if err == nil && p.ordered {
+		err = p.checkOrder()
+	}
 	if err == nil {
 		err = p.convert(&o, payload, tx != nil)
 	}
@@ -268,6 +279,20 @@ func (p *producer) send(in incoming, payload []byte) {
 	default:
 		c.destinations.Publish(&o, done)
 	}
+}
+
+// checkOrder returns an error if the current message would overtake one that the link has refused.
+func (p *producer) checkOrder() error {
+	c := p.conn
+	if !c.Client.RefusesAtOnce(p.targets[0].Queue) { // the queue has spread to another shard
+		c.Wait(func() bool { return p.pending == 1 })
+	}
+	c.Lock()
+	defer c.Unlock()
+	if p.refused {
+		return fail(wire.PreconditionFailed, "an earlier message of the link was refused")
+	}
+	return nil
 }
 
 // convert fills in the message to publish. The message points into payload, unless inTx is set.
@@ -345,6 +370,7 @@ func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	default:
 		if err != nil {
 			state = wire.State{Outcome: wire.TypeRejected, Error: c.errorOf(err)}
+			p.refused = p.refused || p.ordered && !convert.Permanent(state.Error.Condition)
 		}
 		if in.tx != nil {
 			state.Transaction = in.tx

@@ -44,16 +44,20 @@ const (
 type Name struct {
 	Kind Kind
 	Text string
+	// Literal means that Text is one name, without a scheme or options. A queue's name then has no wildcards either.
+	Literal bool
 }
 
 // TopicName returns the name of a core topic or topic filter.
-func TopicName(topic string) Name { return Name{Topic, string(match.AppendDotted(nil, topic))} }
+func TopicName(topic string) Name {
+	return Name{Kind: Topic, Text: string(match.AppendDotted(nil, topic))}
+}
 
 // Parts splits a composite name into its destinations, without duplicates. For any other name, Parts returns one
 // element. A part has the same kind as n unless it starts with a scheme, such as "topic://". As in ActiveMQ, options
 // after a question mark and spaces around a part do not belong to the name.
 func (n Name) Parts() ([]Name, error) {
-	if n.Kind >= TempQueue || !strings.ContainsAny(n.Text, ",:? ") {
+	if n.Kind >= TempQueue || n.Literal || !strings.ContainsAny(n.Text, ",:? ") {
 		return []Name{n}, nil
 	}
 	n.Text, _, _ = strings.Cut(n.Text, "?")
@@ -62,10 +66,10 @@ func (n Name) Parts() ([]Name, error) {
 	}
 	var parts []Name
 	for text := range strings.SplitSeq(n.Text, ",") {
-		part := Name{n.Kind, strings.TrimSpace(text)}
+		part := Name{Kind: n.Kind, Text: strings.TrimSpace(text)}
 		for kind, scheme := range [...]string{"queue://", "topic://", "temp-queue://", "temp-topic://"} {
 			if rest, ok := strings.CutPrefix(part.Text, scheme); ok {
-				part = Name{Kind(kind), rest}
+				part = Name{Kind: Kind(kind), Text: rest}
 				break
 			}
 		}
@@ -108,30 +112,30 @@ func ParseReplyTo(header string) (Name, bool) {
 		header = strings.NewReplacer(",/queue/", ",queue://", ", /queue/", ",queue://", ",/topic/", ",topic://", ", /topic/", ",topic://").Replace(header)
 	}
 	if !strings.HasPrefix(header, "/") {
-		return Name{Queue, header}, header != ""
+		return Name{Kind: Queue, Text: header}, header != ""
 	}
 	kind, rest, _ := strings.Cut(header[1:], "/")
 	switch kind {
 	case "queue":
-		return Name{Queue, rest}, rest != ""
+		return Name{Kind: Queue, Text: rest}, rest != ""
 	case "topic":
-		return Name{Topic, rest}, rest != ""
+		return Name{Kind: Topic, Text: rest}, rest != ""
 	case "amq":
 		name, ok := strings.CutPrefix(rest, "queue/")
-		return Name{Queue, match.Unescape(name)}, ok && name != ""
+		return Name{Kind: Queue, Text: match.Unescape(name)}, ok && name != ""
 	case "exchange":
 		key, ok := strings.CutPrefix(rest, "amq.topic/")
-		return Name{Topic, key}, ok && key != ""
+		return Name{Kind: Topic, Text: key}, ok && key != ""
 	case "reply-queue", "remote-temp-queue":
 		if IsToken(rest) {
-			return Name{Queue, TemporaryPrefix + rest}, true
+			return Name{Kind: Queue, Text: TemporaryPrefix + rest}, true
 		}
-		return Name{TempQueue, rest}, ValidTemporaryName(rest)
+		return Name{Kind: TempQueue, Text: rest}, ValidTemporaryName(rest)
 	case "remote-temp-topic":
 		if IsToken(rest) {
 			return TopicName(TemporaryTopicPrefix + rest), true
 		}
-		return Name{TempTopic, rest}, ValidTemporaryName(rest)
+		return Name{Kind: TempTopic, Text: rest}, ValidTemporaryName(rest)
 	}
 	return Name{}, false
 }
@@ -177,9 +181,10 @@ func HasQueueWildcards(client *core.Client, name string) bool {
 }
 
 // checkQueueName returns an error unless a client may use the name for an ordinary queue.
-func checkQueueName(client *core.Client, name string) error {
+func checkQueueName(client *core.Client, n Name) error {
+	name := n.Text
 	switch err := CheckOrdinaryQueue(client, name); {
-	case err != nil:
+	case err != nil, n.Literal:
 		return err
 	case strings.HasPrefix(name, StatisticsPrefix):
 		return fmt.Errorf("%w: %.300q only accepts requests for statistics", ErrInvalid, name)

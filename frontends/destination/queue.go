@@ -58,7 +58,7 @@ func (c *Conn) target(n Name) (Target, error) {
 	case secret:
 		return Target{Topic: TemporaryTopicPrefix + token, Temporary: true}, nil
 	case n.Kind == Queue:
-		return Target{Queue: n.Text}, checkQueueName(c.client, n.Text)
+		return Target{Queue: n.Text}, checkQueueName(c.client, n)
 	}
 	topic, wild, err := parseTopic(n.Text)
 	if wild {

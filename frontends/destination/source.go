@@ -39,7 +39,7 @@ func (c *Conn) Source(n Name) (Source, error) {
 		return from, from.compositeError()
 	case first.Kind == Queue:
 		from.Queue = first.Text
-		return from, checkQueueName(c.client, first.Text)
+		return from, checkQueueName(c.client, first)
 	case first.Kind >= TempQueue:
 		target, err := c.ownTemporary(first)
 		from.Queue, from.Temporary, from.named = target.Queue, true, first

@@ -40,7 +40,7 @@ type StatisticsRequest struct {
 
 // IsStatistics reports whether a message to n is a request for [Conn.ReplyStatistics].
 func (n Name) IsStatistics() bool {
-	return n.Kind < TempQueue && strings.HasPrefix(n.Text, StatisticsPrefix)
+	return n.Kind < TempQueue && !n.Literal && strings.HasPrefix(n.Text, StatisticsPrefix)
 }
 
 // ReplyStatistics sends the replies of ActiveMQ's statistics plugin, with the client's own permissions. They cover only
@@ -74,7 +74,7 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	switch subject := strings.TrimPrefix(r.To.Text, StatisticsPrefix); {
 	case strings.HasPrefix(subject, "Destination"):
 		names, ends := strings.CutSuffix(strings.TrimPrefix(subject[len("Destination"):], "."), endListOption)
-		err = c.destinationStatistics(Name{r.To.Kind, strings.TrimSuffix(names, ".")}, r.Has(timestampOption), reply)
+		err = c.destinationStatistics(Name{Kind: r.To.Kind, Text: strings.TrimSuffix(names, ".")}, r.Has(timestampOption), reply)
 		if err == nil && (ends || r.Has(endListOption)) {
 			err = reply()
 		}

@@ -256,9 +256,9 @@ func (s *Server) WatchTemporaries(notify func(n Name, creator string, exists boo
 	return s.client.Claims().Watch(func(c claim.Claim, held bool) {
 		switch c.Space {
 		case tempQueueSpace:
-			notify(Name{TempQueue, c.Name}, c.User, held)
+			notify(Name{Kind: TempQueue, Text: c.Name}, c.User, held)
 		case tempTopicSpace:
-			notify(Name{TempTopic, c.Name}, c.User, held)
+			notify(Name{Kind: TempTopic, Text: c.Name}, c.User, held)
 		}
 	})
 }

@@ -18,7 +18,7 @@ func scheme(kind destination.Kind) string {
 // destination.ErrUnsupported.
 //
 // The prefixes are those of ActiveMQ (queue://, topic://, temp-queue:// and temp-topic://) and of RabbitMQ (/queue/,
-// /topic/, /queues/ and /exchanges/amq.topic/). The names after the last two are percent-encoded.
+// /topic/, /queues/ and /exchanges/amq.topic/). The names after the last two are percent-encoded, and literal.
 func ParseAddress(address string, topic bool) (n destination.Name, options string, err error) {
 	address, options, _ = strings.Cut(address, "?")
 	for kind := destination.Queue; kind <= destination.TempTopic; kind++ {
@@ -37,7 +37,8 @@ func ParseAddress(address string, topic bool) (n destination.Name, options strin
 					return n, "", fmt.Errorf("%w: the address %.300q; the only exchange is amq.topic, with a routing key", destination.ErrUnsupported, address)
 				}
 			}
-			if n.Text, err = url.PathUnescape(text); err != nil || strings.Contains(n.Text, "?") {
+			n.Literal = true
+			if n.Text, err = url.PathUnescape(text); err != nil || topic && strings.Contains(n.Text, "?") {
 				return n, "", fmt.Errorf("%w: the address %.300q has an invalid percent-encoding or a question mark", destination.ErrInvalid, address)
 			}
 		}
@@ -50,6 +51,12 @@ func ParseAddress(address string, topic bool) (n destination.Name, options strin
 
 // Address returns an address that [ParseAddress] converts to n, even for a client that knows nothing about topics.
 func Address(n destination.Name) string {
+	if n.Literal && n.Kind == destination.Queue {
+		return "/queues/" + url.PathEscape(n.Text)
+	}
+	if n.Literal {
+		return "/exchanges/amq.topic/" + url.PathEscape(n.Text)
+	}
 	if n.Kind == destination.Queue && !strings.HasPrefix(n.Text, "/") && !strings.Contains(n.Text, "://") {
 		return n.Text
 	}

@@ -29,9 +29,10 @@ func TestAddresses(t *testing.T) {
 		"temp-queue://ID:a:1":        {Kind: destination.TempQueue, Text: "ID:a:1"},
 		"temp-topic://ID:a:1":        {Kind: destination.TempTopic, Text: "ID:a:1"},
 		"/queue/a%20b":               {Kind: destination.Queue, Text: "a%20b"},
-		"/queues/a%2Fb":              {Kind: destination.Queue, Text: "a/b"},
+		"/queues/a%2Fb":              {Kind: destination.Queue, Text: "a/b", Literal: true},
+		"/queues/a%2Cb%3F":           {Kind: destination.Queue, Text: "a,b?", Literal: true},
 		"/topic/a":                   {Kind: destination.Topic, Text: "a"},
-		"/exchanges/amq.topic/a.%2A": {Kind: destination.Topic, Text: "a.*"},
+		"/exchanges/amq.topic/a.%2A": {Kind: destination.Topic, Text: "a.*", Literal: true},
 	} {
 		got, _, err := convert.ParseAddress(address, false)
 		back, _, _ := convert.ParseAddress(convert.Address(got), false)
@@ -44,7 +45,7 @@ func TestAddresses(t *testing.T) {
 		}
 	}
 	for address, want := range map[string]error{
-		"/exchanges/amq.fanout/a": destination.ErrUnsupported, "/queues/%": destination.ErrInvalid, "/queues/a%3Fb": destination.ErrInvalid,
+		"/exchanges/amq.fanout/a": destination.ErrUnsupported, "/queues/%": destination.ErrInvalid, "/exchanges/amq.topic/a%3Fb": destination.ErrInvalid,
 	} {
 		if _, _, err := convert.ParseAddress(address, false); !errors.Is(err, want) {
 			t.Errorf("%s returned %v, want %v", address, err, want)

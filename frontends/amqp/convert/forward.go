@@ -13,6 +13,20 @@ const BridgeCapability = "leasemq:bridge"
 // annotationKey is the delivery annotation that holds Hop.Key.
 const annotationKey = "x-opt-leasemq-key"
 
+// OrderedCapability is the capability that a bridge desires when it attaches a link to send to a queue. If the broker offers
+// it, no message overtakes one that may be sent again: after a refusal that is not [Permanent], it refuses all later
+// messages of the link.
+const OrderedCapability = "leasemq:ordered"
+
+// Permanent reports whether the condition of a rejection blames the message itself, so that repeating it would not help.
+func Permanent(condition string) bool {
+	switch condition {
+	case wire.MessageSizeExceeded, wire.DecodeError, wire.InvalidField, wire.NotAllowed, wire.NotImplemented:
+		return true
+	}
+	return false
+}
+
 // Hop describes what changes when a message is forwarded to another broker.
 type Hop struct {
 	Topic string // if set, replaces the field "to"
