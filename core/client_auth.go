@@ -27,6 +27,41 @@ func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue
 
 func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
 
+// A QueueGuard restricts the clients of an ordinary queue in which a plugin keeps messages, whatever the ACL grants. Unlike
+// an internal queue, such a queue is listed, placed and matched by policies as any other. Broker principals are exempt.
+type QueueGuard struct {
+	Reserved bool     // clients can neither see, create nor use the queue
+	Topics   []string // filters whose topics a client must be allowed to read in order to read the queue
+}
+
+// Guard returns the restrictions that plugins place on the named queue.
+func (c *Client) Guard(name string) QueueGuard {
+	if c.engine.guardQueue == nil {
+		return QueueGuard{}
+	}
+	return c.engine.guardQueue(name)
+}
+
+// checkGuard returns ErrForbidden if the queue's guard denies the client any of the permissions in v.
+func (c *Client) checkGuard(v access.Verb, name string) error {
+	if c.principal.Broker {
+		return nil
+	}
+	guard := c.Guard(name)
+	if guard.Reserved {
+		return &denial{kind: "queue", verb: v, resource: name, reserved: true}
+	}
+	if v&access.Read == 0 {
+		return nil
+	}
+	for _, filter := range guard.Topics {
+		if err := c.CheckTopic(access.Read, filter); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // reservedTopic reports whether a topic or filter falls under one of Options.ReservedTopicPrefixes. The engine emits no
 // events for activity on reserved topics.
 //
@@ -76,8 +111,12 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 // CheckQueue returns ErrForbidden unless the client has every permission in v on the queue. Unlike AuthorizeQueue, it
 // does not record a denial in the audit log. Use it where a denial does not fail the client's request.
 //
-// To read the consumer queue of a virtual topic, the client must also be allowed to subscribe to that topic.
+// To read the consumer queue of a virtual topic, the client must also be allowed to subscribe to that topic. A
+// [QueueGuard] applies too.
 func (c *Client) CheckQueue(v access.Verb, name string) error {
+	if err := c.checkGuard(v, name); err != nil {
+		return err
+	}
 	r := c.rights()
 	if r != nil && v&access.Read != 0 {
 		for _, b := range c.VirtualBindings(name) {

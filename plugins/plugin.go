@@ -3,7 +3,7 @@
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor], [event.Observer], [core.Tracer] or [core.TopicService].
 //
-// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
+// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter], [QueueGuarder],
 // [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
 // [Warner] and [io.Closer].
 package plugins
@@ -229,6 +229,14 @@ type QueueDefaulter interface {
 	// queue is loaded or changed. The queue may belong to another plugin, so check its name first. QueueDefaults must
 	// not modify existing maps or slices in place. It must be fast, work without Init, and not call the broker.
 	QueueDefaults(q *core.Queue)
+}
+
+// A QueueGuarder is a plugin that keeps messages in ordinary queues, and must keep clients away from them.
+type QueueGuarder interface {
+	// GuardQueue returns the restrictions on the named queue, or the zero value if the queue is not the plugin's. It is
+	// called for every permission check, even while the plugin is disabled. It must be fast, work without Init, and not
+	// call the broker.
+	GuardQueue(name string) core.QueueGuard
 }
 
 // A TopicReserver is a plugin that publishes to topics of its own. While the plugin is enabled, clients cannot publish

@@ -3,6 +3,7 @@ package discard
 
 import (
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/internal/loglimit"
@@ -44,10 +45,37 @@ type Counter struct {
 	unlogged     [NumReasons]atomic.Int64 // discards whose warnings the rate limit has suppressed
 	warnings     [NumReasons]loglimit.Limiter
 	fullWarnings loglimit.Limiter
+
+	mu       sync.RWMutex
+	watchers map[string]func(Reason, int64) // by destination
 }
 
 // NewCounter returns a Counter that writes its warnings to log.
 func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log} }
+
+// Watch calls report for each discard at a destination, until stop is called. A destination can have one watcher.
+func (c *Counter) Watch(destination string, report func(reason Reason, n int64)) (stop func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.watchers == nil {
+		c.watchers = map[string]func(Reason, int64){}
+	}
+	c.watchers[destination] = report
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.watchers, destination)
+	}
+}
+
+func (c *Counter) notify(reason Reason, destination string, n int64) {
+	c.mu.RLock()
+	report := c.watchers[destination]
+	c.mu.RUnlock()
+	if report != nil {
+		report(reason, n)
+	}
+}
 
 // Add counts n discarded messages. The destination is the queue or topic that they were meant for. Add also logs a
 // rate-limited warning, unless the reason is Expired.
@@ -55,6 +83,7 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	if n <= 0 {
 		return
 	}
+	c.notify(reason, destination, n)
 	total := c.totals[reason].Add(n)
 	switch {
 	case reason == Expired:
@@ -81,6 +110,7 @@ func (c *Counter) AddRequested(reason Reason, destination string, n int64) {
 	if n <= 0 {
 		return
 	}
+	c.notify(reason, destination, n)
 	log := c.log.Info
 	if c.warnings[reason].Allow() {
 		log = c.log.Warn

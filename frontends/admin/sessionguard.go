@@ -21,6 +21,9 @@ import (
 // checkInternal returns ErrForbidden if an action, as the route table names it, must not be applied to the named queue
 // because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
 func (a *backend) checkInternal(ctx context.Context, action, name string) error {
+	if a.client.Guard(name).Reserved && (action == "queue.send" || action == "binding.create") {
+		return fmt.Errorf("%w: the queue %s is reserved for a plugin, which chooses its messages", core.ErrForbidden, name)
+	}
 	if !a.client.ReservedQueue(name) {
 		return nil
 	}
@@ -88,7 +91,7 @@ func (a *backend) checkInternalSettings(old core.Queue, cfg *settings.QueueConfi
 // checkBinding refuses to add, replace or remove a binding on which a client's subscription depends. Besides those of
 // internal queues, these are the bindings that a connected subscriber has made for an ordinary queue.
 func (a *backend) checkBinding(ctx context.Context, action, filter, queue string) error {
-	if a.client.ReservedQueue(queue) {
+	if a.client.ReservedQueue(queue) || a.client.Guard(queue).Reserved {
 		if err := a.checkInternal(ctx, action, queue); !errors.Is(err, core.ErrNoQueue) {
 			return err
 		}

@@ -58,6 +58,9 @@ func WithPlugins(list ...any) func(*core.Options) {
 			if r, ok := p.(plugins.TopicReserver); ok {
 				o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 			}
+			if g, ok := p.(plugins.QueueGuarder); ok {
+				o.GuardQueue = g.GuardQueue
+			}
 			if r, ok := p.(plugins.QueueReserver); ok {
 				o.ReservedQueuePrefixes = append(o.ReservedQueuePrefixes, r.ReservedQueuePrefixes()...)
 			}

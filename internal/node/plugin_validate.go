@@ -85,7 +85,7 @@ func checkPluginMethods(p plugins.Plugin) error {
 		reflect.TypeFor[core.Tracer](), reflect.TypeFor[core.TopicService](),
 	}
 	extras := []reflect.Type{
-		reflect.TypeFor[plugins.QueueDefaulter](),
+		reflect.TypeFor[plugins.QueueDefaulter](), reflect.TypeFor[plugins.QueueGuarder](),
 		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
 		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
 		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](),

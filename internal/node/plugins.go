@@ -164,6 +164,16 @@ func (s *pluginSet) addHooks(o *core.Options) {
 		others := o.HasUser
 		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }
 	}
+	for _, guarder := range implementing[plugins.QueueGuarder](s.all) {
+		others := o.GuardQueue
+		o.GuardQueue = func(name string) core.QueueGuard {
+			guard := guarder.GuardQueue(name)
+			if others != nil && !guard.Reserved && guard.Topics == nil {
+				return others(name)
+			}
+			return guard
+		}
+	}
 	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
 		o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 	}

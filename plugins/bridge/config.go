@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -104,8 +103,14 @@ func (k *checker) refuse(wrong bool, key, format string, args ...any) {
 	}
 }
 
+// validName reports whether a site, remote or link can have a name.
+func validName(name string) bool {
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
+	return name != "" && len(name) <= 64 && strings.Trim(name, allowed) == ""
+}
+
 func (k *checker) name(key, name string, taken bool) {
-	k.refuse(name != "" && !regexp.MustCompile(`^[\w-]{1,64}$`).MatchString(name), key, `invalid name %q: use 1-64 letters, digits, "-" or "_"`, name)
+	k.refuse(name != "" && !validName(name), key, `invalid name %q: use 1-64 letters, digits, "-" or "_"`, name)
 	k.refuse(name != "" && taken, key, "the name %q is used twice", name)
 }
 

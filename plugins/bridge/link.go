@@ -23,6 +23,9 @@ const (
 	queuePrefix = "bridge."
 	// deadLetterQueue receives the poison messages that have no other dead-letter queue.
 	deadLetterQueue = queuePrefix + "DLQ"
+	// incomingSuffix ends the name of an incoming topic link's queue, so that a link whose direction is changed cannot
+	// publish what it had collected for the remote.
+	incomingSuffix = ".in"
 	// bindingMark is the data of a topic link's binding, which tells it from those that an operator has added.
 	bindingMark = "bridge"
 
@@ -67,8 +70,11 @@ func (l *link) topicQueue() string {
 // qualifiedName returns bridge.REMOTE.LINK.
 func (l *link) qualifiedName() string { return queuePrefix + l.remote.Name + "." + l.Name }
 
+// isTopicQueue reports whether a name has the form of a topic link's queue.
 func isTopicQueue(name string) bool {
-	return strings.Count(name, ".") == 2 && !strings.HasPrefix(name, deadLetterQueue+".")
+	rest, ok := strings.CutPrefix(name, queuePrefix)
+	remote, link, _ := strings.Cut(rest, ".")
+	return ok && name != deadLetterQueue+".fifo" && validName(remote) && validName(strings.TrimSuffix(link, incomingSuffix))
 }
 
 // serves reports whether the link moves messages into or out of a queue.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -105,4 +106,24 @@ func (p *Plugin) warnAboutLeftovers(ctx context.Context, client *core.Client, li
 			p.host.Logger.Warn("bridge queue has no link; delete it unless the link will return", "queue", name)
 		}
 	}
+}
+
+// GuardQueue implements [plugins.QueueGuarder]. The name of a topic link's queue is reserved even without such a link, so
+// that nobody can prepare the queue of a future link, or read that of a former one. The dead-letter queues can hold the
+// messages of any topic link.
+func (p *Plugin) GuardQueue(name string) (guard core.QueueGuard) {
+	if !strings.HasPrefix(name, queuePrefix) {
+		return guard
+	}
+	if name != deadLetterQueue && name != deadLetterQueue+".fifo" {
+		return core.QueueGuard{Reserved: isTopicQueue(name)}
+	}
+	for i := range p.config.Remotes {
+		for _, l := range p.config.Remotes[i].Links {
+			if l.Topic != "" {
+				guard.Topics = append(guard.Topics, l.Topic)
+			}
+		}
+	}
+	return guard
 }
