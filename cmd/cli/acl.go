@@ -21,13 +21,19 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	var path, config string
 	var user core.Principal
 	test := &cobra.Command{
-		Use:   "test read|write|manage topic|queue NAME",
+		Use:   "test {read|write|manage topic|queue NAME | bridge}",
 		Short: "Show whether the ACL allows an operation, and which rules decide",
 		Long: "Reads the ACL file and needs no running broker. Write topics in MQTT syntax, such as home/#.\n" +
 			"Exits with status 0 if the operation is allowed, and 5 if it is denied.",
 		Example: `  broker acl test --acl-file acl --user ann read topic 'home/#'
-  broker acl test --config broker.yaml --user worker manage queue orders`,
-		Args: cobra.ExactArgs(3),
+  broker acl test --config broker.yaml --user worker manage queue orders
+  broker acl test --acl-file acl --user site-eu bridge`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 && args[0] == "bridge" {
+				return nil
+			}
+			return cobra.ExactArgs(3)(cmd, args)
+		},
 	}
 	test.Flags().StringVar(&path, "acl-file", "", "ACL `FILE` (default: acl_file from the configuration)")
 	test.Flags().StringVarP(&config, "config", "c", os.Getenv("BROKER_CONFIG"), "configuration `FILE` (environment: BROKER_CONFIG)")
@@ -52,13 +58,18 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		if err != nil {
 			return failf(exitUsage, "%s: %v", path, err)
 		}
-		decision, err := explainAccess(policy.Of(user.Name, user.ClientID, user.Groups...), args[0], args[1], args[2])
+		rights := policy.Of(user.Name, user.ClientID, user.Groups...)
+		decision, operation := rights.ExplainBridge(), "act as a bridge"
+		if len(args) == 3 {
+			operation = fmt.Sprintf("%s %s %q", args[0], args[1], args[2])
+			decision, err = explainAccess(rights, args[0], args[1], args[2])
+		}
 		if err != nil {
 			return fail(exitUsage, err)
 		}
 		printDecision(std.out, decision, path, strings.Split(string(text), "\n"))
 		if !decision.Allowed {
-			return failf(exitUnauthorized, "user %q may not %s %s %q", user.Name, args[0], args[1], args[2])
+			return failf(exitUnauthorized, "user %q may not %s", user.Name, operation)
 		}
 		return nil
 	})

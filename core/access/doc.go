@@ -17,6 +17,10 @@
 //	member bob
 //	queue read orders*
 //
+//	# Another LeaseMQ broker, whose messages keep their origin and sender:
+//	user site-eu
+//	bridge
+//
 //	user *
 //	queue write audit
 //

@@ -96,6 +96,14 @@ func (r *Rights) ExplainQueue(v Verb, name string) Decision {
 	return Decision{Allowed: allowed, Lines: lineNumbers(deciding)}
 }
 
+// ExplainBridge explains whether the client is authorized as a bridge.
+func (r *Rights) ExplainBridge() Decision {
+	if !r.Bridge() {
+		return Decision{}
+	}
+	return Decision{Allowed: true, Lines: []int{r.bridge}}
+}
+
 func lineNumbers(rules []rule) (lines []int) {
 	for _, u := range rules {
 		lines = append(lines, int(u.line))

@@ -62,6 +62,7 @@ type rules struct {
 	plain     []rule
 	templates []rule   // rules that may contain %u (user name) or %c (client ID)
 	groups    []*rules // groups that the user belongs to
+	bridge    int      // number of a line with the rule "bridge", or 0
 }
 
 func (r *rules) add(u rule, named bool) {
@@ -107,6 +108,14 @@ func Parse(r io.Reader) (*Policy, error) {
 		kind, rest, _ := strings.Cut(line, " ")
 		rest = strings.TrimSpace(rest)
 		switch {
+		case kind == "bridge" && rest != "":
+			return nil, fmt.Errorf("line %d: the rule bridge takes no arguments; put it below a user or group line", n)
+		case kind == "bridge" && group != nil:
+			group.bridge = n
+			continue
+		case kind == "bridge":
+			p.rulesFor(user).bridge = n
+			continue
 		case rest == "":
 		case kind == "user":
 			user, group = rest, nil
@@ -169,7 +178,7 @@ func (p *Policy) rulesFor(user string) *rules {
 func parseRule(kind, rest string) (rule, error) {
 	u := rule{queue: kind == "queue", verbs: Read | Write, pattern: rest}
 	if kind != "queue" && kind != "topic" && kind != "pattern" {
-		return u, errors.New("expected user NAME, group NAME, member NAME (inside a group), topic, pattern or queue")
+		return u, errors.New("expected user NAME, group NAME, member NAME (inside a group), topic, pattern, queue or bridge")
 	}
 	word, name, two := strings.Cut(rest, " ")
 	known := true
@@ -233,6 +242,7 @@ func (p *Policy) Of(user, client string, groups ...string) *Rights {
 	var named []rule
 	for _, f := range from {
 		r.rules = append(r.rules, f.plain)
+		r.bridge = max(r.bridge, f.bridge)
 		for _, u := range f.templates {
 			if u.expand(user, client) {
 				named = append(named, u)
@@ -271,7 +281,12 @@ type Rights struct {
 	// rules first lists the rule sets shared with the Policy: those for all clients, for the user and for groups. It
 	// ends with this client's own copies of the rules that contain %u or %c.
 	rules [][]rule
+	// bridge is the number of a line that authorizes the client as a bridge, or 0.
+	bridge int
 }
+
+// Bridge reports whether the client may pass on messages from another broker with their origin and sender.
+func (r *Rights) Bridge() bool { return r.bridge != 0 }
 
 // Topic reports whether all permissions in v are granted on every topic that the filter matches. The filter may be a
 // plain topic.

@@ -65,6 +65,8 @@ type Status struct {
 	// LastGap says why the link last missed messages, or may have.
 	LastGap   string    `json:"last_gap,omitempty"`
 	LastGapAt time.Time `json:"last_gap_at,omitzero"`
+	// Warning says what the operator should change although the link works.
+	Warning string `json:"warning,omitempty"`
 }
 
 // problem is an error with its time.
@@ -83,6 +85,7 @@ type status struct {
 	confirmedAt time.Time
 	last        problem
 	gap         problem // the latest one
+	warning     string
 	// blocked holds why each queue makes no progress. It outlasts connections, so that a remote that accepts connections
 	// but no messages does not appear to recover.
 	blocked  map[string]problem
@@ -129,6 +132,16 @@ func (s *status) miss(reason error) {
 	defer s.mu.Unlock()
 	s.counts.Gaps++
 	s.gap = s.recordLocked("bridge link may have missed messages", reason)
+}
+
+// setWarning replaces the link's warning, and logs it if it is new. An empty text removes it.
+func (s *status) setWarning(text string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if text != "" && text != s.warning {
+		s.log.Warn("bridge link needs attention", "warning", text)
+	}
+	s.warning = text
 }
 
 func (s *status) block(queue string, err error) {
@@ -182,7 +195,7 @@ func (s *status) snapshot() Status {
 	}
 	return Status{
 		State: state, URL: s.url, Counts: s.counts, LastConfirmedAt: s.confirmedAt,
-		LastError: last.text, LastErrorAt: last.at, LastGap: s.gap.text, LastGapAt: s.gap.at,
+		LastError: last.text, LastErrorAt: last.at, LastGap: s.gap.text, LastGapAt: s.gap.at, Warning: s.warning,
 	}
 }
 

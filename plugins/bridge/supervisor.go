@@ -7,10 +7,12 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
@@ -52,6 +54,7 @@ type connection struct {
 	driver.Conn
 	account *budget.Account
 	fail    func(error) // ends the connection's context
+	trusted atomic.Bool // the remote is a LeaseMQ broker that accepts the user as a bridge
 }
 
 // run connects again whenever the connection fails, until ctx ends.
@@ -140,7 +143,8 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	o := driver.Options{
 		User: r.User, Password: string(r.Password), ClientID: s.plugin.config.Site + "." + r.Name, Window: s.links[0].window(),
 		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
-		Missed: s.missed,
+		Missed:     s.missed,
+		Recognized: func(trust message.Trust) { s.recognized(c, trust) },
 		Unmatched: func() {
 			client.CountDiscarded(discard.NoQueue, queuePrefix+r.Name, 1)
 			s.missed("", errors.New("a message from the remote matched no link, and was dropped"))

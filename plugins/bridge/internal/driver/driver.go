@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/message"
 )
 
 // PathAttribute names the string attribute that lists the links a message has crossed, separated by commas.
@@ -61,6 +62,9 @@ type Options struct {
 	// Missed reports that messages from the remote were or may have been lost, and why. The filter is one of Filters, or
 	// empty if the loss can concern any of them. Missed does not block, and may be called during Dial.
 	Missed func(filter string, reason error)
+	// Recognized reports whether the remote is a LeaseMQ broker that accepts the user as a bridge. Until it is called, the
+	// remote counts as foreign. A driver calls it during Dial, or else before it returns a sender or receiver.
+	Recognized func(message.Trust)
 
 	Account      *budget.Account // charged for input until it is passed to ReceiverOptions.Deliver
 	MaxBodyBytes int             // of an incoming message

@@ -1,0 +1,65 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// ErrNotBridge reports that a client has sent a message in the carried form without being authorized as a bridge. The error
+// that wraps it also wraps ErrForbidden.
+var ErrNotBridge = errors.New("the user is not authorized as a bridge")
+
+// IsBridge reports whether the client may pass on messages from another broker with their origin and sender. The ACL's rule
+// "bridge" allows that. On a broker with neither an ACL nor authentication, every client may.
+//
+// The result can change when the channel from [Client.AccessChanged] is closed.
+func (c *Client) IsBridge() bool {
+	if r := c.rights(); r != nil {
+		return r.Bridge()
+	}
+	return c.principal.Broker || !c.engine.authenticates && c.principal.Name == ""
+}
+
+// BridgeTrust returns the response to a client that has announced itself as a bridge. It is never message.Foreign.
+func (c *Client) BridgeTrust() message.Trust {
+	if c.IsBridge() {
+		return message.Trusted
+	}
+	return message.Untrusted
+}
+
+// Unpack decodes a message in the carried form, which the client is about to publish to the given topic. If the topic is
+// empty, the message is for a queue, and keeps the topic to which it was once published. The result points into data.
+//
+// The publish is authorized, intercepted and limited like any other. Errors wrap ErrNotBridge or ErrInvalidArgument.
+func (c *Client) Unpack(data []byte, topic string) (message.Carried, error) {
+	if !c.IsBridge() {
+		c.Audit(audit.Denied, "bridge", topic)
+		return message.Carried{}, fmt.Errorf("%w: %w", ErrForbidden, ErrNotBridge)
+	}
+	m, err := message.DecodeCarried(data)
+	if err != nil {
+		return m, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
+	}
+	if topic != "" {
+		m.Readdress(topic)
+	} else if c.engine.reservedTopic(m.Topic) { // consumers would take the message for one of this broker's own
+		m.Topic = ""
+	}
+	if m.Imported != nil && !c.mayReturnTo(m.Imported.Source) {
+		m.Imported = nil
+	}
+	return m, nil
+}
+
+// mayReturnTo reports whether the client may name a queue as the source of a dead letter. A redrive moves the message there.
+func (c *Client) mayReturnTo(source string) bool {
+	internal := c.ReservedQueue(source) || strings.HasPrefix(source, settings.ScheduledPrefix)
+	return settings.ValidQueueName(source) && !internal && c.CheckQueue(access.Write, source) == nil
+}
