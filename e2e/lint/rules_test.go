@@ -94,13 +94,18 @@ func importRules() []importRule {
 			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "frontends/openwire/...", "plugins/plugintest", "cluster/router/..."},
 		},
 		{
+			"frontends/transcode",
+			[]string{"core/...", "frontends/amqp/wire", "frontends/openwire/wire"},
+			[]string{"frontends/amqp/...", "frontends/openwire/..."},
+		},
+		{
 			"frontends/sns",
 			[]string{"core/...", "plugins", "frontends/awswire", "frontends/sns/filter"},
 			[]string{"storage", "cluster/router/...", "frontends/...", "plugins/plugintest"},
 		},
 		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awswire", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awswire", "frontends/bufpool", "frontends/destination", "frontends/push", "frontends/transcode", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},

@@ -1,4 +1,6 @@
 import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Enumeration;
 import java.util.List;
 import java.util.Map;
 import javax.jms.*;
@@ -211,23 +213,66 @@ public class AMQP extends Suite {
         equal((short) 7, dead.getObjectProperty("n"));
     }
 
-    public void bodiesKeepTheirTypes() throws Exception {
-        Session session = amqp();
-        MapMessage map = session.createMapMessage();
-        map.setShort("n", (short) 1);
-        StreamMessage stream = session.createStreamMessage();
-        stream.writeChar('x');
-        String large = "é".repeat(1 << 20);
-        for (Message message : List.of(map, stream, session.createObjectMessage(new ArrayList<>(List.of(1L))),
-                session.createTextMessage(large), session.createTextMessage(), session.createMessage())) {
-            send(session, queue, message);
+    /** Sends every type of message, with values of every type. */
+    private void messageTypes(Session sender, Session receiver) throws Exception {
+        Object[] values = {null, true, (byte) -1, (short) 2, 3, 4L, 5.5f, 6.0, '€', "é", "é".repeat(1 << 16), new byte[] {0, -1}};
+        MapMessage map = sender.createMapMessage();
+        StreamMessage stream = sender.createStreamMessage();
+        for (int i = 0; i < values.length; i++) {
+            map.setObject("v" + i, values[i]);
+            stream.writeObject(values[i]);
         }
-        MessageConsumer consumer = session.createConsumer(queue);
-        equal(Map.of("n", (short) 1), receive(consumer).getBody(Map.class));
-        equal('x', ((StreamMessage) receive(consumer)).readObject());
-        equal(List.of(1L), ((ObjectMessage) receive(consumer)).getObject());
-        expect(consumer, large, null);
-        equal(null, receive(consumer).getBody(Object.class));
+        stream.writeString("\0\uD83D\uDE00");
+        String large = "é".repeat(1 << 20);
+        for (Message message : List.of(map, stream, sender.createObjectMessage("object"), sender.createObjectMessage(),
+                sender.createMapMessage(), sender.createStreamMessage(), sender.createBytesMessage(),
+                sender.createTextMessage(large), sender.createTextMessage(""), sender.createTextMessage(), sender.createMessage())) {
+            message.setStringProperty("nothing", null);
+            send(sender, queue, message);
+        }
+        MessageConsumer consumer = receiver.createConsumer(queue);
+        map = (MapMessage) receive(consumer);
+        stream = (StreamMessage) receive(consumer);
+        for (int i = 0; i < values.length; i++) {
+            check(map.itemExists("v" + i), "the map lacks v" + i);
+            equal(values[i], map.getObject("v" + i));
+            equal(values[i], stream.readObject());
+        }
+        equal("\0\uD83D\uDE00", stream.readString());
+        equal("object", ((ObjectMessage) receive(consumer)).getObject());
+        equal(null, ((ObjectMessage) receive(consumer)).getObject());
+        equal(false, ((MapMessage) receive(consumer)).getMapNames().hasMoreElements());
+        fails(MessageEOFException.class, "", ((StreamMessage) receive(consumer))::readObject);
+        equal(0L, ((BytesMessage) receive(consumer)).getBodyLength());
+        expect(consumer, large, "", null);
+        Message plain = receive(consumer);
+        check(plain.getClass().getSimpleName().matches("(ActiveMQ|Jms)Message"), "got a " + plain.getClass());
+        check(Collections.list((Enumeration<?>) plain.getPropertyNames()).contains("nothing"), "the null property is missing");
+    }
+
+    public void typesWithinAMQP() throws Exception { messageTypes(amqp(), amqp()); }
+    public void typesFromOpenWire() throws Exception { messageTypes(session(), amqp()); }
+    public void typesToOpenWire() throws Exception { messageTypes(amqp(), session()); }
+
+    /** Only ActiveMQ's client can set these values, but Qpid JMS can read them and pass them on. */
+    public void nestedValuesThereAndBack() throws Exception {
+        Map<String, Object> values = Map.of("c", 'c', "list", List.of(1, List.of(2L)), "map", Map.of("k", true));
+        Session openWire = session(), amqp = amqp();
+        MapMessage sent = openWire.createMapMessage();
+        for (var entry : values.entrySet()) {
+            sent.setObject(entry.getKey(), entry.getValue());
+            sent.setObjectProperty(entry.getKey(), entry.getValue());
+        }
+        send(openWire, queue, sent);
+        MapMessage there = (MapMessage) receive(amqp.createConsumer(queue));
+        Queue returned = amqp.createQueue(name + ".returned");
+        send(amqp, returned, there);
+        for (MapMessage got : List.of(there, (MapMessage) receive(openWire.createConsumer(returned)))) {
+            for (var entry : values.entrySet()) {
+                equal(entry.getValue(), got.getObject(entry.getKey()));
+                equal(entry.getValue(), got.getObjectProperty(entry.getKey()));
+            }
+        }
     }
 
     /** Sends a text request with properties of every type, and bytes as the reply to a temporary queue and topic. */

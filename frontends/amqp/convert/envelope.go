@@ -9,17 +9,16 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // sectionsType is the content type that other protocols see for a body that stays encoded.
 const sectionsType = "application/x-amqp-sections"
 
-// The message annotations of the AMQP JMS Mapping.
+// The message annotations of the AMQP JMS Mapping, other than transcode.KindAnnotation.
 const (
-	annotationType    = "x-opt-jms-msg-type"
 	annotationTo      = "x-opt-jms-dest"     // a destination.Kind
 	annotationReplyTo = "x-opt-jms-reply-to" // a destination.Kind
-	jmsBytes, jmsText = 3, 5                 // values of annotationType
 )
 
 // The fields of the properties section (part 3, section 3.2.4).
@@ -49,20 +48,19 @@ func fields(list wire.Value, into []wire.Value) error {
 	return e.Err
 }
 
-// bodyForm says how the sender encoded the stored body. The values are persisted.
-type bodyForm byte
-
+// The forms of a stored body.
 const (
-	formSections bodyForm = iota // zero or more sections, which are stored as they are
-	formData
-	formString
-	formBinary
-	formNull // a null value
+	formSections = transcode.FormSections
+	formData     = transcode.FormData
+	formString   = transcode.FormString
+	formBinary   = transcode.FormBinary
+	formNull     = transcode.FormNull
 )
 
 // private holds the fields that are stored in [message.Envelope.Private]. New fields may be appended to the encoding.
+// [transcode.Describe] also reads the first three.
 type private struct {
-	form                            bodyForm
+	form                            transcode.Form
 	priority                        uint8 // as sent, which can exceed core.MaxPriority
 	annotations, properties, footer wire.Value
 }
@@ -74,7 +72,7 @@ func (p *private) append(b []byte) []byte {
 
 func decodePrivate(b []byte) (p private, ok bool) {
 	r := change.Reader{Rest: b}
-	p.form, p.priority = bodyForm(r.Byte()), r.Byte()
+	p.form, p.priority = transcode.Form(r.Byte()), r.Byte()
 	for _, v := range [...]*wire.Value{&p.annotations, &p.properties, &p.footer} {
 		*v, _, _ = wire.Cut(r.Bytes()) // null if the section is missing or, in an imported message, invalid
 	}

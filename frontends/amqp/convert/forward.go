@@ -34,15 +34,14 @@ type Hop struct {
 	Key string
 	// Properties holds names and values that replace the message's application properties. An empty value removes one.
 	Properties [][2]string
-	// TextAsData puts a text that was not sent over AMQP into a data section. It stays annotated as a JMS text message.
-	TextAsData bool
+	Peer       Peer // the broker that gets the message
 }
 
 // Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a delay or a
-// user-id.
-func (e *Encoder) Forward(b []byte, d *core.Delivery, now int64, hop *Hop) []byte {
-	b, _ = e.append(b, &core.Delivery{Stored: d.Stored}, now, hop)
-	return b
+// user-id. It fails if the peer would not get the whole body and every property.
+func (e *Encoder) Forward(b []byte, d *core.Delivery, now int64, hop *Hop) ([]byte, error) {
+	b, _, err := e.append(b, &core.Delivery{Stored: d.Stored}, now, hop)
+	return b, err
 }
 
 func (e *Encoder) describeHop(hop *Hop) {

@@ -2,6 +2,7 @@ package convert
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // annotationSource names the queue from which a dead letter came, as in Artemis.
@@ -25,16 +27,20 @@ type Encoder struct {
 	numAdded, numApplication int
 	values                   []byte          // holds the fields that are not taken from the envelope
 	names                    map[string]bool // of the application properties
+	body                     []byte          // the stored body, or its translation
+	peer                     Peer            // LeaseMQ for a consumer
+	err                      error           // the first reason why the encoded message lacks something
 }
 
 // Append appends the encoded message of a delivery. The time now and the result expiresAt are in Unix milliseconds. The
 // latter is the time from which a client may consider the message expired, or 0.
 func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expiresAt int64) {
-	return e.append(b, d, now, nil)
+	b, expiresAt, _ = e.append(b, d, now, nil) // a consumer gets as much of the message as can be converted
+	return b, expiresAt
 }
 
 // append implements Append and, if hop is not nil, Forward.
-func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []byte, expiresAt int64) {
+func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []byte, expiresAt int64, err error) {
 	defer e.reset()
 	envelope, enveloped := d.Envelope()
 	native := enveloped && d.Origin == core.OriginAMQP
@@ -43,10 +49,15 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	}
 	if native = native && fields(e.properties, e.fields[:]) == nil; !native {
 		e.reset()
+	}
+	e.body = d.Body
+	if hop != nil {
+		e.peer = hop.Peer
+	}
+	if !native {
 		e.describeForeign(d, envelope, (envelope.Text || !enveloped) && utf8.Valid(d.Body))
-		if hop != nil && hop.TextAsData {
-			e.form = formData
-		}
+	} else if e.form == formSections && (hop == nil || e.peer != LeaseMQ) {
+		e.checkSections()
 	}
 	if hop != nil {
 		e.describeHop(hop)
@@ -71,6 +82,9 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		e.addAttribute(d, &a, native)
 		return true
 	})
+	if e.peer != LeaseMQ {
+		e.adapt(d, &envelope, native)
+	}
 
 	b = e.appendHeader(b, d, expiresAt, now)
 	if hop != nil {
@@ -83,11 +97,18 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		b, start = wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeApplicationProperties), wire.CodeMap)
 		b = wire.EndCompound(append(b, e.application...), start, 2*e.numApplication)
 	}
-	b = appendBody(b, e.form, d.Body)
+	b = appendBody(b, e.form, e.body)
 	if !e.footer.IsNull() {
 		b = append(wire.AppendDescriptor(b, wire.TypeFooter), e.footer...)
 	}
-	return b, expiresAt
+	return b, expiresAt, e.err
+}
+
+// fail notes that a part of the message cannot be converted.
+func (e *Encoder) fail(err error) {
+	if e.err == nil {
+		e.err = err
+	}
 }
 
 // reset drops the references to a message. It keeps only small buffers.
@@ -117,22 +138,68 @@ func (e *Encoder) annotateJMS(name string, n uint8) {
 
 // describeForeign sets the fields of a message that was not sent over AMQP.
 func (e *Encoder) describeForeign(d *core.Delivery, envelope message.Envelope, text bool) {
+	kind := e.translateBody(d, &envelope, text)
 	// Without this annotation, Qpid JMS chooses the type by the content type, and may deserialize the body.
-	if text {
-		e.form = formString
-		e.annotateJMS(annotationType, jmsText)
-	} else {
-		e.form = formData
-		e.annotateJMS(annotationType, jmsBytes)
-	}
+	e.annotateJMS(transcode.KindAnnotation, uint8(kind))
 	if !utf8.Valid(envelope.MessageID) || envelope.MessageID == nil {
 		envelope.MessageID = d.ID.AppendJMS(nil)
 	}
 	e.fill(fieldMessageID, wire.AppendBytes(e.values, wire.CodeString, envelope.MessageID))
 	e.fill(fieldCreated, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(envelope.Timestamp)))
+	if kind == transcode.Map || kind == transcode.Stream {
+		return // the stored content type names OpenWire's encoding
+	}
 	if len(d.ContentType) > 0 && !bytes.ContainsFunc(d.ContentType, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		e.fill(fieldContentType, wire.AppendBytes(e.values, wire.CodeSymbol, d.ContentType))
 	}
+}
+
+// translateBody sets the body of a message that was not sent over AMQP, and its form. It returns the JMS type.
+func (e *Encoder) translateBody(d *core.Delivery, envelope *message.Envelope, text bool) transcode.Kind {
+	body, typed := transcode.Describe(&d.Stored, envelope)
+	e.form = formData
+	switch {
+	case !typed && text:
+		e.form = formString
+		return transcode.Text
+	case !typed:
+		return transcode.Bytes
+	case body.Kind == transcode.Map, body.Kind == transcode.Stream:
+		section, err := e.translator().Body(body.Kind, d.Body)
+		if err != nil {
+			e.fail(fmt.Errorf("convert the body: %w", err))
+			return transcode.Bytes
+		}
+		e.form = formSections
+		e.body = section
+	case body.Kind != transcode.Object:
+		e.form = formNull
+	case body.Null:
+		e.body = []byte(transcode.NullObject)
+	}
+	return body.Kind
+}
+
+// checkSections turns an encoded body into bytes if it is malformed, or so deeply nested that it could overflow a client's
+// stack.
+func (e *Encoder) checkSections() {
+	var err error
+	for rest := e.body; len(rest) > 0 && err == nil; {
+		var section wire.Value
+		if section, rest, err = wire.Cut(rest); err == nil {
+			err = section.Check()
+		}
+	}
+	if err != nil {
+		e.fail(fmt.Errorf("the body: %w", err))
+		e.form = formData
+		e.fields[fieldContentType] = wire.Symbol(sectionsType)
+		e.annotations = withKind(e.annotations, transcode.Bytes)
+	}
+}
+
+func (e *Encoder) translator() transcode.ToAMQP {
+	return transcode.ToAMQP{ByteArrays: e.peer == ActiveMQ}
 }
 
 func (e *Encoder) setTopic(address string) {
@@ -144,14 +211,25 @@ func (e *Encoder) setTopic(address string) {
 // addAttribute adds a field or an application property. The first value of a name wins, as in selectors.
 func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool) {
 	switch role := d.JMSRole(a); {
-	case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
+	case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
 		key, rest, _ := wire.Cut(a.Value)
 		if v, _, err := wire.Cut(rest); err == nil && e.addName(string(key.Content())) {
 			e.application = append(e.application, v...)
+			e.checkProperty(string(key.Content()), v, native)
+		}
+	case d.Origin == core.OriginOpenWire && a.Kind == core.AttributeSystem && a.Type == transcode.TypeOpenWireProperty:
+		name, v, err := e.translator().Property(a.Value)
+		if err != nil {
+			e.fail(fmt.Errorf("convert the property %.100q: %w", name, err))
+		} else if !d.UnverifiedIdentity(name) && e.addName(name) {
+			e.application = append(e.application, v...)
+			e.checkProperty(name, v, native)
 		}
 	case role == message.JMSProperty:
 		if e.addName(a.Name) {
+			start := len(e.application)
 			e.application = appendValue(e.application, a)
+			e.checkProperty(a.Name, e.application[start:], native)
 		}
 	case role == message.JMSUserID:
 		e.fields[fieldUserID] = nil // the sender may have left it empty
@@ -179,7 +257,11 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 
 // addName starts an application property, unless its name is invalid or taken. The caller must append the value.
 func (e *Encoder) addName(name string) bool {
-	if e.names[name] || !utf8.ValidString(name) || strings.TrimSpace(name) == message.HeaderJMSUserID {
+	if !utf8.ValidString(name) {
+		e.fail(fmt.Errorf("the name of the property %.100q is not UTF-8", name))
+		return false
+	}
+	if e.names[name] || strings.TrimSpace(name) == message.HeaderJMSUserID {
 		return false
 	}
 	if e.names == nil {
@@ -243,7 +325,7 @@ func appendList(b []byte, d wire.Descriptor, list []wire.Value) []byte {
 	return wire.EndCompound(b, start, len(list))
 }
 
-func appendBody(b []byte, form bodyForm, body []byte) []byte {
+func appendBody(b []byte, form transcode.Form, body []byte) []byte {
 	switch {
 	case form == formSections:
 		return append(b, body...)

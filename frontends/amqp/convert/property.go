@@ -2,7 +2,6 @@ package convert
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"unicode/utf8"
@@ -11,11 +10,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/transcode"
 )
-
-// typeEncoded marks a system attribute that holds a property's encoded name and value. It is used for null, char, decimal
-// and compound values, which other protocols cannot represent.
-const typeEncoded = "Binary.amqp"
 
 // extraType pairs an AMQP type that Java lacks with its attribute type, which is persisted.
 type extraType struct {
@@ -69,7 +65,8 @@ func javaValue(v wire.Value) any {
 }
 
 // addProperties adds the application properties to a message.
-func addProperties(out *core.Message, properties wire.Value, now int64) error {
+func (s *Sections) addProperties(out *core.Message, now int64) error {
+	properties := s.applicationProperties
 	lookup := func(name string) any { return javaValue(properties.Lookup(name)) }
 	var applied []string
 	e := properties.Elements(wire.CodeMap)
@@ -81,7 +78,15 @@ func addProperties(out *core.Message, properties wire.Value, now int64) error {
 		if t := key.Type(); t != wire.CodeString && t != wire.CodeSymbol {
 			return fmt.Errorf("%w: the name of an application property is not a string", wire.ErrMalformed)
 		}
+		if err := v.Check(); err != nil {
+			return fmt.Errorf("application property %.100q: %w", key.Content(), err)
+		}
 		name, value := string(key.Content()), javaValue(v)
+		if s.peer == ActiveMQ && v.Type() == wire.CodeString {
+			if text, ok := transcode.UTF8(v.Content()); ok {
+				value = string(text)
+			}
+		}
 		if slices.Contains(applied, name) { // applying a property can search all the others
 			continue
 		} else if store, err := destination.ApplyProperty(out, name, value, lookup, now); err != nil {
@@ -96,8 +101,9 @@ func addProperties(out *core.Message, properties wire.Value, now int64) error {
 				a.Type = t.name
 			}
 		}
+		// Other protocols get a null, char, decimal or compound value at most through package transcode.
 		if !ok || name == "" || name == message.HeaderUserID { // other protocols must not take the last for the sender's name
-			a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: typeEncoded, Value: append(key, v...)}
+			a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: transcode.TypeAMQPProperty, Value: append(key, v...)}
 		}
 		out.Attributes = append(out.Attributes, a)
 	}
@@ -113,25 +119,11 @@ func appendValue(b []byte, a *core.Attribute) []byte {
 			}
 		}
 	}
-	switch v := destination.PropertyValue(a).(type) {
-	case []byte:
-		return wire.AppendBytes(b, wire.CodeBinary, v)
-	case bool:
-		return wire.AppendBool(b, v)
-	case int8:
-		return wire.AppendNumber(b, wire.CodeByte, uint64(v))
-	case int16:
-		return wire.AppendNumber(b, wire.CodeShort, uint64(v))
-	case int32:
-		return wire.AppendNumber(b, wire.CodeInt, uint64(v))
-	case int64:
-		return wire.AppendNumber(b, wire.CodeLong, uint64(v))
-	case float32:
-		return wire.AppendNumber(b, wire.CodeFloat, uint64(math.Float32bits(v)))
-	case float64:
-		return wire.AppendNumber(b, wire.CodeDouble, math.Float64bits(v))
+	value := destination.PropertyValue(a)
+	if text, ok := value.(string); ok {
+		return appendText(b, text)
 	}
-	return appendText(b, string(a.Value))
+	return transcode.AppendAMQP(b, value)
 }
 
 // appendExtra appends a value of one of the extraTypes.

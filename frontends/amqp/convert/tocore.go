@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 	"strconv"
 	"unicode/utf8"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // Sections holds the sections of an encoded message, as views into it.
@@ -20,6 +22,7 @@ type Sections struct {
 	fields                                     [numFields]wire.Value
 	applicationProperties, deliveryAnnotations wire.Value
 	body                                       []byte
+	peer                                       Peer // see AdaptFrom
 }
 
 // Parse splits a message into its sections, and allocates nothing. Errors wrap wire.ErrMalformed or core.ErrTooLarge.
@@ -73,14 +76,17 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	} else if s.form != formSections {
 		s.body = bodyValue.Content()
 	}
-	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer))
+	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer), s.footer.Check())
+	for i := 0; i < len(s.fields) && err == nil; i++ {
+		err = s.fields[i].Check()
+	}
 	if _, ok := s.fields[fieldUserID].Bytes(); !ok && !s.fields[fieldUserID].IsNull() { // a client might unwrap a described value
 		return fmt.Errorf("%w: user-id is not binary", wire.ErrMalformed)
 	}
 	return err
 }
 
-func formOf(section wire.Descriptor, v wire.Value) bodyForm {
+func formOf(section wire.Descriptor, v wire.Value) transcode.Form {
 	switch t := v.Type(); {
 	case section == wire.TypeData && t == wire.CodeBinary:
 		return formData
@@ -98,7 +104,9 @@ func formOf(section wire.Descriptor, v wire.Value) bodyForm {
 func checkMap(v wire.Value) error {
 	e := v.Elements(wire.CodeMap)
 	for e.Left > 0 {
-		e.Next()
+		if err := e.Next().Check(); err != nil {
+			return err
+		}
 	}
 	return e.Err
 }
@@ -170,9 +178,12 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	if s.form == formSections && len(s.body) > 0 {
 		out.ContentType = sectionsType
 	}
-	if ttl, _ := s.header[2].Int(); ttl > 0 {
+	ttl, _ := s.header[2].Int()
+	at, _ := s.fields[fieldExpiry].Int()
+	overflowed := s.peer == ActiveMQ && at > o.Now+math.MaxUint32 // it sends only the low bits of a long time to live
+	if ttl > 0 && !overflowed {
 		out.TTL = destination.Milliseconds(ttl)
-	} else if at, _ := s.fields[fieldExpiry].Int(); at > 0 {
+	} else if at > 0 {
 		out.ExpiresAt = at
 	}
 	created, _ := s.fields[fieldCreated].Int()
@@ -183,7 +194,7 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	}
 	count := s.applicationProperties.Elements(wire.CodeMap).Left / 2
 	out.Attributes = s.appendHeaders(append(make([]core.Attribute, 0, 2+count), e.Attribute(out.ID)), o.UserID)
-	if err := cmp.Or(s.schedule(&out, o.Now), addProperties(&out, s.applicationProperties, o.Now)); err != nil {
+	if err := cmp.Or(s.schedule(&out, o.Now), s.addProperties(&out, o.Now)); err != nil {
 		return core.Message{}, err
 	}
 	if len(out.Attributes) > core.MaxAttributes {
@@ -197,8 +208,8 @@ func (s *Sections) isText() bool {
 	if s.form == formString {
 		return true
 	}
-	if kind, ok := s.annotations.Lookup(annotationType).Int(); ok {
-		return kind == jmsText && s.form != formSections
+	if kind, ok := s.annotations.Lookup(transcode.KindAnnotation).Int(); ok {
+		return kind == int64(transcode.Text) && s.form != formSections
 	}
 	contentType, _ := s.fields[fieldContentType].Bytes()
 	return s.form == formData && (bytes.HasPrefix(contentType, []byte("text/")) || bytes.HasPrefix(contentType, []byte("application/json")))

@@ -207,7 +207,13 @@ type Elements struct {
 }
 
 // Elements returns a reader for a value that must be of the type CodeList or CodeMap. Null counts as empty.
-func (v Value) Elements(want Code) Elements {
+// It fails if there are more than MaxElements.
+func (v Value) Elements(want Code) Elements { return v.elements(want, MaxElements) }
+
+// AllElements is like Elements, but has no limit. The caller must not keep something for each element.
+func (v Value) AllElements(want Code) Elements { return v.elements(want, math.MaxUint32) }
+
+func (v Value) elements(want Code, limit uint64) Elements {
 	if v.IsNull() || want == CodeList && Code(v[0]) == codeList0 {
 		return Elements{}
 	}
@@ -220,8 +226,8 @@ func (v Value) Elements(want Code) Elements {
 		return Elements{Err: malformed("a list, map or array has no count")}
 	}
 	switch count, rest := unsigned(content[:n]), content[n:]; {
-	case count > MaxElements:
-		return Elements{Err: malformed("a list, map or array has %d elements; the limit is %d", count, MaxElements)}
+	case count > limit:
+		return Elements{Err: malformed("a list, map or array has %d elements; the limit is %d", count, limit)}
 	case count > uint64(len(rest)), want == CodeMap && count%2 == 1:
 		return Elements{Err: malformed("a list, map or array of %d bytes cannot have %d elements", len(rest), count)}
 	default:

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // lengthBytes is the size of the length that precedes text, and the content of a compressed bytes message.
@@ -23,7 +24,7 @@ func opaqueContentType(kind wire.Type) string {
 	case wire.TypeStreamMessage:
 		return "application/x-openwire-stream"
 	case wire.TypeObjectMessage:
-		return "application/x-java-serialized-object"
+		return transcode.ObjectContentType
 	}
 	return ""
 }

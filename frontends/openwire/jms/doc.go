@@ -9,5 +9,6 @@
 //   - Everything else goes into a [message.Envelope], which other protocols can neither see nor set.
 //
 // A message from another protocol is a text message if its body is valid UTF-8 and was not sent as bytes over AMQP, and a
-// bytes message otherwise. The package never deserializes a Java object.
+// bytes message otherwise. Package transcode translates the other types of AMQP messages. Neither package ever
+// deserializes a Java object.
 package jms

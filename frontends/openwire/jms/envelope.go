@@ -10,6 +10,7 @@ import (
 )
 
 // private holds the fields that are stored in [message.Envelope.Private]. New fields may be appended to the encoding.
+// Package transcode also reads the first two.
 type private struct {
 	kind       wire.Type
 	nullBody   bool

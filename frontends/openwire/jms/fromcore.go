@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // maxForeignBytes is the longest header value or property name that is taken from another protocol. Encoding can triple
@@ -63,6 +64,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 		}
 	}
 	switch {
+	case !native && translateBody(d, &e, m):
 	case p.nullBody && len(d.Body) == 0:
 	case m.Kind == wire.TypeTextMessage:
 		m.Content = wire.AppendText(make([]byte, 0, lengthBytes+len(d.Body)), d.Body)
@@ -75,6 +77,27 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	if isAdvisory(d) {
 		setAdvisory(d, m)
 	}
+}
+
+// translateBody sets the type and the content of an AMQP message that is neither plain text nor plain bytes, and reports
+// whether it did. A map or stream that holds a value without a JMS type stays bytes.
+func translateBody(d *core.Delivery, e *message.Envelope, m *wire.Message) bool {
+	body, typed := transcode.Describe(&d.Stored, e)
+	switch {
+	case !typed:
+		return false
+	case body.Null:
+	case body.Kind == transcode.Object:
+		m.Content = d.Body
+	default:
+		content, err := transcode.OpenWireBody(d.Body)
+		if err != nil {
+			return false
+		}
+		m.Content = content
+	}
+	m.Kind = body.Kind.OpenWire()
+	return true
 }
 
 // distinguishCopy gives a dead letter its own producer ID, which is the same in every delivery.
@@ -102,14 +125,18 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 			properties = append(properties, wire.Property{Name: name, Value: value})
 		}
 	}
-	if len(d.ContentType) > 0 && string(d.ContentType) != opaqueContentType(m.Kind) {
+	if len(d.ContentType) > 0 && opaqueContentType(m.Kind) == "" { // the content type of such a body only names its encoding
 		add(message.HeaderContentType, string(d.ContentType))
 	}
 	d.Attributes(func(a core.Attribute) bool {
 		switch role := d.JMSRole(&a); {
-		case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
+		case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeOpenWireProperty:
 			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 && !d.UnverifiedIdentity(one[0].Name) {
 				add(one[0].Name, one[0].Value)
+			}
+		case d.Origin == core.OriginAMQP && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
+			if p, err := transcode.OpenWireProperty(a.Value); err == nil && p.Name != "" && !d.UnverifiedIdentity(p.Name) {
+				add(p.Name, p.Value)
 			}
 		case role == message.JMSProperty:
 			if native || len(a.Name) <= maxForeignBytes {

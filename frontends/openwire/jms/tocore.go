@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 // Options controls ToCore.
@@ -111,10 +112,6 @@ func appendHeaders(attributes []core.Attribute, m *wire.Message, user string) []
 	return attributes
 }
 
-// typeEncoded marks a system attribute that holds one property as an encoded wire.Map. It is used for null, char, map and
-// list values, which other protocols cannot represent.
-const typeEncoded = "Binary.openwire"
-
 // addProperty adds p, which is one of all, to the message.
 func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) error {
 	if text, _ := p.Value.(string); p.Name == message.HeaderContentType && text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
@@ -127,8 +124,8 @@ func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) er
 	}
 	a, ok := destination.PropertyAttribute(p.Name, p.Value)
 	if !ok {
-		// The kind is not AttributeUser, so other protocols do not deliver the attribute.
-		a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: typeEncoded}
+		// Other protocols get a null, char, map or list value at most through package transcode.
+		a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: transcode.TypeOpenWireProperty}
 		if a.Value, err = wire.AppendMap(nil, wire.Map{p}); err != nil {
 			return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
 		}

@@ -76,13 +76,20 @@ func AppendMap(dst []byte, m Map) ([]byte, error) {
 	return c.buf, nil
 }
 
-// readCount consumes the size of a map or list. It returns 0 for null and after an error.
-func (c *codec) readCount(depth int) int {
+// readSize consumes the size of a map or list. It returns 0 for null and after an error.
+func (c *codec) readSize() int {
 	n := max(int(c.readInt32()), 0)
-	switch {
-	case n > len(c.buf):
+	if n > len(c.buf) {
 		c.fail(ErrMalformed, "a map or list has %d values, but %d bytes remain", n, len(c.buf))
-	case n > MaxMapValues-c.values:
+		return 0
+	}
+	return n
+}
+
+// readCount is like readSize, but also applies the limits of DecodeMap.
+func (c *codec) readCount(depth int) int {
+	n := c.readSize()
+	if n > MaxMapValues-c.values {
 		c.fail(ErrTooLarge, "a map has more than %d values", MaxMapValues)
 	}
 	if !c.checkDepth(depth) {
@@ -103,6 +110,22 @@ func (c *codec) readMap(depth int) Map {
 
 func (c *codec) readValue(depth int) any {
 	switch tag := c.readByte(); tag {
+	case tagMap:
+		return c.readMap(depth + 1)
+	case tagList:
+		list := make([]any, c.readCount(depth+1))
+		for i := 0; i < len(list) && c.err == nil; i++ {
+			list[i] = c.readValue(depth + 1)
+		}
+		return list
+	default:
+		return c.readScalar(tag)
+	}
+}
+
+// readScalar consumes a value other than a map or list, whose tag has been read.
+func (c *codec) readScalar(tag byte) any {
+	switch tag {
 	case tagNull:
 	case tagBool:
 		return c.readByte() != 0
@@ -126,14 +149,6 @@ func (c *codec) readValue(depth int) any {
 		return c.readString(int(c.readInt32()))
 	case tagBytes:
 		return c.take(int(c.readInt32()))
-	case tagMap:
-		return c.readMap(depth + 1)
-	case tagList:
-		list := make([]any, c.readCount(depth+1))
-		for i := 0; i < len(list) && c.err == nil; i++ {
-			list[i] = c.readValue(depth + 1)
-		}
-		return list
 	default:
 		c.fail(ErrMalformed, "a map value has the unknown type %d", tag)
 	}

@@ -84,6 +84,9 @@ func appendModifiedUTF8[T string | []byte](dst []byte, s T) []byte {
 	}
 }
 
+// FromModifiedUTF8 converts Java's modified UTF-8 to UTF-8, and reports whether b is valid. The result may be b itself.
+func FromModifiedUTF8(b []byte) ([]byte, bool) { return fromModifiedUTF8(nil, b) }
+
 // fromModifiedUTF8 converts b to UTF-8, and reports whether b is valid. It returns b itself if b is ASCII.
 // Otherwise it appends to text, which may be nil. The result is never longer than b, so text may share memory with b.
 //

@@ -34,7 +34,7 @@ type conn struct {
 	reader *wire.Reader
 
 	// From the remote's open frame.
-	product    string
+	peer       convert.Peer
 	frameLimit int
 	channelMax int
 
@@ -98,7 +98,7 @@ func (c *conn) handshake() (*wire.Open, error) {
 		return nil, cmp.Or(err, errors.New("the remote refused the connection"))
 	}
 	product, _ := theirs.Properties.Lookup("product").Bytes()
-	c.product, c.channelMax = string(product), int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
+	c.peer, c.channelMax = convert.PeerOf(string(product)), int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
 	c.frameLimit = int(min(max(theirs.MaxFrameSize.Or(math.MaxUint32), wire.MinFrameLimit), wire.MaxFrameBytes))
 	return theirs, nil
 }

@@ -44,7 +44,7 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 	if o.Background {
 		lowest := wire.AppendNumber(nil, wire.CodeInt, math.MaxUint32) // -1
 		a.Properties = wire.Map(wire.Symbol("priority"), lowest, wire.Symbol("rabbitmq:priority"), lowest)
-		if c.product == "ActiveMQ" && !strings.Contains(o.Address, "?") {
+		if c.peer == convert.ActiveMQ && !strings.Contains(o.Address, "?") {
 			a.Source.Address += "?consumer.priority=-1"
 		}
 	}
@@ -124,6 +124,7 @@ func (r *receiver) deliver(message []byte) {
 	var s convert.Sections
 	if in.Err = s.Parse(message); in.Err == nil && !r.tooLarge {
 		s.RemoveUserID() // only the remote has verified it
+		s.AdaptFrom(c.peer)
 		in.ID = string(s.MessageID())
 		in.Message, in.Err = s.ToCore(convert.Options{MaxBodyBytes: c.o.MaxBodyBytes, Now: c.o.Now()})
 	}

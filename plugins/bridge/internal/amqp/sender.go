@@ -15,6 +15,9 @@ import (
 // maxWriteBytes is the size from which the frames that have been encoded are written.
 const maxWriteBytes = 256 << 10
 
+// duplicateID is the property by which Artemis recognizes a repeated message.
+const duplicateID = "_AMQ_DUPL_ID"
+
 // sender implements [driver.Sender].
 type sender struct {
 	link
@@ -49,9 +52,9 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 		err := c.write(func(b []byte) []byte {
 			for len(batch) > 0 && len(b) < maxWriteBytes && s.window > 0 && (s.credit > 0 || t.More) {
 				if m := batch[0]; !t.More {
-					message = s.encode(message[:0], m)
-					if limit := s.maxMessageBytes; limit > 0 && uint64(len(message)) > limit {
-						m.Done(driver.Poison("the message has %d bytes, but the remote accepts only %d", len(message), limit))
+					var err error
+					if message, err = s.encode(message[:0], m); err != nil {
+						m.Done(err)
 						batch = batch[1:]
 						continue
 					}
@@ -74,18 +77,24 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 	return nil
 }
 
-func (s *sender) encode(b []byte, m *driver.Outgoing) []byte {
-	hop, duplicateID := convert.Hop{Topic: m.To}, m.Key
-	switch product := s.conn.product; {
-	case product == "LeaseMQ": // its standard queues refuse _AMQ_DUPL_ID, because they would not honor it
-		hop.Key, duplicateID = m.Key, ""
-	case product == "RabbitMQ": // its other protocols deliver any other kind of body in its AMQP encoding
-		hop.TextAsData = true
-	case strings.HasSuffix(product, "artemis"): // it would take the prefix for a part of the name
-		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://")
+func (s *sender) encode(b []byte, m *driver.Outgoing) ([]byte, error) {
+	hop := convert.Hop{Topic: m.To, Peer: s.conn.peer, Properties: [][2]string{{driver.PathAttribute, m.Path}}}
+	switch hop.Peer {
+	case convert.LeaseMQ: // its standard queues refuse _AMQ_DUPL_ID, because they would not honor it
+		hop.Key = m.Key
+		hop.Properties = append(hop.Properties, [2]string{duplicateID, ""})
+	case convert.Artemis:
+		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://") // it would take the prefix for a part of the name
+		hop.Properties = append(hop.Properties, [2]string{duplicateID, m.Key})
 	}
-	hop.Properties = [][2]string{{driver.PathAttribute, m.Path}, {"_AMQ_DUPL_ID", duplicateID}}
-	return s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
+	b, err := s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
+	if err != nil {
+		return b, driver.Poison("%v", err)
+	}
+	if limit := s.maxMessageBytes; limit > 0 && uint64(len(b)) > limit {
+		return b, driver.Poison("the message has %d bytes, but the remote accepts only %d", len(b), limit)
+	}
+	return b, nil
 }
 
 // disposition reports the results of the deliveries in a disposition frame.
@@ -121,6 +130,8 @@ func (s *sender) result(state *wire.State) error {
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
 		return errors.New("the remote returned the message without accepting it; check that its queue exists")
+	case s.conn.peer == convert.ActiveMQ && strings.HasPrefix(e.Description, "Missing to field"):
+		return driver.Poison("ActiveMQ cannot convert the message's properties, and so finds no topic in it")
 	case e.Condition == "":
 		return errors.New("the remote rejected the message without a reason; its queue may be full")
 	case e.Condition == wire.UnauthorizedAccess && !s.relay:

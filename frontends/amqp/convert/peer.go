@@ -1,0 +1,121 @@
+package convert
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/transcode"
+)
+
+// Peer is the kind of broker at the other end of a bridge. Each converts AMQP messages for its other protocols in its own
+// way.
+type Peer uint8
+
+// The kinds of brokers.
+const (
+	LeaseMQ Peer = iota
+	ActiveMQ
+	Artemis
+	RabbitMQ
+	OtherPeer
+)
+
+// PeerOf returns the kind of broker for the connection property "product".
+func PeerOf(product string) Peer {
+	switch {
+	case product == "LeaseMQ":
+		return LeaseMQ
+	case product == "ActiveMQ":
+		return ActiveMQ
+	case strings.HasSuffix(product, "artemis"):
+		return Artemis
+	case product == "RabbitMQ":
+		return RabbitMQ
+	}
+	return OtherPeer
+}
+
+// servesJMS reports whether the peer converts AMQP messages to JMS messages.
+func (p Peer) servesJMS() bool { return p == ActiveMQ || p == Artemis }
+
+// adapt changes the encoding of a message so that the peer keeps its JMS type. Other brokers ignore the annotation that
+// names the type, and decide by the section and the content type.
+func (e *Encoder) adapt(d *core.Delivery, envelope *message.Envelope, native bool) {
+	body, typed := transcode.Describe(&d.Stored, envelope)
+	if !typed || body.Kind == transcode.Message || body.Kind == transcode.Text || body.Kind == transcode.Bytes {
+		// An OpenWire sender has set the content type as a property, which its consumers expect to find.
+		property := d.Origin == core.OriginOpenWire && e.peer.servesJMS()
+		omitted := !native && e.fields[fieldContentType].IsNull()
+		if len(d.ContentType) > 0 && (property || omitted || suggestsObject(d.ContentType)) {
+			e.moveContentType(d.ContentType)
+		}
+	}
+	switch {
+	case e.peer == RabbitMQ && !native && e.form == formString:
+		e.form = formData // its other protocols deliver any other kind of body in its AMQP encoding
+	case e.peer == RabbitMQ && e.form == formSections && len(e.body) == 0:
+		e.form = formNull // it refuses a message without a body
+	case e.peer.servesJMS() && !native && typed && body.Kind == transcode.Message:
+		// A null value would become a text message, and no body without a content type a bytes message.
+		e.form = formSections
+		e.fields[fieldContentType] = wire.Symbol("")
+	}
+}
+
+// suggestsObject reports whether any broker or client might deserialize a body that has the content type.
+func suggestsObject(contentType []byte) bool {
+	return bytes.Contains(bytes.ToLower(contentType), []byte(transcode.ObjectContentType))
+}
+
+// moveContentType sends the content type as an application property, where it cannot change the type of the message.
+func (e *Encoder) moveContentType(contentType []byte) {
+	e.fields[fieldContentType] = nil
+	if !utf8.Valid(contentType) || !e.addName(message.HeaderContentType) {
+		e.fail(fmt.Errorf("the content type %.100q cannot be sent as the property %s", contentType, message.HeaderContentType))
+		return
+	}
+	e.application = wire.AppendBytes(e.application, wire.CodeString, contentType)
+}
+
+// checkProperty fails if the peer would damage an application property, or take it for an instruction.
+func (e *Encoder) checkProperty(name string, v wire.Value, native bool) {
+	switch {
+	case e.peer.servesJMS() && strings.HasPrefix(name, "JMS_AMQP_"): // these can turn bytes into an object message
+		e.fail(fmt.Errorf("the remote reserves the property %.100q", name))
+	case e.peer == ActiveMQ && !native && v.Type() == wire.CodeBinary:
+		e.fail(fmt.Errorf("ActiveMQ would replace the binary property %.100q with a text", name))
+	}
+}
+
+// AdaptFrom prepares a message from another broker for [Sections.ToCore]. It makes the JMS type explicit where the section
+// and the content type would mislead a consumer.
+func (s *Sections) AdaptFrom(peer Peer) {
+	s.peer = peer
+	contentType, _ := s.fields[fieldContentType].Bytes()
+	body, typed := transcode.DescribeAMQP(s.form, s.annotations, contentType, s.body)
+	switch {
+	case !typed || !s.annotations.Lookup(transcode.KindAnnotation).IsNull():
+	case peer == ActiveMQ && !s.annotations.Lookup(annotationTo).IsNull():
+		// ActiveMQ has converted a JMS message. Qpid JMS would take a map or stream for an object.
+		s.annotations = withKind(s.annotations, body.Kind)
+	case body.Kind == transcode.Object && peer != LeaseMQ && !peer.servesJMS():
+		s.annotations = withKind(s.annotations, transcode.Bytes) // a STOMP or MQTT client may have chosen the content type
+	}
+}
+
+// withKind returns a copy of message annotations in which transcode.KindAnnotation has the given value.
+func withKind(annotations wire.Value, kind transcode.Kind) wire.Value {
+	elements := []wire.Value{wire.Symbol(transcode.KindAnnotation), {byte(wire.CodeByte), byte(kind)}}
+	for e := annotations.Elements(wire.CodeMap); e.Left > 0; {
+		key, v := e.Next(), e.Next()
+		if e.Err == nil && string(key.Content()) != transcode.KindAnnotation {
+			elements = append(elements, key, v)
+		}
+	}
+	return wire.Map(elements...)
+}
