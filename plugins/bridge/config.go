@@ -31,28 +31,36 @@ type Config struct {
 
 // Remote is another broker.
 type Remote struct {
-	Name         string         `yaml:"name" required:"true" doc:"Name of the remote: 1-64 letters, digits, - or _."`
-	URLs         []string       `yaml:"urls" required:"true" doc:"URLs to try in turn: amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION[?endpoint=URL]."`
-	User         string         `yaml:"user" doc:"User name, or the access key ID for SQS. Without it, SQS uses the default AWS credential chain."`
-	Password     configs.Secret `yaml:"password" doc:"Password, or the secret access key for SQS."`
-	PasswordFile string         `yaml:"password_file" doc:"File containing the password."`
-	CAFile       string         `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
-	CertFile     string         `yaml:"cert_file" doc:"PEM file with a client certificate. Requires key_file."`
-	KeyFile      string         `yaml:"key_file" doc:"PEM file with the client certificate's key."`
-	Links        []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
+	Name           string         `yaml:"name" required:"true" doc:"Name of the remote: 1-64 letters, digits, - or _."`
+	URLs           []string       `yaml:"urls" required:"true" doc:"URLs to try in turn: amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION[?endpoint=URL]."`
+	User           string         `yaml:"user" doc:"User name, or the access key ID for SQS. Without it, SQS uses the default AWS credential chain."`
+	Password       configs.Secret `yaml:"password" doc:"Password, or the secret access key for SQS."`
+	PasswordFile   string         `yaml:"password_file" doc:"File containing the password."`
+	CAFile         string         `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
+	CertFile       string         `yaml:"cert_file" doc:"PEM file with a client certificate. Requires key_file."`
+	KeyFile        string         `yaml:"key_file" doc:"PEM file with the client certificate's key."`
+	ClientID       string         `yaml:"client_id" doc:"MQTT client ID. The default is SITE.REMOTE."`
+	CleanSession   bool           `yaml:"clean_session" doc:"Make an MQTT remote keep no messages for the bridge while it is disconnected."`
+	MQTTVersion    string         `yaml:"mqtt_version" doc:"MQTT version, 5 or 3.1.1. The default is 5, or 3.1.1 if the remote refuses 5."`
+	StateTopic     string         `yaml:"state_topic" doc:"Topic whose retained message is 1 while the bridge is connected to an MQTT remote and otherwise 0, on both brokers."`
+	StateLocalOnly bool           `yaml:"state_local_only" doc:"Publish state_topic only on this broker."`
+	Links          []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
 }
 
 // Link moves a queue, a queue pattern or a topic filter in one direction.
 type Link struct {
-	Name      string `yaml:"name" required:"true" doc:"Name of the link: 1-64 letters, digits, - or _."`
-	Direction string `yaml:"direction" required:"true" oneof:"in|out" doc:"in moves messages from the remote to this broker, and out the other way."`
-	Queue     string `yaml:"queue" doc:"Local queue, or a pattern such as jobs.> that selects existing queues. Set either queue or topic."`
-	Topic     string `yaml:"topic" doc:"Local topic filter, with the wildcards + and #."`
-	Address   string `yaml:"address" doc:"The remote's name of the queue or topic, in which {name} stands for the local name. The default is the local name."`
-	Selector  string `yaml:"selector" doc:"JMS selector for the messages to move. Only for queues over AMQP."`
-	OnDemand  bool   `yaml:"on_demand" doc:"Pull messages only while a local consumer is waiting for some. Only for incoming links of standard queues on one shard."`
-	Relay     bool   `yaml:"relay" doc:"Also forward messages that arrived over another link. Only for outgoing topic links, and only if the sites form a tree."`
-	Window    int    `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
+	Name         string `yaml:"name" required:"true" doc:"Name of the link: 1-64 letters, digits, - or _."`
+	Direction    string `yaml:"direction" required:"true" oneof:"in|out" doc:"in moves messages from the remote to this broker, and out the other way."`
+	Queue        string `yaml:"queue" doc:"Local queue, or a pattern such as jobs.> that selects existing queues. Set either queue or topic."`
+	Topic        string `yaml:"topic" doc:"Local topic filter, with the wildcards + and #."`
+	Address      string `yaml:"address" doc:"The remote's name of the queue or topic, in which {name} stands for the local name. The default is the local name."`
+	LocalPrefix  string `yaml:"local_prefix" doc:"Text in front of topic on this broker, such as site/eu/. Only for MQTT."`
+	RemotePrefix string `yaml:"remote_prefix" doc:"Text in front of topic at the remote. Only for MQTT."`
+	QoS          *int   `yaml:"qos" doc:"Highest QoS with which messages cross an MQTT link: 0 or 1. The default is 1."`
+	Selector     string `yaml:"selector" doc:"JMS selector for the messages to move. Only for queues over AMQP."`
+	OnDemand     bool   `yaml:"on_demand" doc:"Pull messages only while a local consumer is waiting for some. Only for incoming links of standard queues on one shard."`
+	Relay        bool   `yaml:"relay" doc:"Also forward messages that arrived over another link. Only for outgoing topic links, and only if the sites form a tree."`
+	Window       int    `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
 }
 
 // The protocols of a remote.
@@ -84,6 +92,9 @@ func (l *Link) isPattern() bool { return strings.ContainsAny(l.Queue, "*>") }
 
 // address returns the remote's name of a local queue, topic or topic filter.
 func (l *Link) address(protocol, name string) string {
+	if protocol == protocolMQTT {
+		return l.remoteFilter() // topics are translated by toRemote and toLocal
+	}
 	template := cmp.Or(l.Address, placeholder)
 	if protocol == protocolAMQP && l.Topic != "" {
 		template, name = cmp.Or(l.Address, "topic://"+placeholder), string(match.AppendDotted(nil, name))
@@ -123,6 +134,7 @@ func (c *Config) Validate() error {
 		r, key := &c.Remotes[i], fmt.Sprintf("bridge.remotes[%d]", i)
 		k.name(key+".name", r.Name, slices.ContainsFunc(c.Remotes[:i], func(other Remote) bool { return other.Name == r.Name }))
 		k.remote(key, r)
+		k.mqttRemote(key, r)
 		for j := 0; j < len(r.Links) && len(r.URLs) > 0; j++ {
 			key := fmt.Sprintf("%s.links[%d]", key, j)
 			k.link(key, &r.Links[j], r.protocol())
@@ -175,13 +187,12 @@ func (k *checker) link(key string, l *Link, protocol string) {
 	default:
 		err := cmp.Or(match.CheckFilter(l.Topic), match.CheckFilterSyntax(l.Topic))
 		k.refuse(err != nil, key+".topic", "%v", err)
-		k.refuse(strings.HasPrefix(l.Topic, "$"), key+".topic", "system topics cannot cross a bridge")
+		k.refuse(systemTopic(l.LocalPrefix+l.Topic) || protocol != protocolMQTT && strings.HasPrefix(l.Topic, "$"), key+".topic",
+			"system topics cannot cross a bridge; an incoming MQTT link can copy them below a local_prefix")
 		k.refuse(protocol == protocolSQS, key+".topic", "an SQS remote has only queues; bind a queue to the topic, and move that queue")
 		k.refuse(protocol == protocolAMQP && l.incoming(), key+".direction", "topics cross AMQP only outward; give the remote an outgoing link, or use MQTT")
-		prefix, ok := strings.CutSuffix(cmp.Or(l.Address, placeholder), placeholder)
-		k.refuse(protocol == protocolMQTT && (!ok || strings.ContainsAny(prefix, "+#") || prefix != "" && !strings.HasSuffix(prefix, "/")),
-			key+".address", "an MQTT address must be a prefix followed by %s, such as site/eu/%[1]s", placeholder)
 	}
+	k.mqttLink(key, l, protocol)
 	k.refuse(placeholders > 1, key+".address", "%s may appear only once", placeholder)
 	if l.Selector != "" {
 		_, err := selector.ParseStrict(l.Selector)
@@ -201,7 +212,7 @@ func (k *checker) pair(key string, l, other *Link, protocol string) {
 	k.refuse(l.Queue != "" && other.Queue != "" && l.Direction != other.Direction && !l.OnDemand && !other.OnDemand &&
 		(l.Queue == other.Queue || errA == nil && errB == nil && a.Overlaps(b)),
 		key, "messages would circle, because link %q moves the same queue the other way; give each site an incoming link with on_demand instead", other.Name)
-	k.refuse(l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming() && match.Overlap(l.address(protocol, l.Topic), other.address(protocol, other.Topic)),
+	k.refuse(l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming() && match.Overlap(l.resolved(protocol).remoteFilter(), other.resolved(protocol).remoteFilter()),
 		key+".topic", "messages would arrive twice, because the filter overlaps that of link %q", other.Name)
 }
 

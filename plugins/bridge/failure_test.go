@@ -215,10 +215,6 @@ func TestRevokedPermissionDeadLettersNothing(t *testing.T) {
 		p.recovers(1)
 		p.far.allow("user ann\nqueue all other")
 		p.source.send(p.from, texts("2", "3")...)
-		if r.topic { // the permission is for each message's topic, and one forbidden topic must not block the others
-			p.source.holds("dead", 2)
-			return
-		}
 		p.reports(bridge.StateBlocked, "")
 		p.far.allow(all)
 		p.recovers(3)

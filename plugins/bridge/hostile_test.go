@@ -19,6 +19,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge"
@@ -140,7 +141,6 @@ type hostileInput struct {
 func (h hostileInput) String() string { return h.protocol + " " + h.name }
 
 func TestHostileInputEndsTheConnection(t *testing.T) {
-	manyProperties := &packets.Properties{User: make([]packets.User, core.MaxAttributeBytes/2)}
 	each(t, []hostileInput{
 		{"amqp", "other protocol", false, "HTTP/1.1 400 Bad Request\r\n", "check the URL's scheme and port"},
 		{"amqp", "huge frame", true, "\x7f\xff\xff\xff\x02\x00\x00\x00", "connection lost"},
@@ -151,9 +151,8 @@ func TestHostileInputEndsTheConnection(t *testing.T) {
 		{"mqtt", "other protocol", false, "\x00TTP/1.1 400 Bad Request\r\n", "unknown packet type"},
 		{"mqtt", "huge CONNACK", false, "\x20\xff\xff\xff\x7f", "size limit"},
 		{"mqtt", "authentication method", false, "\x20\x07\x00\x00\x04\x15\x00\x01x", "enhanced authentication"},
-		{"mqtt", "huge PUBLISH", true, "\x30\xff\xff\xff\x7f", "size limit"},
+		{"mqtt", "topic beyond the packet", true, "\x30\x02\xff\xff", "malformed"},
 		{"mqtt", "endless length", true, "\x30\xff\xff\xff\xff\xff", "size limit"},
-		{"mqtt", "many properties", true, string(publish(packets.Publish{Properties: manyProperties})), "size limit"},
 		{"mqtt", "no packet ID", true, string(publish(packets.Publish{QoS: 1})), "packet ID"},
 		{"mqtt", "topic alias", true, string(publish(packets.Publish{Properties: &packets.Properties{TopicAlias: new(uint16(1))}})), "alias"},
 		{"mqtt", "QoS 2", true, string(publish(packets.Publish{QoS: 2, PacketID: 1})), "QoS"},
@@ -184,6 +183,22 @@ func TestMQTTConnectionClosesDuringAPacket(t *testing.T) {
 		s.await("an error", func() bool { links := s.links(); return len(links) > 0 && links[0].LastError != "" })
 		s.stop()
 	}
+}
+
+func TestMQTTMessageThatCannotBeReadIsDroppedAndReported(t *testing.T) {
+	manyProperties := &packets.Properties{User: make([]packets.User, core.MaxAttributeBytes/2)}
+	each(t, []hostileInput{
+		{"mqtt", "large body", true, string(publish(packets.Publish{QoS: 1, PacketID: 1, Payload: make([]byte, 20<<20)})), "20971520 bytes"},
+		{"mqtt", "many properties", true, string(publish(packets.Publish{Properties: manyProperties})), "size limit"},
+		{"mqtt", "unknown property", true, "\x30\x08\x00\x03t/a\x02\x7f\x00", "malformed"},
+	}, func(t *testing.T, h hostileInput) {
+		next := publish(packets.Publish{QoS: 1, PacketID: 2, Payload: []byte("next")})
+		s := attackAfter(t, h.protocol, acceptSubscription, append([]byte(h.input), next...))
+		s.expect("q", "next")
+		if status := s.links()[0]; status.Gaps != 1 || !strings.Contains(status.LastGap, h.want) || !strings.Contains(status.LastGap, "t/a") {
+			t.Errorf("status = %+v, want one gap with the topic and %q", status, h.want)
+		}
+	})
 }
 
 func TestMalformedIncomingMessageIsPoison(t *testing.T) {
@@ -285,8 +300,8 @@ func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
 		defer account.Close()
 		fail := func(error) { cancel() }
 		conn, err := dial(ctx, driver.Options{
-			Unmatched: func() {},
-			URL:       &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
+			Dropped: func(string, discard.Reason, error) {},
+			URL:     &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
 			Account: account, MaxBodyBytes: 1 << 10, Now: func() int64 { return time.Now().UnixMilli() }, Fail: fail,
 		})
 		if err != nil {
@@ -329,5 +344,5 @@ func FuzzMQTTRemote(f *testing.F) {
 	f.Add(append([]byte(connack), publish(packets.Publish{QoS: 1, PacketID: 1, Properties: properties})...))
 	f.Add([]byte(connack + "\x90\x04\x00\x01\x00\x87\x40\x03\x00\x02\x97\x50\x02\x00\x01\x62\x02\x00\x01\x70\x02\x00\x02\xd0\x00\xf0\x02\x18\x00\xe0\x01\x8b"))
 	f.Add([]byte("\xf0\x02\x18\x00\x20\x0e\x00\x00\x0b\x21\x00\x00\x27\x00\x00\x00\x01\x13\x00\x00"))
-	fuzzDriver(f, "mqtt", mqtt.Dial)
+	fuzzDriver(f, "mqtt", new(mqtt.Dialer).Dial)
 }

@@ -15,11 +15,9 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
-	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -162,11 +160,10 @@ func (in *inbox) describe(m *driver.Incoming) {
 	if m.Err != nil {
 		return
 	}
-	m.Topic = strings.TrimPrefix(m.Topic, strings.TrimSuffix(in.Address, placeholder))
-	// The remote's wildcard can cover more than the link's, such as PREFIX/$name. Each broker has its own advisories.
-	if in.Topic != "" && (!match.Matches(in.Topic, m.Topic) || strings.HasPrefix(m.Topic, advisory.TopicPrefix)) {
-		m.Err = errSkipped
-		return
+	if in.Topic != "" {
+		if m.Err = in.admit(m); m.Err != nil {
+			return
+		}
 	}
 	out, path := &m.Message, ""
 	out.StickyGroup = false // groups do not hold across sites

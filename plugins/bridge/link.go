@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -49,10 +50,11 @@ type link struct {
 	pattern match.Pattern // of a pattern link
 	hop     string        // the link's entry in a message's path
 	status  status
+	session *session // nil unless the remote uses MQTT
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
-	l := &link{Link: config, remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
+	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
 	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
@@ -94,12 +96,15 @@ func (l *link) prepare(ctx context.Context) error {
 		}
 		return l.declare(ctx, l.Queue)
 	}
-	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: core.BindingOptions{Data: []byte(bindingMark)}}
+	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: l.binding()}
 	if err := l.declare(ctx, queue, wanted); err != nil {
 		return err
 	}
 	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
-	if err == nil && !slices.ContainsFunc(bindings, func(b core.Binding) bool { return b.Filter == l.Topic }) {
+	current := func(b core.Binding) bool {
+		return b.Filter == l.Topic && b.Options.Accept == wanted.Options.Accept && b.Options.Selector == wanted.Options.Selector
+	}
+	if err == nil && !slices.ContainsFunc(bindings, current) {
 		err = l.client.Bind(ctx, wanted)
 	}
 	for _, b := range bindings {
@@ -279,6 +284,22 @@ func (l *link) extend(path string) (string, error) {
 	}
 	return path + "," + l.hop, nil
 }
+
+// passes reports whether the rules against loops let a message cross an outgoing topic link.
+func (l *link) passes(m *core.Stored) bool {
+	path := ""
+	m.AttributeViews(func(a core.Attribute) bool {
+		if a.Kind == core.AttributeUser && a.Name == driver.PathAttribute {
+			path = string(a.Value)
+		}
+		return path == ""
+	})
+	_, err := l.extend(path)
+	return err == nil
+}
+
+// isAdvisory reports whether a topic is one of the advisories, of which each broker has its own.
+func isAdvisory(topic string) bool { return strings.HasPrefix(topic, advisory.TopicPrefix) }
 
 // errSkipped is the result of a topic's message that would loop, or reach a site twice.
 var errSkipped = errors.New("skipped")

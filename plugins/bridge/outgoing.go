@@ -14,7 +14,6 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -59,6 +58,7 @@ type outbox struct {
 
 // send forwards the queue's messages until something fails.
 func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
+	f.conn.awaitSubscriptions(ctx)
 	queue, err := f.client.Queue(ctx, f.queue)
 	if err != nil {
 		return err
@@ -214,10 +214,14 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 	if o.Topic != "" {
 		if len(m.Topic) == 0 {
 			return driver.Poison("the message was sent to the link's queue, and has no topic")
-		} else if strings.HasPrefix(string(m.Topic), advisory.TopicPrefix) { // each broker has its own
+		} else if isAdvisory(string(m.Topic)) {
 			return errSkipped
 		}
-		m.To = o.address(o.remote.protocol(), string(m.Topic))
+		if o.session == nil {
+			m.To = o.address(o.remote.protocol(), string(m.Topic))
+		} else if err := o.route(m); err != nil {
+			return err
+		}
 	}
 	m.AttributeViews(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeUser && a.Name == driver.PathAttribute {

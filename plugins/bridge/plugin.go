@@ -72,11 +72,12 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 		all = append(all, links...)
 		// With a connection per link, a remote that blocks one link does not block the others. MQTT has only one session.
 		perConnection := 1
+		var shared *session
 		if r.protocol() == protocolMQTT {
-			perConnection = len(links)
+			perConnection, shared = len(links), newSession(b, r, links)
 		}
 		for group := range slices.Chunk(links, perConnection) {
-			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group}).run(ctx) })
+			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group, session: shared}).run(ctx) })
 		}
 	}
 	p.warnAboutLeftovers(ctx, b.Client(core.Principal{Broker: true}), all)

@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +18,6 @@ import (
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
-	"github.com/leasemq/broker/plugins/bridge/internal/mqtt"
 	"github.com/leasemq/broker/plugins/bridge/internal/sqs"
 )
 
@@ -42,11 +42,12 @@ func (b *backoff) wait(ctx context.Context) bool {
 
 // supervisor keeps one connection to a remote open, and runs links on it.
 type supervisor struct {
-	plugin *Plugin
-	broker plugins.Broker
-	remote *Remote
-	links  []*link
-	first  int // index of the URL to try first
+	plugin  *Plugin
+	broker  plugins.Broker
+	remote  *Remote
+	links   []*link
+	session *session // nil unless the remote uses MQTT
+	first   int      // index of the URL to try first
 }
 
 // connection is an open connection to a remote.
@@ -55,6 +56,8 @@ type connection struct {
 	account *budget.Account
 	fail    func(error) // ends the connection's context
 	trusted atomic.Bool // the remote is a LeaseMQ broker that accepts the user as a bridge
+	// subscribed is closed once an MQTT remote has responded to the links' subscriptions. It is nil for other remotes.
+	subscribed chan struct{}
 }
 
 // run connects again whenever the connection fails, until ctx ends.
@@ -64,6 +67,9 @@ func (s *supervisor) run(ctx context.Context) {
 		var err error
 		for _, l := range s.links { // topic messages must be kept while the remote is down
 			err = errors.Join(err, l.prepare(ctx))
+		}
+		if err == nil && s.session != nil {
+			err = s.session.prepare(ctx)
 		}
 		began, confirmed := time.Now(), s.confirmed()
 		if err == nil {
@@ -126,6 +132,14 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 		return err
 	}
 	var running sync.WaitGroup
+	if s.session != nil {
+		defer s.session.end(ctx)
+		if err := s.session.begin(ctx, c); err != nil {
+			c.Close()
+			return fmt.Errorf("%w: %w", errLost, cmp.Or(context.Cause(ctx), err))
+		}
+		running.Go(func() { s.session.run(ctx, c) })
+	}
 	for _, l := range s.links {
 		l.status.connect(address)
 		running.Go(func() { l.run(ctx, c) })
@@ -141,13 +155,13 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_ driver.Conn, err error) {
 	r, client := s.remote, s.links[0].client
 	o := driver.Options{
-		User: r.User, Password: string(r.Password), ClientID: s.plugin.config.Site + "." + r.Name, Window: s.links[0].window(),
+		User: r.User, Password: string(r.Password), ClientID: cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name), Window: s.links[0].window(),
 		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
 		Missed:     s.missed,
 		Recognized: func(trust message.Trust) { s.recognized(c, trust) },
-		Unmatched: func() {
-			client.CountDiscarded(discard.NoQueue, queuePrefix+r.Name, 1)
-			s.missed("", errors.New("a message from the remote matched no link, and was dropped"))
+		Dropped: func(filter string, counted discard.Reason, reason error) {
+			client.CountDiscarded(counted, queuePrefix+r.Name, 1)
+			s.missed(filter, reason)
 		},
 	}
 	for _, l := range s.links {
@@ -164,7 +178,10 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	return map[string]driver.Dial{protocolAMQP: amqp.Dial, protocolMQTT: mqtt.Dial, protocolSQS: sqs.Dial}[r.protocol()](ctx, o)
+	if s.session != nil {
+		return s.session.dialer.Dial(ctx, o)
+	}
+	return map[string]driver.Dial{protocolAMQP: amqp.Dial, protocolSQS: sqs.Dial}[r.protocol()](ctx, o)
 }
 
 // missed implements [driver.Options.Missed].

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -57,8 +58,8 @@ type Options struct {
 	// Filters lists the topic filters for which the connection will have receivers, and Window is their smallest window.
 	Filters []string
 	Window  int
-	// Unmatched reports that a message matched none of the filters, and was dropped.
-	Unmatched func()
+	// Dropped reports that the driver has dropped one message from the remote. The filter and reason are as for Missed.
+	Dropped func(filter string, counted discard.Reason, reason error)
 	// Missed reports that messages from the remote were or may have been lost, and why. The filter is one of Filters, or
 	// empty if the loss can concern any of them. Missed does not block, and may be called during Dial.
 	Missed func(filter string, reason error)
@@ -101,6 +102,30 @@ type Conn interface {
 	Close()
 }
 
+// Session is a connection to an MQTT remote. Its receivers get the messages that match their filters, but only Subscribe
+// asks the remote for any.
+type Session interface {
+	// Resumed reports whether the remote still had the session of an earlier connection.
+	Resumed() bool
+	// AwaitBacklog waits until the messages that the remote had kept for the session seem to have arrived.
+	AwaitBacklog(context.Context) error
+	// Subscribe returns the remote's refusal of each subscription, or nil if it has accepted it.
+	Subscribe(context.Context, ...Subscription) (refusals []error, err error)
+	Unsubscribe(ctx context.Context, filters ...string) error
+	// Ping waits until the remote has read all that was sent before.
+	Ping(context.Context) error
+}
+
+// Subscription describes a subscription of a Session.
+type Subscription struct {
+	Filter string
+	QoS    byte
+	// Retained asks for the retained messages. MQTT 3.1.1 always sends them, so it ignores a subscription without this option.
+	Retained bool
+	// Own also asks for the messages that the session itself has published.
+	Own bool
+}
+
 // Sender sends messages. It is not safe for concurrent use.
 type Sender interface {
 	// Send starts sending messages in order. It may wait for the remote's flow control.
@@ -114,6 +139,10 @@ type Outgoing struct {
 	To   string // the remote's name of the topic, if the sender has no address
 	Path string // replaces the message's PathAttribute
 	Key  string // the same whenever the message is sent again
+	// These fields concern only MQTT.
+	AtMostOnce bool   // send the message with QoS 0
+	Superseded bool   // the message must not replace the topic's retained message
+	ReplyTopic string // if set, replaces the message's response topic
 	// Done takes the result once the remote has confirmed or refused the message. It does not block. Call it at most once.
 	Done func(error)
 }

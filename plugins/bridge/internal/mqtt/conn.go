@@ -1,216 +1,273 @@
-// Package mqtt is the bridge's MQTT 5 client. It uses QoS 1 and a persistent session.
+// Package mqtt is the bridge's client for MQTT 5 and 3.1.1. It uses QoS 0 and 1.
 //
-// All links to a remote share one connection, so that the No Local option keeps their messages from coming back.
+// All links to a remote share one connection, because the No Local option applies to one session, and because many remotes
+// allow a user only one client ID. The package uses the codecs of the two Paho libraries, but not their clients, which
+// allocate whatever size a packet announces and stop reading while a handler waits.
 package mqtt
 
 import (
-	"bufio"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"net"
 	"sync"
 	"time"
 
 	"github.com/eclipse/paho.golang/packets"
-	"github.com/eclipse/paho.golang/paho"
-	"github.com/eclipse/paho.golang/paho/session/state"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
-// ackInterval is how often the client sends the acknowledgements of the messages that have been stored.
-const ackInterval = 5 * time.Millisecond
+// The values of [Dialer.Version].
+const (
+	Version5   = "5"
+	Version311 = "3.1.1"
+)
 
-// conn implements [driver.Conn].
+// The protocol levels of a CONNECT packet.
+const (
+	level5   = 5
+	level311 = 4
+	// levelBridge is MQTT 3.1.1 with the bit by which Mosquitto's bridges ask for No Local and Retain As Published.
+	levelBridge = 0x80 | level311
+)
+
+var (
+	errVersion = errors.New("the remote does not support this version of MQTT")
+	errClosed  = errors.New("the remote closed the connection")
+)
+
+// Dialer connects to one remote, and remembers what must outlast a connection. It serves one connection at a time.
+type Dialer struct {
+	// Version is Version5 or Version311. If it is empty, the dialer uses MQTT 5 unless the remote refuses that version.
+	Version string
+	// CleanSession makes the remote keep nothing between connections.
+	CleanSession bool
+	// StateTopic, if set, has the retained message 1 at the remote while the bridge is connected, and otherwise 0.
+	StateTopic string
+
+	echoes   echoes
+	suspects suspects
+}
+
+// conn implements [driver.Conn] and [driver.Session].
 type conn struct {
+	dialer  *Dialer
 	o       driver.Options
-	socket  net.Conn // safe for concurrent writes
-	client  *paho.Client
-	session *state.State
-	limits  *paho.ConnackProperties
-	input   *limitedConn
+	level   byte
+	socket  net.Conn
+	input   *reader
+	limits  *packets.Properties // of the CONNACK
+	resumed bool
 	closed  context.Context
 	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	writing sync.Mutex    // makes the order of pings and acknowledgements on the wire that of their lists
+	wake    chan struct{} // tells the control goroutine that acknowledgements or a ping are due
+	quota   *quota
 
 	mu        sync.Mutex
 	changed   sync.Cond
-	receivers map[string]*receiver // by topic filter
+	receivers map[string]*receiver                    // by topic filter
+	requests  map[uint16]func(*packets.ControlPacket) // takes the response to each packet ID
+	lastID    uint16
+	unacked   []*receipt // QoS 1 messages from the remote, in the order in which they must be acknowledged
+	received  int        // QoS 1 messages so far
+	acked     int        // of those, how many have been acknowledged
+	nextPing  []func()   // run once the remote responds to a ping that has yet to be sent
+	pings     [][]func() // the same for each ping in flight
 }
 
 // Dial implements [driver.Dial].
-func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
+func (d *Dialer) Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
+	if d.Version != Version311 {
+		c, err := d.connect(ctx, o, level5)
+		switch {
+		case errors.Is(err, errClosed):
+			// A network failure looks the same, and must not cost the messages their properties.
+			return nil, fmt.Errorf("%w during the login; if it supports only MQTT 3.1.1, set mqtt_version", err)
+		case !errors.Is(err, errVersion) || d.Version == Version5:
+			return c, err
+		}
+	}
+	c, err := d.connect(ctx, o, levelBridge)
+	if errors.Is(err, errVersion) || errors.Is(err, errClosed) {
+		return d.connect(ctx, o, level311)
+	}
+	return c, err
+}
+
+func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (driver.Conn, error) {
 	socket, keep, err := o.Connect(ctx, "1883", "8883")
 	if err != nil {
 		return nil, err
 	}
-	maxPacket := uint32(o.MaxBodyBytes + core.MaxAttributeBytes)
-	c := &conn{o: o, session: state.NewInMemory(), receivers: map[string]*receiver{}}
-	c.closed, c.stop = context.WithCancel(context.Background())
-	c.changed.L, c.input = &c.mu, &limitedConn{Conn: socket, owner: c, reader: bufio.NewReaderSize(socket, maxHeadBytes), maxPacket: int(maxPacket)}
-	c.socket = packets.NewThreadSafeConn(c.input)
-	c.client = paho.NewClient(paho.ClientConfig{
-		Conn: c.socket, Session: c.session, EnableManualAcknowledgment: true, SendAcksInterval: ackInterval, PacketTimeout: 2 * driver.KeepAlive,
-		OnPublishReceived: []func(paho.PublishReceived) (bool, error){c.received},
-		OnClientError:     c.fail, AuthHandler: noAuth{c},
-		OnServerDisconnect: func(d *paho.Disconnect) {
-			c.fail(fmt.Errorf("the remote closed the connection: %s", reason(d.ReasonCode, d.Properties.ReasonString)))
-		},
-	})
-	ack, err := c.client.Connect(ctx, &paho.Connect{
-		ClientID: o.ClientID, KeepAlive: uint16(driver.KeepAlive / time.Second),
-		Username: o.User, UsernameFlag: o.User != "", Password: []byte(o.Password), PasswordFlag: o.Password != "",
-		Properties: &paho.ConnectProperties{
-			SessionExpiryInterval: new(uint32(math.MaxUint32)), ReceiveMaximum: new(uint16(o.Window)), MaximumPacketSize: &maxPacket, RequestProblemInfo: true,
-		},
-	})
-	if ack != nil && ack.ReasonCode >= firstFailure {
-		err = fmt.Errorf("the remote refused the login of user %q: %s", o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
+	c := &conn{
+		dialer: d, o: o, level: level, socket: socket, wake: make(chan struct{}, 1),
+		receivers: map[string]*receiver{}, requests: map[uint16]func(*packets.ControlPacket){},
 	}
+	c.changed.L = &c.mu
+	c.closed, c.stop = context.WithCancel(context.Background())
+	c.input = newReader(socket, level == level5, o.MaxBodyBytes, o.Account)
+	err = c.login(ctx)
 	if !keep() || err != nil {
 		c.stop()
-		_, _ = socket.Close(), c.session.Close()
+		_ = socket.Close()
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	c.limits = ack.Properties
+	keepAlive := driver.KeepAlive
+	if seconds := c.limits.ServerKeepAlive; seconds != nil {
+		keepAlive = time.Duration(*seconds) * time.Second
+	}
+	c.input.timeout = 2 * keepAlive
+	c.running.Go(func() { c.fail(c.read()) })
+	c.running.Go(func() { c.control(keepAlive) })
+	if d.StateTopic != "" {
+		state := &packets.Publish{Topic: d.StateTopic, Payload: []byte("1"), Retain: c.retainAvailable(), Properties: &packets.Properties{}}
+		_ = c.write(state) // write reports a failure
+	}
 	return c, nil
 }
 
-// noAuth refuses enhanced authentication. Without a handler, the client would panic if a remote used it unasked.
-type noAuth struct{ conn *conn }
-
-// Authenticate implements [paho.Auther].
-func (a noAuth) Authenticate(*paho.Auth) *paho.Auth {
-	a.Authenticated()
-	return &paho.Auth{Properties: &paho.AuthProperties{}}
+// login sends the CONNECT packet, and applies the response.
+func (c *conn) login(ctx context.Context) error {
+	if err := encode(c.socket, c.level, c.connectPacket()); err != nil {
+		return err
+	}
+	response, err := c.input.next(ctx)
+	c.input.release()
+	if err != nil {
+		return err
+	}
+	ack, ok := response.Content.(*packets.Connack)
+	switch {
+	case response.Type == packets.AUTH, ok && ack.Properties.AuthMethod != "":
+		return errors.New("the remote uses enhanced authentication, which the bridge did not ask for")
+	case !ok:
+		return errors.New("the remote did not respond to the login as an MQTT broker does")
+	case ack.ReasonCode == packets.ConnackUnsupportedProtocolVersion:
+		return errVersion
+	case ack.ReasonCode != packets.ConnackSuccess:
+		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
+	}
+	c.limits, c.resumed = ack.Properties, ack.SessionPresent
+	window := math.MaxUint16 / 2 // leaves packet IDs for subscriptions
+	if limit := c.limits.ReceiveMaximum; limit != nil {
+		window = max(min(window, int(*limit)), 1)
+	}
+	c.quota = newQuota(window)
+	return nil
 }
 
-// Authenticated implements [paho.Auther].
-func (a noAuth) Authenticated() {
-	a.conn.fail(errors.New("the remote uses enhanced authentication, which the bridge did not ask for"))
+// connectPacket announces no maximum packet size, because the remote would then drop larger messages without a trace.
+func (c *conn) connectPacket() *packets.Connect {
+	d, o := c.dialer, &c.o
+	p := &packets.Connect{
+		ProtocolName: "MQTT", ProtocolVersion: c.level, ClientID: o.ClientID, CleanStart: d.CleanSession,
+		KeepAlive: uint16(driver.KeepAlive / time.Second),
+		Username:  o.User, UsernameFlag: o.User != "", Password: []byte(o.Password), PasswordFlag: o.Password != "",
+		Properties: &packets.Properties{ReceiveMaximum: new(uint16(o.Window))},
+	}
+	if !d.CleanSession {
+		p.Properties.SessionExpiryInterval = new(uint32(math.MaxUint32))
+	}
+	if d.StateTopic != "" {
+		p.WillFlag, p.WillRetain, p.WillQOS = true, true, 1
+		p.WillTopic, p.WillMessage, p.WillProperties = d.StateTopic, []byte("0"), &packets.Properties{}
+	}
+	return p
 }
 
-// firstFailure is the lowest reason code that reports an error (MQTT 5, section 2.4).
-const firstFailure = 0x80
+func (c *conn) retainAvailable() bool {
+	return c.limits.RetainAvailable == nil || *c.limits.RetainAvailable != 0
+}
 
-func reason(code byte, text string) string { return fmt.Sprintf("reason code %#x %.500q", code, text) }
+// read handles the remote's packets until the connection fails.
+func (c *conn) read() error {
+	for {
+		p, err := c.input.next(c.closed)
+		if err == nil {
+			err = c.handle(p)
+		}
+		c.input.release()
+		if err != nil {
+			return err
+		}
+	}
+}
 
-// fail reports the end of a connection. The errors of a failed attempt to connect are Dial's to report.
+func (c *conn) handle(p *packets.ControlPacket) error {
+	switch content := p.Content.(type) {
+	case *packets.Publish:
+		return c.receive(content, c.input.skipped)
+	case *packets.Puback, *packets.Suback, *packets.Unsuback:
+		c.mu.Lock()
+		respond := c.requests[p.PacketID()]
+		delete(c.requests, p.PacketID())
+		c.mu.Unlock()
+		if respond != nil {
+			respond(p)
+		}
+	case *packets.Pingresp:
+		c.pong()
+	case *packets.Disconnect:
+		return fmt.Errorf("%w: %s", errClosed, reason(content.ReasonCode, content.Properties.ReasonString))
+	default:
+		return fmt.Errorf("the remote sent an unexpected %s packet", p.PacketType())
+	}
+	return nil
+}
+
+// register returns an unused packet ID. The reader passes the remote's response to respond, which must not block.
+func (c *conn) register(respond func(*packets.ControlPacket)) (uint16, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for range math.MaxUint16 + 1 {
+		c.lastID++
+		if c.lastID != 0 && c.requests[c.lastID] == nil {
+			c.requests[c.lastID] = respond
+			return c.lastID, nil
+		}
+	}
+	return 0, errors.New("the remote has not responded to 65,535 packets")
+}
+
+// write sends a packet. A failure ends the connection.
+func (c *conn) write(p packets.Packet) error {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	err := encode(c.socket, c.level, p)
+	if err != nil {
+		c.failWrite(err)
+	}
+	return err
+}
+
+// failWrite ends the connection after a moment, in which the reader may find the remote's reason for closing it.
+func (c *conn) failWrite(err error) {
+	time.AfterFunc(100*time.Millisecond, func() { c.fail(err) })
+}
+
+// fail reports the end of the connection, unless Close has caused it.
 func (c *conn) fail(err error) {
 	if c.closed.Err() == nil {
 		c.o.Fail(err)
 	}
 }
 
-// Close implements [driver.Conn].
+// Close implements [driver.Conn]. It sends no DISCONNECT, so that the remote publishes the will.
 func (c *conn) Close() {
+	const flushTimeout = 100 * time.Millisecond
 	c.stop()
 	c.mu.Lock()
 	c.changed.Broadcast()
 	c.mu.Unlock()
-	time.Sleep(2 * ackInterval) // let the last acknowledgements go out, so that their messages are not repeated
+	_ = c.socket.SetWriteDeadline(time.Now().Add(flushTimeout))
+	_ = c.flush() // the last acknowledgements keep their messages from being repeated
 	_ = c.socket.Close()
-	<-c.client.Done()
-	_ = c.session.Close()
-}
-
-// limitedConn enforces the size limit of packets, and reserves the memory for a PUBLISH before the client reads it. The
-// client itself allocates whatever size a packet announces.
-type limitedConn struct {
-	net.Conn
-	owner     *conn
-	reader    *bufio.Reader
-	maxPacket int
-	left      int // bytes of the current packet that have not been read
-
-	mu       sync.Mutex
-	reserved []int // for each PUBLISH that has been read, but not handled
-}
-
-const (
-	// maxHeadBytes has room for a PUBLISH up to the length of its properties. It also limits the size of other packets.
-	maxHeadBytes = 65 << 10
-	// The client copies a packet, and a property of 5 bytes takes over 100 once it is decoded.
-	packetCopies, propertyCopies = 3, 24
-)
-
-// Close reports the end of the connection at once. The client does so only after its handlers have returned.
-func (l *limitedConn) Close() error {
-	time.AfterFunc(ackInterval, func() { l.owner.fail(errors.New("the connection was closed")) }) // a better reason may come first
-	return l.Conn.Close()
-}
-
-// Read reads a part of one packet.
-func (l *limitedConn) Read(p []byte) (int, error) {
-	if l.left == 0 {
-		if err := l.nextPacket(); err != nil {
-			return 0, err
-		}
-	}
-	n, err := l.reader.Read(p[:min(len(p), l.left)])
-	l.left -= n
-	return n, err
-}
-
-func (l *limitedConn) nextPacket() error {
-	const maxHeaderBytes = 5
-	for n := 2; n <= maxHeaderBytes; n++ {
-		header, err := l.reader.Peek(n)
-		if errors.Is(err, io.EOF) {
-			return errors.New("the remote closed the connection")
-		} else if err != nil {
-			return err
-		}
-		size, width := binary.Uvarint(header[1:])
-		if width == 0 {
-			continue
-		}
-		if l.left = n + int(size); header[0]>>4 == packets.PUBLISH && l.left <= l.maxPacket {
-			return l.reserve(n)
-		} else if l.left <= maxHeadBytes {
-			return nil
-		}
-	}
-	return errors.New("the remote sent a packet that exceeds the size limit")
-}
-
-// reserve reserves the memory for a PUBLISH whose topic starts at the given offset.
-func (l *limitedConn) reserve(offset int) error {
-	head, err := l.reader.Peek(min(l.left, maxHeadBytes))
-	if err != nil {
-		return err
-	}
-	var properties uint64
-	if offset+2 <= len(head) { // otherwise the client refuses the packet
-		offset += 2 + int(binary.BigEndian.Uint16(head[offset:]))
-		if qos := head[0] >> 1 & 3; qos > 0 { // a packet ID follows
-			// The client would drop some of these packets silently, so that their memory would never be released.
-			if qos > 1 || offset+2 > len(head) || binary.BigEndian.Uint16(head[offset:]) == 0 {
-				return errors.New("the remote sent a message with a QoS above 1, or without a packet ID")
-			}
-			offset += 2
-		}
-		properties, _ = binary.Uvarint(head[min(offset, len(head)):])
-	}
-	size := packetCopies*l.left + propertyCopies*int(min(properties, uint64(l.left)))
-	l.mu.Lock()
-	l.reserved = append(l.reserved, size)
-	l.mu.Unlock()
-	if properties > 2*core.MaxAttributeBytes {
-		return errors.New("the remote sent a message whose properties exceed the size limit")
-	}
-	return l.owner.o.Account.Reserve(l.owner.closed, size)
-}
-
-// release frees the reservation of the oldest PUBLISH.
-func (l *limitedConn) release() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.owner.o.Account.Add(-l.reserved[0])
-	l.reserved = l.reserved[1:]
+	c.running.Wait()
+	c.dialer.suspects.connectionEnded(time.Now())
 }

@@ -37,7 +37,7 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 		return nil, driver.Poison("the attribute %s is not valid text", driver.PathAttribute)
 	}
 	properties := &packets.Properties{User: []packets.User{{Key: driver.PathAttribute, Value: m.Path}}}
-	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.limits.RetainAvailable, Properties: properties}
+	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.retainAvailable(), Properties: properties}
 	if text := string(m.ContentType); validText(text) {
 		properties.ContentType = text
 	}

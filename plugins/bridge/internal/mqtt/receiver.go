@@ -4,93 +4,118 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
-	"sync"
+	"time"
 
+	"github.com/eclipse/paho.golang/packets"
 	"github.com/eclipse/paho.golang/paho"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
 // receiver implements [driver.Receiver].
 type receiver struct {
-	conn        *conn
-	o           driver.ReceiverOptions
-	subscribing sync.WaitGroup
-	unsettled   int // guarded by conn.mu
+	conn      *conn
+	o         driver.ReceiverOptions
+	unsettled int // guarded by conn.mu
 }
 
-// Receiver implements [driver.Conn]. It subscribes in the background, because a resumed session delivers at once, and the
-// response to the subscription can come after more messages than the bridge has room for.
-func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func(error)) (driver.Receiver, error) {
+// Receiver implements [driver.Conn]. The receiver gets the messages that match its filter, but does not subscribe to it;
+// see [driver.Session].
+func (c *conn) Receiver(_ context.Context, o driver.ReceiverOptions, _ func(error)) (driver.Receiver, error) {
 	r := &receiver{conn: c, o: o}
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.receivers[o.Address] = r
 	c.changed.Broadcast()
-	c.mu.Unlock()
-	r.subscribing.Go(func() {
-		const ifNew = 1 // ask for the retained messages only with the session's first subscription
-		ack, err := c.client.Subscribe(ctx, &paho.Subscribe{
-			Subscriptions: []paho.SubscribeOptions{{Topic: o.Address, QoS: 1, NoLocal: true, RetainAsPublished: true, RetainHandling: ifNew}},
-		})
-		if ack != nil && len(ack.Reasons) == 1 && ack.Reasons[0] >= firstFailure {
-			err = fmt.Errorf("the remote refused the subscription: %s", reason(ack.Reasons[0], ack.Properties.ReasonString))
-		}
-		if err != nil {
-			fail(err)
-		} else {
-			o.Working()
-		}
-	})
 	return r, nil
 }
 
-// received passes a message to the receiver whose filter it matches. It drops a message that matches no link, which can
-// come from a subscription that the session had under an earlier configuration.
-func (c *conn) received(in paho.PublishReceived) (bool, error) {
-	defer c.input.release()
-	p := in.Packet
+// receive passes a message to the receiver whose filter it matches. If skipped is set, the reader has dropped the message's
+// content for that reason.
+func (c *conn) receive(p *packets.Publish, skipped error) error {
+	if p.Properties.TopicAlias != nil {
+		return errors.New("the remote sent a topic alias, which the bridge did not allow")
+	}
+	token, err := c.track(p)
+	if err != nil {
+		return err
+	}
 	i := slices.IndexFunc(c.o.Filters, func(filter string) bool { return match.Matches(filter, p.Topic) })
-	if i < 0 {
-		c.o.Unmatched()
-		return true, c.client.Ack(p)
+	switch {
+	case i < 0: // the session has a subscription from an earlier configuration
+		c.o.Dropped("", discard.NoQueue, fmt.Errorf("a message on the topic %.200q matched no link, and was dropped", p.Topic))
+	case skipped != nil:
+		reason := discard.Refused
+		if errors.Is(skipped, core.ErrTooLarge) {
+			reason = discard.TooLarge
+		}
+		c.o.Dropped(c.o.Filters[i], reason, fmt.Errorf("a message on the topic %.200q was dropped: %w", p.Topic, skipped))
+	case c.level == level311 && c.dialer.echoes.take(p, time.Now()):
+	default:
+		in := convert(paho.PublishFromPacketPublish(p))
+		in.Token = token
+		return c.deliver(c.o.Filters[i], in)
+	}
+	c.settle(token)
+	return nil
+}
+
+// track returns the receipt of a message, which is nil for QoS 0.
+func (c *conn) track(p *packets.Publish) (*receipt, error) {
+	if p.QoS == 0 {
+		return nil, nil
 	}
 	c.mu.Lock()
-	for c.receivers[c.o.Filters[i]] == nil && c.closed.Err() == nil {
+	defer c.mu.Unlock()
+	if len(c.unacked) > math.MaxUint16 {
+		return nil, errors.New("the remote has sent more unacknowledged messages than there are packet IDs")
+	}
+	r := &receipt{id: p.PacketID}
+	c.unacked = append(c.unacked, r)
+	c.received++
+	return r, nil
+}
+
+// deliver waits for the filter's receiver, because a resumed session delivers before the links have started.
+func (c *conn) deliver(filter string, in driver.Incoming) error {
+	c.mu.Lock()
+	for c.receivers[filter] == nil && c.closed.Err() == nil {
 		c.changed.Wait()
 	}
-	r := c.receivers[c.o.Filters[i]]
-	if r != nil {
-		r.unsettled++
+	r := c.receivers[filter]
+	if r == nil {
+		c.mu.Unlock()
+		return c.closed.Err()
 	}
+	r.unsettled++
 	c.mu.Unlock()
-	if r != nil {
-		if err := r.o.Deliver(convert(p)); err != nil {
-			c.fail(err)
-		}
-	}
-	return true, nil
+	return r.o.Deliver(in)
 }
 
 // Grant implements [driver.Receiver]. The connection's Receive Maximum is the only limit that MQTT has.
 func (*receiver) Grant(int) error { return nil }
 
 // Accept implements [driver.Receiver].
-func (r *receiver) Accept(batch []driver.Incoming) (err error) {
-	for _, in := range batch {
-		err = errors.Join(err, r.conn.client.Ack(in.Token.(*paho.Publish)))
+func (r *receiver) Accept(batch []driver.Incoming) error {
+	receipts := make([]*receipt, len(batch))
+	for i := range batch {
+		receipts[i] = batch[i].Token.(*receipt)
 	}
+	r.conn.settle(receipts...)
 	r.conn.mu.Lock()
 	defer r.conn.mu.Unlock()
 	r.unsettled -= len(batch)
-	return err
+	return nil
 }
 
 // Close implements [driver.Receiver]. The subscription stays in the remote's session.
 func (r *receiver) Close() {
 	c := r.conn
-	r.subscribing.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.receivers, r.o.Address)

@@ -3,82 +3,130 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/eclipse/paho.golang/packets"
+	"golang.org/x/sync/semaphore"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
+// quota limits a connection's unconfirmed QoS 1 messages to the remote's Receive Maximum.
+type quota struct {
+	*semaphore.Weighted
+	size int64
+}
+
+func newQuota(size int) *quota { return &quota{semaphore.NewWeighted(int64(size)), int64(size)} }
+
 // sender implements [driver.Sender].
-//
-// It adds packets to the client's session itself. The client's Publish method either waits for the acknowledgement, which
-// allows only one message at a time in order, or does not report it.
 type sender struct {
-	conn    *conn
-	ctx     context.Context
-	waiting sync.WaitGroup
+	conn *conn
+	ctx  context.Context
+
+	mu     sync.Mutex
+	closed bool
 }
 
 // Sender implements [driver.Conn].
 func (c *conn) Sender(ctx context.Context, _ string, _ func(error)) (driver.Sender, error) {
-	if qos := c.limits.MaximumQoS; qos != nil && *qos == 0 {
-		return nil, errors.New("the remote does not support QoS 1, so it cannot confirm messages")
-	}
 	return &sender{conn: c, ctx: ctx}, nil
 }
 
 // Send implements [driver.Sender].
 func (s *sender) Send(batch []*driver.Outgoing) error {
-	c := s.conn
 	for _, m := range batch {
-		p, err := c.packet(m)
+		p, err := s.conn.packet(m)
 		if err != nil {
 			m.Done(err)
 			continue
 		}
-		response, err := c.session.AddToSession(s.ctx, p)
+		p.Retain = p.Retain && !m.Superseded
+		if p.Properties.ResponseTopic != "" && m.ReplyTopic != "" && validText(m.ReplyTopic) {
+			p.Properties.ResponseTopic = m.ReplyTopic
+		}
+		if m.AtMostOnce {
+			err = s.sendAtMostOnce(m, p)
+		} else {
+			err = s.sendAtLeastOnce(m, p)
+		}
 		if err != nil {
 			return err
 		}
-		if _, err := p.WriteTo(c.socket); err != nil {
-			c.fail(err)
-			return err
-		}
-		s.waiting.Go(func() {
-			select {
-			case ack := <-response:
-				m.Done(result(ack))
-			case <-s.ctx.Done():
-			}
-		})
 	}
 	return nil
 }
 
-func result(response packets.ControlPacket) error {
-	const tooLarge = 0x95 // Mosquitto sends it for message_size_limit
-	ack, ok := response.Content.(*packets.Puback)
-	if !ok {
-		return errors.New("the connection ended before the remote confirmed the message")
+// sendAtMostOnce confirms a retained message only once the remote has read it, because the link then counts on the remote
+// to have that value.
+func (s *sender) sendAtMostOnce(m *driver.Outgoing, p *packets.Publish) error {
+	p.QoS = 0
+	if err := s.conn.publish(p); err != nil {
+		return err
 	}
-	code, text := ack.ReasonCode, reason(ack.ReasonCode, ack.Properties.ReasonString)
-	if code == packets.PubackQuotaExceeded && strings.Contains(text, core.ErrTooLarge.Error()) { // LeaseMQ has one code for both
-		code = tooLarge
+	if p.Retain {
+		s.conn.afterRoundTrip(func() { s.finish(m, nil) })
+	} else {
+		m.Done(nil)
 	}
-	switch code {
-	case packets.PubackSuccess, packets.PubackNoMatchingSubscribers:
+	return nil
+}
+
+func (s *sender) sendAtLeastOnce(m *driver.Outgoing, p *packets.Publish) error {
+	c, suspects := s.conn, &s.conn.dialer.suspects
+	if qos := c.limits.MaximumQOS; qos != nil && *qos == 0 {
+		return errors.New("the remote does not support QoS 1, so it cannot confirm messages; set qos: 0 on the link")
+	}
+	key := suspectKey{m.ID, m.To}
+	alone, err := suspects.check(key, time.Now())
+	if err != nil {
+		m.Done(err)
 		return nil
-	case packets.PubackNotAuthorized, packets.PubackTopicNameInvalid, packets.PubackPayloadFormatInvalid, tooLarge,
-		packets.PubackImplementationSpecificError: // the packet is valid, but the remote declines it
-		return driver.Poison("%s", text)
-	default:
-		return fmt.Errorf("the remote refused the message: %s", text)
+	}
+	share := int64(1)
+	if alone {
+		share = c.quota.size
+	}
+	if err := c.quota.Acquire(s.ctx, share); err != nil {
+		return err
+	}
+	p.PacketID, err = c.register(func(response *packets.ControlPacket) {
+		suspects.answered(key)
+		c.quota.Release(share)
+		s.finish(m, result(response))
+	})
+	if err != nil {
+		c.fail(err)
+		return err
+	}
+	suspects.sent(key)
+	return c.publish(p)
+}
+
+// publish writes a message. If the remote will send it back, the connection remembers it.
+func (c *conn) publish(p *packets.Publish) error {
+	subscribed := func(filter string) bool { return match.Matches(filter, p.Topic) }
+	if c.level == level311 && slices.ContainsFunc(c.o.Filters, subscribed) {
+		c.dialer.echoes.expect(p, time.Now())
+	}
+	return c.write(p)
+}
+
+// finish reports a result that the reader has found, unless the link no longer waits for it.
+func (s *sender) finish(m *driver.Outgoing, result error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.closed {
+		m.Done(result)
 	}
 }
 
 // Close implements [driver.Sender].
-func (s *sender) Close() { s.waiting.Wait() }
+func (s *sender) Close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closed = true
+}

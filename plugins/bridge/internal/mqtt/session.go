@@ -1,0 +1,121 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/eclipse/paho.golang/packets"
+
+	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// Resumed implements [driver.Session].
+func (c *conn) Resumed() bool { return c.resumed }
+
+// Subscribe implements [driver.Session]. It sends a packet for each subscription, because some remotes accept only a few
+// filters in one.
+func (c *conn) Subscribe(ctx context.Context, subscriptions ...driver.Subscription) ([]error, error) {
+	const sendNoRetained = 2
+	responses := make([]<-chan *packets.ControlPacket, len(subscriptions))
+	for i, s := range subscriptions {
+		if c.level != level5 && !s.Retained {
+			continue
+		}
+		options := packets.SubOptions{Topic: s.Filter, QoS: s.QoS, NoLocal: !s.Own, RetainAsPublished: true}
+		if !s.Retained {
+			options.RetainHandling = sendNoRetained
+		}
+		p := &packets.Subscribe{Subscriptions: []packets.SubOptions{options}, Properties: &packets.Properties{}}
+		var err error
+		if responses[i], err = c.request(p, &p.PacketID); err != nil {
+			return nil, err
+		}
+	}
+	refusals := make([]error, len(subscriptions))
+	for i := range responses {
+		if responses[i] == nil {
+			continue
+		}
+		select {
+		case response := <-responses[i]:
+			refusals[i] = subscribeResult(response)
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	return refusals, nil
+}
+
+func subscribeResult(response *packets.ControlPacket) error {
+	ack, ok := response.Content.(*packets.Suback)
+	switch {
+	case !ok || len(ack.Reasons) != 1:
+		return errors.New("the remote sent an invalid response to the subscription")
+	case ack.Reasons[0] >= firstFailure:
+		return fmt.Errorf("the remote refused the subscription: %s", reason(ack.Reasons[0], ack.Properties.ReasonString))
+	}
+	return nil
+}
+
+// Unsubscribe implements [driver.Session].
+func (c *conn) Unsubscribe(ctx context.Context, filters ...string) error {
+	responses := make([]<-chan *packets.ControlPacket, len(filters))
+	for i, filter := range filters {
+		p := &packets.Unsubscribe{Topics: []string{filter}, Properties: &packets.Properties{}}
+		var err error
+		if responses[i], err = c.request(p, &p.PacketID); err != nil {
+			return err
+		}
+	}
+	for _, response := range responses {
+		select {
+		case <-response:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// request sets a packet's ID, sends the packet, and returns the channel that gets the response.
+func (c *conn) request(p packets.Packet, id *uint16) (_ <-chan *packets.ControlPacket, err error) {
+	response := make(chan *packets.ControlPacket, 1)
+	if *id, err = c.register(func(p *packets.ControlPacket) { response <- p }); err != nil {
+		return nil, err
+	}
+	return response, c.write(p)
+}
+
+// AwaitBacklog implements [driver.Session].
+//
+// MQTT does not mark the end of a backlog. But a remote that has one keeps its window full, so the backlog has ended if
+// the remote had room in its window when it responded to a ping. A remote that reads its backlog from a disk may lag, so
+// that must happen several times in a row.
+func (c *conn) AwaitBacklog(ctx context.Context) error {
+	const (
+		rounds, interval = 4, 50 * time.Millisecond
+		smallestWindow   = 10 // that remotes commonly have, whatever the bridge allows
+	)
+	for streak := 0; streak < rounds; {
+		if !wait.For(ctx.Done(), interval) {
+			return context.Cause(ctx)
+		}
+		c.mu.Lock()
+		acked := c.acked
+		c.mu.Unlock()
+		if err := c.Ping(ctx); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		outstanding := c.received - acked
+		c.mu.Unlock()
+		streak++
+		if outstanding >= min(c.o.Window, smallestWindow) {
+			streak = 0
+		}
+	}
+	return nil
+}

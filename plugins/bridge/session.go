@@ -1,0 +1,319 @@
+package bridge
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+	"github.com/leasemq/broker/plugins/bridge/internal/mqtt"
+)
+
+// session holds what the links to an MQTT remote share during one term.
+type session struct {
+	remote *Remote
+	links  []*link
+	broker plugins.Broker
+	client *core.Client
+	dialer mqtt.Dialer
+	// connectedAt is when the connection was established, in Unix milliseconds. It is 0 while there is none.
+	connectedAt atomic.Int64
+	state       string // the latest value that the local state topic was given
+
+	mu     sync.Mutex
+	loaded bool
+	record sessionRecord
+}
+
+// sessionRecord is what the broker stores about a remote's session.
+type sessionRecord struct {
+	// Epoch counts the sessions that the remote has started. A new session suggests that the remote has lost its data.
+	Epoch uint32 `json:"epoch"`
+	// Subscriptions lists the filters that the session may have, so that those which are no longer needed can be removed.
+	Subscriptions []string `json:"subscriptions"`
+	// Bindings is a hash of the outgoing links' names and filters, which have been in effect since BoundAt.
+	Bindings uint64 `json:"bindings"`
+	BoundAt  int64  `json:"bound_at"`
+}
+
+// newSession joins the links to an MQTT remote.
+func newSession(b plugins.Broker, r *Remote, links []*link) *session {
+	s := &session{remote: r, links: links, broker: b, client: links[0].client}
+	s.dialer.Version, s.dialer.CleanSession = r.MQTTVersion, r.CleanSession
+	if !r.StateLocalOnly {
+		s.dialer.StateTopic = r.StateTopic
+	}
+	for _, l := range links {
+		l.session = s
+	}
+	return s
+}
+
+// recordName returns the name of one of the remote's records.
+func (s *session) recordName(name string) string { return "bridge/" + s.remote.Name + "/" + name }
+
+func (s *session) stored() sessionRecord {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.record
+}
+
+// update changes the record durably. Calls must not overlap.
+func (s *session) update(ctx context.Context, edit func(*sessionRecord)) error {
+	record := s.stored()
+	edit(&record)
+	value, _ := json.Marshal(record) // plain data
+	tx := s.client.Begin()
+	err := tx.PutRecord(s.recordName("session"), value)
+	if err == nil {
+		_, err = tx.Commit(context.WithoutCancel(ctx))
+	}
+	if err != nil {
+		return fmt.Errorf("store the state of the session: %w", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.record = record
+	return nil
+}
+
+// prepare runs before each attempt to connect, once the links have their bindings.
+func (s *session) prepare(ctx context.Context) error {
+	s.publishState(ctx, "0")
+	if s.loaded {
+		return nil
+	}
+	value, err := s.client.Record(ctx, s.recordName("session"))
+	var record sessionRecord
+	if value != nil {
+		err = json.Unmarshal(value, &record)
+	}
+	if err != nil {
+		return fmt.Errorf("read the state of the session: %w", err)
+	}
+	var bindings strings.Builder
+	for _, l := range s.links {
+		fmt.Fprintf(&bindings, "%s %q %d\n", l.topicQueue(), l.Topic, l.maxQoS())
+	}
+	if hash := xxh3.HashString(bindings.String()); hash != record.Bindings {
+		record.Bindings, record.BoundAt = hash, s.broker.Now()
+	}
+	err = s.update(ctx, func(r *sessionRecord) { *r = record })
+	s.loaded = err == nil
+	return err
+}
+
+// begin runs once a connection is established, before the links start. Call end afterward, even if it fails.
+func (s *session) begin(ctx context.Context, c *connection) error {
+	c.subscribed = make(chan struct{})
+	if !c.Conn.(driver.Session).Resumed() {
+		if s.stored().Epoch > 0 {
+			s.reportNewSession()
+		}
+		err := s.update(ctx, func(r *sessionRecord) {
+			r.Epoch++
+			r.Subscriptions = nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	s.connectedAt.Store(s.broker.Now())
+	for _, l := range s.links {
+		if err := l.prepare(ctx); err != nil { // QoS 0 messages are collected from now on
+			return err
+		}
+	}
+	return nil
+}
+
+// end runs once a connection has ended.
+func (s *session) end(ctx context.Context) {
+	s.connectedAt.Store(0)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeGrace)
+	defer cancel()
+	for _, l := range s.links {
+		_ = l.prepare(ctx) // the next attempt to connect repeats it
+	}
+	s.publishState(ctx, "0")
+}
+
+func (s *session) reportNewSession() {
+	reason := errors.New("the remote has lost the bridge's session, and with it any messages that were waiting there")
+	if s.remote.CleanSession {
+		reason = errors.New("with clean_session, the remote has kept no messages while the bridge was disconnected")
+	}
+	for _, l := range s.links {
+		if l.incoming() && l.maxQoS() > 0 {
+			l.status.miss(reason)
+		}
+	}
+}
+
+// publishState sets the local state topic, if there is one. A failure must not keep messages from moving.
+func (s *session) publishState(ctx context.Context, state string) {
+	if s.remote.StateTopic == "" || s.state == state {
+		return
+	}
+	m := core.Message{Body: []byte(state), Origin: core.OriginMQTT, Internal: true, Attributes: []core.Attribute{retainAttribute()}}
+	p := core.TopicPublish{Topic: s.remote.StateTopic, Messages: []core.Message{m}, Retain: true, SkipFull: true}
+	if _, err := s.client.PublishTopic(ctx, p, nil); err != nil {
+		s.links[0].status.note(fmt.Errorf("publish to the state topic: %w", err))
+		return
+	}
+	s.state = state
+}
+
+func retainAttribute() core.Attribute {
+	return core.Attribute{Kind: core.AttributeProperty, Name: message.PropertyRetain, Value: []byte("true")}
+}
+
+// filters returns the remote's names of the incoming links' filters.
+func (s *session) filters() (filters []string) {
+	for _, l := range s.links {
+		if l.incoming() {
+			filters = append(filters, l.remoteFilter())
+		}
+	}
+	return filters
+}
+
+// binding returns the options of an outgoing topic link's binding. An MQTT link collects the messages that it would send
+// with QoS 0 only while it is connected.
+func (l *link) binding() core.BindingOptions {
+	o := core.BindingOptions{Data: []byte(bindingMark)}
+	if l.session != nil && l.session.connectedAt.Load() == 0 {
+		o.Accept = core.AcceptReliable
+		if l.maxQoS() == 0 {
+			o.Selector = core.SelectNothing
+		}
+	}
+	return o
+}
+
+// remoteTopic returns the remote's name of a local topic, and reports whether the topic crosses an MQTT link.
+func (l *link) remoteTopic(local string) (string, bool) {
+	remote, ok := l.toRemote(local)
+	return remote, ok && l.session.crosses(local, remote)
+}
+
+// localTopic is the inverse of remoteTopic.
+func (l *link) localTopic(remote string) (string, bool) {
+	local, ok := l.toLocal(remote)
+	return local, ok && l.session.crosses(local, remote)
+}
+
+// crosses reports whether links may move a topic. Each side has its own state topic and advisories.
+func (s *session) crosses(local, remote string) bool {
+	return local != s.remote.StateTopic && remote != s.dialer.StateTopic && !isAdvisory(local)
+}
+
+// forwarder returns the outgoing link that sends a local topic's message to a remote topic, or nil. Of several links whose
+// filters overlap, that is the first with the highest QoS.
+func (s *session) forwarder(local, remote string, m *core.Stored) (best *link) {
+	for _, l := range s.links {
+		if l.incoming() || best != nil && l.maxQoS() <= best.maxQoS() {
+			continue
+		}
+		if to, ok := l.remoteTopic(local); ok && to == remote && l.passes(m) {
+			best = l
+		}
+	}
+	return best
+}
+
+// route completes a message for an outgoing MQTT link. It returns errSkipped if the link must not send the message.
+func (l *link) route(m *driver.Outgoing) error {
+	s, topic := l.session, string(m.Topic)
+	var covered bool
+	m.To, covered = l.toRemote(topic)
+	switch {
+	case covered && !s.crosses(topic, m.To):
+		return errSkipped
+	case !covered && match.Matches(l.Topic, topic): // as opposed to a message from before the filter was changed
+		return errSkipped
+	}
+	m.AtMostOnce = min(m.QoS(), l.maxQoS()) == 0
+	if m.QoS() == 0 && m.EnqueuedAt < s.connectedAt.Load() {
+		return errSkipped // it was published before the outage was noticed
+	}
+	// Before BoundAt, the other link may not have collected the message.
+	if other := s.forwarder(topic, m.To, &m.Stored); other != nil && other != l && m.EnqueuedAt >= s.stored().BoundAt {
+		return errSkipped
+	}
+	m.ReplyTopic = s.replyTopic(m.ReplyTo(), true)
+	return nil
+}
+
+// replyTopic returns the other side's name of a response topic, so that the response returns over a link in the other
+// direction. It returns "" if the name stays the same, as it does if the requester has added that link's prefix itself.
+func (s *session) replyTopic(topic string, outgoing bool) string {
+	i := slices.IndexFunc(s.links, func(l *link) bool {
+		_, covered := l.toLocal(topic)
+		if outgoing {
+			_, covered = l.toRemote(topic)
+		}
+		return covered && l.incoming() == outgoing
+	})
+	if topic == "" || i < 0 {
+		return ""
+	}
+	l := s.links[i]
+	other, _ := l.toLocal(topic)
+	from, to := l.RemotePrefix, l.LocalPrefix
+	if outgoing {
+		other, _ = l.toRemote(topic)
+		from, to = to, from
+	}
+	if len(to) >= len(from) && strings.HasPrefix(topic, to) {
+		return ""
+	}
+	return other
+}
+
+// admit gives a message from an incoming MQTT link its local topics. It returns errSkipped if the message must not cross.
+func (l *link) admit(m *driver.Incoming) error {
+	local, ok := l.localTopic(m.Topic)
+	if !ok {
+		return errSkipped
+	}
+	m.Topic = local
+	for i := range m.Message.Attributes {
+		if a := &m.Message.Attributes[i]; a.Kind == core.AttributeProperty && a.Name == message.PropertyReplyTo {
+			a.Value = []byte(cmp.Or(l.session.replyTopic(string(a.Value), false), string(a.Value)))
+		}
+	}
+	return nil
+}
+
+const (
+	// backlogPatience limits how long subscribing waits for the remote's backlog.
+	backlogPatience = time.Minute
+	// sendPatience limits how long outgoing links wait for the subscriptions.
+	sendPatience = 5 * time.Second
+)
+
+// awaitSubscriptions delays an outgoing link until the incoming ones have subscribed. Responses then cannot be missed, and
+// the remote's older retained values cannot arrive after the link has replaced them.
+func (c *connection) awaitSubscriptions(ctx context.Context) {
+	if c.subscribed != nil {
+		select {
+		case <-c.subscribed:
+		case <-time.After(sendPatience):
+		case <-ctx.Done():
+		}
+	}
+}
