@@ -59,12 +59,13 @@ type conn struct {
 	encoder   encoder
 	inbound   receiveWindow
 	outbound  sendWindow
+	order     sendOrder
 	callbacks int   // core callbacks that have yet to run
 	failure   error // disconnect reason to log, or nil
 }
 
 func (s *server) newConn(socket *push.Conn) push.Handler {
-	c := &conn{Conn: socket, server: s}
+	c := &conn{Conn: socket, server: s, order: sendOrder{conn: socket}}
 	c.reader = wire.NewReader(c, maxConnectBytes)
 	c.reader.OnResize(c.ResizeReadBuffer)
 	return c

@@ -60,7 +60,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 		c.inbound.limit = config.ReceiveMaximum
 	}
 	c.inbound.account = c.Account
-	c.replayer = replayer{session: c.session, subs: &c.subs, account: c.Account, system: c.server.systemValues}
+	c.replayer = replayer{session: c.session, subs: &c.subs, order: &c.order, account: c.Account, system: c.server.systemValues}
 	c.reader.Connected(c.version, int(config.MaxPacket))
 	c.server.connects.Add(1)
 	c.Lock()
@@ -215,8 +215,15 @@ func (c *conn) resumeQoS2() error {
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)
+	var unfinished []state.Replay
 	if hasQueue {
-		err = c.preferReliable(state.Queue(c.session.key))
+		unfinished, err = c.replayer.loadUnfinished(ctx)
+		err = cmp.Or(err, c.preferReliable(state.Queue(c.session.key)))
+	}
+	if len(unfinished) > 0 {
+		c.order.beginCopying(0, c.replayer.room())
+		c.order.expectCopies(sourceReliable, unknownCopies)
+		defer c.order.endCopying()
 	}
 	for i := 0; i < len(subs) && err == nil; i++ {
 		sub := &subs[i]
@@ -246,5 +253,5 @@ func (c *conn) resumeSubscriptions() error {
 		return err
 	}
 	c.consume(&source{queue: state.Queue(c.session.key), kind: sourceReliable})
-	return c.replayer.resume(ctx, c.reliableQueue, c.qos0Queue)
+	return c.replayer.resume(ctx, unfinished, c.reliableQueue, c.qos0Queue)
 }

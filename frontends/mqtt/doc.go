@@ -13,6 +13,8 @@
 //   - The reliable queue holds QoS 1 and 2 messages. It is on disk if the session is persistent.
 //   - The QoS 0 queue is in memory and drops its oldest messages when full.
 //
+// A sendOrder merges the two queues in the order of publishing, and puts a new subscription's retained messages first.
+//
 // Delivered messages are leased to the connection. When it closes, the unacknowledged ones return to their queue in
 // order. An offline session holds no messages in memory.
 //

@@ -60,8 +60,8 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 	return value
 }
 
-// copyMessage returns a deep copy of m, with an extra attribute, for publishing to a session's queue.
-func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Message {
+// copyMessage returns a deep copy of m, with optional extra attributes, for publishing to a session's queue.
+func copyMessage(m *core.Stored, topic string, extra ...core.Attribute) core.Message {
 	out := core.Message{
 		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
 		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
@@ -74,6 +74,6 @@ func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Messag
 		out.Attributes = append(out.Attributes, a)
 		return true
 	})
-	out.Attributes = append(out.Attributes, extra)
+	out.Attributes = append(out.Attributes, extra...)
 	return out
 }

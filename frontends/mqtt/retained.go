@@ -59,11 +59,12 @@ type pendingRetained struct {
 
 // replayer sends a new subscription the retained messages that match its filter. This is called a replay.
 //
-// The messages are copied into the session's queues, so normal flow control applies. Replays run one at a time, on a
-// goroutine that exits when none is left.
+// The messages are copied into the session's queues, so normal flow control applies, and sendOrder puts them before the
+// live messages. Replays run one at a time, on a goroutine that exits when none is left.
 type replayer struct {
 	session *session
 	subs    *subscriptions
+	order   *sendOrder
 	account *budget.Account
 	system  func() map[string]string // returns the current $SYS values
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
@@ -154,10 +155,10 @@ func (p *replayer) register(ctx context.Context, requests []subscribeRequest) er
 	})
 }
 
-// resume sends the retained messages that were still unsent when the session's previous connection ended.
-func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) (err error) {
-	var unfinished []state.Replay
+// loadUnfinished returns the replays that were unfinished when the session's previous connection ended.
+func (p *replayer) loadUnfinished(ctx context.Context) (unfinished []state.Replay, err error) {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	readErr := p.session.client.Records(ctx, state.Replays(p.session.key), "", func(_ string, value []byte) bool {
 		var r state.Replay
 		if r, err = state.DecodeReplay(value); err == nil {
@@ -166,7 +167,11 @@ func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) 
 		}
 		return err == nil
 	})
-	p.mu.Unlock()
+	return unfinished, cmp.Or(readErr, err)
+}
+
+// resume continues the replays from loadUnfinished.
+func (p *replayer) resume(ctx context.Context, unfinished []state.Replay, reliableQueue, qos0Queue string) (err error) {
 	for _, r := range unfinished {
 		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
 			p.start(ctx, *sub, r.After, replayScope{cutoff: noCutoff}, reliableQueue, qos0Queue)
@@ -174,7 +179,7 @@ func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) 
 			err = cmp.Or(err, p.cancel(ctx, r.Filter))
 		}
 	}
-	return cmp.Or(readErr, err)
+	return err
 }
 
 // wait blocks until all replays have finished or their context is canceled.
@@ -214,6 +219,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 
 // start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
 // set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
+//
+// Call it between sendOrder.beginCopying and endCopying.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string) {
 	if scope.cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
 		return
@@ -233,7 +240,12 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope
 	r.passes++
 	if !p.running {
 		p.running = true
-		p.worker.Go(func() { p.run(ctx) })
+		p.order.beginCopying(0, p.room())
+		p.worker.Go(func() {
+			defer p.order.endCopying()
+			p.run(ctx)
+			_ = p.session.client.AwaitPublished(ctx) // fails only if the connection or the broker is stopping
+		})
 	}
 }
 
@@ -281,6 +293,15 @@ func (p *replayer) limits() (batch, messages, size int64) {
 		messages, size = min(messages, config.SessionMessages), min(size, config.SessionSize)
 	}
 	return max(1, min(replayBatchMessages, messages/4)), messages, size
+}
+
+// room returns how many live messages each of the session's queues may set aside during a replay. The rest of a queue's
+// capacity is needed for up to three batches of copies. Messages with QoS 1 or 2 stay in their queue while they are set
+// aside, so they must also leave room for those that follow.
+func (p *replayer) room() [2]push.Volume {
+	batch, messages, size := p.limits()
+	messages -= 3 * batch
+	return [2]push.Volume{sourceQoS0: {Messages: messages, Bytes: size / 2}, sourceReliable: {Messages: messages / 2, Bytes: size / 4}}
 }
 
 // runPass copies each retained message that matches the subscription into the session's queues.
@@ -335,19 +356,24 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 func (p *replayer) flush(ctx context.Context, r *replay) error {
 	defer p.release(r)
 	p.copied.Store(true)
-	for _, batch := range []*replayBatch{&r.reliable, &r.qos0} {
+	for _, kind := range []sourceKind{sourceReliable, sourceQoS0} {
+		batch := &r.reliable
+		if kind == sourceQoS0 {
+			batch = &r.qos0
+		}
 		if len(batch.messages) == 0 {
 			continue
 		}
-		err := p.waitForCapacity(ctx, batch.queue)
-		switch {
 		// Stop on an error, or if the client has unsubscribed. No new messages may be queued after an UNSUBSCRIBE
 		// (MQTT-3.10.4-2).
-		case err != nil, p.subs.find(r.sub.Filter) == nil:
+		err := p.waitForCapacity(ctx, kind, batch.queue)
+		if err != nil || p.subs.find(r.sub.Filter) == nil {
 			return err
-		case batch == &r.reliable:
+		}
+		p.order.expectCopies(kind, len(batch.messages))
+		if kind == sourceReliable {
 			err = p.commitReliable(ctx, r)
-		default:
+		} else {
 			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
 		}
 		if err != nil {
@@ -378,11 +404,13 @@ func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 	})
 }
 
-func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
+// waitForCapacity waits until a queue has few messages, apart from those that wait for the end of the replay.
+func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue string) error {
 	batchSize, maxMessages, maxBytes := p.limits()
 	for ; ctx.Err() == nil; wait.For(ctx.Done(), replayPollInterval) {
 		st, err := p.session.client.Stats(ctx, queue)
-		if err != nil || st.Messages < min(2*batchSize, maxMessages) && st.Bytes < min(replayBacklogBytes, maxBytes/2) {
+		aside := p.order.leasedAside(kind)
+		if err != nil || st.Messages-aside.Messages < min(2*batchSize, maxMessages) && st.Bytes-aside.Bytes < min(replayBacklogBytes, maxBytes/2) {
 			return err
 		}
 	}
@@ -392,12 +420,16 @@ func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
 // expireStale keeps outdated retained messages from being sent, by marking them as expired.
 //
 // Subscribing copies a topic's retained message into the session's queue. While the copy waits there, a publisher may
-// replace or remove the original. The client must not get the old value after the new one.
+// replace or remove the original. The client must not get the old value after the new one. That cannot happen
+// while live messages are held back, so the copy is then sent, and the client's set of retained messages is complete.
 func (p *replayer) expireStale(batch []core.Delivery) {
 	for i := range batch {
 		d := &batch[i]
-		mayBeCopy := d.EnqueuedAt <= p.session.openedAt || p.copied.Load()
-		if !mayBeCopy || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) || findProperty(&d.Stored, propRetained) == nil {
+		inherited := p.session.resumed && d.EnqueuedAt <= p.session.openedAt // from an earlier connection
+		if !inherited && !p.copied.Load() || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) || findProperty(&d.Stored, propRetained) == nil {
+			continue
+		}
+		if !inherited && d.Seq > p.order.heldAfter() {
 			continue
 		}
 		current, err := p.session.store.client.IsRetained(string(d.Topic), d.ID)

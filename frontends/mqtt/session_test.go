@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -113,8 +114,10 @@ func TestRegisteredReplayIsResumedExactlyOnce(t *testing.T) {
 	subs.put(sub)
 	must(t, (&replayer{session: s}).register(ctx, []subscribeRequest{{Sub: sub}}))
 	for range 2 {
-		p := replayer{session: s, subs: subs}
-		must(t, p.resume(ctx, state.Queue(s.key), ""))
+		p := replayer{session: s, subs: subs, order: &sendOrder{conn: &push.Conn{}}}
+		unfinished, err := p.loadUnfinished(ctx)
+		must(t, err)
+		must(t, p.resume(ctx, unfinished, state.Queue(s.key), ""))
 		p.wait()
 		stats, err := store.client.Stats(ctx, state.Queue(s.key))
 		must(t, err)

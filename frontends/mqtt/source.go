@@ -3,6 +3,7 @@ package mqtt
 import (
 	"cmp"
 	"math"
+	"sync/atomic"
 	"time"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -38,6 +39,7 @@ type source struct {
 	shared   *sharedSub        // nil unless kind is sourceShared
 	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
 	matches  matchCache
+	other    atomic.Pointer[push.Consumer] // of the session's other queue; nil if there is none, or if kind is sourceShared
 
 	// Work that DeliverLocked leaves for AfterDeliver.
 	finished []core.Settlement // messages that were sent with QoS 0, discarded or left to other consumers
@@ -45,7 +47,7 @@ type source struct {
 	// because they expired. The client may still consider their packet IDs to be in use, so the broker must send a
 	// PUBREL for each ID.
 	abandoned []qos2Transition
-	moves     []core.Delivery // QoS 2 messages to move from a $share group's queue to the session's own queue
+	moves     []core.Delivery // QoS 2 messages for moveToSession
 }
 
 // sharedSub is a client's $share or $queue subscription.
@@ -58,6 +60,9 @@ type sharedSub struct {
 
 // isNamedQueue reports whether the source is a $queue subscription.
 func (s *source) isNamedQueue() bool { return s.kind == sourceShared && !s.shared.isGroup() }
+
+// isPersistent reports whether the source is the stored queue of a persistent session.
+func (s *source) isPersistent() bool { return s.kind == sourceReliable && s.conn.session.persistent }
 
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
@@ -80,8 +85,10 @@ func (c *conn) consume(s *source) {
 	switch s.kind {
 	case sourceReliable:
 		c.reliableQueue = s.queue
+		c.order.addLocked(s)
 	case sourceQoS0:
 		c.qos0Queue = s.queue
+		c.order.addLocked(s)
 	case sourceShared:
 		if c.shared == nil {
 			c.shared = make(map[string]*source)
@@ -100,10 +107,13 @@ func (s *source) stop() {
 }
 
 // CreditLocked returns how many messages and how many bytes may be sent now. The client's Receive Maximum limits only
-// QoS 1 and 2 messages.
+// QoS 1 and 2 messages. A shared subscription gets nothing while retained messages must go first.
 func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceQoS0 {
 		return push.MaxBatch, push.HighWater
+	}
+	if s.kind == sourceShared && s.conn.order.holdingLocked() {
+		return 0, 0
 	}
 	credit := s.conn.outbound.credit(s.kind == sourceShared)
 	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
@@ -112,21 +122,32 @@ func (s *source) CreditLocked() (int, int64) {
 	return credit, push.HighWater
 }
 
-// BeforeDeliver keeps a queued retained message from being sent if a publisher has since replaced or removed it.
+// BeforeDeliver keeps a queued retained message from being sent if a publisher has since replaced or removed it. It
+// also makes sure that the consumer of the session's other queue knows of the messages that precede the batch.
 func (s *source) BeforeDeliver(batch []core.Delivery) {
 	if s.kind != sourceShared {
 		s.conn.replayer.expireStale(batch)
 	}
+	if other := s.other.Load(); other != nil {
+		other.AwaitEarlier()
+	}
 }
 
 // DeliverLocked writes messages from the batch to the client and returns how many it handled. It stops early if the
-// client's Receive Maximum is reached, or if the next message needs a packet ID that is still in use.
+// client's Receive Maximum is reached, if the next message needs a packet ID that is still in use, or if sendOrder
+// makes it wait.
 func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
-	b, now := s.conn.BufferLocked(), s.conn.server.broker.Now()
-	for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
-		taken++
+	c := s.conn
+	b, now := c.BufferLocked(), c.server.broker.Now()
+	if s.kind == sourceShared {
+		for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
+			taken++
+		}
+		c.order.wakeLocked(sourceQoS0) // it need not wait if these messages have reached the Receive Maximum
+	} else {
+		taken = c.order.takeLocked(s, batch, func(d *core.Delivery) bool { return s.appendLocked(&b, d, now) })
 	}
-	s.conn.WriteLocked(b)
+	c.WriteLocked(b)
 	return taken
 }
 
@@ -150,6 +171,9 @@ func (s *source) AfterDeliver([]core.Delivery) {
 // moveToSession reserves a slot of the client's Receive Maximum for each message that it moves. Sending the message
 // ends the reservation. An expired or purged message is never sent, so its slot must be freed here.
 func (s *source) IdleLocked() {
+	if s.kind != sourceShared {
+		s.conn.order.idleLocked(s.kind)
+	}
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
 		s.conn.WakeLocked()
@@ -167,7 +191,7 @@ func (s *source) Done(err error) {
 //   - It appends the message to b as a PUBLISH packet.
 //   - It discards the message.
 //   - It rejects a message that only another consumer can receive.
-//   - It saves the message in s.moves, for moveToSession to transfer to the session's own queue.
+//   - It saves the message in s.moves, for moveToSession to append to the session's own queue.
 //
 // It returns false if the message must wait because no packet ID is available.
 func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
@@ -192,10 +216,14 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		s.moves = append(s.moves, *d)
 		return true
 	}
+	if p.QoS == 2 && s.kind == sourceReliable && p.filter != "" && c.order.postponeLocked(d) {
+		s.moves = append(s.moves, *d)
+		return true
+	}
 	if p.QoS == 2 && c.bridge {
 		c.outbound.shrink(bridgeWindow)
 	}
-	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
+	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: s.isPersistent()}
 	// If this QoS 2 message was sent before, the client may still consider the packet ID to be in use. Only a PUBREL
 	// frees the ID, so a PUBREL is needed even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
@@ -303,24 +331,30 @@ func (s *source) admit(d *core.Delivery) bool {
 //
 // QoS 2 promises exactly one delivery. A message left in the group's queue would go to another member if this client
 // disconnected before acknowledging it.
+//
+// A retained message that is in the session's queue already moves to the end of it; see sendOrder.postponeLocked.
 func (s *source) moveToSession() {
 	c := s.conn
-	c.Lock()
-	marker := property(propShared, []byte(s.shared.sub.Filter))
-	c.Unlock()
+	var marker []core.Attribute
+	reserved := 0
+	if s.kind == sourceShared {
+		c.Lock()
+		marker, reserved = append(marker, property(propShared, []byte(s.shared.sub.Filter))), len(s.moves)
+		c.Unlock()
+	}
 	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
 		for i := range s.moves {
 			d := &s.moves[i]
-			m := copyMessage(&d.Stored, string(d.Topic), marker)
+			m := copyMessage(&d.Stored, string(d.Topic), marker...)
 			err = cmp.Or(err, tx.Settle(s.queue, deletion(d.Receipt)), tx.Publish(state.Queue(c.session.key), m))
 		}
 		return err
 	})
 	if err != nil {
 		c.Lock()
-		c.outbound.unreserve(len(s.moves))
+		c.outbound.unreserve(reserved)
 		c.Unlock()
-		logError(c.server.log, "moving shared messages to a session failed", err)
+		logError(c.server.log, "moving messages to a session failed", err)
 		wait.For(c.Context().Done(), moveRetryDelay)
 		s.consumer.Release(s.moves)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -99,6 +100,10 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		r := &requests[i]
 		r.Sub = state.Sub{Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, ID: uint32(f.Identifier)}
 		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.Qos
+	}
+	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
+		c.order.beginCopying(c.Client.LastSeq(), c.replayer.room())
+		defer c.order.endCopying()
 	}
 	c.bindAll(requests)
 	c.recountSubscriptions()

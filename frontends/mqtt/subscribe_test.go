@@ -150,7 +150,7 @@ func TestRetainedMessagePublishedAfterSubackArrivesOnce(t *testing.T) {
 				}
 			}
 			equal(t, "messages", strings.Join(got, ", "),
-				"a=new retain=false, b/added=new retain=false, b/replaced=new retain=false, b/kept=old retain=true")
+				"b/kept=old retain=true, a=new retain=false, b/added=new retain=false, b/replaced=new retain=false")
 		})
 	}
 }

@@ -74,7 +74,7 @@ type ConsumeOptions struct {
 	// With Reserve, a consumer claims buffer space for each message before leasing the message. This costs one lock
 	// acquisition per message.
 	Reserve bool
-	// AtMostOnce means that the Sink accepts every message and expects no acknowledgement. It must delete those for which
+	// AtMostOnce means that the Sink expects no acknowledgement. It must delete the accepted messages for which
 	// [core.Delivery.Deleted] is false. Do not combine it with Shared or DiscardDenied.
 	AtMostOnce bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
@@ -130,7 +130,8 @@ type Consumer struct {
 	denied  error // set when the client has lost access
 	// refused is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
 	refused  bool
-	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
+	reserved int64      // bytes of write buffer space reserved for this consumer's next batch
+	aside    *asideList // nil unless the Sink has set messages aside
 
 	// Used only by the goroutine that runs the consumer.
 	watch *core.Watch
@@ -280,6 +281,12 @@ func (k *Consumer) StopLocked() {
 // StoppedLocked reports whether the consumer or its connection has been stopped.
 func (k *Consumer) StoppedLocked() bool { return k.stopped || k.conn.out.closed }
 
+// IdleLocked reports whether the consumer has found its queue empty, and no message has arrived since.
+func (k *Consumer) IdleLocked() bool { return k.state == consumerIdle }
+
+// AwaitEarlier calls [core.Attachment.AwaitEarlier] for the consumer's queue. Call it without the connection's lock.
+func (k *Consumer) AwaitEarlier() { k.attachment.AwaitEarlier() }
+
 // Release returns undelivered messages to their positions in the queue, without counting their deliveries.
 func (k *Consumer) Release(deliveries []core.Delivery) {
 	if len(deliveries) == 0 || k.options.Browse {
@@ -389,6 +396,9 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 		return 0, 0, k.denied
 	}
 	k.state = consumerRunning
+	if k.aside != nil {
+		k.takeRecalledLocked()
+	}
 	messages, bytes = k.sink.CreditLocked()
 	if messages > 0 && bytes > 0 && !k.refused && c.out.free() > 0 {
 		return min(messages, MaxBatch), min(bytes, HighWater), nil
@@ -408,6 +418,9 @@ func (k *Consumer) goIdle() bool {
 		return false
 	}
 	k.sink.IdleLocked()
+	if k.recallingLocked() {
+		return false
+	}
 	k.state = consumerIdle
 	return true
 }
@@ -439,9 +452,12 @@ func (k *Consumer) offer(batch []core.Delivery) {
 		return
 	}
 	taken, offered := k.deliver(batch)
-	if offered && k.options.Shared {
+	switch {
+	case offered && k.options.Shared:
 		k.Release(batch[taken:])
-	} else {
+	case len(k.held) > taken:
+		k.held = k.held[taken:] // the batch is k.held, so the rest needs no copy
+	default:
 		k.held = append([]core.Delivery(nil), batch[taken:]...)
 	}
 	if offered {
@@ -449,8 +465,8 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	}
 }
 
-// deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty or the
-// consumer has stopped, DeliverLocked is not called and the second result is false.
+// deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty, the
+// consumer has stopped or recalled messages must go first, DeliverLocked is not called and the second result is false.
 //
 // Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
@@ -468,9 +484,9 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	c := k.conn
 	c.Lock()
 	defer c.Unlock()
-	if offered = len(batch) > 0 && !k.StoppedLocked(); offered {
+	if offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked(); offered {
 		taken = k.sink.DeliverLocked(batch)
-		k.refused = taken < len(batch)
+		k.refused = taken < len(batch) && !k.recallingLocked()
 	}
 	wasFull := c.out.free() <= 0
 	c.out.reserved -= k.reserved
@@ -486,15 +502,10 @@ func (k *Consumer) finish(err error) {
 	c := k.conn
 	k.watch.Cancel()
 	c.Lock()
-	stopped := k.stopped
+	stopped, aside := k.stopped, k.dropAsideLocked()
 	c.Unlock()
-	k.held = slices.DeleteFunc(k.held, func(d core.Delivery) bool {
-		lost := k.options.AtMostOnce && d.Deleted()
-		if lost {
-			k.client.CountDiscarded(discard.SubscriptionEnded, k.queue, 1)
-		}
-		return lost
-	})
+	k.held = k.dropDeleted(k.held)
+	k.Release(k.dropDeleted(aside)) // otherwise they would count as delivered
 	// Requeue the messages that were leased but never sent.
 	//
 	// Skip this if the connection is ending. Requeuing the unsent messages now would let them overtake older messages
@@ -523,6 +534,17 @@ func (k *Consumer) finish(err error) {
 	defer c.Unlock()
 	c.consumers = slices.DeleteFunc(c.consumers, func(other *Consumer) bool { return other == k })
 	c.changed.Broadcast()
+}
+
+// dropDeleted removes the unsent messages that cannot return to their queue, and counts them as discarded.
+func (k *Consumer) dropDeleted(unsent []core.Delivery) []core.Delivery {
+	return slices.DeleteFunc(unsent, func(d core.Delivery) bool {
+		lost := k.options.AtMostOnce && d.Deleted()
+		if lost {
+			k.client.CountDiscarded(discard.SubscriptionEnded, k.queue, 1)
+		}
+		return lost
+	})
 }
 
 // WarnAckTimeout logs that the connection is being closed because a consumer of the queue has exceeded its acknowledgement
