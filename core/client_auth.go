@@ -215,6 +215,8 @@ func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig)
 // queue, even one of its own frontend, because the frontend does not see the name after its placeholder is expanded.
 func (c *Client) checkDestination(to settings.Destination) error {
 	switch {
+	case to.Filter == settings.AnyTopic: // see forwarder.authorizeChosenTopic
+		return nil
 	case to.Filter != "":
 		return c.CheckTopic(access.Write, to.Filter)
 	case !c.principal.Broker && c.ReservedQueue(to.Queue):

@@ -44,13 +44,9 @@ const (
 	JMSGroupSeq
 )
 
-// JMSRole returns the role that one of the message's attributes has in JMS.
+// JMSRole returns the role that an attribute from [Stored.Headers] has in JMS.
 func (s *Stored) JMSRole(a *Attribute) JMSRole {
 	switch {
-	case a.Kind == AttributeProperty && a.Name == PropertyCorrelationID:
-		return JMSCorrelationID
-	case a.Kind == AttributeProperty && a.Name == PropertyReplyTo:
-		return JMSReplyTo
 	case a.Kind == AttributeProperty && a.Name == PropertyOriginalExpiration:
 		return JMSProperty
 	case a.Kind != AttributeUser || a.Name == "":

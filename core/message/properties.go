@@ -3,8 +3,6 @@ package message
 import (
 	"strings"
 	"unicode"
-
-	"github.com/leasemq/broker/core/match"
 )
 
 // Names of the standard properties: attributes of kind AttributeProperty that mean the same in every protocol. The
@@ -24,16 +22,18 @@ const (
 	HeaderUserID    = "user-id"
 )
 
-// UnverifiedIdentity reports whether the named attribute could be used to impersonate another sender.
+// UnverifiedIdentity reports whether the named user attribute could be used to impersonate another sender.
 //
 // Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies both. The OpenWire and AMQP
 // frontends control HeaderJMSUserID only. Any other attribute with one of those names can have any value. Such an attribute is
-// hidden from selectors and must not be delivered as a header.
+// hidden from selectors and consumers; see [Stored.Withheld]. The real PropertyClientID is never a user attribute.
 func (s *Stored) UnverifiedIdentity(name string) bool {
 	// Some clients trim header names, so a name padded with spaces or control characters could pass for a trusted
 	// header.
 	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) })
 	switch bare {
+	case PropertyClientID:
+		return true
 	case HeaderJMSUserID:
 		return bare != name || !s.Origin.encoding().verifiedJMSUserID
 	case HeaderUserID:
@@ -44,15 +44,15 @@ func (s *Stored) UnverifiedIdentity(name string) bool {
 
 // MetadataStyle says how to interpret a message's attributes, for example as JMS-like headers.
 //
-// A frontend must translate the attributes of messages that were published through other protocols. It chooses the
-// translation by style rather than by protocol, so it needs no changes when a protocol is added.
+// A frontend reads the messages of all styles through [Stored.Properties] or [Stored.Headers].
 type MetadataStyle uint8
 
 const (
-	// StyleAttributes means that the message has typed user attributes, none of which has a special meaning.
+	// StyleAttributes means that the message has typed user attributes. Those with a [ReservedName], and
+	// HeaderContentType, HeaderCorrelationID and HeaderReplyTo, stand for other parts of the message.
 	StyleAttributes MetadataStyle = iota
-	// StyleHeaders means that the message has JMS-like text headers, including the content type. Normalize converts the
-	// following headers to standard properties:
+	// StyleHeaders means that the message has JMS-like text headers, including the content type. The following
+	// headers stand for standard properties:
 	//   - "reply-to" and "correlation-id", which are stored as AttributeUser
 	//   - "persistent" and "retain", which are stored as AttributeProperty
 	StyleHeaders
@@ -87,67 +87,26 @@ func (o Origin) encoding() encoding {
 // Style returns the convention that the message's attributes follow.
 func (s *Stored) Style() MetadataStyle { return s.Origin.encoding().style }
 
-// Normalize converts an attribute to the equivalent standard property, if there is one. A frontend can then translate
-// all attributes in one pass.
-//
-// Normalize also turns the user attributes "mqtt.qos" and "mqtt.retain" into system attributes. They are not
-// application data: non-MQTT clients set them to control how a queue forwards the message to a topic.
-func (s *Stored) Normalize(a *Attribute) {
-	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
-	switch style := s.Style(); {
-	case style == StyleProperties:
-	case user && (a.Name == PropertyQoS || a.Name == PropertyRetain):
-		a.Kind = AttributeSystem
-	case property && a.Name == "retain":
-		a.Name = PropertyRetain
-	case style != StyleHeaders, s.typedJMSProperty(a):
-	case property && a.Name == HeaderPersistent && string(a.Value) == "false":
-		a.Name, a.Value = PropertyQoS, []byte("0")
-	case user && a.Name == HeaderCorrelationID:
-		a.Kind, a.Name = AttributeProperty, PropertyCorrelationID
-	case user && a.Name == HeaderReplyTo:
-		if topic, ok := parseTopicDestination(string(a.Value)); ok {
-			a.Kind, a.Name, a.Value = AttributeProperty, PropertyReplyTo, []byte(topic)
+// deliveryProperty returns the last value of PropertyQoS or PropertyRetain, or nil.
+func (s *Stored) deliveryProperty(name string) (value []byte) {
+	for a := range s.AttributeViews {
+		if a.Kind != AttributeProperty {
+			continue
 		}
-	}
-}
-
-// parseTopicDestination converts a destination such as "/topic/a.b" to a topic such as "a/b". It returns false for a
-// list of destinations.
-func parseTopicDestination(destination string) (topic string, ok bool) {
-	topic, ok = strings.CutPrefix(destination, "/topic/")
-	if topic, _, _ = strings.Cut(topic, "?"); !ok || strings.Contains(topic, ",") {
-		return "", false
-	}
-	topic, wild, ok := match.ParseDotted(topic)
-	return topic, ok && !wild
-}
-
-// property returns the value of a standard property, or nil if the message lacks it. If the property appears more than
-// once, the last value wins.
-func (s *Stored) property(name string) (value []byte) {
-	s.Attributes(func(a Attribute) bool {
-		s.Normalize(&a)
-		if a.Kind == AttributeProperty && a.Name == name {
+		toDeliveryProperty(&a)
+		if a.Name == name {
 			value = a.Value
 		}
-		return true
-	})
+	}
 	return value
 }
 
-// ReplyTo returns the topic on which the publisher expects a reply, or "".
-func (s *Stored) ReplyTo() string { return string(s.property(PropertyReplyTo)) }
-
-// CorrelationID returns the value that matches a reply to its request, or nil.
-func (s *Stored) CorrelationID() []byte { return s.property(PropertyCorrelationID) }
-
 // Retain reports whether the message was published as its topic's retained message.
-func (s *Stored) Retain() bool { return string(s.property(PropertyRetain)) == "true" }
+func (s *Stored) Retain() bool { return string(s.deliveryProperty(PropertyRetain)) == "true" }
 
 // QoS returns the delivery guarantee that the publisher requested, from 0 to 2. The default is 1.
 func (s *Stored) QoS() byte {
-	if v := s.property(PropertyQoS); len(v) == 1 && v[0] >= '0' && v[0] <= '2' {
+	if v := s.deliveryProperty(PropertyQoS); len(v) == 1 && v[0] >= '0' && v[0] <= '2' {
 		return v[0] - '0'
 	}
 	return 1

@@ -114,7 +114,7 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	}
 	switch name {
 	case "JMSCorrelationID":
-		return x.attribute("correlation-id")
+		return x.jmsValue(name)
 	case "JMSType":
 		return x.attribute("type")
 	case "content-type":
@@ -139,7 +139,7 @@ func (x *SelectorEnv) deliveryMode() selector.Value {
 func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 	b, typ, ok := x.find(name)
 	switch {
-	case !ok || x.s.UnverifiedIdentity(name) || bytes.HasPrefix(typ, []byte("Binary")):
+	case !ok || bytes.HasPrefix(typ, []byte("Binary")):
 		return selector.Value{}, false
 	case bytes.HasPrefix(typ, []byte("Number")):
 		return selector.Number(b), true
@@ -147,13 +147,13 @@ func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 	return selector.Bytes(b), true
 }
 
-// find returns the value and type of the first non-system attribute with the given name.
+// find returns the value and type of the first non-system attribute with the given name that is not withheld.
 func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 	r := change.Reader{Rest: x.s.attributes}
 	for range x.s.attributeCount {
 		kind, n := AttributeKind(r.Byte()), r.Bytes()
 		typ, value = r.Bytes(), r.Bytes()
-		if kind != AttributeSystem && string(n) == name {
+		if kind != AttributeSystem && string(n) == name && !x.s.Withheld(&Attribute{Kind: kind, Name: name}, OriginCore) {
 			return value, typ, !r.Failed
 		}
 	}
@@ -201,12 +201,24 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 		if role == JMSProperty && a.Name != name {
 			continue
 		}
-		x.Steps -= len(a.Name) / 64
-		if x.s.JMSRole(&a) == role {
+		if x.jmsRole(&a) == role {
 			return typedValue(&a, role)
 		}
 	}
 	return selector.Int(0), role == JMSGroupSeq // JMSXGroupSeq defaults to 0
+}
+
+// jmsRole converts a stored attribute as [Stored.Headers] does, and returns its role.
+func (x *SelectorEnv) jmsRole(a *Attribute) JMSRole {
+	x.Steps -= len(a.Name) / 64
+	if a.Name == PropertyCorrelationID || a.Name == PropertyReplyTo || a.Name == HeaderCorrelationID && a.IsBinary() {
+		x.Steps -= len(a.Value) / 16
+	}
+	if !x.s.resolve(a, OriginCore) {
+		return JMSHidden
+	}
+	toHeader(a)
+	return x.s.JMSRole(a)
 }
 
 // typedValue returns the value of an attribute with the type that it has in JMS.

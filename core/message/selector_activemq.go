@@ -64,13 +64,8 @@ const maxReplyToBytes = 1 << 10
 // replyTo returns the URI of the message's reply destination, such as "queue://replies".
 func (x *SelectorEnv) replyTo() selector.Value {
 	for a := range x.s.AttributeViews {
-		x.Steps -= len(a.Name) / 64
-		if x.s.JMSRole(&a) != JMSReplyTo || len(a.Value) > maxReplyToBytes {
+		if x.jmsRole(&a) != JMSReplyTo || len(a.Value) > maxReplyToBytes {
 			continue
-		}
-		if a.Kind == AttributeProperty {
-			x.uris[1] = x.appendTopic(x.uris[1][:0], a.Value)
-			return selector.Bytes(x.uris[1])
 		}
 		x.Steps -= len(a.Value) / 4
 		scheme, name := "queue://", unsafe.String(unsafe.SliceData(a.Value), len(a.Value))

@@ -36,7 +36,7 @@ type Forwarding struct {
 	MoveTo string `json:"move_to,omitzero"`
 	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
 	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
-	// ErrForward. See also AttributeQoS.
+	// ErrForward. See also AttributeQoS and [Forwarding.SenderChoosesTopic].
 	PublishTopic string `json:"publish_topic,omitzero"`
 }
 
@@ -65,6 +65,16 @@ func (c *QueueConfig) Destinations(name string) (all []Destination) {
 	return all
 }
 
+// AnyTopic is the Destination.Filter of a rule for which [Forwarding.SenderChoosesTopic] is true, and of no other rule.
+const AnyTopic = "#"
+
+// SenderChoosesTopic reports whether f.PublishTopic is nothing but a placeholder, such as "{to}". The attribute is then a
+// whole topic, and may have several levels. The sender needs permission to publish to it, and so does the user who set the
+// rule.
+func (f *Forwarding) SenderChoosesTopic() bool {
+	return strings.HasPrefix(f.PublishTopic, "{") && strings.IndexByte(f.PublishTopic, '}') == len(f.PublishTopic)-1
+}
+
 // Message attributes that control Forwarding.PublishTopic.
 const (
 	AttributeQoS    = message.PropertyQoS    // 0, 1 (default) or 2
@@ -82,7 +92,7 @@ type TopicMessage struct {
 // ToTopic prepares m for the topic f.PublishTopic, whose placeholders it replaces with m's attribute values. Errors
 // wrap ErrForward.
 func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
-	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
+	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return f.placeholder(m, name) })
 	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")) {
 		err = fmt.Errorf("%w: %.100q is not a topic", ErrForward, p.Topic)
 	}
@@ -124,8 +134,8 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 func (f *Forwarding) TopicFilter() string {
 	const placeholder = "\x00"
 	levels, err := expand(f.PublishTopic, func(string) (string, error) { return placeholder, nil })
-	if err != nil {
-		return "#"
+	if err != nil || f.SenderChoosesTopic() { // Check refuses an invalid template
+		return AnyTopic
 	}
 	all := strings.Split(levels, "/")
 	for i := range all {
@@ -166,18 +176,27 @@ func expand(pattern string, value func(name string) (string, error)) (string, er
 	}
 }
 
-// attributeLevel returns an attribute's value for insertion into a topic name. The value must be non-empty UTF-8 text
-// that contains no '/', wildcard or NUL.
-func attributeLevel(m *message.Message, name string) (string, error) {
+// placeholder returns an attribute's value for insertion into a topic name. The value must be non-empty UTF-8 text
+// that contains no wildcard or NUL. It may contain '/' only if it is the whole topic.
+func (f *Forwarding) placeholder(m *message.Message, name string) (string, error) {
+	forbidden := "/+#\x00"
+	if f.SenderChoosesTopic() {
+		forbidden = forbidden[1:]
+	}
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
 		switch {
 		case a.Kind == message.AttributeSystem || a.Name != name:
 			continue
-		case strings.HasPrefix(a.Type, "Binary") || len(a.Value) == 0 || bytes.ContainsAny(a.Value, "/+#\x00") || !utf8.Valid(a.Value):
+		case a.IsBinary() || len(a.Value) == 0 || bytes.ContainsAny(a.Value, forbidden) || !utf8.Valid(a.Value):
 			return "", fmt.Errorf("%w: the attribute %.100q cannot be part of a topic", ErrForward, name)
 		}
 		return string(a.Value), nil
+	}
+	if name == message.PropertyReplyTo && f.SenderChoosesTopic() {
+		if topic := m.ReplyTo(); topic != "" { // from the header reply-to
+			return topic, nil
+		}
 	}
 	return "", fmt.Errorf("%w: the message has no attribute %.100q, which the topic needs", ErrForward, name)
 }

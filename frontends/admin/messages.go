@@ -125,6 +125,9 @@ func (m NewMessage) message() (core.Message, error) {
 		}
 		out.Attributes = append(out.Attributes, attribute)
 	}
+	if err := out.ApplyAttributes(); err != nil {
+		return out, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
+	}
 	return out, nil
 }
 
@@ -369,11 +372,20 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 	}
 	out.Body, out.BodyBase64 = textOrBytes(m.Body)
 	m.Attributes(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeUser {
-			x := Attribute{Name: a.Name, Type: a.Type}
-			x.Value, x.ValueBase64 = textOrBytes(a.Value)
-			out.Attributes = append(out.Attributes, x)
+		switch {
+		case a.Kind == core.AttributeUser && !m.Withheld(&a, m.Origin):
+		case a.Kind != core.AttributeProperty:
+			return true
+		case a.Name == message.PropertyCorrelationID:
+			a.Type = message.TypeBinary
+		case a.Name == message.PropertyReplyTo || a.Name == message.PropertyClientID:
+			a.Type = message.TypeString
+		default:
+			return true
 		}
+		x := Attribute{Name: a.Name, Type: a.Type}
+		x.Value, x.ValueBase64 = textOrBytes(a.Value)
+		out.Attributes = append(out.Attributes, x)
 		return true
 	})
 	return out

@@ -6,6 +6,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -103,6 +104,9 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 				a = append(a, userProperty(string(name), value))
 			}
 		})
+		if len(a) <= core.MaxAttributes {
+			a = message.RestoreBase64(a)
+		}
 	}
 	d.attrs = a
 	if d.msgs == nil {
@@ -141,5 +145,6 @@ func willPublish(rec *state.Session) core.TopicPublish {
 	for _, u := range w.Users {
 		p.Messages[0].Attributes = append(p.Messages[0].Attributes, userProperty(u[0], []byte(u[1])))
 	}
+	p.Messages[0].Attributes = message.RestoreBase64(p.Messages[0].Attributes)
 	return p
 }

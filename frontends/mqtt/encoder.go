@@ -1,12 +1,11 @@
 package mqtt
 
 import (
-	"encoding/base64"
 	"math"
-	"strings"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/mqtt/convert"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -81,26 +80,24 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, from *source, now int64
 		p.Topic = []byte(from.queue)
 	}
 	v5 := e.version == wire.V5
-	// The topic replaces a publisher's property of the same name, which may have been copied from another message.
-	addsTopic := v5 && from.isNamedQueue() && len(d.Topic) > 0
-	if addsTopic {
-		p.addUserProperty(userPropertyTopic, d.Topic)
+	p.Topic = convert.Sanitize(p.Topic)
+	if v5 && from.isNamedQueue() && len(d.Topic) > 0 {
+		p.Properties = wire.AppendUser(p.Properties, message.AttributeTopic, convert.Sanitize(d.Topic))
 	}
-	if v5 && len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && wire.ValidText(d.ContentType) {
-		p.Properties = wire.AppendContentType(p.Properties, d.ContentType)
+	if v5 && len(d.ContentType) > 0 {
+		p.Properties = wire.AppendContentType(p.Properties, convert.Sanitize(d.ContentType))
 	}
 	if v5 && d.ExpiresAt > 0 {
 		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
 	}
-	d.AttributeViews(func(a core.Attribute) bool {
-		d.Normalize(&a)
-		if a.Kind == core.AttributeProperty {
-			p.addProperty(&a, v5)
-		} else if a.Kind == core.AttributeUser && v5 && (!addsTopic || a.Name != userPropertyTopic) {
-			p.addUserProperty(a.Name, a.Value)
-		}
-		return true
-	})
+	if v5 {
+		_ = convert.Properties(&d.Stored, func(a core.Attribute) { p.addProperty(&a, true) }) // the subscriber gets the rest
+	} else {
+		d.Properties(core.OriginMQTT, func(a core.Attribute) bool {
+			p.addProperty(&a, false)
+			return true
+		})
+	}
 	if len(d.ContentType) > 0 {
 		// p.zeros may say that the publisher sent an empty content type, although an interceptor has since set a real
 		// one. Clear that flag, or the packet would have two Content Type properties.
@@ -111,6 +108,10 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, from *source, now int64
 
 func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 	switch {
+	case a.Kind == core.AttributeUser:
+		if v5 {
+			p.Properties = wire.AppendUser(p.Properties, a.Name, a.Value)
+		}
 	case a.Name == propQoS && len(a.Value) == 1 && a.Value[0] >= '0' && a.Value[0] <= '2':
 		p.QoS = a.Value[0] - '0'
 	case a.Name == propRetain && string(a.Value) == "true":
@@ -119,7 +120,7 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 		p.Retain, p.filter = true, string(a.Value)
 	case a.Name == propShared:
 		p.moved, p.filter = true, string(a.Value)
-	case !v5 || len(a.Value) > wire.MaxString:
+	case !v5:
 	case a.Name == propResponseTopic:
 		p.Properties = wire.AppendResponseTopic(p.Properties, a.Value)
 	case a.Name == propCorrelation:
@@ -128,17 +129,6 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 		p.Properties = wire.AppendFormat(p.Properties)
 	case a.Name == propZeros && len(a.Value) == 1:
 		p.zeros = a.Value[0] - '0'
-	}
-}
-
-// addUserProperty adds a user property, encoding a binary value as base64. Properties that MQTT cannot represent are
-// skipped.
-func (p *outgoing) addUserProperty(name string, value []byte) {
-	if !wire.ValidText(value) {
-		value = base64.StdEncoding.AppendEncode(nil, value)
-	}
-	if max(len(name), len(value)) <= wire.MaxString && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0 {
-		p.Properties = wire.AppendUser(p.Properties, name, value)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/mqtt/convert"
 )
 
 // Names of the message properties that carry MQTT metadata.
@@ -16,7 +17,7 @@ const (
 	propClientID      = message.PropertyClientID
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
-	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
+	propFormat        = convert.PropertyFormat
 	// propZeros records which MQTT properties the publisher sent with a zero value instead of omitting them. Its value
 	// is the bit set wire.Publish.Zeros, written as a single digit.
 	propZeros = "mqtt.zeroProperties"
@@ -27,9 +28,6 @@ const (
 	// topic filter of the shared subscription.
 	propShared = "mqtt.shared"
 )
-
-// userPropertyTopic is the user property in which a $queue subscriber gets the topic to which a message was published.
-const userPropertyTopic = "mqtt.topic"
 
 func property(name string, value []byte) core.Attribute {
 	return core.Attribute{Kind: core.AttributeProperty, Name: name, Value: value}

@@ -36,8 +36,6 @@ const (
 	maxRawAttributes = 10  // of a message that is published through SNS and delivered raw to a queue, as on AWS
 	// noSignature is the Signature of an unsigned envelope: "unsigned" in base64. Parsers require the field, and some decode it.
 	noSignature = "dW5zaWduZWQ="
-	// encodingAttribute marks an envelope whose Message is in base64, because another protocol published a binary body.
-	encodingAttribute = "LeaseMQ.BodyEncoding"
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
 	headerAttribute = "x-amz-sns-"
 )
@@ -71,11 +69,16 @@ type sharedEnvelope struct {
 
 func newNotification(o *core.Offer) *notification {
 	n := &notification{Offer: o, variants: []*variant{{text: o.Message.Body}}}
+	sender := core.Stored{Origin: o.Message.Origin, Topic: []byte(o.Message.Topic)}
 	for _, a := range o.Message.Attributes {
+		if a.AppliedEncoding() { // subscribers get the text and the attribute as they were sent
+			a.Kind = core.AttributeUser
+			n.variants[0].text = message.EncodeBody(o.Message.Body, slices.Values(o.Message.Attributes))
+		}
 		switch protocol, isText := strings.CutPrefix(a.Name, textAttribute); {
 		case a.Kind == core.AttributeSystem && isText:
 			n.variants = append(n.variants, &variant{protocol: protocol, text: a.Value})
-		case a.Kind != core.AttributeUser:
+		case a.Kind != core.AttributeUser, sender.Withheld(&a, core.OriginSQS):
 		case a.Name == subjectAttribute:
 			n.subject = strings.ToValidUTF8(string(a.Value), "\uFFFD")
 		default:
@@ -109,6 +112,9 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	}
 	if sub.isHTTP() {
 		c.Message = new(withHeaders(*c.Message, typeNotification, o.Message.ID, sub.raw))
+		if sub.raw {
+			c.Message.Body = v.text // an endpoint gets no attributes, so it gets the body as it was sent
+		}
 	}
 	return c
 }
@@ -139,7 +145,9 @@ func (n *notification) document(sub *subscription, v *variant) *filter.Document 
 func (n *notification) bare(v *variant) *core.Message {
 	if v.raw == nil {
 		v.raw = new(*n.Message)
-		v.raw.Body = v.text
+		if v.protocol != "" {
+			v.raw.Body = v.text
+		}
 		v.raw.Attributes = slices.DeleteFunc(slices.Clone(v.raw.Attributes), func(a core.Attribute) bool {
 			return a.Name == subjectAttribute || a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, textAttribute)
 		})
@@ -173,7 +181,7 @@ func (n *notification) prepare(v *variant, t *topicSettings, key *signer) (e sha
 	text, attributes := string(v.text), n.attributes
 	if !utf8.Valid(v.text) || awswire.HasNonCharacter(v.text) {
 		text = base64.StdEncoding.EncodeToString(v.text)
-		attributes = append(slices.Clip(attributes), core.Attribute{Name: encodingAttribute, Value: []byte("base64")})
+		attributes = append(slices.Clip(attributes), core.Attribute{Name: message.AttributeBodyEncoding, Value: []byte(message.EncodingBase64)})
 	}
 	fields := [][2]string{{"Type", typeNotification}, {"MessageId", n.Message.ID.String()}, {"TopicArn", t.arn}}
 	if n.subject != "" {

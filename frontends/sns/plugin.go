@@ -22,7 +22,7 @@ import (
 const (
 	pluginName = "sns"
 	// prefix starts the names of the plugin's topics, internal queues and records.
-	prefix = pluginName + "/"
+	prefix = awswire.TopicPrefix
 )
 
 // Plugin is the SNS service.

@@ -248,6 +248,9 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	m.Body = []byte(text)
 	switch p["MessageStructure"] {
 	case "":
+		if err = m.ApplyAttributes(); err != nil {
+			err = invalid("Message Reason: %v", err)
+		}
 	case "json":
 		err = splitStructure(m)
 	default:
@@ -272,8 +275,8 @@ func setGroup(m *core.Message, t *topicSettings, p params) error {
 		return invalid("The MessageGroupId parameter is required for FIFO topics")
 	case fifo && m.DedupID == "" && t.Attributes[attrContentDedup] == "":
 		return invalid("The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly")
-	case fifo && m.DedupID == "" && p["MessageStructure"] != "":
-		sum := sha256.Sum256([]byte(p["Message"])) // the core would hash only the default text
+	case fifo && m.DedupID == "" && string(m.Body) != p["Message"]:
+		sum := sha256.Sum256([]byte(p["Message"])) // the core would hash only the default text, or the decoded body
 		m.DedupID = hex.EncodeToString(sum[:])
 	}
 	return nil

@@ -91,8 +91,8 @@ func TestJSONDecoderLimits(t *testing.T) {
 	if len(p.entries) != maxBatchEntries || p.entryCount != 100_000 {
 		t.Errorf("the decoder stored %d entries and counted %d; want maxBatchEntries stored and 100000 counted", len(p.entries), p.entryCount)
 	}
-	if len(p.one.attributes) != maxMessageAttributes+1 || p.one.attributeCount != 100_000 {
-		t.Errorf("the decoder stored %d attributes and counted %d; want maxMessageAttributes+1 stored and 100000 counted", len(p.one.attributes), p.one.attributeCount)
+	if len(p.one.attributes) != maxSentAttributes+1 || p.one.attributeCount != 100_000 {
+		t.Errorf("the decoder stored %d attributes and counted %d; want maxSentAttributes+1 stored and 100000 counted", len(p.one.attributes), p.one.attributeCount)
 	}
 	if len(p.tags) != maxPairs || p.tagCount != 100_000 {
 		t.Errorf("the decoder stored %d tags and counted %d; want maxPairs stored and 100000 counted", len(p.tags), p.tagCount)
@@ -207,7 +207,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		}
 		checkText(t, "MessageBody", p.one.body, other.MessageBody)
 		checkText(t, "QueueUrl", p.queueURL, other.QueueURL)
-		if len(p.entries) > maxBatchEntries || len(p.one.attributes) > maxMessageAttributes+1 {
+		if len(p.entries) > maxBatchEntries || len(p.one.attributes) > maxSentAttributes+1 {
 			t.Fatal("the decoder kept more batch entries or message attributes than its limits allow")
 		}
 		p.reset()

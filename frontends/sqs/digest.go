@@ -101,7 +101,7 @@ func (req *request) digestAttributes(attributes []core.Attribute, order []int) (
 		a := &attributes[i]
 		b = appendSized(b, bytesOf(a.Name))
 		b = appendSized(b, bytesOf(a.Type))
-		if isBinary(a.Type) {
+		if a.IsBinary() {
 			b = append(b, transportBinary)
 		} else {
 			b = append(b, transportString)
@@ -116,10 +116,4 @@ func (req *request) digestAttributes(attributes []core.Attribute, order []int) (
 func appendSized(dst, b []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(b)))
 	return append(dst, b...)
-}
-
-// isBinary reports whether dataType is Binary, ignoring a custom suffix such as ".png".
-func isBinary(dataType string) bool {
-	base, _, _ := strings.Cut(dataType, ".")
-	return base == "Binary"
 }

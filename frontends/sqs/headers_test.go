@@ -50,7 +50,7 @@ func TestContentTypeAttribute(t *testing.T) {
 	}
 }
 
-// A STOMP header name can contain characters that SQS forbids, so the server replaces them in the response.
+// A plugin can add an attribute whose name has characters that SQS forbids, so the server replaces them in the response.
 //
 // SQS clients compute an MD5 digest of the attributes they receive and compare it with the server's. The server must
 // therefore hash the names after the replacement, or clients would reject the message on every delivery.
@@ -61,7 +61,7 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := core.Message{
-		Body: []byte("x"), Origin: core.OriginSTOMP,
+		Body: []byte("x"), Origin: core.OriginSQS,
 		Attributes: []core.Attribute{{Name: "a\x01\xFF", Value: []byte("v")}},
 	}
 	if _, err := client.Publish(t.Context(), "q", []core.Message{m}, nil); err != nil {

@@ -152,13 +152,13 @@ func (s *scanner) entries(p *params) error {
 }
 
 // attributes decodes a JSON object of message attributes into *list. To limit memory use, it stores at most
-// maxMessageAttributes+1 of them.
+// maxSentAttributes+1 of them.
 //
 // Every attribute is counted in *count, stored or not, because the error for too many attributes reports the total.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		*count++
-		if *count > maxMessageAttributes+1 {
+		if *count > maxSentAttributes+1 {
 			return s.skip()
 		}
 		a := attribute{name: name}

@@ -1,9 +1,7 @@
 package sqs
 
 import (
-	"bytes"
 	"encoding/base64"
-	"slices"
 	"strings"
 	"unicode"
 
@@ -14,7 +12,7 @@ import (
 
 // Message attribute limits.
 const (
-	maxAttributeName = 256
+	maxAttributeName = awswire.MaxAttributeName
 	maxAttributeType = 256
 	// maxTraceHeader is the size limit of a trace header in bytes. The header does not count toward the message size.
 	maxTraceHeader = 1024
@@ -23,7 +21,7 @@ const (
 // addAttributes validates the message attributes of the entry e and appends them to req.attributes. It returns their
 // MD5 digest.
 func (req *request) addAttributes(e *entry) (d digest, err error) {
-	if e.attributeCount > maxMessageAttributes {
+	if e.attributeCount-e.reservedAttributes() > maxMessageAttributes || e.attributeCount > maxSentAttributes {
 		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
 	}
 	req.order = req.order[:0]
@@ -47,6 +45,28 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 		})
 	}
 	return req.digestAttributes(req.attributes, req.order), nil
+}
+
+// reservedAttributes returns the number of attributes that stand for other parts of a message, such as its topic. They do
+// not count toward maxMessageAttributes, so that a consumer can send back what it has received.
+func (e *entry) reservedAttributes() (n int) {
+	for i := range e.attributes {
+		if message.ReservedName(e.attributes[i].name.view()) {
+			n++
+		}
+	}
+	return n
+}
+
+// marksEncoding reports whether an attribute says that the body is in base64, in which case the body may be empty.
+func (e *entry) marksEncoding() bool {
+	for i := range e.attributes {
+		a := &e.attributes[i]
+		if name := a.name.view(); name == message.AttributeEncoding || name == message.AttributeBodyEncoding {
+			return a.str.view() == message.EncodingBase64
+		}
+	}
+	return false
 }
 
 // addSystemAttributes validates the MessageSystemAttributes of the entry e and appends them to req.attributes. It
@@ -161,118 +181,4 @@ func (req *request) decodeBinary(a *attribute) ([]byte, error) {
 		return nil, fail(faultMalformed, "The value of message attribute '%s' is not valid base64.", a.name)
 	}
 	return req.arena.keep(value), nil
-}
-
-// propertyPrefix is the name prefix of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
-//
-// An MQTT user property normally becomes an SQS attribute of the same name. This does not happen if the property's name
-// starts with the reserved prefix. Such a property appears only in the list in the "mqtt.userProperties" attribute.
-const propertyPrefix = "mqtt."
-
-// Names of the SQS attributes that carry the metadata of an MQTT message.
-// In the code below, any message with the style [message.StyleProperties] counts as an MQTT message.
-const (
-	propertyTopic       = "mqtt.topic"
-	propertyContentType = "mqtt.contentType"
-	propertyEncoding    = "mqtt.encoding"       // "base64" if the body is encoded
-	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
-)
-
-// encodeBody returns the body to send to an SQS client, and whether that body is base64-encoded. It uses base64 in
-// three cases:
-//   - The body is not valid SQS text.
-//   - The message came from MQTT, and the sqs.mqtt_payload setting is "base64".
-//   - The message came from MQTT, and its body is empty. Consumers can then tell an empty body from a missing one.
-func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
-	propertyStyle := d.Style() == message.StyleProperties
-	if awswire.ValidText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
-		return d.Body, false
-	}
-	return base64.StdEncoding.AppendEncode(nil, d.Body), true
-}
-
-// loadProperties converts the metadata of an MQTT message to SQS attributes. It appends
-// them to req.attributes in this order:
-//  1. Standard metadata, such as the topic and QoS.
-//  2. One attribute that lists all MQTT user properties as JSON.
-//  3. The trace context, even if the message then has more attributes than SQS allows.
-//  4. The other user properties as separate attributes, until the SQS limit of ten attributes is reached.
-func (req *request) loadProperties(d *core.Delivery, encoded bool) {
-	remaining := maxMessageAttributes
-	add := func(name, kind string, value []byte) {
-		if len(value) > 0 {
-			req.attributes = append(req.attributes, core.Attribute{Name: name, Type: kind, Value: value})
-			remaining--
-		}
-	}
-	add(propertyTopic, "", d.Topic)
-	add(propertyContentType, "", d.ContentType)
-	var all []byte
-	d.Attributes(func(a core.Attribute) bool {
-		switch {
-		case a.Kind == core.AttributeSystem:
-			req.attributes = append(req.attributes, a)
-		case a.Kind == core.AttributeUser:
-			all = appendUserProperty(all, &a)
-		case a.Name == message.PropertyQoS:
-			add(a.Name, "Number", a.Value)
-		case a.Name == message.PropertyCorrelationID:
-			add(a.Name, "Binary", a.Value)
-		case a.Name == message.PropertyRetain || a.Name == message.PropertyClientID || a.Name == message.PropertyReplyTo:
-			add(a.Name, "", a.Value)
-		}
-		return true
-	})
-	if encoded {
-		add(propertyEncoding, "String", []byte("base64"))
-	}
-	if all == nil {
-		return
-	}
-	add(propertyUserList, "String", append(all, ']'))
-	parent, state := d.TraceContext()
-	for _, a := range [...]core.Attribute{{Name: message.AttributeTraceParent, Value: parent}, {Name: message.AttributeTraceState, Value: state}} {
-		if awswire.ValidText(a.Value) {
-			add(a.Name, "String", a.Value)
-		}
-	}
-	d.Attributes(func(a core.Attribute) bool {
-		if remaining > 0 && a.Kind == core.AttributeUser && req.canAddAttribute(&a) {
-			add(a.Name, "String", a.Value)
-		}
-		return remaining > 0
-	})
-}
-
-// canAddAttribute reports whether an MQTT user property can become a separate SQS attribute. Its name and value must be
-// valid in SQS, and its name must be neither reserved nor already in use.
-func (req *request) canAddAttribute(a *core.Attribute) bool {
-	return !strings.HasPrefix(a.Name, propertyPrefix) && checkAttributeName(bytesOf(a.Name)) == nil && awswire.ValidText(a.Value) &&
-		!slices.ContainsFunc(req.attributes, func(o core.Attribute) bool { return o.Kind == core.AttributeUser && o.Name == a.Name })
-}
-
-// appendUserProperty appends a user property to the JSON array in b. The caller adds the closing bracket.
-func appendUserProperty(b []byte, a *core.Attribute) []byte {
-	if b == nil {
-		b = append(b, '[')
-	} else {
-		b = append(b, ',')
-	}
-	b = append(b, `{"name":`...)
-	b = appendQuotedText(b, bytesOf(a.Name))
-	b = append(b, `,"value":`...)
-	b = appendQuotedText(b, a.Value)
-	return append(b, '}')
-}
-
-// appendQuotedText appends b as a JSON string. It also escapes the characters that SQS forbids in a String attribute.
-func appendQuotedText(dst, b []byte) []byte {
-	start := len(dst)
-	dst = awswire.AppendQuoted(dst, b)
-	if !awswire.HasNonCharacter(dst[start:]) {
-		return dst
-	}
-	shown := bytes.ReplaceAll(dst[start:], []byte("\uFFFE"), []byte(`\ufffe`))
-	shown = bytes.ReplaceAll(shown, []byte("\uFFFF"), []byte(`\uffff`))
-	return append(dst[:start], shown...)
 }

@@ -7,8 +7,9 @@ package sqs
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
-	maxNames             = 1000 // maximum names in one list parameter
-	maxPairs             = 64   // maximum queue attributes or tags; no valid request has this many
+	maxSentAttributes    = 2 * maxMessageAttributes // including those with reserved names
+	maxNames             = 1000                     // maximum names in one list parameter
+	maxPairs             = 64                       // maximum queue attributes or tags; no valid request has this many
 )
 
 // integer is a numeric parameter. The zero value means absent.
@@ -45,7 +46,7 @@ type entry struct {
 	delay      integer
 	visibility integer
 
-	attributes     []attribute // at most maxMessageAttributes+1
+	attributes     []attribute // at most maxSentAttributes+1
 	attributeCount int
 	system         []attribute
 	systemCount    int
@@ -107,7 +108,7 @@ func (p *params) reset() {
 
 func (e *entry) reset() {
 	*e = entry{
-		attributes: resetSlice(e.attributes, 2*maxMessageAttributes),
+		attributes: resetSlice(e.attributes, 2*maxSentAttributes),
 		system:     resetSlice(e.system, 2*maxMessageAttributes),
 	}
 }

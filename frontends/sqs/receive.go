@@ -8,11 +8,9 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -180,10 +178,10 @@ func (req *request) systemNames() (wanted systemName) {
 // writeMessage writes one received message.
 func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	w := &req.response
-	body, encoded := req.server.encodeBody(d)
+	body, encoded := awswire.Body(&d.Stored, req.server.config.MQTTPayload == "base64")
 	req.attributes = req.attributes[:0]
-	if len(req.params.messageNames) > 0 || wanted&nameTraceHeader != 0 {
-		req.loadAttributes(d, encoded)
+	if len(req.params.messageNames) > 0 {
+		req.attributes = awswire.AppendAttributes(req.attributes, &d.Stored, encoded)
 	}
 	w.beginItem("Message")
 	w.beginPlain("MessageId")
@@ -206,38 +204,6 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	}
 	req.writeAttributes()
 	w.endItem("Message")
-}
-
-// bodyEncoding is the name of the message attribute that marks a body as base64-encoded. The server encodes a body if
-// it was published through another protocol and is not valid SQS text.
-const bodyEncoding = "LeaseMQ.BodyEncoding"
-
-// contentType is the name of the SQS message attribute that carries the content type of a STOMP message.
-const contentType = "content-type"
-
-// loadAttributes copies a delivery's attributes to req.attributes. For a base64-encoded body, it adds an attribute that
-// tells the client about the encoding.
-func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
-	if d.Style() == message.StyleProperties {
-		req.loadProperties(d, encoded)
-		return
-	}
-	if encoded {
-		req.attributes = append(req.attributes, core.Attribute{Name: bodyEncoding, Type: "String", Value: []byte("base64")})
-	}
-	if len(d.ContentType) > 0 && d.Style() == message.StyleHeaders {
-		req.attributes = append(req.attributes, core.Attribute{Name: contentType, Value: d.ContentType})
-	}
-	d.Attributes(func(a core.Attribute) bool {
-		if d.Style() == message.StyleHeaders && a.Type != "" { // a typed JMS property, which SQS has not validated
-			a.Name = sanitizeName(a.Name)
-			if !isBinary(a.Type) && !awswire.ValidText(a.Value) {
-				a.Type = "Binary"
-			}
-		}
-		req.attributes = append(req.attributes, a)
-		return true
-	})
 }
 
 // writeSystem writes the requested system attributes, omitting those that the delivery does not have.
@@ -268,9 +234,9 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName) {
 		w.member("Attribute", "MessageGroupId", d.Group)
 	}
 	if wanted&nameTraceHeader != 0 {
-		for i := range req.attributes {
-			if s := &req.attributes[i]; s.Kind == core.AttributeSystem && s.Name == traceHeader {
-				w.member("Attribute", traceHeader, s.Value)
+		for a := range d.AttributeViews {
+			if a.Kind == core.AttributeSystem && a.Name == traceHeader {
+				w.member("Attribute", traceHeader, a.Value)
 			}
 		}
 	}
@@ -297,14 +263,7 @@ func (req *request) writeAttributes() {
 		return
 	}
 	for i := range req.attributes {
-		s := &req.attributes[i]
-		if s.Kind == core.AttributeUser && req.wantsAttribute(s.Name) {
-			if s.Type == "" { // the attribute has no SQS data type, because another protocol sent it
-				s.Name, s.Type = sanitizeName(s.Name), "String"
-				if !awswire.ValidText(s.Value) {
-					s.Type = "Binary"
-				}
-			}
+		if req.wantsAttribute(req.attributes[i].Name) {
 			req.order = append(req.order, i)
 		}
 	}
@@ -322,7 +281,7 @@ func (req *request) writeAttributes() {
 	for _, i := range req.order {
 		s := &req.attributes[i]
 		w.beginEntry("MessageAttribute", s.Name)
-		if isBinary(s.Type) {
+		if s.IsBinary() {
 			w.binaryField("BinaryValue", s.Value)
 		} else {
 			w.field("StringValue", s.Value)
@@ -331,20 +290,6 @@ func (req *request) writeAttributes() {
 		w.endEntry("MessageAttribute")
 	}
 	w.endMap(start)
-}
-
-// sanitizeName replaces forbidden characters in an attribute name with U+FFFD. Call it before computing the
-// digest, because clients compute their digest from the names they receive.
-func sanitizeName(name string) string {
-	if awswire.ValidText(bytesOf(name)) {
-		return name
-	}
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0xFFFE || r == 0xFFFF {
-			return utf8.RuneError
-		}
-		return r
-	}, name)
 }
 
 // dropRepeated keeps only the last attribute with each name. Its first argument lists attribute indexes, sorted by

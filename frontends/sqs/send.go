@@ -1,11 +1,14 @@
 package sqs
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -31,7 +34,7 @@ func sendMessage(req *request) error {
 		return err
 	}
 	e := &req.params.one
-	if len(e.body) == 0 {
+	if len(e.body) == 0 && !e.marksEncoding() {
 		return missing("MessageBody")
 	}
 	if q.Config.Kind == settings.KindFIFO && e.group == nil {
@@ -141,7 +144,7 @@ func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	if q.Config.Kind == settings.KindFIFO {
 		what, empty = "are invalid", faultInvalidParameter
 	}
-	if len(e.body) == 0 {
+	if len(e.body) == 0 && !e.marksEncoding() {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)
 	}
 	if limit := messageLimit(q); messageBytes(e) > limit {
@@ -226,16 +229,31 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Delay:      delay,
 		Origin:     core.OriginSQS,
 	}
-	if r := &q.Config.Forwarding; r.PublishTopic != "" {
-		// This queue forwards messages to a topic, and the topic's name can depend on each message's attributes.
-		// Validate the topic name now, so that an invalid name fails only this entry. If Publish found the problem
-		// later, the whole batch would fail.
-		if _, err := r.ToTopic(&m); err != nil {
-			return d, err
-		}
+	if err := m.ApplyAttributes(); err != nil {
+		return d, fail(faultInvalidMessageContents, "Invalid message: %v.", err)
+	}
+	if len(m.Body) != len(e.body) && q.Config.Kind == settings.KindFIFO && m.DedupID == "" {
+		sum := sha256.Sum256(e.body) // the core would hash the decoded body
+		m.DedupID = hex.EncodeToString(sum[:])
+	}
+	if err := req.checkTopic(&q.Config.Forwarding, &m); err != nil {
+		return d, err
 	}
 	req.messages = append(req.messages, m)
 	return d, nil
+}
+
+// checkTopic checks the topic to which a queue forwards m, if any. It can depend on the message's attributes. If Publish
+// found a problem with it, the whole batch would fail instead of one entry.
+func (req *request) checkTopic(rules *settings.Forwarding, m *core.Message) error {
+	if rules.PublishTopic == "" {
+		return nil
+	}
+	to, err := rules.ToTopic(m)
+	if err != nil || !rules.SenderChoosesTopic() {
+		return err
+	}
+	return req.client.AuthorizeTopic(access.Write, to.Topic)
 }
 
 // checkDelay returns the entry's core.Message.Delay.

@@ -1,10 +1,11 @@
 package stomp
 
 import (
+	"bytes"
 	"cmp"
-	"encoding/base64"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
@@ -144,23 +145,26 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
 		b = frame.AppendHeader(b, v, "content-type", m.ContentType)
 	}
-	if m.Style() == message.StyleProperties {
-		b = appendProperties(b, v, m)
-	}
 	stamped, grouped := false, len(m.Group) == 0
-	hasPriority, hasExpiry := false, m.Style() == message.StyleProperties && m.ExpiresAt > 0
-	m.Attributes(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
-			return true // already written by appendProperties
+	hasPriority, hasExpiry := false, false
+	m.Headers(core.OriginSTOMP, func(a core.Attribute) bool {
+		if m.Internal(&a) {
+			return true
 		}
-		if m.UnverifiedIdentity(a.Name) || m.Internal(&a) {
+		if a.Kind == core.AttributeProperty && strings.HasPrefix(a.Name, "mqtt.") {
+			b = appendStandardProperty(b, v, &a)
 			return true
 		}
 		switch a.Name {
 		case "priority":
 			hasPriority = true
-		case "expires", "expiration", "ttl":
+		case "expires":
+			if a.Kind == core.AttributeUser && m.ExpiresAt > 0 {
+				return true // clients would take another protocol's property for the expiry time
+			}
 			hasExpiry = true
+		case "expiration", "ttl":
+			hasExpiry = hasExpiry || a.Kind == core.AttributeProperty
 		case "timestamp":
 			stamped = true
 		case groupName, "message_group":
@@ -176,11 +180,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		case "":
 			return true // other protocols allow an empty name, but STOMP does not
 		}
-		if strings.HasPrefix(a.Type, "Binary") { // headers are text, so encode a binary attribute as base64
-			b = frame.AppendHeader(b, v, a.Name, base64.StdEncoding.EncodeToString(a.Value))
-			return true
-		}
-		b = frame.AppendHeader(b, v, a.Name, a.Value)
+		b = appendAttribute(b, v, &a)
 		return true
 	})
 	if !grouped {
@@ -197,4 +197,37 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = appendNumber(b, "priority", int64(m.Priority))
 	}
 	return b
+}
+
+// appendStandardProperty appends the headers for a standard property, and nothing for a property that only MQTT has.
+func appendStandardProperty(b []byte, v frame.Version, a *core.Attribute) []byte {
+	switch a.Name {
+	case message.PropertyQoS:
+		b = frame.AppendHeader(b, v, message.HeaderPersistent, strconv.FormatBool(string(a.Value) != "0"))
+		return frame.AppendHeader(b, v, a.Name, a.Value)
+	case message.PropertyRetain:
+		return frame.AppendHeader(b, v, "retain", a.Value)
+	case message.PropertyClientID:
+		return frame.AppendHeader(b, v, a.Name, a.Value)
+	}
+	return b
+}
+
+// appendAttribute appends the header for an attribute. An attribute that has a type is from another protocol, so its value
+// may need base64, and its name may not be UTF-8.
+func appendAttribute(b []byte, v frame.Version, a *core.Attribute) []byte {
+	if a.Type == "" {
+		return frame.AppendHeader(b, v, a.Name, a.Value)
+	}
+	a.Name = strings.ToValidUTF8(a.Name, "\uFFFD")
+	forbidden := "\x00"
+	if v == frame.V10 { // it has no escapes
+		forbidden = "\x00\r\n"
+	}
+	if !a.IsBinary() && utf8.Valid(a.Value) && !bytes.ContainsAny(a.Value, forbidden) {
+		return frame.AppendHeader(b, v, a.Name, a.Value)
+	}
+	encoded, marker := a.AsBase64()
+	b = frame.AppendHeader(b, v, encoded.Name, encoded.Value)
+	return frame.AppendHeader(b, v, marker.Name, marker.Value)
 }

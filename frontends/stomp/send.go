@@ -120,6 +120,7 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 			c.attrs = append(c.attrs, a)
 		}
 	}
+	c.attrs = message.RestoreBase64(c.attrs)
 	if c.server.config.PopulateUserID && c.user != "" {
 		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/transcode"
 )
@@ -85,7 +86,7 @@ const (
 	idPrefix     = "ID:"
 	uuidPrefix   = "ID:AMQP_UUID:"
 	ulongPrefix  = "ID:AMQP_ULONG:"
-	binaryPrefix = "ID:AMQP_BINARY:"
+	binaryPrefix = message.BinaryIDPrefix
 	barePrefix   = "ID:AMQP_NO_PREFIX:" // for a message ID that does not start with idPrefix, as JMS requires
 )
 

@@ -55,7 +55,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		e.peer = hop.Peer
 	}
 	if !native {
-		e.describeForeign(d, envelope, (envelope.Text || !enveloped) && utf8.Valid(d.Body))
+		e.describeForeign(d, envelope, d.IsText())
 	} else if e.form == formSections && (hop == nil || e.peer != LeaseMQ) {
 		e.checkSections()
 	}
@@ -78,7 +78,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	if d.DeadLetter.Source != "" {
 		e.annotate(annotationSource, wire.AppendBytes(nil, wire.CodeString, d.DeadLetter.Source))
 	}
-	d.AttributeViews(func(a core.Attribute) bool {
+	d.Headers(core.OriginAMQP, func(a core.Attribute) bool {
 		e.addAttribute(d, &a, native)
 		return true
 	})
@@ -244,11 +244,7 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 	case role == message.JMSType:
 		e.fill(fieldSubject, wire.AppendBytes(e.values, wire.CodeString, a.Value))
 	case role == message.JMSReplyTo && e.fields[fieldReplyTo].IsNull():
-		n, ok := destination.TopicName(string(a.Value)), true
-		if a.Kind != core.AttributeProperty {
-			n, ok = destination.ParseReplyTo(string(a.Value))
-		}
-		if ok {
+		if n, ok := destination.ParseReplyTo(string(a.Value)); ok {
 			e.fill(fieldReplyTo, wire.AppendBytes(e.values, wire.CodeString, Address(n)))
 			e.annotateJMS(annotationReplyTo, uint8(n.Kind))
 		}
@@ -261,7 +257,7 @@ func (e *Encoder) addName(name string) bool {
 		e.fail(fmt.Errorf("the name of the property %.100q is not UTF-8", name))
 		return false
 	}
-	if e.names[name] || strings.TrimSpace(name) == message.HeaderJMSUserID {
+	if bare := strings.TrimSpace(name); e.names[name] || bare == message.HeaderJMSUserID || bare == message.PropertyClientID {
 		return false
 	}
 	if e.names == nil {

@@ -1,12 +1,10 @@
 package jms
 
 import (
-	"encoding/base64"
 	"hash/crc32"
 	"math"
 	"slices"
 	"strconv"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
@@ -59,7 +57,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	}
 	if !native {
 		m.Kind = wire.TypeBytesMessage
-		if (e.Text || !enveloped) && utf8.Valid(d.Body) {
+		if d.IsText() {
 			m.Kind = wire.TypeTextMessage
 		}
 	}
@@ -128,7 +126,7 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 	if len(d.ContentType) > 0 && opaqueContentType(m.Kind) == "" { // the content type of such a body only names its encoding
 		add(message.HeaderContentType, string(d.ContentType))
 	}
-	d.Attributes(func(a core.Attribute) bool {
+	d.Headers(core.OriginOpenWire, func(a core.Attribute) bool {
 		switch role := d.JMSRole(&a); {
 		case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeOpenWireProperty:
 			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 && !d.UnverifiedIdentity(one[0].Name) {
@@ -157,15 +155,8 @@ func setHeader(m *wire.Message, role message.JMSRole, a *core.Attribute) {
 	switch {
 	case role == message.JMSCorrelationID && m.CorrelationID == "":
 		m.CorrelationID = string(a.Value)
-		if !utf8.Valid(a.Value) { // MQTT allows binary correlation data
-			m.CorrelationID = base64.StdEncoding.EncodeToString(a.Value)
-		}
 	case role == message.JMSReplyTo && m.ReplyTo.IsZero():
-		if a.Kind == core.AttributeProperty {
-			m.ReplyTo = topicDestination(string(a.Value))
-		} else {
-			m.ReplyTo = parseReplyTo(string(a.Value))
-		}
+		m.ReplyTo = parseReplyTo(string(a.Value))
 	case role == message.JMSType && m.JMSType == "":
 		m.JMSType = string(a.Value)
 	case role == message.JMSUserID:

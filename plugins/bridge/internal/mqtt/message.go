@@ -1,13 +1,9 @@
 package mqtt
 
 import (
-	"encoding/base64"
 	"io"
 	"math"
-	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/eclipse/paho.golang/packets"
 	"github.com/eclipse/paho.golang/paho"
@@ -15,20 +11,17 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	mapping "github.com/leasemq/broker/frontends/mqtt/convert"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
 // propertyBytes estimates the memory of a user property, not counting its name and value.
 const propertyBytes = 128
 
-// validText reports whether every broker accepts s as a string (MQTT 5, section 1.5.4).
-func validText(s string) bool {
-	return len(s) <= math.MaxUint16 && utf8.ValidString(s) &&
-		!strings.ContainsFunc(s, func(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Noncharacter_Code_Point, r) })
-}
+// validText reports whether every broker accepts s as a string.
+func validText(s string) bool { return mapping.SafeText([]byte(s)) }
 
-// packet converts a message. Like the MQTT frontend, it encodes a property that is not text as base64, and leaves out what
-// MQTT cannot represent.
+// packet converts a message as the MQTT frontend does. A message that would lose something is poison.
 func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 	if !validText(m.To) || match.CheckTopic(m.To) != nil {
 		return nil, driver.Poison("%.200q is not a valid MQTT topic", m.To)
@@ -38,32 +31,29 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 	}
 	properties := &packets.Properties{User: []packets.User{{Key: driver.PathAttribute, Value: m.Path}}}
 	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.retainAvailable(), Properties: properties}
-	if text := string(m.ContentType); validText(text) {
-		properties.ContentType = text
+	properties.ContentType = string(m.ContentType)
+	if !validText(properties.ContentType) {
+		return nil, driver.Poison("MQTT does not allow the content type %q", m.ContentType)
 	}
 	if m.ExpiresAt > 0 {
 		properties.MessageExpiry = new(uint32(min(max(m.ExpiresAt-c.o.Now()+999, 1000)/1000, math.MaxUint32)))
 	}
-	m.Attributes(func(a core.Attribute) bool {
-		m.Normalize(&a)
-		switch value := string(a.Value); {
-		case a.Kind == core.AttributeUser && a.Name != driver.PathAttribute:
-			if !validText(value) {
-				value = base64.StdEncoding.EncodeToString(a.Value)
-			}
-			if validText(a.Name) && validText(value) {
-				properties.User = append(properties.User, packets.User{Key: a.Name, Value: value})
-			}
-		case a.Kind != core.AttributeProperty:
-		case a.Name == message.PropertyReplyTo && validText(value) && match.CheckTopic(value) == nil:
-			properties.ResponseTopic = value
-		case a.Name == message.PropertyCorrelationID && len(value) <= math.MaxUint16:
+	loss := mapping.Properties(&m.Stored, func(a core.Attribute) {
+		switch {
+		case a.Name == driver.PathAttribute:
+		case a.Kind == core.AttributeUser:
+			properties.User = append(properties.User, packets.User{Key: a.Name, Value: string(a.Value)})
+		case a.Name == message.PropertyReplyTo:
+			properties.ResponseTopic = string(a.Value)
+		case a.Name == message.PropertyCorrelationID:
 			properties.CorrelationData = a.Value
-		case a.Name == propertyFormat:
+		case a.Name == mapping.PropertyFormat:
 			properties.PayloadFormat = new(byte(1))
 		}
-		return true
 	})
+	if loss != nil {
+		return nil, driver.Poison("%v", loss)
+	}
 	if limit := c.limits.MaximumPacketSize; limit != nil {
 		if size, _ := p.WriteTo(io.Discard); size > int64(*limit) {
 			return nil, driver.Poison("the packet has %d bytes, but the remote accepts only %d", size, *limit)
@@ -90,7 +80,7 @@ func convert(p *paho.Publish) driver.Incoming {
 		add(core.AttributeProperty, message.PropertyCorrelationID, "", data)
 	}
 	if format := p.Properties.PayloadFormat; format != nil && *format == 1 {
-		add(core.AttributeProperty, propertyFormat, "", []byte("1"))
+		add(core.AttributeProperty, mapping.PropertyFormat, "", []byte("1"))
 	}
 	for _, u := range p.Properties.User {
 		add(core.AttributeUser, u.Key, "String", []byte(u.Value))
@@ -98,9 +88,7 @@ func convert(p *paho.Publish) driver.Incoming {
 	if seconds := p.Properties.MessageExpiry; seconds != nil {
 		m.TTL = max(time.Duration(*seconds)*time.Second, time.Millisecond)
 	}
+	m.Attributes = message.RestoreBase64(m.Attributes)
 	in.Message = m
 	return in
 }
-
-// propertyFormat is the property in which the MQTT frontend stores that a payload is UTF-8.
-const propertyFormat = "mqtt.payloadFormat"

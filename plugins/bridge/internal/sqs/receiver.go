@@ -121,7 +121,8 @@ func convert(from *types.Message) driver.Incoming {
 	if trace := from.Attributes[traceHeader]; trace != "" {
 		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: []byte(trace)})
 	}
-	in := driver.Incoming{Message: m, ID: aws.ToString(from.MessageId), Token: from.ReceiptHandle}
+	err := m.ApplyAttributes()
+	in := driver.Incoming{Message: m, Err: err, ID: aws.ToString(from.MessageId), Token: from.ReceiptHandle}
 	in.Bytes = len(m.Body) + len(m.Group) + len(in.ID) + len(aws.ToString(from.ReceiptHandle))
 	for _, a := range m.Attributes {
 		in.Bytes += attributeBytes + len(a.Name) + len(a.Type) + len(a.Value)

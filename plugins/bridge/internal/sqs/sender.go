@@ -1,7 +1,6 @@
 package sqs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"unicode/utf8"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
@@ -17,6 +15,8 @@ import (
 	"github.com/aws/smithy-go"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -73,29 +73,34 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 	return nil
 }
 
+// convert converts a message to what a consumer of the SQS frontend would get.
 func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
-	if !utf8.Valid(m.Body) {
-		return e, driver.Poison("SQS accepts only text, but the body is binary")
+	body, encoded := awswire.Body(&m.Stored, false)
+	if len(body) == 0 {
+		body = []byte("\n") // SQS refuses an empty body, and base64 decoders skip line breaks
 	}
-	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(m.Body)), map[string]types.MessageAttributeValue{}
+	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(body)), map[string]types.MessageAttributeValue{}
 	if s.fifo {
 		e.MessageGroupId, e.MessageDeduplicationId = aws.String(string(m.Group)), &m.Key
 	}
-	m.Attributes(func(a core.Attribute) bool {
-		_, repeated := e.MessageAttributes[a.Name]
-		switch {
-		case a.Kind == core.AttributeSystem && a.Name == traceHeader:
+	for a := range m.Attributes {
+		if a.Kind == core.AttributeSystem && a.Name == traceHeader {
 			e.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{traceHeader: {DataType: &a.Type, StringValue: aws.String(string(a.Value))}}
-		case a.Kind != core.AttributeUser, a.Name == driver.PathAttribute, len(a.Value) == 0, repeated: // SQS has no empty values
-		case strings.HasPrefix(a.Type, "Binary"):
-			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, BinaryValue: a.Value}
-		case !utf8.Valid(a.Value):
-			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: aws.String("Binary"), BinaryValue: a.Value}
-		default:
-			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: aws.String(cmp.Or(a.Type, "String")), StringValue: aws.String(string(a.Value))}
 		}
-		return true
-	})
+	}
+	for _, a := range awswire.AppendAttributes(nil, &m.Stored, encoded) {
+		if a.IsBinary() {
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, BinaryValue: a.Value}
+		} else {
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, StringValue: aws.String(string(a.Value))}
+		}
+	}
+	// What the broker adds must not make a valid message poison.
+	for _, name := range [...]string{message.PropertyQoS, message.PropertyRetain, message.AttributeTopic} {
+		if len(e.MessageAttributes) > maxAttributes {
+			delete(e.MessageAttributes, name)
+		}
+	}
 	if n := len(e.MessageAttributes); n > maxAttributes {
 		return e, driver.Poison("the message has %d attributes, but SQS accepts only %d", n, maxAttributes)
 	} else if n < maxAttributes { // the path must not make a valid message poison
