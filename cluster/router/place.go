@@ -118,6 +118,8 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 		return before.Placement.Sends, nil
 	case expires(cfg) && !explicit:
 		return []int{core.HomeShard}, nil // a policy does not move a queue that can expire
+	case !explicit && c.router.broker.Guard(q.Name).Reserved:
+		return []int{core.HomeShard}, nil // nor one that a plugin on the home shard has reserved
 	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != settings.KindFIFO:
 		return shards.active(), nil
 	case setting.IsZero():

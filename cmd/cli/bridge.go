@@ -21,7 +21,8 @@ func newBridgeCommand(std streams) *cobra.Command {
 func newBridgeListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls", Short: "List the bridge links with their progress and last error", Args: cobra.NoArgs,
-		Long: "A link is idle, forwarding, blocked or disconnected. Only outgoing links have a backlog.\n" +
+		Long: "A link is idle, forwarding, blocked or disconnected. The backlog counts only local messages.\n" +
+			"A gap is an occasion on which a link may have missed messages.\n" +
 			"The counts start at zero after a restart or failover.",
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -35,7 +36,7 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 		} else if err != nil {
 			return err
 		}
-		t := table{header: []string{"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED", "POISON", "LAST-CONFIRMED", "LAST-ERROR"}}
+		t := table{header: []string{"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED", "POISON", "GAPS", "LAST-CONFIRMED", "LAST-ERROR"}}
 		names := make([]string, len(list.Links))
 		for i, l := range list.Links {
 			direction, moves, backlog, lastError := l.Direction, "queue "+l.Queue, "-", "-"
@@ -51,8 +52,12 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 			if l.LastError != "" {
 				lastError = age(l.LastErrorAt) + " ago: " + l.LastError
 			}
+			if l.LastGap != "" && l.LastGap != l.LastError {
+				lastError += "; last gap " + age(l.LastGapAt) + " ago: " + l.LastGap
+			}
 			names[i] = l.Remote + "/" + l.Name
-			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded), count(l.Skipped), count(l.Poison), age(l.LastConfirmedAt), lastError)
+			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded), count(l.Skipped), count(l.Poison), count(l.Gaps),
+				age(l.LastConfirmedAt), lastError)
 		}
 		return out.show(list.Links, t, names...)
 	})

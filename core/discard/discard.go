@@ -3,6 +3,7 @@ package discard
 
 import (
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -47,33 +48,29 @@ type Counter struct {
 	fullWarnings loglimit.Limiter
 
 	mu       sync.RWMutex
-	watchers map[string]func(Reason, int64) // by destination
+	watchers []*func(Reason, string, int64)
 }
 
 // NewCounter returns a Counter that writes its warnings to log.
 func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log} }
 
-// Watch calls report for each discard at a destination, until stop is called. A destination can have one watcher.
-func (c *Counter) Watch(destination string, report func(reason Reason, n int64)) (stop func()) {
+// Watch calls report for each discard, until stop is called.
+func (c *Counter) Watch(report func(reason Reason, destination string, n int64)) (stop func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.watchers == nil {
-		c.watchers = map[string]func(Reason, int64){}
-	}
-	c.watchers[destination] = report
+	c.watchers = append(c.watchers, &report)
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.watchers, destination)
+		c.watchers = slices.DeleteFunc(c.watchers, func(w *func(Reason, string, int64)) bool { return w == &report })
 	}
 }
 
 func (c *Counter) notify(reason Reason, destination string, n int64) {
 	c.mu.RLock()
-	report := c.watchers[destination]
-	c.mu.RUnlock()
-	if report != nil {
-		report(reason, n)
+	defer c.mu.RUnlock()
+	for _, report := range c.watchers {
+		(*report)(reason, destination, n)
 	}
 }
 

@@ -274,6 +274,15 @@ groups:
           summary: "The bridge link {{ $labels.remote }}/{{ $labels.link }} of {{ $labels.leasemq_cluster }} is blocked or disconnected."
           runbook_url: docs/runbook.md#leasemqbridgelinkdown
 
+      # A gap often precedes the first scrape after a start or failover, so the increase of a counter would not show it.
+      - alert: LeaseMQBridgeMissedMessages
+        expr: time() - max by (leasemq_cluster, remote, link) (max_over_time(broker_bridge_last_gap_timestamp_seconds[1h]) > 0) < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The bridge link {{ $labels.remote }}/{{ $labels.link }} of {{ $labels.leasemq_cluster }} may have missed messages."
+          runbook_url: docs/runbook.md#leasemqbridgemissedmessages
+
   - name: leasemq-clients
     rules:
       - alert: LeaseMQClientsEvicted

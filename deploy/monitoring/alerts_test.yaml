@@ -483,6 +483,28 @@ tests:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeLinkDown", alertstate="firing"})
         eval_time: 16m
 
+  - name: LeaseMQBridgeMissedMessages
+    interval: 1m
+    input_series:
+      # The link "in" has a gap before the first scrape of a new primary, which later restarts. The link "out" has none.
+      - series: 'broker_bridge_last_gap_timestamp_seconds{leasemq_cluster="prod", instance="b", remote="us", link="in"}'
+        values: _x5 290x9 0x60
+      - series: 'broker_bridge_last_gap_timestamp_seconds{leasemq_cluster="prod", instance="b", remote="us", link="out"}'
+        values: 0x75
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeMissedMessages", alertstate="firing"})
+        eval_time: 4m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeMissedMessages", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", remote="us", link="in", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeMissedMessages", alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", remote="us", link="in", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQBridgeMissedMessages", alertstate="firing"})
+        eval_time: 66m
+
   - name: LeaseMQClientsEvicted
     interval: 1m
     input_series:

@@ -129,6 +129,55 @@ func BenchmarkDelayedLink(b *testing.B) {
 	}
 }
 
+// BenchmarkFIFOLink compares an outgoing and an incoming link that drain FIFO queues with interleaved groups at the same
+// time, across a long round trip. The goal is a ratio of 0.5.
+func BenchmarkFIFOLink(b *testing.B) {
+	for _, c := range []struct {
+		protocol string
+		groups   int
+	}{{"amqp", 50}, {"amqp", 1}, {"sqs", 50}} {
+		b.Run(fmt.Sprintf("%s/groups=%d", c.protocol, c.groups), func(b *testing.B) {
+			var out, in float64
+			for b.Loop() {
+				out, in = benchmarkFIFOLinks(b, c.protocol, c.groups)
+			}
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(out, "out-msg/s")
+			b.ReportMetric(in, "in-msg/s")
+			b.ReportMetric(out/in, "out/in")
+		})
+	}
+}
+
+// benchmarkFIFOLinks returns the rates of both links until the first has moved half of its backlog.
+func benchmarkFIFOLinks(b *testing.B, protocol string, groups int) (out, in float64) {
+	const queues, n, roundTrip = "queues: {out.fifo: {}, in.fifo: {}}\n", 4000, 500 * time.Millisecond
+	messages := numbered(0, n)
+	for i := range messages {
+		messages[i].Group, messages[i].DedupID = fmt.Sprint("g", i%groups), messages[i].Body
+	}
+	remote := newSite(b).start(queues)
+	local := newSite(b).start(queues+"bridge: {site: eu, remotes: [{name: us, urls: [%q], user: any, password: any, links: ["+
+		"{name: out, direction: out, queue: out.fifo}, {name: in, direction: in, queue: in.fifo}]}]}",
+		remoteURL(protocol, delayProxy(b, remote.addrs[protocol], roundTrip)))
+	must(b, local.call("POST /api/v1/queues/out.fifo/pause", nil, nil))
+	must(b, remote.call("POST /api/v1/queues/in.fifo/pause", nil, nil))
+	local.send("out.fifo", messages)
+	remote.send("in.fifo", messages)
+	local.awaitLinks(bridge.StateIdle)
+	began := time.Now()
+	must(b, local.call("POST /api/v1/queues/out.fifo/resume", nil, nil))
+	must(b, remote.call("POST /api/v1/queues/in.fifo/resume", nil, nil))
+	await(b, "half of a backlog to cross", func() error {
+		if out, in = float64(remote.stats("out.fifo").Messages), float64(local.stats("in.fifo").Messages); max(out, in) < n/2 {
+			return fmt.Errorf("%v messages have left and %v have arrived", out, in)
+		}
+		return nil
+	})
+	seconds := time.Since(began).Seconds()
+	return out / seconds, in / seconds
+}
+
 // BenchmarkOutageMemory reports the resident memory of a broker while a million messages pile up for a remote that is
 // down. The store's caches fill up meanwhile, so it also compares the result with a broker that has no bridge.
 func BenchmarkOutageMemory(b *testing.B) {

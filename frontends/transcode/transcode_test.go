@@ -360,3 +360,14 @@ func FuzzToOpenWire(f *testing.F) {
 		}
 	})
 }
+
+func TestSenderCannotChooseTheDestinationAtTheNextBroker(t *testing.T) {
+	for peer, name := range map[convert.Peer]string{convert.RabbitMQ: "x-cc", convert.Artemis: "x-opt-routing-type"} {
+		text := amqp.AppendBytes(nil, amqp.CodeString, "payments")
+		d := sendAMQP(amqptest.Described(amqp.TypeMessageAnnotations, amqp.Map(amqp.Symbol(name), text, amqp.Symbol("x-other"), text)), data("m"))
+		annotations := must(forward(d, peer)).Section(amqp.TypeMessageAnnotations)
+		if !annotations.Lookup(name).IsNull() || annotations.Lookup("x-other").IsNull() {
+			t.Errorf("annotations = %q, want x-other without %s", annotations, name)
+		}
+	}
+}

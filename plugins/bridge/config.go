@@ -14,13 +14,13 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
 const (
 	defaultWindow = 100
-	// placeholder stands for the name of the local queue or topic in an address.
-	placeholder  = "{name}"
-	maxFileBytes = 1 << 20 // of a certificate or key file
+	placeholder   = driver.Placeholder
+	maxFileBytes  = 1 << 20 // of a certificate or key file
 )
 
 // Config is the bridge section of the configuration.
@@ -89,21 +89,6 @@ func (l *Link) window() int { return cmp.Or(l.Window, defaultWindow) }
 
 // isPattern reports whether the link can serve several queues.
 func (l *Link) isPattern() bool { return strings.ContainsAny(l.Queue, "*>") }
-
-// address returns the remote's name of a local queue, topic or topic filter.
-func (l *Link) address(protocol, name string) string {
-	if protocol == protocolMQTT {
-		return l.remoteFilter() // topics are translated by toRemote and toLocal
-	}
-	template := cmp.Or(l.Address, placeholder)
-	if protocol == protocolAMQP && l.Topic != "" {
-		template, name = cmp.Or(l.Address, "topic://"+placeholder), string(match.AppendDotted(nil, name))
-	}
-	if protocol == protocolAMQP && (strings.HasPrefix(template, "/queues/") || strings.HasPrefix(template, "/exchanges/")) {
-		name = url.PathEscape(name) // RabbitMQ's addresses are percent-encoded
-	}
-	return strings.Replace(template, placeholder, name, 1)
-}
 
 // checker collects errors of the form "key: problem", to which the node adds the file and line.
 type checker struct{ errs []error }

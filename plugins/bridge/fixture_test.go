@@ -50,7 +50,9 @@ type site struct {
 	host   plugins.Host // of the frontends and the bridge
 	policy atomic.Pointer[access.Policy]
 
+	guarder   atomic.Pointer[bridge.Plugin]
 	deposed   atomic.Bool            // makes ConfirmPrimary fail
+	lenient   atomic.Bool            // makes BeforePublish accept every message
 	offered   atomic.Int64           // messages that anyone has tried to publish
 	accepting atomic.Pointer[func()] // if set, runs before each message is stored
 
@@ -63,7 +65,9 @@ type site struct {
 
 func newSite(t *testing.T, name string, tune ...func(*core.Options)) *site {
 	s := &site{t: t, name: name, host: plugintest.NewHost()}
+	s.guarder.Store(bridge.New())
 	s.engine = frontendtest.NewEngine(t, append(tune, frontendtest.WithPlugins(mqtt.New(), s), func(o *core.Options) {
+		o.GuardQueue = func(name string) core.QueueGuard { return s.guarder.Load().GuardQueue(name) }
 		o.Access, o.ConfirmLease = s.policy.Load, func() error { return map[bool]error{true: errors.New("deposed")}[s.deposed.Load()] }
 	})...)
 	s.client = s.engine.Client(core.Principal{Broker: true, Operator: true})
@@ -73,7 +77,7 @@ func newSite(t *testing.T, name string, tune ...func(*core.Options)) *site {
 // BeforePublish rejects the messages whose body is "not for" followed by the site's name.
 func (s *site) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
 	s.offered.Add(1)
-	if string(m.Body) == "not for "+s.name {
+	if string(m.Body) == "not for "+s.name && !s.lenient.Load() {
 		return errors.New("censored")
 	}
 	if f := s.accepting.Load(); f != nil {
@@ -150,6 +154,7 @@ func (s *site) connect(remotes ...bridge.Remote) {
 	s.plugin, s.admin, s.metrics = p, http.NewServeMux(), prometheus.NewRegistry()
 	config := p.Config().(*bridge.Config)
 	*config = bridge.Config{Site: s.name, Remotes: remotes}
+	s.guarder.Store(p)
 	host := s.host
 	host.Admin, host.Metrics = s.admin.Handle, s.metrics
 	check(s.t, errors.Join(config.Validate(), p.CheckFiles(), p.Init(host)))

@@ -120,6 +120,7 @@ func attackAfter(t *testing.T, protocol string, handshake func(net.Conn), input 
 	s.declare("q", edit...)
 	if protocol == "mqtt" {
 		link.Queue, link.Topic = "", "t/#"
+		s.declare("bridge.remote.l0.in", edit...)
 		check(t, s.client.Bind(t.Context(), core.Binding{Queue: "q", Filter: "t/#"}))
 	}
 	s.connect(remoteAt("remote", protocol, serve(t, func(c net.Conn) {

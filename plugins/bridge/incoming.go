@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -28,6 +30,8 @@ const (
 	incomingBytes = 512
 	// maxCauseBytes is how much of the cause a dead letter keeps.
 	maxCauseBytes = 1 << 10
+	// packedProperties names the attribute in which a dead letter keeps the properties that cannot be stored as they are.
+	packedProperties = "bridge_properties"
 )
 
 // inbox holds the state of an incoming flow while it is attached.
@@ -35,6 +39,7 @@ type inbox struct {
 	*flow
 	receiver driver.Receiver
 	fifo     bool
+	parking  bool                // the parking queue may have messages, which later ones must not overtake
 	largest  int                 // size of the largest message in the latest batch
 	room     *semaphore.Weighted // limits the size of the messages that wait
 	slots    *semaphore.Weighted // limits their number, even if the remote ignores its credit
@@ -48,6 +53,11 @@ type inbox struct {
 // receive stores the remote's messages until something fails.
 func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 	in := &inbox{flow: f, room: semaphore.NewWeighted(maxWindowBytes), slots: semaphore.NewWeighted(int64(f.window())), arrived: make(chan struct{}, 1)}
+	in.parking = f.Topic != ""
+	address, err := f.remoteAddress(cmp.Or(f.queue, f.Topic))
+	if err != nil {
+		return err
+	}
 	if f.queue != "" {
 		queue, err := f.client.Queue(ctx, f.queue)
 		if err != nil {
@@ -64,10 +74,10 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 		in.free(in.waiting)
 	}()
 	in.receiver, err = f.conn.Receiver(ctx, driver.ReceiverOptions{
-		Address: f.address(f.remote.protocol(), cmp.Or(f.queue, f.Topic)), Selector: f.Selector, Background: f.OnDemand,
+		Address: address, Selector: f.Selector, Background: f.OnDemand,
 		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
 		Working: func() { f.status.unblock(f.queue) },
-		Skip:    func(err error) { f.status.block(f.queue, err); signal(in.arrived) },
+		Skip:    func(err error) { f.status.miss(err); signal(in.arrived) },
 	}, fail)
 	if err != nil {
 		return err
@@ -185,7 +195,13 @@ func (in *inbox) describe(m *driver.Incoming) {
 
 // store publishes and accepts messages in order. After a failure, it continues one message at a time, and repeats a
 // message for as long as the failure is temporary. Holding the messages keeps the remote from counting failed deliveries.
+// A topic link parks such a message instead.
 func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
+	if in.parking {
+		n, err := in.parked(ctx)
+		in.parking = n > 0 || err != nil
+	}
+	var refused *driver.Incoming // the latest message whose Err comes from publishing it
 	for most := len(batch); len(batch) > 0; {
 		n := 1
 		for n < min(most, len(batch)) && batch[0].Err == nil && batch[n].Err == nil {
@@ -195,12 +211,19 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		var err error
 		// A publish that has begun must finish, or its messages would be repeated.
 		switch m, ctx := &batch[0], context.WithoutCancel(ctx); {
+		case m.Err == nil && in.parking:
+			err = in.park(ctx, batch[:n])
 		case m.Err == nil:
 			counts.Forwarded, err = int64(n), in.publish(ctx, batch[:n])
 		case errors.Is(m.Err, errSkipped):
 			counts.Skipped = 1
 		default:
 			counts.Poison, err = 1, in.deadLetter(ctx, m)
+			if in.Topic != "" && permanent(err) { // MQTT cannot leave the message at the remote and continue
+				in.client.CountDiscarded(discard.TooLarge, in.qualifiedName(), 1)
+				in.status.miss(fmt.Errorf("a message for the topic %.300q was dropped, because not even %s can store it: %w", m.Topic, deadLetterQueue, err))
+				counts.Poison, err = 0, nil
+			}
 		}
 		switch {
 		case err == nil:
@@ -216,7 +239,9 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		case n > 1:
 			most = 1
 		case batch[0].Err == nil && permanent(err):
-			batch[0].Err = err
+			batch[0].Err, refused = err, &batch[0]
+		case in.Topic != "" && !in.parking && (batch[0].Err == nil || refused == &batch[0]):
+			in.parking, batch[0].Err, most = true, nil, len(batch) // even if it is bridge.DLQ that is full
 		default:
 			_ = in.receiver.Grant(0) // a failure ends the context
 			in.status.block(in.queue, fmt.Errorf("store a message: %w", err))
@@ -257,29 +282,53 @@ func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (err erro
 	return err
 }
 
-// deadLetter stores a poison message, from where an operator can redrive it to the link's queue. A topic link has none, and
-// gives its own name as the source.
+// deadLetter stores a poison message, from where an operator can redrive it to the link's queue or parking queue.
 func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	if err := in.declare(ctx, deadLetterQueue); err != nil {
 		return err
 	}
-	cause := in.cause(m.Err)
-	if m.Topic != "" {
+	cause, letter, source := in.cause(m.Err), m.Message, in.queue
+	if in.Topic != "" {
+		letter, source = topicMessage(m), in.parkingQueue()
+		if err := in.declare(ctx, source); err != nil {
+			return err
+		}
 		cause = fmt.Sprintf("%s (topic %.300q)", cause, m.Topic)
 	}
 	note := core.Attribute{Name: message.HeaderFailureCause, Type: "String", Value: []byte(strings.ToValidUTF8(cause[:min(len(cause), maxCauseBytes)], ""))}
-	letter := m.Message
 	letter.Attributes = append([]core.Attribute{note}, letter.Attributes...)
 	letter.Internal, letter.DedupID, letter.TTL, letter.ExpiresAt, letter.Delay = true, "", 0, 0, core.Immediately
-	source := cmp.Or(in.queue, in.qualifiedName())
 	letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected, FirstAt: in.broker.Now()}}
 	_, err := in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
 	if permanent(err) { // the properties themselves are invalid
-		letter = core.Message{Body: letter.Body, Attributes: letter.Attributes[:1], Internal: true, Imported: letter.Imported}
+		letter = core.Message{Body: letter.Body, Attributes: []core.Attribute{note, packProperties(m)}, Internal: true, Imported: letter.Imported}
 		_, err = in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
 	}
+	if permanent(err) {
+		letter.Attributes = letter.Attributes[:1]
+		if _, err = in.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil); err == nil {
+			in.status.miss(fmt.Errorf("a message in %s has lost its properties, which are too large to be stored", deadLetterQueue))
+		}
+	}
 	if err == nil {
-		in.status.note(fmt.Errorf("an incoming message was stored in %s: %w", deadLetterQueue, m.Err))
+		in.status.deadLettered(fmt.Errorf("an incoming message was stored in %s: %w", deadLetterQueue, m.Err))
 	}
 	return err
+}
+
+// packProperties returns an attribute that describes all of a message but its body, in JSON.
+func packProperties(m *driver.Incoming) core.Attribute {
+	type property struct {
+		Name  string `json:"name"`
+		Type  string `json:"type,omitempty"`
+		Value []byte `json:"value"`
+	}
+	properties := make([]property, len(m.Message.Attributes))
+	for i, a := range m.Message.Attributes {
+		properties[i] = property{a.Name, a.Type, a.Value}
+	}
+	value, _ := json.Marshal(map[string]any{ // plain data
+		"topic": m.Topic, "group": m.Message.Group, "content_type": m.Message.ContentType, "properties": properties,
+	})
+	return core.Attribute{Name: packedProperties, Type: "String", Value: value}
 }

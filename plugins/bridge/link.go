@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
@@ -51,12 +52,18 @@ type link struct {
 	hop     string        // the link's entry in a message's path
 	status  status
 	session *session // nil unless the remote uses MQTT
+
+	parkedSome chan struct{} // signaled when a message has been added to the parking queue
+
+	preparing sync.Mutex // held while prepare checks a topic link's queue
+	bound     bool       // that queue has been collecting messages
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
 	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
+	l.parkedSome = make(chan struct{}, 1)
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
 }
@@ -84,7 +91,7 @@ func (l *link) serves(queue string) bool {
 	if l.isPattern() {
 		return l.pattern.MatchesName(queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
 	}
-	return queue == l.Queue || queue == l.topicQueue()
+	return queue == l.Queue || queue == l.topicQueue() || queue == l.parkingQueue()
 }
 
 // prepare creates the link's queue and its binding, if they are missing.
@@ -96,23 +103,69 @@ func (l *link) prepare(ctx context.Context) error {
 		}
 		return l.declare(ctx, l.Queue)
 	}
+	l.preparing.Lock()
+	defer l.preparing.Unlock()
 	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: l.binding()}
+	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
+	if (errors.Is(err, core.ErrNoQueue) || err == nil && len(bindings) == 0) && l.bound {
+		l.bound = false
+		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted, so the link has collected no messages for a moment", queue))
+	}
 	if err := l.declare(ctx, queue, wanted); err != nil {
 		return err
 	}
-	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
+	bindings, err = l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
 	current := func(b core.Binding) bool {
-		return b.Filter == l.Topic && b.Options.Accept == wanted.Options.Accept && b.Options.Selector == wanted.Options.Selector
+		return b.Filter == l.Topic && string(b.Options.Data) == bindingMark &&
+			b.Options.Accept == wanted.Options.Accept && b.Options.Selector == wanted.Options.Selector
 	}
 	if err == nil && !slices.ContainsFunc(bindings, current) {
 		err = l.client.Bind(ctx, wanted)
 	}
 	for _, b := range bindings {
-		if err == nil && b.Filter != l.Topic && string(b.Options.Data) == bindingMark { // the link's filter has changed
+		if err == nil && b.Filter != l.Topic { // the link's filter has changed, or someone else has bound the queue
+			l.status.log.Warn("removing a binding that is not the link's filter", "queue", queue, "filter", b.Filter)
 			err = l.client.Unbind(ctx, b.Filter, queue)
 		}
 	}
+	l.bound = l.bound || err == nil
 	return err
+}
+
+// tend looks after the link's queues until ctx ends, whether or not the remote is connected.
+func (l *link) tend(ctx context.Context) {
+	defer l.client.WatchDiscards(l.discarded)()
+	switch {
+	case l.Topic == "":
+		<-ctx.Done()
+	case l.incoming():
+		l.publishParked(ctx)
+	default:
+		for wait.For(ctx.Done(), patternInterval) {
+			l.prepareOrNote(ctx)
+		}
+	}
+}
+
+// discarded reports a gap if the link would have forwarded the discarded messages. Expiry is what their sender asked for,
+// and whoever purges or deletes an ordinary queue expects nobody to get its messages.
+func (l *link) discarded(reason discard.Reason, queue string, n int64) {
+	var missed bool
+	if l.Topic != "" {
+		missed = reason != discard.Expired && isTopicQueue(queue)
+	} else {
+		missed = !l.incoming() && (reason == discard.Overflow || reason == discard.Retention)
+	}
+	if missed && l.serves(queue) {
+		l.status.miss(fmt.Errorf("the queue %q has discarded messages (reason: %v, count: %d)", queue, reason, n))
+	}
+}
+
+// prepareOrNote calls prepare, and only reports a failure. That blocks the link's flow, but no other link.
+func (l *link) prepareOrNote(ctx context.Context) {
+	if err := l.prepare(ctx); err != nil && ctx.Err() == nil {
+		l.status.note(err)
+	}
 }
 
 // queueConfig returns the defaults of a queue that the link creates. A topic link's queue has no size limit, unless
@@ -122,7 +175,7 @@ func (l *link) queueConfig(name string) settings.QueueConfig {
 	if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
 		l.host.NewQueue(name, &cfg)
 	}
-	if name == l.topicQueue() {
+	if name == l.topicQueue() || name == l.parkingQueue() {
 		if cfg.Overflow != settings.OverflowDropOldest {
 			cfg.MaxMessages, cfg.MaxBytes = 0, 0
 		}
@@ -197,12 +250,23 @@ type flow struct {
 	conn  *connection
 	queue string
 	retry backoff
-	// forbidden is the key of the message whose driver.ErrForbidden has made the flow attach again.
-	forbidden string
+	held  heldTopics // of a topic link
+	// forbidden identifies the message whose driver.ErrForbidden has made the flow attach again. It is singledOut once the
+	// remote has accepted a later message.
+	forbidden  core.Seq
+	singledOut bool
 	// wantedAt is when the queue last needed a flow. Only the link's goroutine uses it.
 	wantedAt time.Time
 	unwanted atomic.Bool
 	stop     context.CancelFunc
+}
+
+// remoteAddress returns the remote's name of a local queue or topic. For MQTT, it returns that of the link's filter.
+func (f *flow) remoteAddress(name string) (string, error) {
+	if a, ok := f.conn.Conn.(driver.Addresser); ok {
+		return a.Address(f.Address, name, f.Topic != "")
+	}
+	return f.remoteFilter(), nil
 }
 
 // run keeps a flow running for each queue that needs one, until ctx ends.

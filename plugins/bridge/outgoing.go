@@ -5,19 +5,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
-// A flow is blocked once a message has been unconfirmed for stallTimeout. After confirmTimeout, its connection is closed.
+// A flow is blocked once a message has been unconfirmed for stallTimeout. After confirmTimeout, it ends, and so does
+// its connection unless that serves other queues.
 const (
 	stallTimeout   = 10 * time.Second
 	confirmTimeout = time.Minute
@@ -29,7 +32,12 @@ type pending struct {
 	sentAt   time.Time
 	result   error
 	finished bool
+	byProbes bool // heldTopics.probes has selected the message
+	probe    bool // the result decides whether the message's topic stays held
 }
+
+// errHeld is the result of a message that is not sent because its topic is held.
+var errHeld = errors.New("held")
 
 // commit is the outcome of settling messages locally.
 type commit struct {
@@ -44,6 +52,9 @@ type outbox struct {
 	options    core.ReceiveOptions
 	fifoTarget bool
 	ordered    bool // send one message per group at a time, so that a refused message is not overtaken
+	// singly makes each receive take one message. A batch from a FIFO queue could fill the window with one group, of which
+	// an ordered flow can send only the first message.
+	singly bool
 
 	messages, bytes int
 	sent            []*pending            // in send order; sent[0] is the oldest message without a result
@@ -54,6 +65,7 @@ type outbox struct {
 	committing      sync.WaitGroup
 	refusal         error // a temporary failure; the flow ends once the other results are known
 	stall, timeout  *time.Timer
+	nextRound       <-chan time.Time // see heldTopics
 }
 
 // send forwards the queue's messages until something fails.
@@ -65,21 +77,26 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	}
 	address := ""
 	if f.Topic == "" {
-		address = f.address(f.remote.protocol(), f.queue)
+		if address, err = f.remoteAddress(f.queue); err != nil {
+			return err // blocks the queue, even if it is a poison error
+		}
 	}
 	fifoTarget := strings.HasSuffix(address, ".fifo")
 	o := &outbox{
 		flow: f, fifoTarget: fifoTarget, ordered: fifoTarget || queue.Config.Kind == settings.KindFIFO,
 		groups: map[string][]*pending{}, results: make(chan *pending, f.window()), commits: make(chan commit, f.window()),
 	}
-	if o.sender, err = f.conn.Sender(ctx, address, fail); err != nil {
+	if err := o.open(ctx, address, fail); err != nil {
 		return err
 	}
 	defer o.sender.Close()
 	defer func() { fail(err) }() // Close needs the context to have ended
 
+	o.singly = o.ordered && queue.Config.Kind == settings.KindFIFO
+
 	// The negative priority keeps the bridge from counting as demand.
-	if o.options.Attachment, err = f.client.Attach(f.queue, core.AttachOptions{Priority: -1}); err != nil {
+	ownQueue := f.Topic != ""
+	if o.options.Attachment, err = f.client.Attach(f.queue, core.AttachOptions{Priority: -1, Ranked: ownQueue, InOrder: ownQueue}); err != nil {
 		return err
 	}
 	defer o.options.Attachment.Close()
@@ -94,14 +111,37 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		o.committing.Wait()                             // on another shard, the release could overtake a deletion
 		_ = f.client.ReleaseOwner(o.options.Owner, nil) // fails only if the engine has stopped, which ends the leases too
 		f.conn.account.Add(-o.bytes)
+		f.held.kept, f.held.outdated = nil, true
+		f.held.restart()
 	}()
 	o.stall = time.AfterFunc(stallTimeout, func() {
 		f.status.block(f.queue, fmt.Errorf("the remote has not confirmed a message for %v", stallTimeout))
 	})
-	o.timeout = time.AfterFunc(confirmTimeout, func() { f.conn.fail(fmt.Errorf("the remote has not confirmed a message for %v", confirmTimeout)) })
+	o.timeout = time.AfterFunc(confirmTimeout, func() {
+		err := fmt.Errorf("the remote has not confirmed a message for %v", confirmTimeout)
+		if f.isPattern() && time.Since(time.Unix(0, f.conn.confirmedAt.Load())) < confirmTimeout {
+			fail(err) // the connection works for other queues
+		} else {
+			f.conn.fail(err)
+		}
+	})
 	defer o.stall.Stop()
 	defer o.timeout.Stop()
 	return o.run(ctx, ready)
+}
+
+// open opens the sender. If the remote keeps the order, a group can have many messages in flight. Such a remote would accept
+// nothing after a forbidden message, so the flow does not ask for that while it has one.
+func (o *outbox) open(ctx context.Context, address string, fail func(error)) (err error) {
+	orderer, ok := o.conn.Conn.(driver.Orderer)
+	if !ok || o.Topic != "" || o.forbidden != 0 {
+		o.sender, err = o.conn.Sender(ctx, address, fail)
+		return err
+	}
+	var keepsOrder bool
+	o.sender, keepsOrder, err = orderer.OrderedSender(ctx, address, fail)
+	o.ordered = o.ordered && !keepsOrder
+	return err
 }
 
 func signal(c chan<- struct{}) {
@@ -118,11 +158,15 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 		}
 	}()
 	for o.refusal == nil || len(o.sent) > 0 {
+		if len(o.results) > 0 { // learn of a refusal before sending more
+			o.settle(<-o.results)
+			continue
+		}
 		more, err := o.lease(ctx)
 		if err = cmp.Or(err, o.flush()); err != nil {
 			return err
 		}
-		if more && len(o.results) == 0 {
+		if more && len(o.results)+len(o.commits) == 0 {
 			continue
 		}
 		select {
@@ -133,6 +177,7 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 				return err
 			}
 		case <-ready:
+		case <-o.nextRound:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -140,24 +185,104 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 	return o.refusal
 }
 
-// lease receives as many messages as the window has room for, and reports whether the queue may have more.
-func (o *outbox) lease(ctx context.Context) (more bool, err error) {
+// room returns how many more messages the flow may lease.
+func (o *outbox) room() int {
 	window := o.window()
-	if o.retry != 0 { // find out whether the remote accepts messages again
+	if o.retry != 0 && o.forbidden == 0 { // find out whether the remote accepts messages again
 		window = 1
 	}
-	o.options.Max, o.options.MaxBytes = window-o.messages, int64(maxWindowBytes-o.bytes)
 	memoryShort := o.messages > 0 && o.conn.account.OverShare()
-	if o.options.Max <= 0 || o.options.MaxBytes <= 0 || o.refusal != nil || memoryShort {
+	if o.bytes >= maxWindowBytes || o.refusal != nil || memoryShort {
+		return 0
+	}
+	return window - o.messages
+}
+
+// lease receives as many messages as the window has room for, and reports whether the queue may have more.
+func (o *outbox) lease(ctx context.Context) (more bool, err error) {
+	o.nextRound = nil
+	if o.held.needsRestart() && o.messages == 0 {
+		err := o.releaseKept(ctx)
+		o.held.restart()
+		if o.held.empty() {
+			o.status.unblock(o.queue)
+		}
+		return true, err
+	}
+	if o.room() <= 0 || o.held.needsRestart() {
 		o.options.Watch.Cancel() // let other consumers have the next message
 		return false, nil
 	}
-	batch, err := o.client.Receive(ctx, o.queue, o.options, nil)
-	if err == nil && len(batch)+o.messages == 0 {
-		o.status.unblock(o.queue)
+	if o.held.due > 0 {
+		if more, err = o.leaseProbes(ctx); err != nil {
+			return false, err
+		}
+	} else if !o.held.empty() {
+		o.nextRound = time.After(time.Until(o.held.nextAt))
+	}
+	if o.Topic != "" && o.options.Selector != o.held.others {
+		o.options.Watch.Cancel()
+		o.options.Selector = o.held.others
+	}
+	for len(o.held.topics) < maxHeldTopics && o.room() > 0 {
+		n, finished, err := o.take(ctx, o.options, o.room())
+		if err == nil && finished && o.messages == 0 && o.held.empty() {
+			o.status.unblock(o.queue)
+		}
+		if err != nil || n == 0 || !o.singly {
+			return more || !finished, err
+		}
+		more = true
+	}
+	return more, nil
+}
+
+// leaseProbes receives the oldest messages of the held topics that are due. It leaves half of the room to other topics.
+func (o *outbox) leaseProbes(ctx context.Context) (more bool, err error) {
+	options := o.options
+	options.Selector, options.Watch = o.held.probes, nil
+	_, finished, err := o.take(ctx, options, min(o.held.due, (o.room()+1)/2))
+	if finished && len(o.next) == 0 {
+		o.held.acceptRest()
+	}
+	return true, err
+}
+
+// releaseKept returns the held messages that the flow has leased to the queue.
+func (o *outbox) releaseKept(ctx context.Context) error {
+	const perCall = 1000
+	defer func() { o.held.kept = nil }()
+	for receipts := range slices.Chunk(o.held.kept, perCall) {
+		batch := make([]core.Settlement, len(receipts))
+		for i, r := range receipts {
+			batch[i] = core.Settlement{Receipt: r, Action: core.SettleUnseen}
+		}
+		if err := destination.SettleError(o.client.Settle(ctx, o.queue, batch, nil)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// take receives up to limit messages into the window. It reports their number, and whether the queue has none to give.
+func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit int) (n int, finished bool, err error) {
+	options.Max, options.MaxBytes = limit, int64(maxWindowBytes-o.bytes)
+	if o.singly {
+		options.Max = 1
+	}
+	slice := ctx
+	if !o.held.empty() { // the search may have to pass over any number of held messages
+		var cancel context.CancelFunc
+		slice, cancel = context.WithTimeout(ctx, scanSlice)
+		defer cancel()
+	}
+	batch, err := o.client.Receive(slice, o.queue, options, nil)
+	if errors.Is(err, context.Canceled) && slice.Err() != nil && ctx.Err() == nil {
+		o.held.nextAt = o.held.nextAt.Add(restFactor * scanSlice)
+		return 0, false, nil
 	}
 	for i := range batch {
-		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}}
+		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}, byProbes: options.Watch == nil}
 		o.messages, o.bytes = o.messages+1, o.bytes+p.SizeBytes()
 		o.conn.account.Add(p.SizeBytes())
 		if o.fifoTarget && len(p.Group) == 0 {
@@ -172,7 +297,7 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 			o.groups[string(p.Group)] = nil
 		}
 	}
-	return len(batch) > 0, err
+	return len(batch), err == nil && len(batch) == 0, err
 }
 
 // flush sends the messages in o.next, except those that must not cross the link.
@@ -185,7 +310,10 @@ func (o *outbox) flush() error {
 			o.results <- p
 		}
 		o.sent = append(o.sent, p)
-		if err := o.describe(&p.Outgoing); err != nil {
+		var send bool
+		if send, p.probe = o.held.admit(p.Topic); !send {
+			p.Done(errHeld)
+		} else if err := o.describe(&p.Outgoing); err != nil {
 			p.Done(err)
 		} else {
 			batch = append(batch, &p.Outgoing)
@@ -211,15 +339,19 @@ func (o *outbox) flush() error {
 
 // describe fills in what the remote needs besides the message.
 func (o *outbox) describe(m *driver.Outgoing) (err error) {
+	if err := o.checkTopic(string(m.Topic)); err != nil || o.incoming() { // a parked message has already crossed the link
+		return err
+	}
 	if o.Topic != "" {
-		if len(m.Topic) == 0 {
-			return driver.Poison("the message was sent to the link's queue, and has no topic")
-		} else if isAdvisory(string(m.Topic)) {
+		if isAdvisory(string(m.Topic)) {
 			return errSkipped
 		}
 		if o.session == nil {
-			m.To = o.address(o.remote.protocol(), string(m.Topic))
-		} else if err := o.route(m); err != nil {
+			m.To, err = o.remoteAddress(string(m.Topic))
+		} else {
+			err = o.route(m)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -235,6 +367,19 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 	return err
 }
 
+// checkTopic returns a poison error for a message that is in a topic link's queue although the filter does not select it.
+func (o *outbox) checkTopic(topic string) error {
+	switch {
+	case o.Topic == "":
+		return nil
+	case topic == "":
+		return driver.Poison("the message was sent to the link's queue, and has no topic")
+	case !match.Matches(o.Topic, topic):
+		return driver.Poison("the topic %.300q does not match the link's filter %q", topic, o.Topic)
+	}
+	return nil
+}
+
 // settle applies the result of a message and all others that are known, without waiting for the commit.
 func (o *outbox) settle(first *pending) {
 	finished := []*pending{first}
@@ -244,41 +389,81 @@ func (o *outbox) settle(first *pending) {
 	var batch []core.Settlement
 	var n Counts
 	for _, p := range finished {
-		s := core.Settlement{Receipt: p.Receipt, Action: core.SettleDelete}
-		switch err := p.result; {
-		case err == nil:
-			n.Forwarded++
-		case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
-			n.Skipped++
-		// A message that is forbidden again after a new attach is itself at fault, and not the permission for the queue.
-		case errors.Is(err, driver.ErrPoison), errors.Is(err, driver.ErrForbidden) && p.Key == o.forbidden:
-			n.Poison++
-			s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
-			o.status.note(fmt.Errorf("message %s: %w", p.ID, err))
-		default:
-			if o.refusal == nil && errors.Is(err, driver.ErrForbidden) {
-				o.forbidden = p.Key
-			}
-			s.Action, o.refusal = core.SettleUnseen, cmp.Or(o.refusal, err)
+		p.finished = true
+		if !o.hold(p) {
+			batch = append(batch, o.decide(p, &n))
 		}
-		batch, p.finished = append(batch, s), true
 	}
 	for len(o.sent) > 0 && o.sent[0].finished {
 		o.sent = o.sent[1:]
 	}
 	o.status.count(n)
-	if o.refusal == nil && n.Forwarded+n.Poison > 0 {
+	if n.Forwarded > 0 {
+		o.conn.confirmedAt.Store(time.Now().UnixNano())
+	}
+	if o.refusal == nil && n.Forwarded > 0 {
 		o.retry = 0
-		o.status.unblock(o.queue)
+		if o.held.empty() {
+			o.status.unblock(o.queue)
+		}
 	}
 	o.committing.Add(1)
 	done := func(errs []error, err error) {
 		o.commits <- commit{finished, destination.SettleError(errs, err)}
 		o.committing.Done()
 	}
-	if err := o.client.SettleAsync(o.queue, batch, done); err != nil {
+	if batch == nil {
+		done(nil, nil)
+	} else if err := o.client.SettleAsync(o.queue, batch, done); err != nil {
 		done(nil, err)
 	}
+}
+
+// hold keeps a message whose topic is refused or already held, and reports whether it has done so.
+func (o *outbox) hold(p *pending) bool {
+	if o.Topic != "" && errors.Is(p.result, driver.ErrDestination) {
+		o.held.hold(p.Topic)
+		o.status.block(o.queue, fmt.Errorf("topic %.300q: %w", p.Topic, p.result))
+		o.retry = 0 // the link itself works
+	} else if !errors.Is(p.result, errHeld) {
+		return false
+	}
+	o.held.keep(p.Receipt, p.byProbes)
+	return true
+}
+
+// decide returns the settlement for a message's result, and adds the message to the counts.
+func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
+	s := core.Settlement{Receipt: p.Receipt, Action: core.SettleDelete}
+	forbidden := errors.Is(p.result, driver.ErrForbidden)
+	switch err := p.result; {
+	case err == nil:
+		n.Forwarded++
+		o.singledOut = o.singledOut || o.refusal != nil && o.forbidden != 0 && p.Seq > o.forbidden
+	case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
+		n.Skipped++
+	// A forbidden message is itself at fault only if the remote has accepted a later one, and still forbids this one.
+	case errors.Is(err, driver.ErrPoison), forbidden && p.Seq == o.forbidden && o.singledOut:
+		n.Poison++
+		s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
+		o.status.deadLettered(fmt.Errorf("message %s: %w", p.ID, err))
+	default:
+		if o.refusal == nil {
+			o.refusal, o.forbidden, o.singledOut = err, 0, false
+			if forbidden {
+				o.forbidden = p.Seq
+			}
+		}
+		s.Action = core.SettleUnseen
+		return s
+	}
+	if p.Seq == o.forbidden {
+		o.forbidden = 0
+	}
+	if p.probe {
+		o.held.accept(p.Topic)
+	}
+	return s
 }
 
 // free takes settled messages out of the window. Doing so before their deletion is durable would let a crash repeat more

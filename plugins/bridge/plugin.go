@@ -70,6 +70,9 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 			links = append(links, newLink(p, b, r, &r.Links[j]))
 		}
 		all = append(all, links...)
+		for _, l := range links {
+			running.Go(func() { l.tend(ctx) })
+		}
 		// With a connection per link, a remote that blocks one link does not block the others. MQTT has only one session.
 		perConnection := 1
 		var shared *session
@@ -103,7 +106,7 @@ func (p *Plugin) runningLinks() []*link {
 func (p *Plugin) warnAboutLeftovers(ctx context.Context, client *core.Client, links []*link) {
 	names, _ := client.Queues(ctx, queuePrefix, "", maxFlows) // the warning is not worth a retry
 	for _, name := range names {
-		if isTopicQueue(name) && !slices.ContainsFunc(links, func(l *link) bool { return l.topicQueue() == name }) {
+		if isTopicQueue(name) && !slices.ContainsFunc(links, func(l *link) bool { return l.topicQueue() == name || l.parkingQueue() == name }) {
 			p.host.Logger.Warn("bridge queue has no link; delete it unless the link will return", "queue", name)
 		}
 	}

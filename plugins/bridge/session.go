@@ -15,7 +15,6 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -133,9 +132,7 @@ func (s *session) begin(ctx context.Context, c *connection) error {
 	}
 	s.connectedAt.Store(s.broker.Now())
 	for _, l := range s.links {
-		if err := l.prepare(ctx); err != nil { // QoS 0 messages are collected from now on
-			return err
-		}
+		l.prepareOrNote(ctx) // QoS 0 messages are collected from now on
 	}
 	return nil
 }
@@ -240,10 +237,7 @@ func (l *link) route(m *driver.Outgoing) error {
 	s, topic := l.session, string(m.Topic)
 	var covered bool
 	m.To, covered = l.toRemote(topic)
-	switch {
-	case covered && !s.crosses(topic, m.To):
-		return errSkipped
-	case !covered && match.Matches(l.Topic, topic): // as opposed to a message from before the filter was changed
+	if !covered || !s.crosses(topic, m.To) {
 		return errSkipped
 	}
 	m.AtMostOnce = min(m.QoS(), l.maxQoS()) == 0

@@ -54,8 +54,8 @@ type Status struct {
 	OnDemand  bool   `json:"on_demand,omitempty"`
 	State     string `json:"state"`
 	URL       string `json:"url,omitempty"` // to which the link is connected
-	// Backlog counts the local messages that an outgoing link has yet to move. It is nil for an incoming link, which cannot
-	// see the remote's queue, and if the count is unavailable.
+	// Backlog counts the local messages that the link has yet to move. It is nil if the count is unavailable, and for an
+	// incoming link, which cannot see the remote's queue, unless it has parked messages.
 	Backlog *int64 `json:"backlog,omitempty"`
 	Counts
 	LastConfirmedAt time.Time `json:"last_confirmed_at,omitzero"`
@@ -126,6 +126,13 @@ func (s *status) note(err error) {
 	s.recordLocked("bridge link error", err)
 }
 
+// deadLettered records why the link has dead-lettered a message.
+func (s *status) deadLettered(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recordLocked("bridge link dead-lettered a message", err)
+}
+
 // miss records that the link has missed messages, or may have.
 func (s *status) miss(reason error) {
 	s.mu.Lock()
@@ -162,11 +169,11 @@ func (s *status) unblock(queue string) {
 	delete(s.blocked, queue)
 }
 
-// keepOnly forgets the problems of the queues that no longer need a flow.
+// keepOnly forgets the problems of the queues that no longer need a flow. The queue of a topic link always needs one.
 func (s *status) keepOnly(queues []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.blocked, func(queue string, _ problem) bool { return !slices.Contains(queues, queue) })
+	maps.DeleteFunc(s.blocked, func(queue string, _ problem) bool { return !isTopicQueue(queue) && !slices.Contains(queues, queue) })
 }
 
 func (s *status) count(n Counts) {
@@ -209,6 +216,10 @@ func (p *Plugin) statuses(ctx context.Context) []Status {
 		s.Remote, s.Name, s.Direction, s.Queue, s.Topic, s.OnDemand = l.remote.Name, l.Name, l.Direction, l.Queue, l.Topic, l.OnDemand
 		if !l.incoming() {
 			s.Backlog = l.backlog(ctx)
+		} else if l.Topic != "" {
+			if n, err := l.parked(ctx); err == nil && n > 0 {
+				s.Backlog = &n
+			}
 		}
 		all = append(all, s)
 	}
@@ -273,12 +284,13 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 			report(prometheus.GaugeValue, "link_state", "1 for the state that a bridge link is in, and 0 for the others.", current, state)
 		}
 		if s.Backlog != nil {
-			report(prometheus.GaugeValue, "backlog_messages", "Local messages that an outgoing bridge link has yet to move.", *s.Backlog)
+			report(prometheus.GaugeValue, "backlog_messages", "Local messages that a bridge link has yet to move.", *s.Backlog)
 		}
 		report(prometheus.GaugeValue, "last_confirmed_timestamp_seconds", "When a message last crossed a bridge link; 0 if none has.", max(s.LastConfirmedAt.Unix(), 0))
 		report(prometheus.CounterValue, "forwarded_messages_total", "Messages that have crossed a bridge link.", s.Forwarded)
 		report(prometheus.CounterValue, "skipped_messages_total", "Topic messages that would have looped, or that RabbitMQ could not route.", s.Skipped)
 		report(prometheus.CounterValue, "poison_messages_total", "Messages that a bridge link has dead-lettered.", s.Poison)
 		report(prometheus.CounterValue, "gaps_total", "Occasions on which a bridge link missed messages, or may have.", s.Gaps)
+		report(prometheus.GaugeValue, "last_gap_timestamp_seconds", "When a bridge link last missed messages, or may have; 0 if it has not.", max(s.LastGapAt.Unix(), 0))
 	}
 }

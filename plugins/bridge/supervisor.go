@@ -58,17 +58,19 @@ type connection struct {
 	trusted atomic.Bool // the remote is a LeaseMQ broker that accepts the user as a bridge
 	// subscribed is closed once an MQTT remote has responded to the links' subscriptions. It is nil for other remotes.
 	subscribed chan struct{}
+	// confirmedAt is when the remote last confirmed a message of any flow, in Unix nanoseconds.
+	confirmedAt atomic.Int64
 }
 
 // run connects again whenever the connection fails, until ctx ends.
 func (s *supervisor) run(ctx context.Context) {
 	var retry backoff
 	for {
-		var err error
 		for _, l := range s.links { // topic messages must be kept while the remote is down
-			err = errors.Join(err, l.prepare(ctx))
+			l.prepareOrNote(ctx)
 		}
-		if err == nil && s.session != nil {
+		var err error
+		if s.session != nil {
 			err = s.session.prepare(ctx)
 		}
 		began, confirmed := time.Now(), s.confirmed()
@@ -169,7 +171,7 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 			if o.Filters == nil || l.window() < o.Window {
 				o.Window = l.window()
 			}
-			o.Filters = append(o.Filters, l.address(r.protocol(), l.Topic))
+			o.Filters = append(o.Filters, l.remoteFilter())
 		}
 	}
 	o.URL, _ = url.Parse(address)               // Validate has accepted it
@@ -187,7 +189,7 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 // missed implements [driver.Options.Missed].
 func (s *supervisor) missed(filter string, reason error) {
 	for _, l := range s.links {
-		if l.incoming() && (filter == "" || filter == l.address(s.remote.protocol(), l.Topic)) {
+		if l.incoming() && (filter == "" || filter == l.remoteFilter()) {
 			l.status.miss(reason)
 		}
 	}

@@ -66,7 +66,20 @@ func (h *Hop) appendKey(b []byte) []byte {
 
 // replaces reports whether the sender's message annotation must be left out. The Hop may be nil.
 func (h *Hop) replaces(annotation string) bool {
-	return h != nil && (annotation == "x-opt-delivery-delay" || annotation == "x-opt-delivery-time" || annotation == annotationTo && h.Topic != "")
+	if h == nil {
+		return false
+	}
+	switch annotation {
+	case "x-opt-delivery-delay", "x-opt-delivery-time":
+		return true
+	case annotationTo:
+		return h.Topic != ""
+	case "x-cc": // RabbitMQ would also route the message to these queues or topics
+		return h.Peer == RabbitMQ
+	case "x-opt-routing-type": // Artemis would choose between the address's queue and its topic
+		return h.Peer == Artemis
+	}
+	return false
 }
 
 // Key returns the Hop.Key of a forwarded message. It is empty for any other message.

@@ -5,7 +5,7 @@ import { el, setText, sync } from './dom.js';
 import { code, queueLink, row, table } from './components.js';
 import { age, cli, count } from './format.js';
 
-const columns = ['Link', 'Direction', 'Moves', 'State', '#Backlog', '#Forwarded', '#Skipped', '#Poison', '#Last confirmed', 'Last error'];
+const columns = ['Link', 'Direction', 'Moves', 'State', '#Backlog', '#Forwarded', '#Skipped', '#Poison', '#Gaps', '#Last confirmed', 'Last error'];
 
 export function bridgesPage() {
   const about = el('p', { class: 'about' });
@@ -25,12 +25,13 @@ function linkRow({ remote, name, direction, queue, topic, on_demand: onDemand })
   const moves = topic ? `topic ${topic}` : el('span', {}, 'queue ', /[*>]/.test(queue) ? queue : queueLink(queue));
   const state = el('span');
   const error = el('span', { class: 'last-error' });
-  const r = row([`${remote}/${name}`, onDemand ? `${direction}, on demand` : direction, moves, state, '', '', '', '', '', error], columns);
+  const r = row([`${remote}/${name}`, onDemand ? `${direction}, on demand` : direction, moves, state, '', '', '', '', '', '', error], columns);
   return { node: r.node, update(l) {
     setText(state, l.state);
     state.classList.toggle('failing', l.state === 'blocked' || l.state === 'disconnected');
-    const counts = [l.backlog, l.forwarded, l.skipped, l.poison].map((n) => (n === undefined ? '–' : count(n)));
+    const counts = [l.backlog, l.forwarded, l.skipped, l.poison, l.gaps].map((n) => (n === undefined ? '–' : count(n)));
     [...counts, l.last_confirmed_at ? `${age(l.last_confirmed_at)} ago` : '–'].forEach((t, i) => r.setText(i + 4, t));
-    setText(error, l.last_error ? `${age(l.last_error_at)} ago: ${l.last_error}` : '–');
+    const gap = l.last_gap && l.last_gap !== l.last_error ? `; last gap ${age(l.last_gap_at)} ago: ${l.last_gap}` : '';
+    setText(error, l.last_error ? `${age(l.last_error_at)} ago: ${l.last_error}${gap}` : '–');
   } };
 }

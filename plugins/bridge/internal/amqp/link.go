@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -26,11 +28,13 @@ type link struct {
 	// One of these handles the frames of its role. It runs on the reading goroutine.
 	onTransfer    func(*wire.Transfer, []byte) error
 	onDisposition func(*wire.Disposition)
+	onEnd         func(*wire.Error) // optional; runs under conn.mu when the remote ends the session
 
 	// Guarded by conn.mu.
 	begun, attached            bool // by the remote
 	ended, endedByRemote       bool
 	filtered                   bool   // the remote's source has a filter
+	ordered                    bool   // the remote offers convert.OrderedCapability
 	maxMessageBytes            uint64 // 0 for no limit
 	nextIncoming, nextOutgoing uint32
 	window                     uint32 // transfer frames that the remote accepts
@@ -112,6 +116,7 @@ func (l *link) handle(f wire.Frame) error {
 		l.maxMessageBytes = body.MaxMessageSize
 		if sends {
 			l.attached = body.Target.Type != 0
+			l.ordered = slices.Contains(body.Offered, convert.OrderedCapability)
 		} else {
 			l.attached, l.deliveryCount = body.Source.Type != 0, body.InitialDeliveryCount.N
 			l.filtered = body.Source.Filter.Elements(wire.CodeMap).Left > 0
@@ -124,6 +129,9 @@ func (l *link) handle(f wire.Frame) error {
 	case *wire.Detach:
 		l.fail(ended("closed the link", &body.Error))
 	case *wire.End:
+		if l.onEnd != nil && !l.ended {
+			l.onEnd(&body.Error)
+		}
 		l.fail(ended("ended the session", &body.Error))
 		delete(c.remote, f.Channel)
 		l.endedByRemote = true

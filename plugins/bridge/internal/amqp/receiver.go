@@ -28,6 +28,7 @@ type receiver struct {
 	// Guarded by conn.mu.
 	message   []byte // the frames of the current message so far
 	unsettled int
+	skipped   int // messages that were too large, and that the remote still counts as unsettled
 }
 
 // Receiver implements [driver.Conn].
@@ -66,6 +67,9 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 func (r *receiver) Grant(n int) error {
 	return r.conn.write(func(b []byte) []byte {
 		credit := uint32(max(n-r.unsettled, 0))
+		if credit > 0 && r.conn.peer == convert.LeaseMQ { // it limits the unsettled messages to the highest credit so far
+			credit += uint32(r.skipped)
+		}
 		if credit == r.credit {
 			return nil
 		}
@@ -132,6 +136,7 @@ func (r *receiver) deliver(message []byte) {
 		// Every outcome makes some broker discard the message, so it gets none.
 		c.mu.Lock()
 		r.unsettled--
+		r.skipped++
 		c.mu.Unlock()
 		r.o.Skip(fmt.Errorf("a message exceeds the limit of %d bytes, and stays at the remote", c.o.MaxBodyBytes))
 		return

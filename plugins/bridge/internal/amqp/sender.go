@@ -3,10 +3,10 @@ package amqp
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"strings"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -28,12 +28,48 @@ type sender struct {
 
 // Sender implements [driver.Conn].
 func (c *conn) Sender(ctx context.Context, address string, fail func(error)) (driver.Sender, error) {
+	return c.attachSender(ctx, address, nil, fail)
+}
+
+// OrderedSender implements [driver.Orderer].
+func (c *conn) OrderedSender(ctx context.Context, address string, fail func(error)) (driver.Sender, bool, error) {
+	var desired []string
+	if c.peer == convert.LeaseMQ {
+		desired = []string{convert.OrderedCapability}
+	}
+	s, err := c.attachSender(ctx, address, desired, fail)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return s, s.ordered, err
+}
+
+func (c *conn) attachSender(ctx context.Context, address string, desired []string, fail func(error)) (*sender, error) {
 	s := &sender{link: link{conn: c, ctx: ctx, fail: fail}, relay: address == "", unsettled: map[uint32]*driver.Outgoing{}}
 	s.onDisposition = s.disposition
 	source := wire.Terminus{Type: wire.TypeSource, Outcomes: outcomes()}
-	return s, s.attach(&wire.Attach{
+	a := &wire.Attach{
 		SenderMode: wire.Some(wire.ModeUnsettled), Source: source, Target: terminus(wire.TypeTarget, address), InitialDeliveryCount: wire.Some(0),
-	})
+		Desired: desired,
+	}
+	if c.peer == convert.RabbitMQ && s.relay {
+		s.onEnd = s.blameTopicLocked
+	}
+	return s, s.attach(a)
+}
+
+// blameTopicLocked refuses the messages whose topic is named in the error that has ended the session. RabbitMQ has no other
+// way to report a forbidden topic.
+func (s *sender) blameTopicLocked(reason *wire.Error) {
+	if reason.Condition != wire.UnauthorizedAccess {
+		return
+	}
+	for id, m := range s.unsettled {
+		key := match.Unescape(m.To[strings.LastIndexByte(m.To, '/')+1:])
+		if strings.Contains(reason.Description, "topic '"+key+"' in exchange") {
+			delete(s.unsettled, id)
+			m.Done(driver.Refused("%.500s", reason.Error()))
+		}
+	}
 }
 
 func outcomes() []string {
@@ -129,16 +165,15 @@ func (s *sender) result(state *wire.State) error {
 	case state.Outcome == wire.TypeReleased && s.relay:
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
-		return errors.New("the remote returned the message without accepting it; check that its queue exists")
+		return driver.Refused("the remote returned the message without accepting it; check that its queue exists")
 	case s.conn.peer == convert.ActiveMQ && strings.HasPrefix(e.Description, "Missing to field"):
 		return driver.Poison("ActiveMQ cannot convert the message's properties, and so finds no topic in it")
 	case e.Condition == "":
-		return errors.New("the remote rejected the message without a reason; its queue may be full")
+		return driver.Refused("the remote rejected the message without a reason; its queue may be full")
 	case e.Condition == wire.UnauthorizedAccess && !s.relay:
 		return fmt.Errorf("%w: %.500s", driver.ErrForbidden, e.Error())
-	case e.Condition == wire.UnauthorizedAccess, e.Condition == wire.MessageSizeExceeded, e.Condition == wire.DecodeError,
-		e.Condition == wire.InvalidField, e.Condition == wire.NotAllowed, e.Condition == wire.NotImplemented:
+	case convert.Permanent(e.Condition):
 		return driver.Poison("%.500s", e.Error())
 	}
-	return fmt.Errorf("the remote rejected the message: %.500s", state.Error.Error())
+	return driver.Refused("the remote rejected the message: %.500s", state.Error.Error())
 }

@@ -29,7 +29,7 @@ var (
 	ErrPoison = errors.New("refused permanently")
 	// ErrDestination means that the remote refuses the message's topic or queue for now, for example because it is forbidden
 	// or full. The link keeps that destination's messages in order and retries them, while other destinations continue.
-	ErrDestination = errors.New("refused by the remote")
+	ErrDestination = errors.New("refused")
 	// ErrUnrouted means that the remote has dropped the message because nothing subscribes to its topic.
 	ErrUnrouted = errors.New("the topic has no subscriber")
 	// ErrForbidden means that the remote forbids either the message or, by now, the sender's address.
@@ -126,6 +126,24 @@ type Subscription struct {
 	Own bool
 }
 
+// Placeholder stands for the name of the local queue or topic in the template of an address.
+const Placeholder = "{name}"
+
+// An Addresser is a Conn whose addresses need escapes.
+type Addresser interface {
+	// Address returns the remote's address of a local queue or topic. An empty template selects the default. If the remote
+	// could take the name for anything but one destination, the error wraps ErrPoison. Any other error concerns the
+	// template.
+	Address(template, name string, topic bool) (string, error)
+}
+
+// An Orderer is a Conn whose remote may be able to keep a queue's messages in order by itself.
+type Orderer interface {
+	// OrderedSender is like Conn.Sender, but asks the remote to accept no message after one that it refuses for now. It
+	// reports whether the remote has agreed.
+	OrderedSender(ctx context.Context, address string, fail func(error)) (_ Sender, ordered bool, _ error)
+}
+
 // Sender sends messages. It is not safe for concurrent use.
 type Sender interface {
 	// Send starts sending messages in order. It may wait for the remote's flow control.
@@ -157,7 +175,8 @@ type ReceiverOptions struct {
 	Deliver func(Incoming) error
 	// Working reports that the remote has accepted the receiver. It may be called more than once.
 	Working func()
-	// Skip reports a message that is too large to be stored, and that therefore stays at the remote.
+	// Skip reports a message that is too large to be stored, and that therefore stays at the remote. It does not count
+	// toward the limit of Receiver.Grant.
 	Skip func(error)
 }
 

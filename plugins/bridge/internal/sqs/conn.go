@@ -3,10 +3,12 @@ package sqs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 	"github.com/aws/smithy-go/logging"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -40,9 +43,10 @@ const (
 
 // conn implements [driver.Conn]. SQS has no connections to keep, so all errors concern one sender or receiver.
 type conn struct {
-	client    *sqs.Client
-	transport *http.Transport
-	account   *budget.Account
+	client       *sqs.Client
+	transport    *http.Transport
+	account      *budget.Account
+	maxBodyBytes int
 }
 
 // Dial implements [driver.Dial] for a URL of the form sqs://REGION, which can have the query parameter "endpoint". Without
@@ -52,11 +56,12 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account}
+	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account, maxBodyBytes: o.MaxBodyBytes}
 	c.transport.TLSClientConfig, c.transport.DisableCompression = o.TLS, true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
 		// Turn off the SDK's retries. The bridge has its own, and shows each failure in the link's status.
-		s.HTTPClient, s.Retryer = &http.Client{Transport: c, Timeout: pollWait + driver.KeepAlive}, aws.NopRetryer{}
+		s.Retryer = aws.NopRetryer{}
+		s.HTTPClient = &http.Client{Transport: c, Timeout: pollWait + driver.KeepAlive, CheckRedirect: refuseRedirect}
 		if endpoint := o.URL.Query().Get("endpoint"); endpoint != "" {
 			s.BaseEndpoint = &endpoint
 		}
@@ -65,6 +70,11 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 		}
 	})
 	return c, nil
+}
+
+// refuseRedirect keeps messages and the session token from reaching a host that the operator has not chosen.
+func refuseRedirect(*http.Request, []*http.Request) error {
+	return errors.New("the remote responded with a redirect, which the bridge does not follow; check the endpoint")
 }
 
 // RoundTrip implements [http.RoundTripper]. It limits the size of responses, and reserves memory for them.
@@ -129,12 +139,26 @@ func (b *chargedBody) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// queueURL returns the URL for an address, which is a queue's name or its URL.
+// Address implements [driver.Addresser]. The result is a queue's URL, or its percent-encoded name.
+func (c *conn) Address(template, name string, _ bool) (string, error) {
+	template = cmp.Or(template, driver.Placeholder)
+	before, _, found := strings.Cut(template, driver.Placeholder)
+	_, location, isURL := strings.Cut(before, "://")
+	switch {
+	case !strings.Contains(template, "://"):
+		return url.PathEscape(strings.Replace(template, driver.Placeholder, name, 1)), nil
+	case found && (!isURL || !strings.Contains(location, "/") || name == "." || name == ".."):
+		return "", driver.Poison("the name %.300q would change the host or the directory in the queue's URL", name)
+	}
+	return strings.Replace(template, driver.Placeholder, url.PathEscape(name), 1), nil
+}
+
+// queueURL returns the URL for a result of Address.
 func (c *conn) queueURL(ctx context.Context, address string) (*string, error) {
 	if strings.Contains(address, "://") {
 		return &address, nil
 	}
-	out, err := c.client.GetQueueUrl(ctx, &sqs.GetQueueUrlInput{QueueName: &address})
+	out, err := c.client.GetQueueUrl(ctx, &sqs.GetQueueUrlInput{QueueName: new(match.Unescape(address))})
 	if err != nil {
 		return nil, err
 	}

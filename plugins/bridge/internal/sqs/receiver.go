@@ -95,6 +95,7 @@ func (r *receiver) poll(n int) (got int, err error) {
 	if len(out.Messages) == 0 {
 		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
 	}
+	out.Messages = slices.DeleteFunc(out.Messages, r.skipLarge)
 	batch, size := make([]driver.Incoming, len(out.Messages)), 0
 	for i := range batch {
 		batch[i] = convert(&out.Messages[i])
@@ -106,6 +107,15 @@ func (r *receiver) poll(n int) (got int, err error) {
 		err = r.o.Deliver(batch[i])
 	}
 	return len(batch), err
+}
+
+// skipLarge reports a message that is too large to be stored. It returns after its visibility timeout.
+func (r *receiver) skipLarge(m types.Message) bool {
+	large := len(aws.ToString(m.Body)) > r.conn.maxBodyBytes
+	if large {
+		r.o.Skip(fmt.Errorf("a message exceeds the limit of %d bytes, and stays at the remote", r.conn.maxBodyBytes))
+	}
+	return large
 }
 
 func convert(from *types.Message) driver.Incoming {

@@ -1,0 +1,417 @@
+package bridge_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/eclipse/paho.golang/packets"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/plugins/bridge"
+)
+
+const (
+	allTopics  = "user ann\ntopic readwrite #"
+	someTopics = "user ann\ntopic readwrite #\ntopic deny t/hidden/#"
+)
+
+// numbers returns the texts of the numbers from 0 to n-1.
+func numbers(n int) []string {
+	all := make([]string, n)
+	for i := range all {
+		all[i] = strconv.Itoa(i)
+	}
+	return all
+}
+
+// awaitMessages is like holds, for a queue that is too long to read repeatedly.
+func (s *site) awaitMessages(queue string, n int) {
+	s.t.Helper()
+	s.await(fmt.Sprintf("%d messages in %s", n, queue), func() bool {
+		stats, err := s.client.Stats(s.t.Context(), queue)
+		return err == nil && stats.Messages == int64(n)
+	})
+}
+
+func TestRefusedTopicKeepsItsMessagesWhileOthersContinue(t *testing.T) {
+	each(t, routes("out_topic"), func(t *testing.T, r route) {
+		const n = 500
+		p := newPair(t, r)
+		p.target.subscribe("secret", "t/hidden/#")
+		p.far.allow(someTopics)
+		p.start()
+		for bodies := range slices.Chunk(numbers(n), 100) {
+			p.source.send("t/hidden/a", texts(bodies...)...)
+		}
+		p.source.send("t/a", texts("first")...)
+		p.target.expect("q", "first")
+		p.reports(bridge.StateBlocked, `topic "t/hidden/a"`)
+
+		p.source.awaitMessages(p.waiting(), n)
+		p.local.stop()
+		p.source.send("t/a", texts("second")...)
+		p.start()
+		p.target.expect("q", "first", "second")
+		p.source.awaitMessages(p.waiting(), n)
+		p.reports(bridge.StateBlocked, `topic "t/hidden/a"`)
+
+		p.far.allow(allTopics)
+		p.recovers(2 + n)
+		p.target.expect("secret", numbers(n)...)
+	})
+}
+
+func TestTopicsRecoverOneByOne(t *testing.T) {
+	tier.Integration(t)
+	each(t, routes("out_topic"), func(t *testing.T, r route) {
+		const topics, perTopic = 60, 200 // more messages than a flow keeps leased
+		p := newPair(t, r)
+		p.target.subscribe("last", fmt.Sprint("t/hidden/", topics-1))
+		p.far.allow(someTopics)
+		p.start()
+		for i := range topics {
+			p.source.send(fmt.Sprint("t/hidden/", i), texts(numbers(perTopic)...)...)
+		}
+		p.source.send("t/a", texts("m")...)
+		p.target.expect("q", "m")
+		p.far.allow(fmt.Sprint("user ann\ntopic write t/hidden/", topics-1))
+		p.target.expect("last", numbers(perTopic)...)
+		p.source.awaitMessages(p.waiting(), (topics-1)*perTopic)
+		p.reports(bridge.StateBlocked, `topic "t/hidden/`)
+
+		check(t, p.source.client.Purge(t.Context(), p.waiting()))
+		p.recovers(1 + perTopic)
+	})
+}
+
+func TestFullLocalQueueStopsNoOtherTopicOrLink(t *testing.T) {
+	t.Parallel()
+	const n = 300
+	source, target := newSite(t, "source"), newSite(t, "target")
+	target.subscribe("full", "down/w")
+	target.subscribe("other", "down/x")
+	target.subscribe("cmd", "cmd/#")
+	target.configure("full", func(c *settings.QueueConfig) { c.MaxMessages = 10 })
+	target.connect(source.remote("mqtt", bridge.Link{Direction: "in", Topic: "down/#"}, bridge.Link{Direction: "in", Topic: "cmd/#"}))
+	source.await("both subscriptions", func() bool {
+		queues := source.bound()
+		if len(queues) == 0 {
+			return false
+		}
+		bindings, _ := source.client.Bindings(t.Context(), queues[0], "", 10)
+		return len(bindings) >= 2
+	})
+	for _, topic := range []string{"down/w", "cmd/x", "down/x"} {
+		source.send(topic, texts(numbers(n)...)...)
+	}
+	target.expect("cmd", numbers(n)...)
+	target.expect("other", numbers(n)...)
+	target.awaitState(bridge.StateBlocked, `topic "down/w"`)
+
+	target.configure("full", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	target.expect("full", numbers(n)...)
+	target.awaitCounts(bridge.Counts{Forwarded: 3 * n})
+	target.await("the link to recover", func() bool { return target.links()[0].State != bridge.StateBlocked })
+}
+
+func TestDeadLettersOfTopicLinksCanBeRedriven(t *testing.T) {
+	each(t, routes("topic"), func(t *testing.T, r route) {
+		p := newPair(t, r)
+		p.start()
+		p.source.send(p.from, texts("not for target")...)
+		p.local.expect(dlq, "not for target")
+		p.target.lenient.Store(true)
+		_, err := p.local.client.StartMove(t.Context(), core.MoveOptions{Source: dlq})
+		check(t, err)
+		if m := p.target.expect("q", "not for target")[0]; string(m.Topic) != p.from {
+			t.Errorf("topic = %q", m.Topic)
+		}
+	})
+}
+
+func TestMoreOversizedMessagesThanTheWindow(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"amqp", "in", false}, smallBodies)
+	p.settings.Links[0].Window = 2
+	large := strings.Repeat("x", 1<<20+100)
+	p.source.send("q", texts(large, large, large, large, large, "next")...)
+	p.start()
+	p.target.expect("q", "next")
+	p.source.holds("q", 5)
+	if s := p.local.links()[0]; s.Gaps != 5 || !strings.Contains(s.LastGap, "stays at the remote") {
+		t.Errorf("status = %+v", s)
+	}
+}
+
+func TestRemoteThatForbidsEveryMessageGetsNoneDeadLettered(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "local")
+	s.declare("q")
+	s.send("q", texts("forbidden 1", "forbidden 2")...)
+	var retried atomic.Bool
+	remote := serve(t, func(c net.Conn) {
+		greet(c, "amqp", 3)
+		retried.Store(true)
+	})
+	s.connect(remoteAt("remote", "amqp", remote, bridge.Link{Direction: "out", Queue: "q"}))
+	s.awaitState(bridge.StateBlocked, wire.UnauthorizedAccess)
+	s.await("two retries", retried.Load)
+	s.expect(dlq)
+	s.holds("q", 2)
+}
+
+func TestLostMessagesShowAsGaps(t *testing.T) {
+	each(t, []string{"overflow", "purged", "deleted"}, func(t *testing.T, cause string) {
+		const queue = "bridge.b.l0"
+		s := newSite(t, "a")
+		s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "t/#"}))
+		s.awaitState(bridge.StateDisconnected, "amqp://")
+		if s.metric("gaps_total") != 0 || s.metric("last_gap_timestamp_seconds") != 0 {
+			t.Errorf("status = %+v", s.links())
+		}
+		switch cause {
+		case "overflow":
+			s.configure(queue, func(c *settings.QueueConfig) { c.MaxMessages, c.Overflow = 1, settings.OverflowDropOldest })
+			s.send("t/a", texts("1")...)
+			s.send("t/a", texts("2")...)
+		case "purged":
+			s.send("t/a", texts("1")...)
+			check(t, s.client.Purge(t.Context(), queue))
+		case "deleted":
+			check(t, s.client.Delete(t.Context(), queue))
+		}
+		s.await("a gap", func() bool { return strings.Contains(s.links()[0].LastGap, cause) })
+		if s.metric("gaps_total") == 0 || s.metric("last_gap_timestamp_seconds") == 0 {
+			t.Errorf("status = %+v", s.links())
+		}
+		s.awaitBindings(1)
+	})
+}
+
+func TestOverflowOfAnOutgoingQueueShowsAsAGap(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a")
+	for _, queue := range []string{"jobs.a", "other"} {
+		s.declare(queue, func(c *settings.QueueConfig) { c.MaxMessages, c.Overflow = 1, settings.OverflowDropOldest })
+	}
+	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Queue: "jobs.>"}))
+	s.awaitState(bridge.StateDisconnected, "amqp://")
+	for _, queue := range []string{"other", "other", "jobs.a", "jobs.a"} {
+		s.send(queue, texts("m")...)
+	}
+	s.awaitMessages("other", 1)
+	s.await("a gap", func() bool { return s.links()[0].Gaps > 0 })
+	if status := s.links()[0]; status.Gaps != 1 || !strings.Contains(status.LastGap, "jobs.a") {
+		t.Errorf("status = %+v, want one gap in jobs.a", status)
+	}
+}
+
+func TestInvalidTopicAddressBlocksTheLink(t *testing.T) {
+	each(t, []string{"/exchanges/amq.fanout/{name}", "topic://*.{name}"}, func(t *testing.T, address string) {
+		p := newPair(t, route{"amqp", "out", true})
+		p.settings.Links[0].Address = address
+		p.start()
+		p.source.send(p.from, texts("1", "2")...)
+		p.reports(bridge.StateBlocked, "address is invalid")
+		p.source.expect(p.waiting(), "1", "2")
+	})
+}
+
+func TestDeadLetterKeepsPropertiesThatCannotBeStored(t *testing.T) {
+	t.Parallel()
+	properties := &packets.Properties{}
+	for i := range core.MaxAttributes + 1 {
+		properties.User = append(properties.User, packets.User{Key: fmt.Sprint("p", i), Value: "v"})
+	}
+	input := publish(packets.Publish{QoS: 1, PacketID: 1, Payload: []byte("m"), Properties: properties})
+	s := attackAfter(t, "mqtt", acceptSubscription, input)
+	packed := valueOf(&s.expect(dlq, "m")[0], "bridge_properties")
+	if strings.Count(packed, `"value":"dg=="`) != len(properties.User) || !strings.Contains(packed, `"topic":"t/a"`) {
+		t.Errorf("bridge_properties = %.300s", packed)
+	}
+}
+
+func TestClientsCannotUseTheQueuesOfTopicLinks(t *testing.T) {
+	each(t, []string{"", "user wide\nqueue all *\ntopic readwrite #"}, func(t *testing.T, acl string) {
+		s, ctx := newSite(t, "a"), t.Context()
+		if acl != "" {
+			s.allow(acl)
+		}
+		s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "t/#"}))
+		s.awaitBindings(1)
+		wide := s.engine.Client(core.Principal{Name: "wide"})
+		for _, queue := range []string{"bridge.b.l0", "bridge.b.future", "bridge.b.future.in"} {
+			forwarding := settings.ImplicitQueueConfig("mine", false)
+			forwarding.Forwarding.CopyTo = []string{queue}
+			_, receive := wide.Receive(ctx, queue, core.ReceiveOptions{}, nil)
+			_, _, peek := wide.Peek(ctx, queue, core.PeekPos{}, 1)
+			_, send := wide.Publish(ctx, queue, texts("m"), nil)
+			_, _, declare := wide.Declare(ctx, queue, settings.ImplicitQueueConfig(queue, false))
+			_, _, forward := wide.Declare(ctx, "mine", forwarding)
+			_, configure := wide.Configure(ctx, queue, func(*settings.QueueConfig) error { return nil })
+			bind := wide.Bind(ctx, core.Binding{Queue: queue, Filter: "t/#"})
+			for i, err := range []error{receive, peek, send, declare, forward, configure, bind, wide.Purge(ctx, queue), wide.Delete(ctx, queue)} {
+				if !errors.Is(err, core.ErrForbidden) {
+					t.Errorf("operation %d on %s returned %v", i, queue, err)
+				}
+			}
+		}
+		check(t, errors.Join(wide.CheckQueue(access.Read, dlq), wide.CheckQueue(access.Read, "bridge.jobs")))
+		s.allow("user wide\nqueue all *\ntopic readwrite #\ntopic deny t/hidden")
+		if wide.CheckQueue(access.Read, dlq) == nil {
+			t.Error("the dead letters expose a denied topic")
+		}
+	})
+}
+
+func TestTopicLinkForwardsOnlyItsFilter(t *testing.T) {
+	each(t, routes("out_topic"), func(t *testing.T, r route) {
+		const queue = "bridge.target.l0"
+		p := newPair(t, r)
+		p.target.subscribe("all", "#")
+		p.source.subscribe(queue, "other/x")
+		p.source.send("other/x", texts("stored")...)
+		p.start()
+		p.source.expect(dlq, "stored")
+		p.source.send("other/x", texts("later")...)
+		p.source.send("t/a", texts("m")...)
+		p.target.expect("all", "m")
+		p.source.expect(dlq, "stored")
+	})
+}
+
+func TestEveryQueueNameCrossesBetweenLeaseMQBrokers(t *testing.T) {
+	names := []string{
+		"j,payments", "j,topic://alarms", "payments?", "payments?consumer.exclusive=true", " payments ", "queue://payments", "/queue/payments",
+		"/queues/payments", "pay%6Dents", "j.*", "j.>", "j#", "j::payments", "ID:j", "http://localhost/000000000000/payments", "..", "ActiveMQ.Statistics.Broker",
+	}
+	each(t, queueRoutes(), func(t *testing.T, r route) {
+		p := newPair(t, r)
+		p.settings.Links[0].Queue = ">"
+		for _, name := range append(names, "payments") {
+			p.source.declare(name)
+			p.target.declare(name)
+			_, err := p.source.client.Publish(t.Context(), name, texts(name), nil)
+			check(t, err)
+		}
+		p.start()
+		for _, name := range append(names, "payments") {
+			p.target.expect(name, name)
+		}
+	})
+}
+
+func TestEveryTopicCrossesBetweenLeaseMQBrokers(t *testing.T) {
+	each(t, routes("out_topic"), func(t *testing.T, r route) {
+		topics := []string{"queue:%2F%2Fpayments/a", "t/a.b", "t/a,b", "t/a?", "t/*", "t/>", "t/a ", " t/a", "t/a::b", "t/%23", "t//", "/t"}
+		p := newPair(t, r)
+		p.settings.Links[0].Topic = "#"
+		p.target.subscribe("all", "#")
+		p.start()
+		for _, topic := range topics {
+			p.source.send(topic, texts(topic)...)
+		}
+		for _, m := range p.target.expect("all", topics...) {
+			if string(m.Topic) != string(m.Body) {
+				t.Errorf("%q arrived as %q", m.Body, m.Topic)
+			}
+		}
+	})
+}
+
+func TestNameThatTheRemoteCannotExpressKeepsItsMessages(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "local")
+	for _, name := range []string{"jobs.a", "jobs.a,payments"} {
+		s.declare(name)
+		s.send(name, texts("m")...)
+	}
+	s.connect(remoteAt("remote", "amqp", serve(t, func(c net.Conn) { greet(c, "amqp", 100) }), bridge.Link{Direction: "out", Queue: "jobs.>"}))
+	s.awaitState(bridge.StateBlocked, `cannot express the name "jobs.a,payments"`)
+	s.expect("jobs.a")
+	s.expect("jobs.a,payments", "m")
+}
+
+func TestSQSRedirectIsNotFollowed(t *testing.T) {
+	t.Parallel()
+	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the bridge followed the redirect") }))
+	t.Cleanup(other.Close)
+	remote := httptest.NewServer(http.RedirectHandler(other.URL, http.StatusFound))
+	t.Cleanup(remote.Close)
+	s := newSite(t, "local")
+	s.connect(remoteAt("remote", "sqs", remote.Listener.Addr().String(), bridge.Link{Direction: "out", Queue: "q"}))
+	s.awaitState(bridge.StateBlocked, "redirect")
+}
+
+// grouped returns n messages of the given number of interleaved groups.
+func grouped(n, groups int) []core.Message {
+	messages := texts(numbers(n)...)
+	for i := range messages {
+		messages[i].Group, messages[i].DedupID = fmt.Sprint("g", i%groups), strconv.Itoa(i)
+	}
+	return messages
+}
+
+func TestFIFOLinkHasAMessageOfEveryGroupInFlight(t *testing.T) {
+	t.Parallel()
+	const groups = 50
+	s := newSite(t, "local")
+	s.declare("q.fifo")
+	for messages := range slices.Chunk(grouped(groups*100, groups), 500) {
+		s.send("q.fifo", messages...)
+	}
+	var transfers atomic.Int64
+	silent := serve(t, func(c net.Conn) {
+		greet(c, "amqp", 1)
+		for r := wire.NewReader(c, nil); ; {
+			f, err := r.Read()
+			if err != nil {
+				return
+			}
+			if _, ok := f.Body.(*wire.Transfer); ok && transfers.Add(1) == groups {
+				_, _ = io.Copy(io.Discard, c)
+			}
+		}
+	})
+	s.connect(remoteAt("remote", "amqp", silent, bridge.Link{Direction: "out", Queue: "q.fifo"}))
+	s.await("a message of every group", func() bool { return transfers.Load() == groups })
+}
+
+func TestFIFOLinkPipelinesOneGroupAndKeepsItsOrder(t *testing.T) {
+	t.Parallel()
+	const n = 50
+	p := newPair(t, route{"amqp", "out", false})
+	p.settings.Links[0].Queue = "q.fifo"
+	p.source.declare("q.fifo")
+	p.target.declare("q.fifo", func(c *settings.QueueConfig) { c.MaxBytes = 5000 })
+	messages, bodies := grouped(n, 1), numbers(n)
+	bodies[1], bodies[2] = strings.Repeat("x", 3000), strings.Repeat("y", 3000) // only the later messages would fit
+	messages[1].Body, messages[2].Body = []byte(bodies[1]), []byte(bodies[2])
+	p.source.send("q.fifo", messages...)
+	var unconfirmed atomic.Int64
+	p.target.accepting.Store(new(func() {
+		stats, _ := p.source.client.Stats(t.Context(), "q.fifo")
+		unconfirmed.CompareAndSwap(0, stats.InFlight)
+	}))
+	p.start()
+	p.local.awaitState(bridge.StateBlocked, "full")
+	p.target.expect("q.fifo", bodies[:2]...)
+	if got := unconfirmed.Load(); got != n {
+		t.Errorf("%d messages were in flight at first, want %d", got, n)
+	}
+	p.target.configure("q.fifo", func(c *settings.QueueConfig) { c.MaxBytes = 0 })
+	p.target.expect("q.fifo", bodies...)
+}

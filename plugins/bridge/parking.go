@@ -1,0 +1,148 @@
+package bridge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// MQTT acknowledges messages in order, so one that cannot be published would stop all links of its connection. An incoming
+// topic link therefore parks it in a queue. All of the link's later messages follow it through that queue, until the queue
+// is empty again. An outgoing flow publishes them, with this broker as its target. The link's dead letters are redriven to
+// the same queue.
+
+// parkingQueue returns the name of an incoming topic link's queue, which is created on demand. It is "" for other links.
+func (l *link) parkingQueue() string {
+	if l.Topic == "" || !l.incoming() {
+		return ""
+	}
+	return l.qualifiedName() + incomingSuffix
+}
+
+// parked returns the number of messages in the parking queue.
+func (l *link) parked(ctx context.Context) (int64, error) {
+	stats, err := l.client.Stats(ctx, l.parkingQueue())
+	if errors.Is(err, core.ErrNoQueue) {
+		return 0, nil
+	}
+	return stats.Messages, err
+}
+
+// park stores messages in the parking queue.
+func (l *link) park(ctx context.Context, batch []driver.Incoming) error {
+	if err := l.declare(ctx, l.parkingQueue()); err != nil {
+		return err
+	}
+	messages := make([]core.Message, len(batch))
+	for i := range batch {
+		messages[i] = topicMessage(&batch[i])
+		messages[i].Internal = true // interceptors run when it is published
+	}
+	_, err := l.client.Publish(ctx, l.parkingQueue(), messages, nil)
+	signal(l.parkedSome)
+	return err
+}
+
+// topicMessage returns an incoming message in the form that waits in a queue until it is published to its topic.
+func topicMessage(in *driver.Incoming) core.Message {
+	m := in.Message
+	m.Topic = in.Topic
+	if !in.Retain {
+		m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), func(a core.Attribute) bool {
+			return a.Kind == core.AttributeProperty && a.Name == message.PropertyRetain
+		})
+	}
+	return m
+}
+
+// publishParked publishes the messages of the parking queue until ctx ends, whether or not the remote is connected.
+func (l *link) publishParked(ctx context.Context) {
+	f := &flow{link: l, queue: l.parkingQueue()}
+	for ctx.Err() == nil {
+		err := f.sendLocally(ctx)
+		if errors.Is(err, core.ErrNoQueue) {
+			l.status.unblock(f.queue)
+		} else if ctx.Err() == nil {
+			l.status.block(f.queue, err)
+			f.retry.wait(ctx)
+			continue
+		}
+		select {
+		case <-l.parkedSome:
+		case <-time.After(patternInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// sendLocally runs the flow with this broker as its target, until something fails.
+func (f *flow) sendLocally(ctx context.Context) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	f.conn = &connection{Conn: localTarget{f.client}, fail: fail, account: f.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
+	defer f.conn.account.Close()
+	f.conn.account.SetUser(queuePrefix + f.remote.Name)
+	fail(f.send(ctx, fail))
+	return context.Cause(ctx)
+}
+
+// localTarget is a [driver.Conn], and its only [driver.Sender]. It publishes to this broker's topics.
+type localTarget struct{ client *core.Client }
+
+// Sender implements [driver.Conn].
+func (t localTarget) Sender(context.Context, string, func(error)) (driver.Sender, error) {
+	return t, nil
+}
+
+// Receiver implements [driver.Conn].
+func (localTarget) Receiver(context.Context, driver.ReceiverOptions, func(error)) (driver.Receiver, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// Close implements [driver.Conn] and [driver.Sender].
+func (localTarget) Close() {}
+
+// Send implements [driver.Sender]. No message overtakes a refused one of its topic.
+func (t localTarget) Send(batch []*driver.Outgoing) error {
+	refused := map[string]error{}
+	for _, m := range batch {
+		topic, done := string(m.Topic), m.Done
+		err := refused[topic]
+		if err == nil {
+			err = t.client.PublishTopicAsync(parkedPublish(&m.Stored), func(_ []core.TopicResult, err error) { done(err) })
+		}
+		switch {
+		case err == nil:
+		case permanent(err):
+			done(driver.Poison("%v", err))
+		default:
+			refused[topic] = err
+			done(fmt.Errorf("%w: store a message: %v", driver.ErrDestination, err))
+		}
+	}
+	return nil
+}
+
+// parkedPublish is the inverse of topicMessage. A redriven message is not retained, because its topic may have a newer value.
+func parkedPublish(s *core.Stored) core.TopicPublish {
+	m := core.Message{
+		Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
+		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
+	}
+	redriven := s.FailureCause() != nil
+	for a := range s.Attributes {
+		if a.Name != message.HeaderFailureCause {
+			m.Attributes = append(m.Attributes, a)
+		}
+	}
+	unreliable := s.QoS() == 0
+	return core.TopicPublish{
+		Topic: string(s.Topic), Messages: []core.Message{m}, Retain: s.Retain() && !redriven, Unreliable: unreliable, SkipFull: unreliable,
+	}
+}
