@@ -34,22 +34,21 @@ func (c *Client) BridgeTrust() message.Trust {
 	return message.Untrusted
 }
 
-// Unpack decodes a message in the carried form, which the client is about to publish to the given topic. If the topic is
-// empty, the message is for a queue, and keeps the topic to which it was once published. The result points into data.
+// Unpack decodes a message in the carried form, which the client is about to publish. The result points into data. If the
+// message is for a topic, the caller must call [message.Message.Readdress]. Frontends use transcode.Unpack, which also checks
+// the parts that are specific to a protocol.
 //
 // The publish is authorized, intercepted and limited like any other. Errors wrap ErrNotBridge or ErrInvalidArgument.
-func (c *Client) Unpack(data []byte, topic string) (message.Carried, error) {
+func (c *Client) Unpack(data []byte) (message.Carried, error) {
 	if !c.IsBridge() {
-		c.Audit(audit.Denied, "bridge", topic)
+		c.Audit(audit.Denied, "bridge", "")
 		return message.Carried{}, fmt.Errorf("%w: %w", ErrForbidden, ErrNotBridge)
 	}
 	m, err := message.DecodeCarried(data)
 	if err != nil {
 		return m, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 	}
-	if topic != "" {
-		m.Readdress(topic)
-	} else if c.engine.reservedTopic(m.Topic) { // consumers would take the message for one of this broker's own
+	if c.engine.reservedTopic(m.Topic) { // consumers would take the message for one of this broker's own
 		m.Topic = ""
 	}
 	if m.Imported != nil && !c.mayReturnTo(m.Imported.Source) {

@@ -59,6 +59,11 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded), count(l.Skipped), count(l.Poison), count(l.Gaps),
 				age(l.LastConfirmedAt), lastError)
 		}
+		for i, l := range list.Links {
+			if l.Warning != "" {
+				printEscaped(std.err, "warning: link %s: %s\n", names[i], l.Warning)
+			}
+		}
 		return out.show(list.Links, t, names...)
 	})
 	return cmd

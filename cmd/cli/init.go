@@ -76,6 +76,15 @@ queue all *
 topic all #
 topic readwrite $exchange/#
 topic write $temp/#
+
+# To let the links of another LeaseMQ broker connect, run "broker user add site" and uncomment these lines. The rule
+# "bridge" keeps messages unchanged. It lets the user claim any sender, so do not give it to applications.
+#user site
+#bridge
+#queue all *
+#topic all #
+#topic readwrite $exchange/#
+#topic write $temp/#
 `
 
 const initAdminEnv = `# The login for the broker command, the REST API and the console.

@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/match"
 )
 
 // The carried form is how a message travels between two LeaseMQ brokers, as the body of a message of any protocol.
@@ -56,7 +57,7 @@ const CarriedLabel = "*"
 
 // PathLabel returns the label of an ordinary message with the given path.
 func PathLabel(path string) string {
-	if path == CarriedLabel { // only an import can store such a path
+	if path == CarriedLabel || CheckPath(path) != nil { // only an import can store such a path
 		return ""
 	}
 	return path
@@ -94,7 +95,9 @@ func (o Origin) carries(a *Attribute) bool {
 
 // BridgeKey returns a text that is the same in every delivery of a stored message, and differs for every other one. A message
 // that leaves its queue and returns has a new key.
-func (s *Stored) BridgeKey() string { return s.ID.String() + "-" + strconv.FormatUint(uint64(s.Seq), 10) }
+func (s *Stored) BridgeKey() string {
+	return s.ID.String() + "-" + strconv.FormatUint(uint64(s.Seq), 10)
+}
 
 // AppendCarried appends the carried form of the message without its body, which the caller must append. The path replaces
 // the message's own. The time now is in Unix milliseconds.
@@ -106,7 +109,7 @@ func (s *Stored) AppendCarried(b []byte, path string, now int64) []byte {
 	b = change.AppendBytes(b, s.Group)
 	b = change.AppendBytes(b, s.ContentType)
 	b = change.AppendBytes(b, s.Topic)
-	b = change.AppendString(b, path)
+	b = change.AppendString(b, PathLabel(path))
 	if s.DeadLetter.Reason == DeadLetterNone {
 		b = append(b, byte(DeadLetterNone))
 	} else {
@@ -146,6 +149,7 @@ type Carried struct {
 	Key string // the result of [Stored.BridgeKey] at the broker that sent the message
 	// Persistent and Retain say how the message was published; see [Stored.QoS] and [Stored.Retain].
 	Persistent, Retain bool
+	Envelope           Envelope // the result of [Stored.Envelope]
 }
 
 // DecodeCarried decodes the carried form. The result points into b. Errors wrap ErrInvalidCarried.
@@ -185,7 +189,8 @@ func DecodeCarried(b []byte) (Carried, error) {
 	if err := errors.Join(checkCarried(&m), m.SetPath(path)); err != nil {
 		return Carried{}, fmt.Errorf("%w: %w", ErrInvalidCarried, err)
 	}
-	return Carried{Message: m, Key: s.BridgeKey(), Persistent: s.QoS() > 0, Retain: s.Retain()}, nil
+	envelope, _ := s.Envelope()
+	return Carried{Message: m, Key: s.BridgeKey(), Persistent: s.QoS() > 0, Retain: s.Retain(), Envelope: envelope}, nil
 }
 
 // checkCarried checks what frontends otherwise guarantee. The core checks the sizes and the topic of every message.
@@ -213,13 +218,44 @@ func checkCarried(m *Message) error {
 	return nil
 }
 
-// Readdress prepares the message for being published to a topic, which need not be the one that it had.
-func (c *Carried) Readdress(topic string) {
-	if topic != c.Topic {
-		c.Attributes = slices.DeleteFunc(c.Attributes, func(a Attribute) bool {
+// Readdress prepares a message that has arrived in the carried form for being published to a topic, which need not be the
+// one that it had. Without this call, the message keeps its topic as a label in a queue.
+func (m *Message) Readdress(topic string) {
+	if topic != m.Topic {
+		m.Attributes = slices.DeleteFunc(m.Attributes, func(a Attribute) bool {
 			return a.Kind == AttributeProperty && a.Name == propertyDestination || a.Kind == AttributeSystem && a.Name == RenamedAttribute
 		})
-		c.Attributes = append(c.Attributes, Attribute{Kind: AttributeSystem, Name: RenamedAttribute})
+		m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: RenamedAttribute})
 	}
-	c.Topic, c.Imported = "", nil
+	m.Topic, m.Imported = "", nil
+}
+
+// SetReplyTo replaces the topic on which the publisher expects a reply, if there is one. It does not change the envelope.
+func (m *Message) SetReplyTo(topic string) {
+	for i := range m.Attributes {
+		m.Origin.redirectReply(&m.Attributes[i], topic)
+	}
+}
+
+// SetReplyTo replaces the topic on which the publisher expects a reply, as [Message.SetReplyTo] does. It leaves the record
+// unchanged.
+func (s *Stored) SetReplyTo(topic string) {
+	var encoded []byte
+	for a := range s.AttributeViews {
+		s.Origin.redirectReply(&a, topic)
+		encoded = appendAttribute(encoded, &a)
+	}
+	s.attributes = encoded
+}
+
+// redirectReply gives a a new value if it names the reply topic of a message with the origin o.
+func (o Origin) redirectReply(a *Attribute, topic string) {
+	const prefix = "/topic/"
+	switch e := o.encoding(); {
+	case a.Name == PropertyReplyTo && (a.Kind == AttributeProperty || e.style == StyleAttributes):
+		a.Value = []byte(topic)
+	case e.style == StyleProperties, e.jms && a.Type != "": // the name has no meaning
+	case a.Name == HeaderReplyTo && bytes.HasPrefix(a.Value, []byte(prefix)):
+		a.Value = match.AppendDotted([]byte(prefix), topic)
+	}
 }

@@ -211,3 +211,37 @@ func FuzzReceipt(f *testing.F) {
 		}
 	})
 }
+
+// FuzzDecodeCarried checks that a message that the decoder accepts is the same after a further hop.
+func FuzzDecodeCarried(f *testing.F) {
+	for _, rec := range sampleRecords()[:3] {
+		var s Stored
+		if err := Decode(rec, &s); err != nil {
+			f.Fatal(err)
+		}
+		data := append(s.AppendCarried(nil, "a/b", 1_700_000_000_000), s.Body...)
+		if _, err := DecodeCarried(data); err != nil {
+			f.Fatal(err)
+		}
+		f.Add(data)
+		f.Add(data[:len(data)/2])
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		first, err := DecodeCarried(data)
+		if err != nil {
+			if !errors.Is(err, ErrInvalidCarried) {
+				t.Fatalf("unexpected error %v", err)
+			}
+			return
+		}
+		s := Stored{ID: first.ID, Origin: first.Origin, Group: []byte(first.Group), ContentType: []byte(first.ContentType), Topic: []byte(first.Topic)}
+		for _, a := range first.Attributes {
+			s.attributes, s.attributeCount = appendAttribute(s.attributes, &a), s.attributeCount+1
+		}
+		second, err := DecodeCarried(append(s.AppendCarried(nil, first.Path(), 0), first.Body...))
+		second.Priority, second.TTL, second.Imported = first.Priority, first.TTL, first.Imported
+		if err != nil || !reflect.DeepEqual(first.Message, second.Message) {
+			t.Fatalf("got %+v and the error %v, want %+v", second.Message, err, first.Message)
+		}
+	})
+}

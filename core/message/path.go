@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 )
 
 // PathAttribute names the system attribute that lists the bridge links that a message has crossed, separated by commas.
@@ -36,10 +34,18 @@ func (s *Stored) Path() string { return findPath(s.AttributeViews) }
 // Path returns the value of PathAttribute, or "" if the message has none.
 func (m *Message) Path() string { return findPath(slices.Values(m.Attributes)) }
 
-// SetPath replaces the value of PathAttribute. An empty path removes it. Errors wrap ErrInvalidPath.
+// CheckPath returns an error that wraps ErrInvalidPath unless every protocol can send the path as a label.
+func CheckPath(path string) error {
+	if len(path) > MaxPathBytes || strings.ContainsFunc(path, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return fmt.Errorf("%w %.100q: use at most %d printable ASCII characters", ErrInvalidPath, path, MaxPathBytes)
+	}
+	return nil
+}
+
+// SetPath replaces the value of PathAttribute. An empty path removes it. It returns the error of [CheckPath].
 func (m *Message) SetPath(path string) error {
-	if len(path) > MaxPathBytes || !utf8.ValidString(path) || strings.ContainsFunc(path, unicode.IsControl) {
-		return fmt.Errorf("%w %.100q: use at most %d bytes of printable text", ErrInvalidPath, path, MaxPathBytes)
+	if err := CheckPath(path); err != nil {
+		return err
 	}
 	if slices.ContainsFunc(m.Attributes, isPath) {
 		m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), isPath)

@@ -142,8 +142,8 @@ func (r amqpRemote) testOut(t *testing.T) {
 	got := r.dial(t).drain(r.prefix + "out")
 	t.Logf("%d repeats", len(got)-remoteMessages)
 	must(t, coversNumbers(amqpBodies(got), remoteMessages, remoteCuts*remoteWindow))
-	if p := got[slices.Index(amqpBodies(got), "0")].ApplicationProperties; p["color"] != "red" || p["bridge_path"] != "eu/far" {
-		t.Errorf("got the properties %v, want color and bridge_path", p)
+	if p := got[slices.Index(amqpBodies(got), "0")].ApplicationProperties; p["color"] != "red" || p["bridge_path"] != nil {
+		t.Errorf("got the properties %v, want color and no path", p)
 	}
 }
 
@@ -153,8 +153,8 @@ func (r amqpRemote) testIn(t *testing.T) {
 	client.send(r.prefix+"in", amqpNumbers(0, remoteMessages))
 	local := r.bridge(t, startCutter(t, r.addr), "in", "in", "")
 	awaitNumbers(t, local, "in", remoteMessages, remoteCuts*remoteWindow)
-	if m := local.peek("in")[0]; attributeValue(m, "n") != m.Body || attributeValue(m, "bridge_path") != "eu/far" {
-		t.Errorf("got %+v, want the attributes n and bridge_path", m)
+	if m := local.peek("in")[0]; attributeValue(m, "n") != m.Body || attributeValue(m, "bridge_path") != "" {
+		t.Errorf("got %+v, want the attribute n and no path", m)
 	}
 	local.awaitLinks(bridge.StateIdle)
 	local.node.Stop()

@@ -89,7 +89,6 @@ func (r elasticMQ) testAttributes(t *testing.T) {
 	client := harness.DialSQS(t, local.node)
 	_, err := client.Send(sent)
 	must(t, err)
-	sent.MessageAttributes["bridge_path"] = harness.SQSAttribute{DataType: "String", StringValue: "eu/far,eu/far"}
 	if got := sqsTake(t, client, "back", 1)[0]; got.Body != sent.MessageBody || fmt.Sprint(got.MessageAttributes) != fmt.Sprint(sent.MessageAttributes) {
 		t.Errorf("got %+v, want %+v", got, sent)
 	}

@@ -111,7 +111,7 @@ func importRules() []importRule {
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
 		{
 			"plugins/bridge",
-			[]string{"core/...", "configs", "plugins", "plugins/advisory", "plugins/bridge/...", "frontends/destination", "frontends/amqp/wire", "frontends/amqp/convert", "frontends/awswire", "frontends/mqtt/convert"},
+			[]string{"core/...", "configs", "plugins", "plugins/advisory", "plugins/bridge/...", "frontends/destination", "frontends/amqp/wire", "frontends/amqp/convert", "frontends/awswire", "frontends/mqtt/convert", "frontends/mqtt/wire", "frontends/transcode"},
 			[]string{"storage", "plugins/plugintest", "frontends/...", "cluster/..."},
 		},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
@@ -250,7 +251,11 @@ func (k *consumer) BeforeDeliver(batch []core.Delivery) {
 	k.batchTime, k.encoded = s.broker.Now(), s.buffers.Get(max(size, minPooledBytes))
 	for i := range batch {
 		var expiresAt int64
-		k.encoded, expiresAt = k.encoder.Append(k.encoded, &batch[i], k.batchTime)
+		if trust := k.conn.Trust; trust == message.Foreign {
+			k.encoded, expiresAt = k.encoder.Append(k.encoded, &batch[i], k.batchTime)
+		} else {
+			k.encoded, expiresAt = k.encoder.AppendForBridge(k.encoded, &batch[i], k.batchTime, trust)
+		}
 		k.messages = append(k.messages, encodedMessage{len(k.encoded), expiresAt})
 	}
 	k.conn.Account.Add(cap(k.encoded))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
@@ -165,6 +166,9 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	if err := c.BeginSession(client); err != nil {
 		return err
 	}
+	if slices.Contains(theirs.Desired, convert.CarryCapability) {
+		c.RecognizeBridge()
+	}
 	c.Lock()
 	c.writeOpenLocked(false)
 	if theirs.IdleTimeout > 0 {
@@ -183,6 +187,9 @@ func (c *conn) writeOpenLocked(failed bool) {
 	properties := []wire.Value{wire.Symbol("product"), text("LeaseMQ"), wire.Symbol("version"), text(c.server.host.Version)}
 	// The policy is "weak": only the connections that ask for sole use of a container ID exclude each other.
 	properties = append(properties, wire.Symbol("sole-connection-detection-policy"), wire.AppendNumber(nil, wire.CodeUint, 1))
+	if c.Trust != message.Foreign {
+		properties = append(properties, wire.Symbol(convert.CarryCapability), text(string(c.Trust)))
+	}
 	if failed {
 		properties = append(properties, wire.Symbol("amqp:connection-establishment-failed"), wire.AppendBool(nil, true))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/bufpool"
@@ -319,6 +320,10 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	if err != nil {
 		return err
 	}
+	label := c.label(s)
+	if label == message.CarriedLabel {
+		return c.unpack(o, to, s.Carried())
+	}
 	settings := convert.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.Client.SenderTime()}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {
@@ -329,6 +334,11 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	}
 	if o.Message, err = s.ToCore(settings); err != nil {
 		return err
+	}
+	if c.Trust != message.Foreign {
+		if err := completeForwarded(&o.Message, s, label); err != nil {
+			return err
+		}
 	}
 	o.Persistent = s.Durable()
 	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.Key()), string(s.MessageID()), o.Message.ID.String()) })

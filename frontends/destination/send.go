@@ -53,10 +53,15 @@ func (c *Conn) EnsureQueues(targets []Target, configure ConfigureFunc) error {
 // Prepare completes and checks a message for the destination to, before [Conn.Publish] or [Tx.Send]. The messageID
 // function returns the ID by which a FIFO queue recognizes a repeated message, unless that has a deduplication ID.
 func (c *Conn) Prepare(o *Outgoing, to Name, messageID func() string) error {
-	m := &o.Message
 	if err := o.takeRetain(); err != nil {
 		return err
 	}
+	return c.complete(o, to, messageID)
+}
+
+// complete checks a message, and gives it the deduplication ID that its destination may need.
+func (c *Conn) complete(o *Outgoing, to Name, messageID func() string) error {
+	m := &o.Message
 	if err := c.CheckSend(o); err != nil {
 		return err
 	}

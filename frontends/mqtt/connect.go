@@ -54,6 +54,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	if err := c.login(in, &ack); err != nil {
 		return c.refuse(err)
 	}
+	c.recognizeBridge(in, &ack)
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
 	if c.version == wire.V5 {

@@ -23,10 +23,10 @@ const (
 	propZeros = "mqtt.zeroProperties"
 	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
 	// topic filter.
-	propRetained = "mqtt.retained"
+	propRetained = message.PropertyRetainedFor
 	// propShared marks a message that was moved from a $share group's queue to a session's queue. Its value is the
 	// topic filter of the shared subscription.
-	propShared = "mqtt.shared"
+	propShared = message.PropertySharedFor
 )
 
 func property(name string, value []byte) core.Attribute {

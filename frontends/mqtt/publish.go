@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -52,11 +53,25 @@ func (c *conn) publish(pk *wire.Packet) error {
 	}
 	queue := c.targetQueue(topic)
 	p.Retain = p.Retain && queue == "" // a queue has no retained message
+	label := ""
+	if c.Trust != message.Foreign {
+		label = p.CutLabel()
+	}
 	m := c.decoder.message(topic, &p)
 	if queue != "" {
 		c.addressToQueue(queue, &m.Messages[0])
 	}
-	if p.QoS == 0 {
+	var invalid error // why the message is refused
+	if label != "" {
+		invalid = c.applyLabel(label, queue, &m)
+	}
+	switch {
+	case invalid != nil && !errors.Is(invalid, core.ErrRejected):
+		return invalid
+	case invalid != nil && p.QoS == 0:
+		c.Client.CountDiscarded(discard.Refused, topic, 1)
+		return nil
+	case p.QoS == 0:
 		return c.publishQoS0(queue, &m)
 	}
 	c.Lock()
@@ -68,6 +83,10 @@ func (c *conn) publish(pk *wire.Packet) error {
 		c.flushRepliesLocked()
 		c.Unlock()
 		return err
+	}
+	if invalid != nil {
+		c.Unlock()
+		return c.refusePublish(ticket, &p, invalid)
 	}
 	c.addCallbacksLocked(1)
 	c.Unlock()

@@ -95,9 +95,10 @@ func (s *session) setExpiry(seconds uint32) {
 
 func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil }
 
-// skipsOwn reports whether the subscription has the No Local option and this client published the message.
+// skipsOwn reports whether the subscription has the No Local option and this client published the message. The client
+// ID in a message that has crossed a bridge belongs to another broker's client.
 func (s *session) skipsOwn(sub *state.Sub, m *core.Stored) (own bool) {
-	if sub.NoLocal {
+	if sub.NoLocal && m.Path() == "" {
 		m.Attributes(func(a core.Attribute) bool {
 			own = a.Kind == core.AttributeProperty && a.Name == propClientID && string(a.Value) == s.id && a.Type == clientIDType(s.client.Principal().Name)
 			return !own

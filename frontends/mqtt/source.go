@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
@@ -198,6 +199,9 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s, now)
+	if c.Trust != message.Foreign {
+		p.labelForBridge(d, c.Trust, now)
+	}
 	s.applySubscriptionsLocked(&p, d)
 	send := s.admit(d)
 	if send && s.needsOtherConsumer(&p) {

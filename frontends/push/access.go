@@ -18,6 +18,7 @@ func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 	for {
 		changed := client.AccessChanged()
 		for _, c := range s.Conns() {
+			c.reauthorizeBridge()
 			c.Lock()
 			consumers := slices.Clone(c.consumers)
 			c.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -38,6 +39,8 @@ type Conn struct {
 	// Socket is the underlying connection. Use it only to inspect the connection, and read and write through the Conn.
 	Socket net.Conn
 	Client *core.Client // set by BeginSession
+	// Trust is set by RecognizeBridge. It stays message.Foreign for every other client.
+	Trust message.Trust
 	// Owner holds the connection's leases. BeginSession sets it, and the Handler must release it.
 	Owner *core.Owner
 	// Account tracks the connection's share of the memory budget. Buffers and consumers are charged to it

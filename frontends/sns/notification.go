@@ -37,7 +37,7 @@ const (
 	// noSignature is the Signature of an unsigned envelope: "unsigned" in base64. Parsers require the field, and some decode it.
 	noSignature = "dW5zaWduZWQ="
 	// headerAttribute, followed by a name, is a system attribute of a message in an outbox. It becomes an HTTP header.
-	headerAttribute = "x-amz-sns-"
+	headerAttribute = message.SNSHeaderPrefix
 )
 
 // notification holds the work that the subscriptions of a topic share for one message. It is the Shared field of a

@@ -68,6 +68,10 @@ func (req *request) dispatch() (name string, err error) {
 		req.identify()
 		return req.callSNS(true)
 	}
+	assumedTrust := req.http.Request.Header.Peek(awswire.BridgeHeader)
+	if assumedTrust != nil {
+		req.http.Response.Header.Set(awswire.BridgeHeader, awswire.BridgeUnknown)
+	}
 	if name, err := req.authenticate(); err != nil {
 		return name, err
 	}
@@ -83,12 +87,12 @@ func (req *request) dispatch() (name string, err error) {
 	case service == serviceSTS:
 		return req.callSTS()
 	case json:
-		return req.dispatchJSON(target)
+		return req.dispatchJSON(target, assumedTrust)
 	}
 	return req.dispatchQuery()
 }
 
-func (req *request) dispatchJSON(target []byte) (string, error) {
+func (req *request) dispatchJSON(target, assumedTrust []byte) (string, error) {
 	name, ok := bytes.CutPrefix(target, []byte(targetPrefix))
 	a, known := req.server.actions[string(name)]
 	if !ok || !known || !req.http.IsPost() {
@@ -101,6 +105,11 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 	}
 	if err := decodeJSON(req.body, &req.arena, &req.params); err != nil {
 		return a.name, err
+	}
+	if assumedTrust != nil {
+		if err := req.recognizeBridge(assumedTrust); err != nil {
+			return a.name, err
+		}
 	}
 	return a.name, req.run(a)
 }

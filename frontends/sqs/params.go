@@ -43,6 +43,7 @@ type entry struct {
 	group      text
 	dedupID    text
 	handle     text
+	label      text // see request.recognizeBridge
 	delay      integer
 	visibility integer
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -175,13 +176,24 @@ func (req *request) systemNames() (wanted systemName) {
 	return wanted
 }
 
+// loadMessage returns the body of a delivery, and sets req.attributes if the request asks for any.
+func (req *request) loadMessage(d *core.Delivery) []byte {
+	body, encoded := awswire.Body(&d.Stored, req.server.config.MQTTPayload == "base64")
+	if len(req.params.messageNames) > 0 {
+		req.attributes = awswire.AppendAttributes(req.attributes, &d.Stored, encoded)
+	}
+	return body
+}
+
 // writeMessage writes one received message.
 func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	w := &req.response
-	body, encoded := awswire.Body(&d.Stored, req.server.config.MQTTPayload == "base64")
 	req.attributes = req.attributes[:0]
-	if len(req.params.messageNames) > 0 {
-		req.attributes = awswire.AppendAttributes(req.attributes, &d.Stored, encoded)
+	var body []byte
+	if req.trust == message.Trusted {
+		body, wanted = req.carriedBody(d), 0
+	} else {
+		body = req.loadMessage(d)
 	}
 	w.beginItem("Message")
 	w.beginPlain("MessageId")
@@ -197,9 +209,10 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	sum := req.server.bodyDigests.sum(body)
 	w.digestField("MD5OfBody", &sum)
 	w.field("Body", body)
-	if wanted != 0 {
+	if wanted != 0 || req.trust != message.Foreign {
 		start := w.beginMap("Attributes")
 		req.writeSystem(d, wanted)
+		req.writeLabel(d)
 		w.endMap(start)
 	}
 	req.writeAttributes()

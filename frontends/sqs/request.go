@@ -13,6 +13,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
@@ -28,6 +29,7 @@ type request struct {
 	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
 	grant  func(int64) bool // req.grantBytes, stored once so that passing it as a callback does not allocate
 
+	trust     message.Trust // message.Foreign unless the request comes from a LeaseMQ bridge
 	claim     sigv4.Claim
 	requestID [36]byte
 	body      []byte
@@ -74,6 +76,7 @@ func (req *request) reset() {
 	if req.server.keys.Load() != nil {
 		req.claim.Close()
 	}
+	req.trust = message.Foreign
 	req.params.reset()
 	req.arena.reset()
 	req.response = responseWriter{}

@@ -182,8 +182,11 @@ func messageLimit(q *core.Queue) int {
 }
 
 // messageBytes returns the size that counts toward limits: the body plus the name, type and value of each
-// non-system attribute.
+// non-system attribute. It returns 0 for the carried form, whose size addCarried checks.
 func messageBytes(e *entry) int {
+	if e.isCarried() {
+		return 0
+	}
 	n := len(e.body)
 	for i := range e.attributes {
 		a := &e.attributes[i]
@@ -203,6 +206,9 @@ func base64Bytes(b text) int {
 
 // addMessage validates a request entry, converts it to a message and appends the message to req.messages.
 func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
+	if e.isCarried() {
+		return req.addCarried(q, e)
+	}
 	if !awswire.ValidText(e.body) {
 		return d, fail(faultInvalidMessageContents, textCharacter, firstInvalidChar(e.body), "the message body")
 	}
@@ -228,6 +234,11 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		DedupID:    e.dedupID.view(),
 		Delay:      delay,
 		Origin:     core.OriginSQS,
+	}
+	if e.label != nil {
+		if err := m.SetPath(e.label.view()); err != nil {
+			return d, fail(faultInvalidParameter, "The value of %s is not a valid path.", awswire.LabelAttribute)
+		}
 	}
 	if err := m.ApplyAttributes(); err != nil {
 		return d, fail(faultInvalidMessageContents, "Invalid message: %v.", err)

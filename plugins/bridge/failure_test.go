@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -81,7 +82,7 @@ func TestMessageThatAnInterceptorRejectsIsPoison(t *testing.T) {
 }
 
 func TestUnconvertibleMessageIsPoison(t *testing.T) {
-	each(t, []string{"binary", "attributes", "MQTT topic", "no topic"}, func(t *testing.T, cause string) {
+	each(t, []string{"attributes", "response topic", "MQTT topic", "no topic"}, func(t *testing.T, cause string) {
 		r, m := route{"sqs", "out", false}, core.Message{Body: []byte("m")}
 		if strings.HasSuffix(cause, "topic") {
 			r = route{"mqtt", "out", true}
@@ -89,8 +90,8 @@ func TestUnconvertibleMessageIsPoison(t *testing.T) {
 		p := newPair(t, r)
 		p.start()
 		switch cause {
-		case "binary":
-			m.Body = []byte{0xff}
+		case "response topic":
+			m.Attributes = []core.Attribute{property(message.PropertyReplyTo, "r/#")}
 		case "attributes":
 			for i := range 11 {
 				m.Attributes = append(m.Attributes, attribute(fmt.Sprint("a", i), "v"))

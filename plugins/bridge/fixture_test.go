@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/frontendtest"
@@ -293,6 +294,10 @@ func attribute(name, value string) core.Attribute {
 	return core.Attribute{Name: name, Type: "String", Value: []byte(value)}
 }
 
+func pathAttribute(path string) core.Attribute {
+	return core.Attribute{Kind: core.AttributeSystem, Name: message.PathAttribute, Value: []byte(path)}
+}
+
 // send publishes to a queue, or to a topic if the name contains a slash.
 func (s *site) send(name string, messages ...core.Message) {
 	s.t.Helper()
@@ -408,6 +413,9 @@ func newPair(t *testing.T, r route, tune ...func(*core.Options)) *pair {
 	p.settings = remoteAt(p.far.name, r.protocol, p.address, link)
 	return p
 }
+
+// bridgeRules authorizes the user of a pair's link as a bridge, and for all queues and topics.
+const bridgeRules = "user ann\nbridge\nqueue all *\ntopic all #\n"
 
 // start starts the link, and waits until it takes the messages that the source sends.
 func (p *pair) start() {

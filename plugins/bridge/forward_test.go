@@ -24,8 +24,8 @@ func TestMessageCrossesEachRoute(t *testing.T) {
 		p.source.send(p.from, core.Message{Body: []byte("hello"), Attributes: []core.Attribute{attribute("color", "red")}})
 		p.local.awaitCounts(bridge.Counts{Forwarded: 1})
 		m := &p.target.expect("q", "hello")[0]
-		if color, path := valueOf(m, "color"), valueOf(m, "bridge_path"); color != "red" || path != p.local.name+"/"+p.far.name {
-			t.Errorf("color = %q, bridge_path = %q", color, path)
+		if color, path := valueOf(m, "color"), m.Path(); color != "red" || path != p.local.name+"/"+p.far.name {
+			t.Errorf("color = %q, path = %q", color, path)
 		}
 		if r.topic && string(m.Topic) != p.from {
 			t.Errorf("topic = %q, want %q", m.Topic, p.from)
@@ -298,17 +298,6 @@ func TestUngroupedMessagesOfTwoLinksReachOneFIFOQueue(t *testing.T) {
 			t.Errorf("groups = %q, want the names of the links", groups)
 		}
 	})
-}
-
-func TestResponseTopicWithAWildcardIsLeftOut(t *testing.T) {
-	p := newPair(t, route{"mqtt", "out", true})
-	p.start()
-	for _, topic := range []string{"r/#", "r/a"} {
-		p.source.send(p.from, core.Message{Attributes: []core.Attribute{{Kind: core.AttributeProperty, Name: message.PropertyReplyTo, Value: []byte(topic)}}})
-	}
-	if all := p.target.holds("q", 2); all[0].ReplyTo() != "" || all[1].ReplyTo() != "r/a" {
-		t.Errorf("response topics = %q, %q", all[0].ReplyTo(), all[1].ReplyTo())
-	}
 }
 
 func TestPrefixCannotReachSystemTopics(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge"
@@ -301,8 +302,9 @@ func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
 		defer account.Close()
 		fail := func(error) { cancel() }
 		conn, err := dial(ctx, driver.Options{
-			Dropped: func(string, discard.Reason, error) {},
-			URL:     &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
+			Recognized: func(message.Trust) {},
+			Dropped:    func(string, discard.Reason, error) {},
+			URL:        &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
 			Account: account, MaxBodyBytes: 1 << 10, Now: func() int64 { return time.Now().UnixMilli() }, Fail: fail,
 		})
 		if err != nil {

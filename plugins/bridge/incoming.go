@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -167,6 +166,9 @@ func (in *inbox) step(ctx context.Context) error {
 
 // describe completes a message for its local destination. It sets m.Err if the message must not be published there.
 func (in *inbox) describe(m *driver.Incoming) {
+	if m.Err == nil {
+		m.Err = in.unpack(m)
+	}
 	if m.Err != nil {
 		return
 	}
@@ -175,7 +177,10 @@ func (in *inbox) describe(m *driver.Incoming) {
 			return
 		}
 	}
-	out, path := &m.Message, ""
+	out := &m.Message
+	if in.Topic != "" && m.Label == message.CarriedLabel {
+		out.Readdress(m.Topic)
+	}
 	out.StickyGroup = false // groups do not hold across sites
 	id := cmp.Or(out.DedupID, m.ID)
 	out.DedupID = ""
@@ -184,12 +189,9 @@ func (in *inbox) describe(m *driver.Incoming) {
 		key := dedup.MakeKey(in.qualifiedName(), cmp.Or(id, core.NewMessageID().String()))
 		out.Group, out.DedupID = cmp.Or(out.Group, in.Name), dedup.ScopedPrefix+hex.EncodeToString(key[:])
 	}
-	isPath := func(a core.Attribute) bool { return a.Kind == core.AttributeUser && a.Name == driver.PathAttribute }
-	if i := slices.IndexFunc(out.Attributes, isPath); i >= 0 {
-		path = string(out.Attributes[i].Value)
-	}
-	if path, m.Err = in.extend(path); m.Err == nil && path != "" {
-		out.Attributes = append(slices.DeleteFunc(out.Attributes, isPath), core.Attribute{Name: driver.PathAttribute, Type: "String", Value: []byte(path)})
+	path, err := in.extend(out.Path())
+	if m.Err = err; err == nil {
+		m.Err = out.SetPath(path)
 	}
 }
 

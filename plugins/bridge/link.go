@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
@@ -57,6 +58,8 @@ type link struct {
 
 	preparing sync.Mutex // held while prepare checks a topic link's queue
 	bound     bool       // that queue has been collecting messages
+
+	hiddenPathSince int64 // see hiddenPathRecord
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
@@ -64,6 +67,7 @@ func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
+	l.hiddenPathSince = p.hiddenPathSince
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
 }
@@ -334,7 +338,7 @@ func (f *flow) run(ctx context.Context) {
 }
 
 // extend returns a message's path with the link's entry. It returns errSkipped if a topic's message must not cross the
-// link, and a poison error if a queue's message has crossed too many.
+// link, and a poison error if a message has crossed too many.
 func (l *link) extend(path string) (string, error) {
 	switch hops := strings.Count(path, ",") + 1; {
 	case l.OnDemand:
@@ -343,7 +347,7 @@ func (l *link) extend(path string) (string, error) {
 		return l.hop, nil
 	case l.Topic != "" && (!l.incoming() && !l.Relay || slices.Contains(strings.Split(path, ","), l.hop)):
 		return "", errSkipped
-	case l.Topic == "" && hops >= maxHops:
+	case l.Topic == "" && hops >= maxHops, len(path)+len(l.hop) >= message.MaxPathBytes:
 		return "", driver.Poison("the message has crossed %d links, which may form a loop: %.500s", hops, path)
 	}
 	return path + "," + l.hop, nil
@@ -351,14 +355,7 @@ func (l *link) extend(path string) (string, error) {
 
 // passes reports whether the rules against loops let a message cross an outgoing topic link.
 func (l *link) passes(m *core.Stored) bool {
-	path := ""
-	m.AttributeViews(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeUser && a.Name == driver.PathAttribute {
-			path = string(a.Value)
-		}
-		return path == ""
-	})
-	_, err := l.extend(path)
+	_, err := l.extend(l.pathOf(m))
 	return err == nil
 }
 

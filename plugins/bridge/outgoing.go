@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -355,15 +354,8 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 			return err
 		}
 	}
-	m.AttributeViews(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeUser && a.Name == driver.PathAttribute {
-			m.Path = string(a.Value)
-		}
-		return m.Path == ""
-	})
-	// The sequence number keeps the remote from dropping a message that has returned here and is sent again.
-	m.Key = m.ID.String() + "-" + strconv.FormatUint(uint64(m.Seq), 10)
-	m.Path, err = o.extend(m.Path)
+	m.Key = m.BridgeKey()
+	m.Path, err = o.extend(o.pathOf(&m.Stored))
 	return err
 }
 

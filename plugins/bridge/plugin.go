@@ -19,6 +19,8 @@ import (
 type Plugin struct {
 	config Config
 	host   plugins.Host
+	// hiddenPathSince is set by Run; see hiddenPathRecord.
+	hiddenPathSince int64
 
 	mu    sync.Mutex
 	links []*link // nil unless this node is the primary of shard 0
@@ -61,6 +63,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	if p.host.Shard != core.HomeShard { // that shard has the topics, and reaches every queue
 		return nil
 	}
+	p.hiddenPathSince = hiddenPathSince(ctx, b)
 	var all []*link
 	var running sync.WaitGroup
 	for i := range p.config.Remotes {

@@ -1,7 +1,6 @@
 package bridge
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -285,10 +284,8 @@ func (l *link) admit(m *driver.Incoming) error {
 		return errSkipped
 	}
 	m.Topic = local
-	for i := range m.Message.Attributes {
-		if a := &m.Message.Attributes[i]; a.Kind == core.AttributeProperty && a.Name == message.PropertyReplyTo {
-			a.Value = []byte(cmp.Or(l.session.replyTopic(string(a.Value), false), string(a.Value)))
-		}
+	if reply := l.session.replyTopic(m.Message.ReplyTo(), false); reply != "" {
+		m.Message.SetReplyTo(reply)
 	}
 	return nil
 }

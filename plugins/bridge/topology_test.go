@@ -92,7 +92,7 @@ func TestStarOfTwoWayLinksDeliversOnce(t *testing.T) {
 func TestIncomingTopicLinkSkipsItsOwnEntry(t *testing.T) {
 	p := newPair(t, route{"mqtt", "in", true})
 	p.start()
-	p.source.send(p.from, core.Message{Attributes: []core.Attribute{attribute("bridge_path", "x/y,target/source")}}, core.Message{Body: []byte("next")})
+	p.source.send(p.from, core.Message{Attributes: []core.Attribute{pathAttribute("x/y,target/source")}}, core.Message{Body: []byte("next")})
 	p.target.awaitCounts(bridge.Counts{Forwarded: 1, Skipped: 1})
 	p.target.expect("q", "next")
 }
@@ -105,7 +105,7 @@ func TestQueueMessageIsDeadLetteredAfterSixteenHops(t *testing.T) {
 		p.start()
 		// After an even number of hops, the same link as in the beginning has the message.
 		letter := p.local.expect(dlq, "m")[0]
-		if path := valueOf(&letter, "bridge_path"); strings.Count(path, "/") != 16 || !strings.Contains(string(letter.FailureCause()), "16 links") {
+		if path := letter.Path(); strings.Count(path, "/") != 16 || !strings.Contains(string(letter.FailureCause()), "16 links") {
 			t.Errorf("path = %q, cause = %q", path, letter.FailureCause())
 		}
 		p.source.expect("q")
@@ -167,7 +167,7 @@ func TestOnDemandMessagesFollowTheConsumer(t *testing.T) {
 	b.connect(a.remote("amqp", bridge.Link{Direction: "in", Queue: "q", OnDemand: true}))
 	a.send("q", texts("1", "2", "3")...)
 	got := []string{b.take(t.Context(), "q", core.ReceiveOptions{Wait: patience})}
-	if rest := b.holds("q", 2); valueOf(&rest[0], "bridge_path") != "" {
+	if rest := b.holds("q", 2); rest[0].Path() != "" {
 		t.Error("an on-demand link has counted as a hop")
 	}
 	b.await("the link to detach", func() bool { return a.engine.Consumers("q") == 0 })

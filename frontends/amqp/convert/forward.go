@@ -2,6 +2,7 @@ package convert
 
 import (
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 )
 
@@ -32,9 +33,11 @@ type Hop struct {
 	Topic string // if set, replaces the field "to"
 	// Key, if set, lets a FIFO queue of another LeaseMQ broker recognize a repeated message. Other queues ignore it.
 	Key string
-	// Properties holds names and values that replace the message's application properties. An empty value removes one.
-	Properties [][2]string
-	Peer       Peer // the broker that gets the message
+	// Path, if set, is the message's label for another LeaseMQ broker; see [message.PathLabel].
+	Path string
+	// DuplicateID, if set, becomes the application property _AMQ_DUPL_ID, unless the message has that property.
+	DuplicateID string
+	Peer        Peer // the broker that gets the message
 }
 
 // Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a delay or a
@@ -48,20 +51,17 @@ func (e *Encoder) describeHop(hop *Hop) {
 	if hop.Topic != "" {
 		e.setTopic(hop.Topic)
 	}
-	for _, p := range hop.Properties {
-		if start := len(e.application); e.addName(p[0]) && p[1] != "" {
-			e.application = appendText(e.application, p[1])
-		} else {
-			e.application, e.numApplication = e.application[:start], e.numApplication-1 // the name stays taken
-		}
+}
+
+// addDuplicateID adds Hop.DuplicateID after the message's own properties. The Hop may be nil.
+func (e *Encoder) addDuplicateID(hop *Hop) {
+	if hop != nil && hop.DuplicateID != "" && e.addName("_AMQ_DUPL_ID") {
+		e.application = appendText(e.application, hop.DuplicateID)
 	}
 }
 
 func (h *Hop) appendKey(b []byte) []byte {
-	if h.Key == "" {
-		return b
-	}
-	return append(wire.AppendDescriptor(b, wire.TypeDeliveryAnnotations), wire.Map(wire.Symbol(annotationKey), wire.AppendBytes(nil, wire.CodeString, h.Key))...)
+	return appendDeliveryAnnotations(b, h.Key, message.PathLabel(h.Path))
 }
 
 // replaces reports whether the sender's message annotation must be left out. The Hop may be nil.
@@ -72,8 +72,6 @@ func (h *Hop) replaces(annotation string) bool {
 	switch annotation {
 	case "x-opt-delivery-delay", "x-opt-delivery-time":
 		return true
-	case annotationTo:
-		return h.Topic != ""
 	case "x-cc": // RabbitMQ would also route the message to these queues or topics
 		return h.Peer == RabbitMQ
 	case "x-opt-routing-type": // Artemis would choose between the address's queue and its topic

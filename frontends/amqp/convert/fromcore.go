@@ -30,6 +30,7 @@ type Encoder struct {
 	body                     []byte          // the stored body, or its translation
 	peer                     Peer            // LeaseMQ for a consumer
 	err                      error           // the first reason why the encoded message lacks something
+	topicSet                 bool            // setTopic has replaced the sender's address
 }
 
 // Append appends the encoded message of a delivery. The time now and the result expiresAt are in Unix milliseconds. The
@@ -85,6 +86,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	if e.peer != LeaseMQ {
 		e.adapt(d, &envelope, native)
 	}
+	e.addDuplicateID(hop)
 
 	b = e.appendHeader(b, d, expiresAt, now)
 	if hop != nil {
@@ -203,7 +205,7 @@ func (e *Encoder) translator() transcode.ToAMQP {
 }
 
 func (e *Encoder) setTopic(address string) {
-	e.fields[fieldTo] = nil
+	e.fields[fieldTo], e.topicSet = nil, true
 	e.fill(fieldTo, wire.AppendBytes(e.values, wire.CodeString, address))
 	e.annotateJMS(annotationTo, uint8(destination.Topic))
 }
@@ -224,6 +226,10 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 		} else if !d.UnverifiedIdentity(name) && e.addName(name) {
 			e.application = append(e.application, v...)
 			e.checkProperty(name, v, native)
+		}
+	case native && a.Kind == core.AttributeSystem && a.Name == message.RenamedAttribute:
+		if !e.topicSet && len(d.Topic) > 0 && d.Topic[0] != '$' {
+			e.setTopic(destination.TopicName(string(d.Topic)).Text)
 		}
 	case role == message.JMSProperty:
 		if e.addName(a.Name) {
@@ -296,7 +302,9 @@ func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
 	count := e.numAdded
 	for sent := e.annotations.Elements(wire.CodeMap); sent.Left > 0; {
 		key, v := sent.Next(), sent.Next()
-		if name := string(key.Content()); sent.Err == nil && (e.numAdded == 0 || name != annotationSource) && !hop.replaces(name) {
+		name := string(key.Content())
+		replaced := e.numAdded > 0 && name == annotationSource || e.topicSet && name == annotationTo || hop.replaces(name)
+		if sent.Err == nil && !replaced {
 			b, count = append(append(b, key...), v...), count+1
 		}
 	}

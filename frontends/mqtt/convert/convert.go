@@ -63,7 +63,7 @@ func Properties(m *message.Stored, visit func(a message.Attribute)) (loss error)
 			}
 		case a.Name == message.PropertyReplyTo && hasReply, a.Name == message.PropertyCorrelationID && hasCorrelation:
 			loss = fmt.Errorf("the message has more than one value for %s", a.Name)
-		case a.Name == message.PropertyReplyTo && !SafeText(a.Value):
+		case a.Name == message.PropertyReplyTo && (!SafeText(a.Value) || bytes.ContainsAny(a.Value, "+#")):
 			loss = fmt.Errorf("MQTT does not allow the response topic %.100q", a.Value)
 		case a.Name == message.PropertyCorrelationID && len(a.Value) > maxBytes:
 			loss = fmt.Errorf("the correlation data has %d bytes, but MQTT allows only %d", len(a.Value), maxBytes)

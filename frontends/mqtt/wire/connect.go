@@ -25,6 +25,7 @@ type Connect struct {
 	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
 	ProblemInfo   bool // the client accepts reason strings and user properties in error responses
+	Carries       bool // the client is a LeaseMQ bridge; see BridgeProperty
 	EnhancedAuth  bool // the client asked for MQTT 5 enhanced authentication by naming a method
 }
 
@@ -128,6 +129,9 @@ func (c *Connect) checkProperties(b []byte) ([]byte, error) {
 	for s.next() {
 		if s.id == packets.PropMaximumPacketSize {
 			c.MaxPacket = s.number
+		}
+		if s.id == packets.PropUser && string(s.value) == BridgeProperty && string(s.second) == BridgeVersion {
+			c.Carries = true
 		}
 	}
 	c.EnhancedAuth = s.has(packets.PropAuthenticationMethod)

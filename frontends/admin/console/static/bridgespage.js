@@ -15,7 +15,8 @@ export function bridgesPage() {
     node: el('div', { class: 'stack' }, about, list.node, el('h2', {}, 'CLI equivalent'), code(cli('bridge ls')).node),
     async poll(signal) {
       const { site, links } = await get('plugins/bridge/links', {}, signal);
-      setText(about, `This is the site ${site}. A link that is blocked or disconnected retries by itself, and its messages wait at their source. The counts start at zero after a restart or failover.`);
+      const warnings = new Set(links.filter((l) => l.warning).map((l) => ` Warning for ${l.remote}: ${l.warning}.`));
+      setText(about, `This is the site ${site}. A link that is blocked or disconnected retries by itself, and its messages wait at their source. The counts start at zero after a restart or failover.${[...warnings].join('')}`);
       sync(list.body, links, (l) => [l.remote, l.name, l.direction, l.queue, l.topic, l.on_demand].join('\n'), linkRow);
     },
   };

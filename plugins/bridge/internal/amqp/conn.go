@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -35,6 +36,7 @@ type conn struct {
 
 	// From the remote's open frame.
 	peer       convert.Peer
+	trust      message.Trust
 	frameLimit int
 	channelMax int
 
@@ -84,7 +86,7 @@ func (c *conn) handshake() (*wire.Open, error) {
 	open := &wire.Open{
 		ContainerID: c.o.ClientID + "." + core.NewMessageID().String(), MaxFrameSize: wire.Some(wire.MaxFrameBytes),
 		ChannelMax: wire.Some(maxSessions - 1), IdleTimeout: uint32(driver.KeepAlive.Milliseconds()), Hostname: c.o.URL.Hostname(),
-		Desired: []string{"ANONYMOUS-RELAY", convert.BridgeCapability},
+		Desired: []string{"ANONYMOUS-RELAY", convert.BridgeCapability, convert.CarryCapability},
 	}
 	if vhost := strings.TrimPrefix(c.o.URL.Path, "/"); vhost != "" {
 		open.Hostname = "vhost:" + vhost // RabbitMQ's convention
@@ -100,6 +102,9 @@ func (c *conn) handshake() (*wire.Open, error) {
 	product, _ := theirs.Properties.Lookup("product").Bytes()
 	c.peer, c.channelMax = convert.PeerOf(string(product)), int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
 	c.frameLimit = int(min(max(theirs.MaxFrameSize.Or(math.MaxUint32), wire.MinFrameLimit), wire.MaxFrameBytes))
+	trust, _ := theirs.Properties.Lookup(convert.CarryCapability).Bytes()
+	c.trust = message.ParseTrust(string(trust))
+	c.o.Recognized(c.trust)
 	return theirs, nil
 }
 

@@ -127,10 +127,7 @@ func (r *receiver) deliver(message []byte) {
 	in := driver.Incoming{Token: r.id}
 	var s convert.Sections
 	if in.Err = s.Parse(message); in.Err == nil && !r.tooLarge {
-		s.RemoveUserID() // only the remote has verified it
-		s.AdaptFrom(c.peer)
-		in.ID = string(s.MessageID())
-		in.Message, in.Err = s.ToCore(convert.Options{MaxBodyBytes: c.o.MaxBodyBytes, Now: c.o.Now()})
+		in.Err = c.decode(&s, &in)
 	}
 	if r.tooLarge || in.Err != nil && len(message) > c.o.MaxBodyBytes {
 		// Every outcome makes some broker discard the message, so it gets none.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -14,9 +15,6 @@ import (
 
 // maxWriteBytes is the size from which the frames that have been encoded are written.
 const maxWriteBytes = 256 << 10
-
-// duplicateID is the property by which Artemis recognizes a repeated message.
-const duplicateID = "_AMQ_DUPL_ID"
 
 // sender implements [driver.Sender].
 type sender struct {
@@ -113,24 +111,33 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 	return nil
 }
 
-func (s *sender) encode(b []byte, m *driver.Outgoing) ([]byte, error) {
-	hop := convert.Hop{Topic: m.To, Peer: s.conn.peer, Properties: [][2]string{{driver.PathAttribute, m.Path}}}
-	switch hop.Peer {
-	case convert.LeaseMQ: // its standard queues refuse _AMQ_DUPL_ID, because they would not honor it
-		hop.Key = m.Key
-		hop.Properties = append(hop.Properties, [2]string{duplicateID, ""})
-	case convert.Artemis:
-		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://") // it would take the prefix for a part of the name
-		hop.Properties = append(hop.Properties, [2]string{duplicateID, m.Key})
-	}
-	b, err := s.encoder.Forward(b, &m.Delivery, s.conn.o.Now(), &hop)
-	if err != nil {
+// encode encodes a message for the remote. It returns a poison error if the remote cannot take it.
+func (s *sender) encode(b []byte, m *driver.Outgoing) (_ []byte, err error) {
+	if now := s.conn.o.Now(); s.conn.trust == message.Trusted {
+		b = convert.AppendCarried(b, &m.Stored, m.Path, m.To, now)
+	} else if b, err = s.encoder.Forward(b, &m.Delivery, now, s.hop(m)); err != nil {
 		return b, driver.Poison("%v", err)
 	}
 	if limit := s.maxMessageBytes; limit > 0 && uint64(len(b)) > limit {
 		return b, driver.Poison("the message has %d bytes, but the remote accepts only %d", len(b), limit)
 	}
 	return b, nil
+}
+
+// hop describes what changes in a message that is not carried.
+func (s *sender) hop(m *driver.Outgoing) *convert.Hop {
+	hop := &convert.Hop{Topic: m.To, Peer: s.conn.peer}
+	switch hop.Peer {
+	case convert.LeaseMQ:
+		hop.Key = m.Key
+	case convert.Artemis:
+		hop.Topic = strings.TrimPrefix(hop.Topic, "topic://") // it would take the prefix for a part of the name
+		hop.DuplicateID = m.Key
+	}
+	if s.conn.trust == message.Untrusted {
+		hop.Path = m.Path
+	}
+	return hop
 }
 
 // disposition reports the results of the deliveries in a disposition frame.

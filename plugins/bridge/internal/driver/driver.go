@@ -16,9 +16,6 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// PathAttribute names the string attribute that lists the links a message has crossed, separated by commas.
-const PathAttribute = "bridge_path"
-
 // KeepAlive is the interval at which a remote must show that it is alive. It is taken to be gone after twice that time.
 const KeepAlive = 15 * time.Second
 
@@ -155,7 +152,7 @@ type Sender interface {
 type Outgoing struct {
 	core.Delivery
 	To   string // the remote's name of the topic, if the sender has no address
-	Path string // replaces the message's PathAttribute
+	Path string // replaces the message's path; only a LeaseMQ remote gets it
 	Key  string // the same whenever the message is sent again
 	// These fields concern only MQTT.
 	AtMostOnce bool   // send the message with QoS 0
@@ -163,6 +160,15 @@ type Outgoing struct {
 	ReplyTopic string // if set, replaces the message's response topic
 	// Done takes the result once the remote has confirmed or refused the message. It does not block. Call it at most once.
 	Done func(error)
+}
+
+// Carry returns the carried form of the message, for a remote that trusts the bridge.
+func (m *Outgoing) Carry(now int64) []byte {
+	sent := m.Stored
+	if m.ReplyTopic != "" {
+		sent.SetReplyTo(m.ReplyTopic)
+	}
+	return append(sent.AppendCarried(nil, m.Path, now), m.Body...)
 }
 
 // ReceiverOptions describes a receiver.
@@ -195,10 +201,25 @@ type Incoming struct {
 	Message core.Message
 	ID      string // the remote's ID of the message; empty if there is none
 	Topic   string // the remote's name of the topic, if the message has one
+	// Label is the label that a LeaseMQ remote has given the message. If it is [message.CarriedLabel], Message.Body holds the
+	// carried form. It must be empty for any other remote.
+	Label string
 	// Retain and Unreliable are as in core.TopicPublish.
 	Retain, Unreliable bool
 	// Err says why the message could not be converted. Its body then holds what the remote sent.
 	Err   error
 	Bytes int // estimated memory
 	Token any // for Receiver.Accept
+}
+
+// CheckCarriedSize fails if a carried form is too large to be stored as a dead letter, and holds no message that can be stored.
+func CheckCarriedSize(data []byte, maxBodyBytes int) error {
+	if len(data) <= maxBodyBytes {
+		return nil
+	}
+	m, err := message.DecodeCarried(data)
+	if err == nil && len(m.Body) > maxBodyBytes {
+		return fmt.Errorf("%w: it has %d bytes, but the size limit is %d", core.ErrTooLarge, len(m.Body), maxBodyBytes)
+	}
+	return err
 }

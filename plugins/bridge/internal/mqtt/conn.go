@@ -17,6 +17,7 @@ import (
 
 	"github.com/eclipse/paho.golang/packets"
 
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -61,6 +62,7 @@ type conn struct {
 	input   *reader
 	limits  *packets.Properties // of the CONNACK
 	resumed bool
+	trust   message.Trust
 	closed  context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -154,6 +156,7 @@ func (c *conn) login(ctx context.Context) error {
 		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	}
 	c.limits, c.resumed = ack.Properties, ack.SessionPresent
+	c.recognize(ack.Properties)
 	window := math.MaxUint16 / 2 // leaves packet IDs for subscriptions
 	if limit := c.limits.ReceiveMaximum; limit != nil {
 		window = max(min(window, int(*limit)), 1)
@@ -169,7 +172,7 @@ func (c *conn) connectPacket() *packets.Connect {
 		ProtocolName: "MQTT", ProtocolVersion: c.level, ClientID: o.ClientID, CleanStart: d.CleanSession,
 		KeepAlive: uint16(driver.KeepAlive / time.Second),
 		Username:  o.User, UsernameFlag: o.User != "", Password: []byte(o.Password), PasswordFlag: o.Password != "",
-		Properties: &packets.Properties{ReceiveMaximum: new(uint16(o.Window))},
+		Properties: &packets.Properties{ReceiveMaximum: new(uint16(o.Window)), User: announcement()},
 	}
 	if !d.CleanSession {
 		p.Properties.SessionExpiryInterval = new(uint32(math.MaxUint32))

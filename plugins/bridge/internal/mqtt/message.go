@@ -21,26 +21,37 @@ const propertyBytes = 128
 // validText reports whether every broker accepts s as a string.
 func validText(s string) bool { return mapping.SafeText([]byte(s)) }
 
-// packet converts a message as the MQTT frontend does. A message that would lose something is poison.
+// packet returns the packet for a message. It returns a poison error if the remote cannot take it.
 func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 	if !validText(m.To) || match.CheckTopic(m.To) != nil {
 		return nil, driver.Poison("%.200q is not a valid MQTT topic", m.To)
 	}
-	if !validText(m.Path) {
-		return nil, driver.Poison("the attribute %s is not valid text", driver.PathAttribute)
+	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.retainAvailable(), Properties: new(packets.Properties)}
+	if c.trust != message.Trusted {
+		if err := c.setProperties(p.Properties, m); err != nil {
+			return nil, err
+		}
 	}
-	properties := &packets.Properties{User: []packets.User{{Key: driver.PathAttribute, Value: m.Path}}}
-	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.retainAvailable(), Properties: properties}
+	c.label(p, m)
+	if limit := c.limits.MaximumPacketSize; limit != nil {
+		if size, _ := p.WriteTo(io.Discard); size > int64(*limit) {
+			return nil, driver.Poison("the packet has %d bytes, but the remote accepts only %d", size, *limit)
+		}
+	}
+	return p, nil
+}
+
+// setProperties converts a message's metadata as the MQTT frontend does. A message that would lose something is poison.
+func (c *conn) setProperties(properties *packets.Properties, m *driver.Outgoing) error {
 	properties.ContentType = string(m.ContentType)
 	if !validText(properties.ContentType) {
-		return nil, driver.Poison("MQTT does not allow the content type %q", m.ContentType)
+		return driver.Poison("MQTT does not allow the content type %q", m.ContentType)
 	}
 	if m.ExpiresAt > 0 {
 		properties.MessageExpiry = new(uint32(min(max(m.ExpiresAt-c.o.Now()+999, 1000)/1000, math.MaxUint32)))
 	}
 	loss := mapping.Properties(&m.Stored, func(a core.Attribute) {
 		switch {
-		case a.Name == driver.PathAttribute:
 		case a.Kind == core.AttributeUser:
 			properties.User = append(properties.User, packets.User{Key: a.Name, Value: string(a.Value)})
 		case a.Name == message.PropertyReplyTo:
@@ -52,14 +63,9 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 		}
 	})
 	if loss != nil {
-		return nil, driver.Poison("%v", loss)
+		return driver.Poison("%v", loss)
 	}
-	if limit := c.limits.MaximumPacketSize; limit != nil {
-		if size, _ := p.WriteTo(io.Discard); size > int64(*limit) {
-			return nil, driver.Poison("the packet has %d bytes, but the remote accepts only %d", size, *limit)
-		}
-	}
-	return p, nil
+	return nil
 }
 
 func convert(p *paho.Publish) driver.Incoming {

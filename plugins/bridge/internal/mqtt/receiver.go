@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -45,6 +46,10 @@ func (c *conn) receive(p *packets.Publish, skipped error) error {
 	if err != nil {
 		return err
 	}
+	label := c.cutLabel(p)
+	if skipped == nil && label == message.CarriedLabel {
+		skipped = driver.CheckCarriedSize(p.Payload, c.o.MaxBodyBytes)
+	}
 	i := slices.IndexFunc(c.o.Filters, func(filter string) bool { return match.Matches(filter, p.Topic) })
 	switch {
 	case i < 0: // the session has a subscription from an earlier configuration
@@ -58,6 +63,7 @@ func (c *conn) receive(p *packets.Publish, skipped error) error {
 	case c.level == level311 && c.dialer.echoes.take(p, time.Now()):
 	default:
 		in := convert(paho.PublishFromPacketPublish(p))
+		in.Label = label
 		in.Token = token
 		return c.deliver(c.o.Filters[i], in)
 	}

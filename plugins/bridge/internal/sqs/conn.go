@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -47,6 +49,11 @@ type conn struct {
 	transport    *http.Transport
 	account      *budget.Account
 	maxBodyBytes int
+	now          func() int64
+	recognized   func(message.Trust)
+
+	mu    sync.Mutex
+	trust message.Trust // from the latest response
 }
 
 // Dial implements [driver.Dial] for a URL of the form sqs://REGION, which can have the query parameter "endpoint". Without
@@ -56,7 +63,7 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account, maxBodyBytes: o.MaxBodyBytes}
+	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account, maxBodyBytes: o.MaxBodyBytes, now: o.Now, recognized: o.Recognized}
 	c.transport.TLSClientConfig, c.transport.DisableCompression = o.TLS, true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
 		// Turn off the SDK's retries. The bridge has its own, and shows each failure in the link's status.
@@ -79,6 +86,8 @@ func refuseRedirect(*http.Request, []*http.Request) error {
 
 // RoundTrip implements [http.RoundTripper]. It limits the size of responses, and reserves memory for them.
 func (c *conn) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	announce(r)
 	if r.Body != nil {
 		// The SDK closes the request's body as soon as the response starts. If the transport has yet to see the body's end,
 		// it takes that for a failure, and closes the connection in the middle of the response.
@@ -86,14 +95,17 @@ func (c *conn) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err = errors.Join(err, r.Body.Close()); err != nil {
 			return nil, err
 		}
-		r = r.Clone(r.Context())
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	response, err := c.transport.RoundTrip(r)
-	if err == nil {
-		response.Body = &chargedBody{ReadCloser: http.MaxBytesReader(nil, response.Body, maxResponseBytes), ctx: r.Context(), account: c.account}
+	if err != nil {
+		return nil, err
 	}
-	return response, err
+	if err := c.recognize(r.Context(), response); err != nil {
+		return nil, errors.Join(err, response.Body.Close())
+	}
+	response.Body = &chargedBody{ReadCloser: http.MaxBytesReader(nil, response.Body, maxResponseBytes), ctx: r.Context(), account: c.account}
+	return response, nil
 }
 
 // chargedBody reserves memory for what has been read, until it is closed.

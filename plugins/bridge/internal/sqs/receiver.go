@@ -98,7 +98,7 @@ func (r *receiver) poll(n int) (got int, err error) {
 	out.Messages = slices.DeleteFunc(out.Messages, r.skipLarge)
 	batch, size := make([]driver.Incoming, len(out.Messages)), 0
 	for i := range batch {
-		batch[i] = convert(&out.Messages[i])
+		batch[i] = decode(&out.Messages[i], isFromLeaseMQ(out.ResultMetadata))
 		size += batch[i].Bytes
 	}
 	r.conn.account.Add(size) // Deliver may block for a long time

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,6 +33,7 @@ type sender struct {
 	ctx      context.Context
 	queue    *string
 	fifo     bool
+	trust    message.Trust // see assumeTrust
 	slots    chan struct{}
 	requests sync.WaitGroup
 }
@@ -44,8 +46,13 @@ type entry struct {
 
 // Sender implements [driver.Conn].
 func (c *conn) Sender(ctx context.Context, address string, _ func(error)) (driver.Sender, error) {
+	if strings.Contains(address, "://") { // even a refusal shows whether the remote is a LeaseMQ broker
+		_, _ = c.queueURL(ctx, path.Base(address))
+	}
 	queue, err := c.queueURL(ctx, address)
-	return &sender{conn: c, ctx: ctx, queue: queue, fifo: strings.HasSuffix(address, ".fifo"), slots: make(chan struct{}, maxRequests)}, err
+	s := &sender{conn: c, ctx: ctx, queue: queue, fifo: strings.HasSuffix(address, ".fifo"), slots: make(chan struct{}, maxRequests)}
+	s.assumeTrust()
+	return s, err
 }
 
 // Send implements [driver.Sender]. Requests are concurrent, which only a FIFO queue could notice. The bridge sends such a
@@ -59,7 +66,7 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 			if size > maxBatchBytes && entries != nil {
 				break
 			}
-			if e, err := s.convert(m); err != nil {
+			if e, err := s.encode(m); err != nil {
 				m.Done(err)
 			} else {
 				entries = append(entries, e)
@@ -103,8 +110,6 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 	}
 	if n := len(e.MessageAttributes); n > maxAttributes {
 		return e, driver.Poison("the message has %d attributes, but SQS accepts only %d", n, maxAttributes)
-	} else if n < maxAttributes { // the path must not make a valid message poison
-		e.MessageAttributes[driver.PathAttribute] = types.MessageAttributeValue{DataType: aws.String("String"), StringValue: &m.Path}
 	}
 	return e, nil
 }

@@ -1,0 +1,67 @@
+package mqtt
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/frontends/transcode"
+)
+
+// minBridgePacketBytes is the smallest maximum packet size with which a client is recognized as a bridge. It has room for
+// the longer CONNACK.
+const minBridgePacketBytes = 1 << 10
+
+// recognizeBridge tells a client that has announced itself as a LeaseMQ bridge whether it is trusted.
+func (c *conn) recognizeBridge(in *wire.Connect, ack *wire.Connack) {
+	if in.Carries && (in.MaxPacket == 0 || in.MaxPacket >= minBridgePacketBytes) {
+		c.RecognizeBridge()
+		ack.User = append(ack.User, packets.UserProperty{Key: wire.BridgeProperty, Val: string(c.Trust)})
+	}
+}
+
+// applyLabel completes a bridge's message for the queue, or for its topic if the queue is empty. An error is either a
+// *wire.Error, which must end the connection, or wraps core.ErrRejected.
+func (c *conn) applyLabel(label, queue string, p *core.TopicPublish) error {
+	m := &p.Messages[0]
+	if label != message.CarriedLabel {
+		return rejection(m.SetPath(label))
+	}
+	carried, err := transcode.Unpack(c.Client, m.Body)
+	if errors.Is(err, core.ErrNotBridge) { // a PUBACK would blame the message or its topic
+		return wire.Errorf(packets.ErrNotAuthorized, "%v", push.ErrTrustChanged)
+	} else if err != nil {
+		return rejection(err)
+	}
+	if queue == "" {
+		carried.Readdress(p.Topic)
+	}
+	if m.DedupID != "" { // the queue is a FIFO queue
+		carried.Group, carried.DedupID = cmp.Or(carried.Group, m.Group), m.DedupID
+	}
+	*m = carried.Message
+	return nil
+}
+
+func rejection(reason error) error {
+	if reason == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %.400q", core.ErrRejected, reason.Error())
+}
+
+// labelForBridge adapts a converted delivery to a subscriber that is a recognized bridge.
+func (p *outgoing) labelForBridge(d *core.Delivery, trust message.Trust, now int64) {
+	if trust == message.Trusted {
+		p.Payload = append(d.AppendCarried(nil, d.Path(), now), d.Body...)
+		p.Properties = wire.AppendUser(p.Properties[:0], wire.BridgeProperty, message.CarriedLabel)
+		return
+	}
+	p.Properties = append(wire.AppendUser(nil, wire.BridgeProperty, message.PathLabel(d.Path())), p.Properties...)
+}

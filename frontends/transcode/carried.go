@@ -1,0 +1,97 @@
+package transcode
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+	amqp "github.com/leasemq/broker/frontends/amqp/wire"
+	openwire "github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// amqpFields is the number of fields in the properties section of an AMQP message.
+const amqpFields = 13
+
+// Unpack calls [core.Client.Unpack], and also checks the parts that the OpenWire and AMQP frontends deliver as they are
+// stored. The core cannot read those, and an invalid one could break a consumer's parser.
+func Unpack(c *core.Client, data []byte) (message.Carried, error) {
+	m, err := c.Unpack(data)
+	switch {
+	case err != nil:
+		return m, err
+	case m.Origin == core.OriginAMQP:
+		err = checkAMQP(&m)
+	case m.Origin == core.OriginOpenWire:
+		err = checkOpenWire(&m)
+	}
+	if err != nil {
+		return message.Carried{}, fmt.Errorf("%w: %w: %w", core.ErrInvalidArgument, message.ErrInvalidCarried, err)
+	}
+	return m, nil
+}
+
+func checkAMQP(m *message.Carried) error {
+	r := change.Reader{Rest: m.Envelope.Private}
+	form := Form(r.Byte())
+	r.Byte() // the priority
+	annotations, _, _ := amqp.Cut(r.Bytes())
+	properties, _, _ := amqp.Cut(r.Bytes())
+	footer, _, _ := amqp.Cut(r.Bytes())
+	if form == FormString && !utf8.Valid(m.Body) {
+		return errors.New("the string in the body is not UTF-8")
+	}
+	entries, fields := annotations.Elements(amqp.CodeMap), properties.Elements(amqp.CodeList)
+	err := footer.Check()
+	for entries.Left > 0 && err == nil {
+		err = entries.Next().Check()
+	}
+	for range amqpFields {
+		err = cmp.Or(err, fields.Next().Check())
+	}
+	for _, a := range m.Attributes {
+		if a.Kind == core.AttributeSystem && a.Type == TypeAMQPProperty {
+			_, rest, _ := amqp.Cut(a.Value)
+			v, _, _ := amqp.Cut(rest) // a malformed property is not delivered
+			err = cmp.Or(err, v.Check())
+		}
+	}
+	return cmp.Or(err, entries.Err, fields.Err, footer.Elements(amqp.CodeMap).Err)
+}
+
+func checkOpenWire(m *message.Carried) error {
+	if len(m.Envelope.Private) == 0 {
+		return nil // the frontend converts the message like one from another protocol
+	}
+	r := change.Reader{Rest: m.Envelope.Private}
+	kind := openwire.Type(r.Byte())
+	r.Byte()    // whether the body is null
+	r.Uvarint() // the expiry time
+	replyKind := openwire.DestinationKind(r.Byte())
+	known := false
+	for k := Message; k <= Text; k++ {
+		known = known || k.OpenWire() == kind
+	}
+	if !known || replyKind != 0 && (replyKind < openwire.Queue || replyKind > openwire.TempTopic) {
+		return fmt.Errorf("unknown message type %d or destination type %d", kind, replyKind)
+	}
+	err := cmp.Or(checkString(string(r.Bytes())), checkString(string(m.Envelope.MessageID)))
+	for _, a := range m.Attributes {
+		err = cmp.Or(err, checkString(a.Name))
+		if a.Kind == core.AttributeUser && a.Type == "" { // a header
+			err = cmp.Or(err, checkString(string(a.Value)))
+		}
+	}
+	return err
+}
+
+// checkString fails if a text is too long for a string field of OpenWire.
+func checkString(s string) (err error) {
+	if len(s) > openwire.MaxStringBytes/3 { // encoding can triple the length
+		_, err = openwire.AppendName(nil, s)
+	}
+	return err
+}
