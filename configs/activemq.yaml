@@ -22,7 +22,7 @@ topics:
     # The queue "VConsumers.billing.orders" receives the messages that are published to the topic "orders".
     - { match: ">", prefix: "VConsumers.*." }
 
-# In place of a networkConnector; see docs/bridges.md.
+# In place of a networkConnector; see docs/bridges.md. At the remote, the user eu needs the ACL rule "bridge".
 # bridge:
 #   site: eu
 #   remotes:

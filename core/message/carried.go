@@ -248,6 +248,17 @@ func (s *Stored) SetReplyTo(topic string) {
 	s.attributes = encoded
 }
 
+// SetAttribute adds an attribute, which replaces those of the same kind and name. It leaves the record unchanged.
+func (s *Stored) SetAttribute(added Attribute) {
+	encoded, count := []byte(nil), 1
+	for a := range s.AttributeViews {
+		if a.Kind != added.Kind || a.Name != added.Name {
+			encoded, count = appendAttribute(encoded, &a), count+1
+		}
+	}
+	s.attributes, s.attributeCount = appendAttribute(encoded, &added), count
+}
+
 // redirectReply gives a a new value if it names the reply topic of a message with the origin o.
 func (o Origin) redirectReply(a *Attribute, topic string) {
 	const prefix = "/topic/"

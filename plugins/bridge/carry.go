@@ -16,6 +16,7 @@ import (
 // recognized implements [driver.Options.Recognized].
 func (s *supervisor) recognized(c *connection, trust message.Trust) {
 	c.trusted.Store(trust == message.Trusted)
+	c.recognized.Store(trust != message.Foreign)
 	warning := ""
 	if trust == message.Untrusted {
 		warning = fmt.Sprintf("the remote does not accept the link's user as a bridge, so messages can lose their type, sender and topic; "+

@@ -198,3 +198,28 @@ func TestResponseWithTheRequestsPropertiesCrosses(t *testing.T) {
 		p.far.expect("responses", "on")
 	})
 }
+
+func TestCarriedFormDoesNotCountTowardTheLargestBody(t *testing.T) {
+	each(t, routes(), func(t *testing.T, r route) {
+		p := newPair(t, r, smallBodies)
+		p.far.allow(bridgeRules)
+		p.start()
+		body := strings.Repeat("x", p.target.client.MaxBodyBytes())
+		p.source.send(p.from, texts(body)...)
+		p.target.expect("q", body)
+	})
+}
+
+func TestParkedMessageDoesNotChange(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"mqtt", "in", true})
+	p.far.allow(bridgeRules)
+	p.start()
+	p.source.subscribe("original", "t/#")
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+	sent := samples(t)
+	p.source.send(p.from, sent...)
+	p.target.holds("bridge.source.l0.in", len(sent)-1)
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	compare(t, p.target.contents("q", len(sent)), p.source.contents("original", len(sent)))
+}

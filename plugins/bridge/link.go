@@ -60,6 +60,7 @@ type link struct {
 	bound     bool       // that queue has been collecting messages
 
 	hiddenPathSince int64 // see hiddenPathRecord
+	tracer          tracer
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {

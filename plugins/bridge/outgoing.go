@@ -355,8 +355,10 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 		}
 	}
 	m.Key = m.BridgeKey()
-	m.Path, err = o.extend(o.pathOf(&m.Stored))
-	return err
+	if m.Path, err = o.extend(o.pathOf(&m.Stored)); err != nil {
+		return err
+	}
+	return o.trace(m)
 }
 
 // checkTopic returns a poison error for a message that is in a topic link's queue although the filter does not select it.

@@ -132,7 +132,7 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 // parkedPublish is the inverse of topicMessage. A redriven message is not retained, because its topic may have a newer value.
 func parkedPublish(s *core.Stored) core.TopicPublish {
 	m := core.Message{
-		Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
+		ID: s.ID, Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
 		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
 	}
 	redriven := s.FailureCause() != nil

@@ -56,6 +56,8 @@ type connection struct {
 	account *budget.Account
 	fail    func(error) // ends the connection's context
 	trusted atomic.Bool // the remote is a LeaseMQ broker that accepts the user as a bridge
+	// recognized is set if the remote is a LeaseMQ broker, which keeps paths whether or not it trusts the user.
+	recognized atomic.Bool
 	// subscribed is closed once an MQTT remote has responded to the links' subscriptions. It is nil for other remotes.
 	subscribed chan struct{}
 	// confirmedAt is when the remote last confirmed a message of any flow, in Unix nanoseconds.

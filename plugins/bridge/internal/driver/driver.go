@@ -16,6 +16,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
+// TracePrefix starts the name of the property with which a link marks a message that may be in a loop.
+const TracePrefix = "bridge_trace_"
+
 // KeepAlive is the interval at which a remote must show that it is alive. It is taken to be gone after twice that time.
 const KeepAlive = 15 * time.Second
 

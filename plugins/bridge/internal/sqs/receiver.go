@@ -15,6 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -95,11 +96,11 @@ func (r *receiver) poll(n int) (got int, err error) {
 	if len(out.Messages) == 0 {
 		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
 	}
-	out.Messages = slices.DeleteFunc(out.Messages, r.skipLarge)
-	batch, size := make([]driver.Incoming, len(out.Messages)), 0
-	for i := range batch {
-		batch[i] = decode(&out.Messages[i], isFromLeaseMQ(out.ResultMetadata))
-		size += batch[i].Bytes
+	batch, size := make([]driver.Incoming, 0, len(out.Messages)), 0
+	for i := range out.Messages {
+		if in := decode(&out.Messages[i], isFromLeaseMQ(out.ResultMetadata)); !r.skipLarge(&in) {
+			batch, size = append(batch, in), size+in.Bytes
+		}
 	}
 	r.conn.account.Add(size) // Deliver may block for a long time
 	defer r.conn.account.Add(-size)
@@ -110,8 +111,11 @@ func (r *receiver) poll(n int) (got int, err error) {
 }
 
 // skipLarge reports a message that is too large to be stored. It returns after its visibility timeout.
-func (r *receiver) skipLarge(m types.Message) bool {
-	large := len(aws.ToString(m.Body)) > r.conn.maxBodyBytes
+func (r *receiver) skipLarge(in *driver.Incoming) bool {
+	large := len(in.Message.Body) > r.conn.maxBodyBytes
+	if in.Label == message.CarriedLabel {
+		large = driver.CheckCarriedSize(in.Message.Body, r.conn.maxBodyBytes) != nil
+	}
 	if large {
 		r.o.Skip(fmt.Errorf("a message exceeds the limit of %d bytes, and stays at the remote", r.conn.maxBodyBytes))
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strconv"
@@ -107,6 +108,11 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 		if len(e.MessageAttributes) > maxAttributes {
 			delete(e.MessageAttributes, name)
 		}
+	}
+	if len(e.MessageAttributes) > maxAttributes {
+		maps.DeleteFunc(e.MessageAttributes, func(name string, _ types.MessageAttributeValue) bool {
+			return strings.HasPrefix(name, driver.TracePrefix)
+		})
 	}
 	if n := len(e.MessageAttributes); n > maxAttributes {
 		return e, driver.Poison("the message has %d attributes, but SQS accepts only %d", n, maxAttributes)
