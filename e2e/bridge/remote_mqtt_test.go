@@ -33,6 +33,25 @@ func TestRemoteMosquitto(t *testing.T) {
 	t.Run("message_size_limit", r.testSizeLimit)
 }
 
+func TestMosquittoThatDropsMessagesShowsAsAGap(t *testing.T) {
+	conformanceOnly(t)
+	server, err := servers.Mosquitto(t.Context(), t.TempDir(), servers.DebianMosquitto, "max_queued_messages 1000")
+	keepServer(t, server, err)
+	r := mosquitto(server.Addresses["mqtt"])
+	proxy := clustertest.StartProxy(t, string(r), remoteURL("mqtt", string(r)))
+	local := r.bridge(t, proxy.Addr, "full", "")
+	proxy.Cut()
+	local.awaitLinks(bridge.StateDisconnected)
+	mqttPublishNumbers(t, mqttClient(t, string(r)), "full/a", 0, 1500)
+	proxy.Heal()
+	await(t, "a gap", func() error {
+		if links, err := local.links(); err != nil || !strings.Contains(links[0].LastGap, "max_queued_messages") {
+			return fmt.Errorf("links %+v, error %v", links, err)
+		}
+		return nil
+	})
+}
+
 func (r mosquitto) testEachMessageOnce(t *testing.T) {
 	const n = 100
 	local := r.bridge(t, string(r), "once", "")

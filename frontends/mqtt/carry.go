@@ -9,6 +9,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/transcode"
@@ -23,7 +25,23 @@ func (c *conn) recognizeBridge(in *wire.Connect, ack *wire.Connack) {
 	if in.Carries && (in.MaxPacket == 0 || in.MaxPacket >= minBridgePacketBytes) {
 		c.RecognizeBridge()
 		ack.User = append(ack.User, packets.UserProperty{Key: wire.BridgeProperty, Val: string(c.Trust)})
+		if ack.Present && c.sessionDrops() {
+			ack.User = append(ack.User, packets.UserProperty{Key: wire.SessionFullProperty, Val: "true"})
+		}
 	}
+}
+
+// sessionDrops reports whether the session's queue is full, and makes room by dropping messages. Since the size of the
+// dropped messages is unknown, nine tenths of the size limit count as full.
+func (c *conn) sessionDrops() bool {
+	name := state.Queue(c.session.key)
+	q, err := c.Client.Queue(c.Context(), name)
+	if err != nil || q.Config.Overflow != settings.OverflowDropOldest {
+		return false
+	}
+	stats, err := c.Client.Stats(c.Context(), name)
+	return err == nil && (q.Config.MaxMessages > 0 && stats.Messages >= q.Config.MaxMessages ||
+		q.Config.MaxBytes > 0 && stats.Bytes >= q.Config.MaxBytes-q.Config.MaxBytes/10)
 }
 
 // applyLabel completes a bridge's message for the queue, or for its topic if the queue is empty. An error is either a

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/internal/tier"
@@ -216,6 +217,60 @@ func TestOverflowOfAnOutgoingQueueShowsAsAGap(t *testing.T) {
 	s.await("a gap", func() bool { return s.links()[0].Gaps > 0 })
 	if status := s.links()[0]; status.Gaps != 1 || !strings.Contains(status.LastGap, "jobs.a") {
 		t.Errorf("status = %+v, want one gap in jobs.a", status)
+	}
+}
+
+func TestFullSessionAtTheRemoteShowsAsAGap(t *testing.T) {
+	each(t, []int{1, 3}, func(t *testing.T, sent int) {
+		const limit = 2
+		p := newPair(t, route{"mqtt", "in", true})
+		p.start()
+		p.local.stop()
+		p.source.configure(p.waiting(), func(c *settings.QueueConfig) { c.MaxMessages = limit })
+		p.source.await("an offline session", func() bool {
+			stats, err := p.source.client.Stats(t.Context(), p.waiting())
+			return err == nil && stats.Waiters == 0
+		})
+		for _, body := range numbers(sent) {
+			p.source.send(p.from, texts(body)...)
+		}
+		p.source.awaitMessages(p.waiting(), min(sent, limit))
+		p.start()
+		p.target.holds("q", min(sent, limit))
+		if s := p.local.links()[0]; strings.Contains(s.LastGap, "is full") != (sent > limit) {
+			t.Errorf("status = %+v", s)
+		}
+	})
+}
+
+func TestSQSLinkSkipsOnlyWhatItCannotStore(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"sqs", "in", false}, smallBodies)
+	p.far.allow("user ann\nbridge\nqueue all q")
+	p.source.configure("q", func(c *settings.QueueConfig) { c.MaxMessageBytes = 2 << 20 })
+	fits := strings.Repeat("x", 900<<10) // but not in base64
+	p.source.send("q", texts(fits+fits, fits)...)
+	p.start()
+	p.target.expect("q", fits)
+	p.source.expect("q", fits+fits)
+	if s := p.local.links()[0]; !strings.Contains(s.LastGap, "stays at the remote") {
+		t.Errorf("status = %+v", s)
+	}
+}
+
+func TestParkedMessageIsUnchanged(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"mqtt", "in", true})
+	p.far.allow(allTopics + "\nbridge")
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+	p.start()
+	m := core.Message{ID: core.NewMessageID(), Body: []byte("parked"), Attributes: []core.Attribute{attribute(message.HeaderFailureCause, "own")}}
+	p.source.send(p.from, texts("first")...)
+	p.source.send(p.from, m)
+	p.target.awaitState(bridge.StateBlocked, p.from)
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	if got := p.target.expect("q", "first", "parked")[1]; got.ID != m.ID || string(got.FailureCause()) != "own" || got.Path() != "target/source" {
+		t.Errorf("got the ID %v, the cause %q and the path %q", got.ID, got.FailureCause(), got.Path())
 	}
 }
 

@@ -479,7 +479,10 @@ func (o *outbox) free(c commit) error {
 	return c.err
 }
 
+// causePrefix starts the cause of a link's dead letter.
+const causePrefix = "bridge link "
+
 // cause returns the text that a dead letter carries.
 func (l *link) cause(err error) string {
-	return fmt.Sprintf("bridge link %s/%s: %v", l.remote.Name, l.Name, err)
+	return fmt.Sprintf("%s%s/%s: %v", causePrefix, l.remote.Name, l.Name, err)
 }

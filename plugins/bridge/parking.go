@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -135,9 +136,11 @@ func parkedPublish(s *core.Stored) core.TopicPublish {
 		ID: s.ID, Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
 		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
 	}
-	redriven := s.FailureCause() != nil
+	redriven := false
 	for a := range s.Attributes {
-		if a.Name != message.HeaderFailureCause {
+		if a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix)) {
+			redriven = true
+		} else {
 			m.Attributes = append(m.Attributes, a)
 		}
 	}

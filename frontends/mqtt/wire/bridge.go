@@ -12,6 +12,10 @@ const BridgeProperty = "leasemq-bridge"
 // BridgeVersion is the value of BridgeProperty in CONNECT.
 const BridgeVersion = "carry-1"
 
+// SessionFullProperty names a user property in the CONNACK to a bridge. It says that the resumed session is full, and may
+// have dropped messages.
+const SessionFullProperty = "leasemq-session-full"
+
 // CutLabel removes the first user property if it is BridgeProperty, and returns its value.
 func (p *Publish) CutLabel() string {
 	s := scanner{packetType: packets.Publish, all: p.users}

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/eclipse/paho.golang/packets"
@@ -25,6 +26,9 @@ func (c *conn) recognize(ack *packets.Properties) {
 		c.input.maxBodyBytes += core.MaxAttributeBytes
 	}
 	c.o.Recognized(c.trust)
+	if slices.ContainsFunc(ack.User, func(u packets.User) bool { return u.Key == wire.SessionFullProperty }) {
+		c.o.Missed("", errors.New("the bridge's session at the remote is full, so it may have dropped its oldest messages"))
+	}
 }
 
 // label adapts a packet to a LeaseMQ remote.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/eclipse/paho.golang/packets"
 
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -117,5 +118,19 @@ func (c *conn) AwaitBacklog(ctx context.Context) error {
 			streak = 0
 		}
 	}
+	c.checkBacklogSize()
 	return nil
+}
+
+// checkBacklogSize reports a backlog of about the size at which Mosquitto and EMQX drop messages by default. They do not
+// tell the client. The limit does not count the messages in flight, and a few more may have arrived since.
+func (c *conn) checkBacklogSize() {
+	const commonLimit, latecomers = 1000, 100
+	c.mu.Lock()
+	n := c.received
+	c.mu.Unlock()
+	if c.trust == message.Foreign && n >= commonLimit && n <= commonLimit+c.o.Window+latecomers {
+		c.o.Missed("", fmt.Errorf("the remote had kept %d messages, which is about Mosquitto's default max_queued_messages; "+
+			"unless its limit is higher, it has dropped the rest", n))
+	}
 }
