@@ -324,29 +324,6 @@ func (topicPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
 	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "publish_topic", Policy: ">"})
 }
 
-// spreadPolicy places every queue on all shards.
-type spreadPolicy struct{ topicPolicy }
-
-func (spreadPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
-	cfg.Shards = settings.ShardSet{All: true}
-	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "shards", Policy: ">"})
-}
-
-func TestPolicyLeavesReservedQueueOnTheHomeShard(t *testing.T) {
-	f := newFixture(t, 2, func(o *core.Options) {
-		o.GuardQueue = func(name string) core.QueueGuard { return core.QueueGuard{Reserved: name == "reserved"} }
-	})
-	f.Shard(0).Engine.SetPolicies(spreadPolicy{})
-	plugin := f.Shard(0).Engine.Client(core.Principal{Broker: true})
-	for _, name := range []string{"reserved", "other"} {
-		q, _, err := plugin.Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard))
-		f.must(err)
-		if q.Placement.Partitioned() != (name == "other") {
-			t.Errorf("%s has the placement %+v", name, q.Placement)
-		}
-	}
-}
-
 func TestMisplacedQueueIsReportedAndStillLeavesRetiredShard(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("q", standard())

@@ -116,3 +116,18 @@ func TestForbiddenUserCannotTellWhetherAQueueExists(t *testing.T) {
 		}
 	}
 }
+
+func TestPolicyLeavesReservedQueueOnTheHomeShard(t *testing.T) {
+	f := newFixture(t, 2, func(o *core.Options) {
+		o.GuardQueue = func(name string) core.QueueGuard { return core.QueueGuard{Reserved: name == "reserved"} }
+	})
+	f.Shard(0).Engine.SetPolicies(spreadPolicy{})
+	plugin := f.Shard(0).Engine.Client(core.Principal{Broker: true})
+	for _, name := range []string{"reserved", "other"} {
+		q, _, err := plugin.Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindStandard))
+		f.must(err)
+		if q.Placement.Partitioned() != (name == "other") {
+			t.Errorf("%s has the placement %+v", name, q.Placement)
+		}
+	}
+}
