@@ -53,6 +53,10 @@ type Client struct {
 	Done <-chan struct{}
 	// Serial means that one goroutine makes the calls of several users, so a call must not wait for its turn or the store.
 	Serial bool
+	// RemoteLink means that the client has announced itself as another broker's link. It grants no permission.
+	//
+	// Unstable: for use by the broker's own packages.
+	RemoteLink bool
 
 	engine     *Engine
 	principal  Principal

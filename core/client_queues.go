@@ -21,6 +21,14 @@ func (c *Client) Declare(ctx context.Context, name string, cfg settings.QueueCon
 // DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
 // are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding) (Queue, bool, error) {
+	queue, created, err := c.declareBound(ctx, name, cfg, bindings)
+	if created && err == nil {
+		c.spread(ctx, name)
+	}
+	return queue, created, err
+}
+
+func (c *Client) declareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	cfg.FillDefaults()
 	if r := c.router(); r != nil {
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))

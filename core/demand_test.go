@@ -16,11 +16,15 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// expectDemand sleeps for d, then checks that exactly the named queues have demand.
+// expectDemand sleeps for d, then checks the demand. Each entry is a queue's name, followed by a selector if there is one.
 func (n idleNode) expectDemand(c *core.Client, prefix string, d time.Duration, want ...string) {
 	n.t.Helper()
 	time.Sleep(d)
-	got, err := c.Demand(n.t.Context(), prefix)
+	all, err := c.Demand(n.t.Context(), prefix)
+	var got []string
+	for _, d := range all {
+		got = append(got, strings.TrimSpace(d.Queue+" "+d.Selector))
+	}
 	slices.Sort(got)
 	if err != nil || !slices.Equal(got, want) {
 		n.t.Fatalf("demand = %q, %v; want %q", got, err, want)
@@ -46,18 +50,42 @@ func TestDemandComesFromConsumersThatFindNothing(t *testing.T) {
 		} {
 			receives.Go(func() { _, _ = n.client.Receive(ctx, name, o, nil) })
 		}
-		n.expectDemand(n.client, "", time.Second/2, "deleted", "paused", "polled", "waiting", "watched")
+		n.expectDemand(n.client, "", time.Second/2, "deleted", "paused", "polled", "selected a = 1", "waiting", "watched")
 		n.must(nil, n.client.Delete(ctx, "deleted"))
 		n.must(n.client.Configure(ctx, "paused", func(c *settings.QueueConfig) error { c.PausedAt = 1; return nil }))
-		n.expectDemand(n.client, "", 2*time.Second, "waiting", "watched")
+		n.expectDemand(n.client, "", 2*time.Second, "selected a = 1", "waiting", "watched")
 		n.expectDemand(n.client, "wai", 0, "waiting")
 		n.must(n.client.Configure(ctx, "paused", func(c *settings.QueueConfig) error { c.PausedAt = 0; return nil }))
 		synctest.Wait() // orders the receive that used the watch before this call
 		watch.Cancel()
-		n.expectDemand(n.client, "", 2*time.Second, "paused", "waiting")
+		n.expectDemand(n.client, "", 2*time.Second, "paused", "selected a = 1", "waiting")
 		n.expectDemand(n.client, "", time.Minute)
 		n.must(n.client.Receive(ctx, "polled", core.ReceiveOptions{}, nil))
 		n.expectDemand(n.client, "", 0, "polled")
+	})
+}
+
+func TestDemandForSelectors(t *testing.T) {
+	withIdleNode(t, func(n idleNode) {
+		n.declare(settings.QueueConfig{}, "q")
+		n.send("q")
+		bridge := n.attach("q", core.AttachOptions{Priority: -1})
+		defer bridge.Close()
+		poll := func(text string, a *core.Attachment) {
+			sel, err := selector.ParseStrict(text)
+			n.must(sel, err)
+			n.must(n.client.Receive(n.t.Context(), "q", core.ReceiveOptions{Selector: sel, Attachment: a, Visibility: time.Hour}, nil))
+		}
+		poll("a = 1", nil)
+		poll("a = 2", nil)
+		poll("a = 3", bridge)
+		poll("a IS NULL", nil) // takes the message
+		n.expectDemand(n.client, "", time.Second/2, "q a = 1", "q a = 2")
+		poll("a = 2", nil)
+		n.expectDemand(n.client, "", time.Second*3/4, "q a = 2")
+		poll("", nil)
+		n.expectDemand(n.client, "", 0, "q")
+		n.expectDemand(n.client, "", 2*time.Second)
 	})
 }
 

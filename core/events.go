@@ -97,7 +97,8 @@ type backlogWatch struct {
 	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
 	unreadSince atomic.Int64
 	ackedAt     int64 // when a consumer last deleted a message; guarded by the queue lock
-	starvedAt   int64 // when a consumer last found no message; 0 unless in queueTable.demanded. Guarded by the queue lock
+	starvedAt   int64 // when a consumer without a selector last found no message. Guarded by the queue lock
+	demanded    bool  // the queue is in queueTable.demanded. Guarded by the queue lock
 	reportedAt  int64 // when the queue was last reported as full or stalled; guarded by the queue lock
 }
 

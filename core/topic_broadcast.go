@@ -620,7 +620,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	offline, isOffline := make([]target, 0, len(bindings)), false
 	for i, b := range bindings {
 		if i == 0 || b.id != bindings[i-1].id {
-			isOffline = !l.direct[b.id] && e.offline(b)
+			isOffline = !l.direct[b.id] && !b.feedsLink() && e.offline(b) // a link's copy differs; see markCopied
 		}
 		if isOffline {
 			offline = append(offline, target{binding: b})

@@ -51,11 +51,11 @@ func (v backlogRouter) Stats(ctx context.Context, c *core.Client, name string) (
 }
 
 // Demand implements core.Router.
-func (v backlogRouter) Demand(ctx context.Context, prefix string) (names []string) {
+func (v backlogRouter) Demand(ctx context.Context, prefix string) (all []core.Demand) {
 	for _, part := range askReachable(ctx, v.router, demandMethod, prefix) {
-		names = append(names, part...)
+		all = append(all, part...)
 	}
-	return names
+	return all
 }
 
 // purgeCall purges a partition if it is still in the state that the shard has reported.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
 )
 
 func TestDemandIsVisibleFromEveryShard(t *testing.T) {
@@ -16,7 +17,7 @@ func TestDemandIsVisibleFromEveryShard(t *testing.T) {
 	var receives sync.WaitGroup
 	defer receives.Wait()
 	defer cancel()
-	for _, name := range []string{"bridged", "local", "remote", "unused"} {
+	for _, name := range []string{"bridged", "local", "remote", "selected", "unused"} {
 		f.declare(name, standard(1))
 	}
 	bridge, err := f.Client(0).Attach("bridged", core.AttachOptions{Priority: -1})
@@ -30,15 +31,20 @@ func TestDemandIsVisibleFromEveryShard(t *testing.T) {
 	for name, via := range map[string]int{"local": 1, "remote": 2} {
 		receives.Go(func() { _, _ = f.Client(via).Receive(ctx, name, core.ReceiveOptions{Wait: time.Hour}, nil) })
 	}
+	sel, err := selector.ParseStrict("(a = 1)")
+	f.must(err)
+	receives.Go(func() {
+		_, _ = f.Client(2).Receive(ctx, "selected", core.ReceiveOptions{Wait: time.Hour, Selector: sel}, nil)
+	})
 	hasDemand := func(via int, prefix string, want ...string) {
 		t.Helper()
 		f.eventually("the expected demand", func() bool {
 			got, err := f.Client(via).Demand(ctx, prefix)
-			return err == nil && slices.Equal(got, want)
+			return err == nil && slices.EqualFunc(got, want, func(d core.Demand, text string) bool { return d.Queue+d.Selector == text })
 		})
 	}
 	for via := range 3 {
-		hasDemand(via, "", "local", "remote")
+		hasDemand(via, "", "local", "remote", "selected(a = 1)")
 		hasDemand(via, "r", "remote")
 	}
 	f.stop(1)

@@ -47,7 +47,7 @@ const (
 	digestsMethod        method[none, map[string]string]      = 201
 	confirmMethod        method[bool, []string]               = 202 // see Router.Confirm
 	confirmPreviewMethod method[string, []string]             = 204 // like confirmMethod, for a confirmation with a preview ID
-	demandMethod         method[string, []string]             = 203
+	demandMethod         method[string, []core.Demand]        = 203
 )
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.

@@ -78,7 +78,7 @@ func serveQueueReports(ctx context.Context, s *inbound, _ *core.Client, names []
 
 func handleMonitoring(h handlers) {
 	queueReportsMethod.handleBlocking(h, serveQueueReports)
-	demandMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, prefix string) ([]string, error) {
+	demandMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, prefix string) ([]core.Demand, error) {
 		return c.Local().Demand(ctx, prefix)
 	})
 	digestsMethod.handleBlocking(h, func(_ context.Context, s *inbound, _ *core.Client, _ none) (map[string]string, error) {

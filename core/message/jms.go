@@ -83,7 +83,8 @@ func (s *Stored) typedJMSProperty(a *Attribute) bool {
 
 // Internal reports whether a system attribute has a meaning only for the sender's frontend or for the broker.
 func (s *Stored) Internal(a *Attribute) bool {
-	return a.Kind == AttributeSystem && (s.Origin.encoding().jms || a.Name == SubjectAttribute || a.Name == PathAttribute || a.Name == RenamedAttribute)
+	return a.Kind == AttributeSystem && (s.Origin.encoding().jms || a.Name == SubjectAttribute || a.Name == PathAttribute || a.Name == RenamedAttribute ||
+		a.Name == CopiedAttribute)
 }
 
 // An Envelope is stored in a system attribute, whose type says whether the body is text.

@@ -59,20 +59,21 @@ type conn struct {
 	unfinished  int // size of the buffers of partly received messages
 
 	// Guarded by the connection's lock.
-	state     connState
-	encoder   wire.Encoder
-	consumers map[*consumer]struct{}
-	backlog   push.Backlog
-	keepAlive *push.Timer
-	accepted  acceptedRange
-	written   []writtenDelivery // in the order of the output
+	state      connState
+	encoder    wire.Encoder
+	consumers  map[*consumer]struct{}
+	replyLinks map[*link]bool // the links that have repliesTo
+	backlog    push.Backlog
+	keepAlive  *push.Timer
+	accepted   acceptedRange
+	written    []writtenDelivery // in the order of the output
 	// clean is true if the connection was ended on purpose. Its unsettled messages then do not count as failed deliveries.
 	clean bool
 }
 
 func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{
-		Conn: base, server: s, frameLimit: wire.MinFrameLimit,
+		Conn: base, server: s, frameLimit: wire.MinFrameLimit, replyLinks: map[*link]bool{},
 		sessions: map[uint16]*session{}, consumers: map[*consumer]struct{}{},
 	}
 	c.OnFlush = c.flushed

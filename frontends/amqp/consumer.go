@@ -73,7 +73,10 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 	}
 	var from destination.Source
 	o := destination.SubscribeOptions{Durable: theirs.Name}
-	if node.Type == 0 { // the client asks for its durable subscription
+	var subscription *destination.Subscription
+	if owner, ok := theirs.Properties.Lookup(convert.OwnerProperty).Bytes(); ok {
+		subscription, err = l.subscribeStandIn(node, string(owner))
+	} else if node.Type == 0 { // the client asks for its durable subscription
 		from, err = c.destinations.DurableSource(theirs.Name)
 		l.address = convert.Address(destination.Name{Kind: destination.Topic, Text: from.Label})
 		*node = wire.Terminus{Type: wire.TypeSource, Address: l.address, Durable: 2, ExpiryPolicy: "never", Capabilities: []string{"topic"}}
@@ -81,9 +84,10 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 		from, err = c.destinations.Source(l.name)
 	}
 	k := &consumer{
-		link: l, conn: c, leased: !o.Browse, presettled: theirs.SenderMode == wire.Some(wire.ModeSettled), maxBytes: theirs.MaxMessageSize,
+		link: l, conn: c, subscription: subscription,
+		leased: !o.Browse, presettled: theirs.SenderMode == wire.Some(wire.ModeSettled), maxBytes: theirs.MaxMessageSize,
 	}
-	if err == nil {
+	if err == nil && subscription == nil {
 		if o.Browse {
 			c.awaitCommits() // show the browser the connection's earlier sends
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -49,6 +50,8 @@ func conditionOf(err error) string {
 		return wire.UnauthorizedAccess
 	case errmatch.Any(err, destination.ErrNotFound, core.ErrNoQueue):
 		return wire.NotFound
+	case errors.Is(err, destination.ErrOtherOwner):
+		return convert.OtherOwner
 	case errors.Is(err, destination.ErrDeleted):
 		return wire.ResourceDeleted
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrClientIDInUse):

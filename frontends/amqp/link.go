@@ -17,13 +17,14 @@ const linkBytes = 1024
 // link is an AMQP link (part 2, section 2.6). It has a producer or a consumer, unless the broker has refused it or
 // its source is the management node.
 type link struct {
-	session  *session
-	handle   uint32
-	address  string           // as the client named it
-	name     destination.Name // of the address
-	dynamic  bool             // the link has created the temporary destination with that name
-	producer *producer
-	consumer *consumer
+	session   *session
+	handle    uint32
+	address   string           // as the client named it
+	name      destination.Name // of the address
+	dynamic   bool             // the link has created the temporary destination with that name
+	producer  *producer
+	consumer  *consumer
+	repliesTo *destination.Temporary // set if a bridge sends replies on the link
 
 	// Guarded by the connection's lock.
 	deliveryCount, credit uint32
@@ -78,6 +79,9 @@ func (s *session) attach(theirs *wire.Attach) error {
 		c.writeLocked(s.channel, &ours)
 		if l.producer != nil {
 			l.producer.grantLocked()
+			if l.repliesTo != nil {
+				c.replyLinks[l] = true
+			}
 		} else if l.consumer != nil {
 			c.consumers[l.consumer], l.consumer.firstDelivery = struct{}{}, s.nextDelivery
 			l.consumer.source.StartLocked()
@@ -156,6 +160,7 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 	c.Lock()
 	consumers := 0
 	for _, l := range links {
+		delete(c.replyLinks, l)
 		if k := l.consumer; k != nil {
 			k.source.StopLocked()
 			consumers++

@@ -147,6 +147,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 		return fail(wire.InvalidField, "max-frame-size is %d; the minimum is %d", frameLimit, wire.MinFrameLimit)
 	}
 	client, id := c.server.broker.Client(principal), theirs.ContainerID
+	client.RemoteLink = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
 		ResumeID: generatedIDPrefix + core.NewMessageID().String(), End: c.Close,
 		GeneratedID: strings.HasPrefix(id, generatedIDPrefix), SharedID: !slices.Contains(theirs.Desired, soleConnection),
@@ -161,7 +162,7 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	c.Account.Add(connBytes + len(id) + len(c.sender))
 	c.Lock()
 	c.containerID, c.frameLimit = id, frameLimit
-	c.bridge = slices.Contains(theirs.Desired, convert.BridgeCapability)
+	c.bridge = client.RemoteLink
 	c.Unlock()
 	if err := c.BeginSession(client); err != nil {
 		return err
@@ -189,6 +190,7 @@ func (c *conn) writeOpenLocked(failed bool) {
 	properties = append(properties, wire.Symbol("sole-connection-detection-policy"), wire.AppendNumber(nil, wire.CodeUint, 1))
 	if c.Trust != message.Foreign {
 		properties = append(properties, wire.Symbol(convert.CarryCapability), text(string(c.Trust)))
+		properties = append(properties, wire.Symbol(convert.SiteProperty), text(c.Client.Site()))
 	}
 	if failed {
 		properties = append(properties, wire.Symbol("amqp:connection-establishment-failed"), wire.AppendBool(nil, true))

@@ -91,7 +91,10 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	s.Server = destination.NewServer(destination.Options{
 		Options:  push.Options{Name: p.Name(), Host: p.host, Config: p.config.listeners(), Broker: b, NewHandler: s.newHandler},
 		Frontend: &p.Frontend, Settings: p.config.Config, Origin: core.OriginAMQP,
-		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
+		Sweep: func(h push.Handler, now int64) {
+			h.(*conn).checkAckTimeout(now)
+			h.(*conn).checkReplyLinks()
+		},
 	})
 	p.server.Store(s)
 	defer p.server.Store(nil)

@@ -82,6 +82,9 @@ func (l *link) attachProducer(theirs, ours *wire.Attach) error {
 		for i := 0; i < len(targets) && err == nil; i++ {
 			err = c.destinations.PrepareTarget(targets[i])
 		}
+		if err == nil && c.bridge && l.name.Replyable() {
+			err = l.attachReplies(ours)
+		}
 		if err != nil {
 			return fmt.Errorf("send to %.200q: %w", l.address, err)
 		}

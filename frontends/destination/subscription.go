@@ -80,6 +80,7 @@ type Subscription struct {
 	conn       *Conn
 	consumer   *push.Consumer
 	temporary  Name      // the temporary destination that the subscription consumes, if any
+	standIn    *StandIn  // see Conn.SubscribeStandIn
 	listed     claim.Key // the subscription's entry in consumerSpace, if any
 	charged    bool      // counted toward the user's quota
 	subscriber bool      // counted by addSubscriber
@@ -421,6 +422,7 @@ func (s *Subscription) end() error {
 func (s *Subscription) release(autoDelete bool) {
 	s.ReleaseQuota()
 	s.unlist()
+	s.standIn.Close()
 	if s.subscriber {
 		s.conn.removeSubscriber(s.Queue)
 	}

@@ -57,7 +57,10 @@ func (c *Conn) UncountTemporaries(n int) {
 
 // claimKey returns the key of a temporary destination's claim.
 func (n Name) claimKey() claim.Key {
-	if n.Kind == TempTopic {
+	switch n.Kind {
+	case Topic:
+		return claim.Key{Space: secretTopicSpace, Name: n.Text}
+	case TempTopic:
 		return claim.Key{Space: tempTopicSpace, Name: n.Text}
 	}
 	return claim.Key{Space: tempQueueSpace, Name: n.Text}
@@ -105,6 +108,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 	for c.server.shared.temporaries.Publish(c.user, 1) != nil && wait.For(c.conn.Context().Done(), 10*time.Millisecond) {
 		// The user has exceeded temporaryRate.
 	}
+	c.awaitStandIn(n)
 	target, err := c.declareTemporary(n)
 	if err != nil {
 		c.UncountTemporaries(1)

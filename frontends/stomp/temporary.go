@@ -58,7 +58,10 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 		d.kind, d.queue = toReply, queue
 		return d, bad
 	case toTempTopic:
-		token, _, bad := c.token(d.text)
+		token, created, bad := c.token(d.text)
+		if created {
+			bad = coreFault(c.dest.RegisterTopic(token), d.text)
+		}
 		d.kind, d.topic = toTopic, dest.TemporaryTopicPrefix+token
 		return d, bad
 	case toNamed:

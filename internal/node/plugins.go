@@ -175,6 +175,9 @@ func (s *pluginSet) addHooks(o *core.Options) {
 			return guard
 		}
 	}
+	for _, mesh := range implementing[core.Mesh](s.enabled) {
+		o.Mesh = mesh
+	}
 	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
 		o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 	}

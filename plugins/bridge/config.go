@@ -49,18 +49,19 @@ type Remote struct {
 
 // Link moves a queue, a queue pattern or a topic filter in one direction.
 type Link struct {
-	Name         string `yaml:"name" required:"true" doc:"Name of the link: 1-64 letters, digits, - or _."`
-	Direction    string `yaml:"direction" required:"true" oneof:"in|out" doc:"in moves messages from the remote to this broker, and out the other way."`
-	Queue        string `yaml:"queue" doc:"Local queue, or a pattern such as jobs.> that selects existing queues. Set either queue or topic."`
-	Topic        string `yaml:"topic" doc:"Local topic filter, with the wildcards + and #."`
-	Address      string `yaml:"address" doc:"The remote's name of the queue or topic, in which {name} stands for the local name. The default is the local name."`
-	LocalPrefix  string `yaml:"local_prefix" doc:"Text in front of topic on this broker, such as site/eu/. Only for MQTT."`
-	RemotePrefix string `yaml:"remote_prefix" doc:"Text in front of topic at the remote. Only for MQTT."`
-	QoS          *int   `yaml:"qos" doc:"Highest QoS with which messages cross an MQTT link: 0 or 1. The default is 1."`
-	Selector     string `yaml:"selector" doc:"JMS selector for the messages to move. Only for queues over AMQP."`
-	OnDemand     bool   `yaml:"on_demand" doc:"Pull messages only while a local consumer is waiting for some. Only for incoming links of standard queues on one shard."`
-	Relay        bool   `yaml:"relay" doc:"Also forward messages that arrived over another link. Only for outgoing topic links, and only if the sites form a tree."`
-	Window       int    `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
+	Name         string   `yaml:"name" required:"true" doc:"Name of the link: 1-64 letters, digits, - or _."`
+	Direction    string   `yaml:"direction" required:"true" oneof:"in|out" doc:"in moves messages from the remote to this broker, and out the other way."`
+	Queue        string   `yaml:"queue" doc:"Local queue, or a pattern such as jobs.> that selects existing queues. Set either queue or topic."`
+	Topic        string   `yaml:"topic" doc:"Local topic filter, with the wildcards + and #."`
+	Exclude      []string `yaml:"exclude" doc:"Local queue patterns or topic filters that the link leaves out, in the syntax of its queue or topic."`
+	Address      string   `yaml:"address" doc:"The remote's name of the queue or topic, in which {name} stands for the local name. The default is the local name."`
+	LocalPrefix  string   `yaml:"local_prefix" doc:"Text in front of topic on this broker, such as site/eu/. Only for MQTT."`
+	RemotePrefix string   `yaml:"remote_prefix" doc:"Text in front of topic at the remote. Only for MQTT."`
+	QoS          *int     `yaml:"qos" doc:"Highest QoS with which messages cross an MQTT link: 0 or 1. The default is 1."`
+	Selector     string   `yaml:"selector" doc:"JMS selector for the messages to move. Only for queues over AMQP."`
+	OnDemand     bool     `yaml:"on_demand" doc:"Pull messages only while a local consumer is waiting for some. Only for incoming links of standard queues on one shard."`
+	Relay        bool     `yaml:"relay" doc:"Also forward messages that arrived over another link. Only for outgoing topic links, and only if the sites form a tree."`
+	Window       int      `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
 }
 
 // The protocols of a remote.
@@ -178,6 +179,7 @@ func (k *checker) link(key string, l *Link, protocol string) {
 		k.refuse(protocol == protocolAMQP && l.incoming(), key+".direction", "topics cross AMQP only outward; give the remote an outgoing link, or use MQTT")
 	}
 	k.mqttLink(key, l, protocol)
+	k.exclude(key, l)
 	k.refuse(placeholders > 1, key+".address", "%s may appear only once", placeholder)
 	if l.Selector != "" {
 		_, err := selector.ParseStrict(l.Selector)
@@ -195,6 +197,7 @@ func (k *checker) pair(key string, l, other *Link, protocol string) {
 	a, errA := match.ParsePattern(l.Queue)
 	b, errB := match.ParsePattern(other.Queue)
 	k.refuse(l.Queue != "" && other.Queue != "" && l.Direction != other.Direction && !l.OnDemand && !other.OnDemand &&
+		!l.excludesLink(other) && !other.excludesLink(l) &&
 		(l.Queue == other.Queue || errA == nil && errB == nil && a.Overlaps(b)),
 		key, "messages would circle, because link %q moves the same queue the other way; give each site an incoming link with on_demand instead", other.Name)
 	k.refuse(l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming() && match.Overlap(l.resolved(protocol).remoteFilter(), other.resolved(protocol).remoteFilter()),

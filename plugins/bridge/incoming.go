@@ -17,14 +17,13 @@ import (
 	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
 const (
-	// grantInterval is how often an on-demand flow looks at its queue while it has less than a window of credit.
-	grantInterval = 20 * time.Millisecond
 	// incomingBytes estimates the memory of a driver.Incoming, not counting its Bytes.
 	incomingBytes = 512
 	// maxCauseBytes is how much of the cause a dead letter keeps.
@@ -72,8 +71,12 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 		in.closed = true
 		in.free(in.waiting)
 	}()
+	text := f.Selector
+	if f.OnDemand {
+		text = selector.Both(text, f.demand.selector)
+	}
 	in.receiver, err = f.conn.Receiver(ctx, driver.ReceiverOptions{
-		Address: address, Selector: f.Selector, Background: f.OnDemand,
+		Address: address, Selector: text, Background: f.OnDemand,
 		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
 		Working: func() { f.status.unblock(f.queue) },
 		Skip:    func(err error) { f.status.miss(err); signal(in.arrived) },
@@ -125,19 +128,13 @@ func (in *inbox) step(ctx context.Context) error {
 	window := min(in.window(), max(maxWindowBytes/max(in.largest, 1), 1))
 	credit := window
 	var tick <-chan time.Time
-	if in.OnDemand { // pull no more than the local consumers are about to take
-		stats, err := in.client.Stats(ctx, in.queue)
-		if err != nil {
+	var changed <-chan struct{}
+	if in.OnDemand {
+		var err error
+		if credit, tick, err = in.demandedCredit(ctx, window); err != nil {
 			return err
 		}
-		credit -= int(min(stats.Ready, int64(credit)))
-		if in.unwanted.Load() {
-			credit = 0
-		}
-		tick = time.After(demandInterval)
-		if credit < window {
-			tick = time.After(grantInterval)
-		}
+		changed = in.demand.changed
 	}
 	if err := in.receiver.Grant(credit); err != nil {
 		return err
@@ -145,6 +142,7 @@ func (in *inbox) step(ctx context.Context) error {
 	select {
 	case <-in.arrived:
 	case <-tick:
+	case <-changed:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -156,11 +154,18 @@ func (in *inbox) step(ctx context.Context) error {
 		return nil
 	}
 	defer in.free(batch)
+	if in.OnDemand {
+		in.demand.pulled(len(batch))
+	}
 	in.largest = 0
 	for i := range batch {
 		in.largest = max(in.largest, batch[i].Bytes)
 		in.describe(&batch[i])
+		if err := in.checkBinding(&batch[i]); err != nil {
+			return err
+		}
 	}
+	in.replies.prepareIncoming(ctx, in.conn, batch)
 	return in.store(ctx, batch)
 }
 

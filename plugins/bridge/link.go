@@ -30,14 +30,13 @@ const (
 	// publish what it had collected for the remote.
 	incomingSuffix = ".in"
 	// bindingMark is the data of a topic link's binding, which tells it from those that an operator has added.
-	bindingMark = "bridge"
+	bindingMark = core.LinkBindingData
 
 	maxFlows       = 1000     // per link
 	maxWindowBytes = 16 << 20 // of one flow's unconfirmed messages
 	maxHops        = 16       // entries in the path of a queue's message
 
-	demandInterval  = 100 * time.Millisecond // between checks for demand
-	patternInterval = time.Second            // between searches for a pattern's queues
+	patternInterval = time.Second // between searches for a pattern's queues
 	// linger is how long a flow stays attached, without credit, after its queue's demand has ended.
 	linger = time.Second
 )
@@ -61,14 +60,20 @@ type link struct {
 
 	hiddenPathSince int64 // see hiddenPathRecord
 	tracer          tracer
+	plugin          *Plugin
+	replies         *replies
+	excluded        []match.Pattern            // of a pattern link
+	current         atomic.Pointer[connection] // nil while disconnected
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
-	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name()})
+	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
 	l.hiddenPathSince = p.hiddenPathSince
+	l.plugin, l.excluded = p, config.excludedQueues()
+	l.replies = &replies{link: l, routes: map[routeKey]*route{}}
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
 }
@@ -94,7 +99,7 @@ func isTopicQueue(name string) bool {
 // serves reports whether the link moves messages into or out of a queue.
 func (l *link) serves(queue string) bool {
 	if l.isPattern() {
-		return l.pattern.MatchesName(queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
+		return l.pattern.MatchesName(queue) && !matchesAny(l.excluded, queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
 	}
 	return queue == l.Queue || queue == l.topicQueue() || queue == l.parkingQueue()
 }
@@ -229,10 +234,6 @@ func (l *link) declare(ctx context.Context, name string, bindings ...core.Bindin
 // queues returns the local queues that need a flow now. An incoming topic link has one flow, whose queue is "".
 func (l *link) queues(ctx context.Context) (names []string, err error) {
 	switch {
-	case l.OnDemand && !l.isPattern():
-		names, err = l.client.Demand(ctx, l.Queue)
-	case l.OnDemand:
-		names, err = l.client.Demand(ctx, l.pattern.LiteralPrefix())
 	case l.isPattern():
 		for after, more := "", true; more && err == nil; {
 			var page []string
@@ -262,7 +263,7 @@ type flow struct {
 	singledOut bool
 	// wantedAt is when the queue last needed a flow. Only the link's goroutine uses it.
 	wantedAt time.Time
-	unwanted atomic.Bool
+	demand   *demand // nil unless the link is on demand
 	stop     context.CancelFunc
 }
 
@@ -278,11 +279,15 @@ func (f *flow) remoteAddress(name string) (string, error) {
 func (l *link) run(ctx context.Context, c *connection) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	interval, flows := patternInterval, map[string]*flow{}
+	l.current.Store(c)
+	defer l.current.Store(nil)
+	running.Go(func() { l.joinMesh(ctx, c) })
 	if l.OnDemand {
-		interval = demandInterval
+		l.runOnDemand(ctx, c)
+		return
 	}
-	for more := true; more; more = wait.For(ctx.Done(), interval) {
+	flows := map[string]*flow{}
+	for more := true; more; more = wait.For(ctx.Done(), patternInterval) {
 		names, err := l.queues(ctx)
 		if err != nil {
 			l.status.block("", err)
@@ -301,13 +306,12 @@ func (l *link) run(ctx context.Context, c *connection) {
 				running.Go(func() { f.run(ctx) })
 			}
 			f.wantedAt = now
-			if l.incoming() && l.isPattern() && !l.OnDemand {
+			if l.incoming() && l.isPattern() {
 				// Idle expiry would end the flow unnoticed. If the queue is gone, so is the flow after the next search.
 				_, _ = l.client.Touch(ctx, name)
 			}
 		}
 		for name, f := range flows {
-			f.unwanted.Store(f.wantedAt != now)
 			if now.Sub(f.wantedAt) >= linger {
 				f.stop()
 				delete(flows, name)

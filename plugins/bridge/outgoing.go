@@ -162,7 +162,7 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 			continue
 		}
 		more, err := o.lease(ctx)
-		if err = cmp.Or(err, o.flush()); err != nil {
+		if err = cmp.Or(err, o.flush(ctx)); err != nil {
 			return err
 		}
 		if more && len(o.results)+len(o.commits) == 0 {
@@ -300,7 +300,7 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 }
 
 // flush sends the messages in o.next, except those that must not cross the link.
-func (o *outbox) flush() error {
+func (o *outbox) flush(ctx context.Context) error {
 	var batch []*driver.Outgoing
 	now := time.Now()
 	for _, p := range o.next {
@@ -327,7 +327,7 @@ func (o *outbox) flush() error {
 		o.stall.Reset(stallTimeout - age)
 		o.timeout.Reset(confirmTimeout - age)
 	}
-	if batch == nil {
+	if batch = o.replies.prepareOutgoing(ctx, o.conn, batch); len(batch) == 0 {
 		return nil
 	}
 	if err := o.client.ConfirmPrimary(); err != nil {
@@ -342,7 +342,7 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 		return err
 	}
 	if o.Topic != "" {
-		if isAdvisory(string(m.Topic)) {
+		if isAdvisory(string(m.Topic)) || o.excludesTopic(string(m.Topic)) {
 			return errSkipped
 		}
 		if o.session == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -21,6 +22,8 @@ type Plugin struct {
 	host   plugins.Host
 	// hiddenPathSince is set by Run; see hiddenPathRecord.
 	hiddenPathSince int64
+
+	sites sync.Map // by the name of a remote that has been reached: its bridge.site, or "" if it has none
 
 	mu    sync.Mutex
 	links []*link // nil unless this node is the primary of shard 0
@@ -40,6 +43,9 @@ func (p *Plugin) Enabled() bool { return len(p.config.Remotes) > 0 }
 
 // Describe implements [plugins.Describer].
 func (p *Plugin) Describe() any { return map[string]any{"enabled": p.Enabled(), "site": p.config.Site} }
+
+// ReservedQueuePrefixes implements [plugins.QueueReserver]. The links carry replies to and from temporary queues.
+func (*Plugin) ReservedQueuePrefixes() []string { return []string{destination.TemporaryPrefix} }
 
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() (err error) {

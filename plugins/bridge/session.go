@@ -203,13 +203,13 @@ func (l *link) binding() core.BindingOptions {
 // remoteTopic returns the remote's name of a local topic, and reports whether the topic crosses an MQTT link.
 func (l *link) remoteTopic(local string) (string, bool) {
 	remote, ok := l.toRemote(local)
-	return remote, ok && l.session.crosses(local, remote)
+	return remote, ok && l.session.crosses(local, remote) && !l.excludesTopic(local)
 }
 
 // localTopic is the inverse of remoteTopic.
 func (l *link) localTopic(remote string) (string, bool) {
 	local, ok := l.toLocal(remote)
-	return local, ok && l.session.crosses(local, remote)
+	return local, ok && l.session.crosses(local, remote) && !l.excludesTopic(local)
 }
 
 // crosses reports whether links may move a topic. Each side has its own state topic and advisories.

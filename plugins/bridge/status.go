@@ -38,7 +38,7 @@ const (
 // Counts holds the numbers of messages that a link has handled since this node became the primary.
 type Counts struct {
 	Forwarded int64 `json:"forwarded"` // confirmed by their target
-	Skipped   int64 `json:"skipped"`   // topic messages that would have looped, or that RabbitMQ could not route
+	Skipped   int64 `json:"skipped"`   // topic messages that are excluded or would have looped, or that RabbitMQ could not route
 	Poison    int64 `json:"poison"`    // refused permanently, and dead-lettered
 	// Gaps counts the occasions on which the link lost messages or may have. One gap can be any number of messages.
 	Gaps int64 `json:"gaps"`

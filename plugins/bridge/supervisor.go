@@ -66,6 +66,12 @@ type connection struct {
 
 // run connects again whenever the connection fails, until ctx ends.
 func (s *supervisor) run(ctx context.Context) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for _, l := range s.links {
+		l.replies.ctx, l.replies.dial = ctx, s.dial
+		running.Go(l.replies.run)
+	}
 	var retry backoff
 	for {
 		for _, l := range s.links { // topic messages must be kept while the remote is down

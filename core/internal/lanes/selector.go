@@ -105,8 +105,9 @@ type SelectorCursor struct {
 	env        *message.SelectorEnv // guarded by the queue lock
 	Waiters    waiterList
 	usedAt     int64
-	evaluating bool // the cursor takes part in the current evaluateNew call
-	assigned   int  // number of messages that the current evaluateNew call assigned to this cursor's waiters
+	StarvedAt  int64 // see selectorSet.Starve
+	evaluating bool  // the cursor takes part in the current evaluateNew call
+	assigned   int   // number of messages that the current evaluateNew call assigned to this cursor's waiters
 	Started    bool
 	skipPoison bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
 

@@ -273,7 +273,17 @@ func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *
 	return &v.Waiters, v.available(to)
 }
 
-// Wanted reports whether a receive that is not passive is waiting for messages.
+// Wanted reports whether a receive that is not passive is waiting with the cursor's selector.
+func (v *SelectorCursor) Wanted() bool { return firstActive(&v.Waiters) != nil }
+
+// Starve records that a receive that is not passive has found no message for the selector.
+func (ss *selectorSet) Starve(sel *selector.Selector, now int64) {
+	if v := ss.Cursors[sel.Text()]; v != nil {
+		v.StarvedAt = now
+	}
+}
+
+// Wanted reports whether a receive that is not passive, and has no selector, is waiting for messages.
 func (dp *Dispatcher) Wanted() bool {
 	return firstActive(&dp.Waiters.Plain) != nil || firstActive(&dp.Waiters.Sticky) != nil
 }
@@ -406,7 +416,7 @@ func (dp *Dispatcher) ForwardIfMoved(w *Waiter, list *waiterList) {
 // Forward wakes other waiters to take the messages that were reserved for w. Call it when w was woken but will not take
 // any messages.
 func (dp *Dispatcher) Forward(w *Waiter) {
-	if !w.Demand.Passive {
+	if !w.Demand.Passive && w.Demand.Selector == nil {
 		dp.endYield()
 	}
 	n := max(1, dp.consumeWakeup(w))

@@ -39,6 +39,7 @@ type conn struct {
 	trust      message.Trust
 	frameLimit int
 	channelMax int
+	site       string
 
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -99,6 +100,7 @@ func (c *conn) handshake() (*wire.Open, error) {
 		_, err := exchange[*wire.Open](c, "", nil) // fails with the reason in the close frame
 		return nil, cmp.Or(err, errors.New("the remote refused the connection"))
 	}
+	c.site = string(theirs.Properties.Lookup(convert.SiteProperty).Content())
 	product, _ := theirs.Properties.Lookup("product").Bytes()
 	c.peer, c.channelMax = convert.PeerOf(string(product)), int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
 	c.frameLimit = int(min(max(theirs.MaxFrameSize.Or(math.MaxUint32), wire.MinFrameLimit), wire.MaxFrameBytes))

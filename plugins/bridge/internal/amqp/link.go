@@ -35,6 +35,7 @@ type link struct {
 	ended, endedByRemote       bool
 	filtered                   bool   // the remote's source has a filter
 	ordered                    bool   // the remote offers convert.OrderedCapability
+	owner                      string // see convert.OwnerProperty
 	maxMessageBytes            uint64 // 0 for no limit
 	nextIncoming, nextOutgoing uint32
 	window                     uint32 // transfer frames that the remote accepts
@@ -117,6 +118,7 @@ func (l *link) handle(f wire.Frame) error {
 		if sends {
 			l.attached = body.Target.Type != 0
 			l.ordered = slices.Contains(body.Offered, convert.OrderedCapability)
+			l.owner = string(body.Properties.Lookup(convert.OwnerProperty).Content())
 		} else {
 			l.attached, l.deliveryCount = body.Source.Type != 0, body.InitialDeliveryCount.N
 			l.filtered = body.Source.Filter.Elements(wire.CodeMap).Left > 0
@@ -127,7 +129,7 @@ func (l *link) handle(f wire.Frame) error {
 			l.credit = wire.Remaining(body.Credit.N, body.DeliveryCount.N, l.deliveryCount)
 		}
 	case *wire.Detach:
-		l.fail(ended("closed the link", &body.Error))
+		l.fail(detachError{ended("closed the link", &body.Error), body.Error.Condition, body.Error.Description})
 	case *wire.End:
 		if l.onEnd != nil && !l.ended {
 			l.onEnd(&body.Error)

@@ -1,0 +1,157 @@
+package bridge
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+const (
+	demandInterval = 100 * time.Millisecond // between checks for demand
+	// selectorInterval replaces demandInterval while there are flows for selectors. A requester often uses a new selector for
+	// each reply, and so waits for a new flow.
+	selectorInterval = 20 * time.Millisecond
+	// grantInterval is how often a flow without a selector looks at its queue while it has less than a window of credit.
+	grantInterval = 20 * time.Millisecond
+
+	// Demand for a selector is served while the link serves less than maxSelectorDemand, and gets a new flow while the link has
+	// less than maxSelectorFlows. The difference is room for the flows that are about to end.
+	maxSelectorDemand, maxSelectorFlows = 800, 900
+)
+
+// demandKey identifies the flow of an on-demand link.
+type demandKey struct{ queue, selector string }
+
+// demand is what the local consumers want from a flow of an on-demand link.
+type demand struct {
+	selector string // the consumers'; empty if any message will do
+	// allowance is how many more messages the flow may pull. It is renewed whenever a consumer finds no message.
+	allowance atomic.Int64
+	changed   chan struct{} // signaled when the link has changed the allowance
+	starvedAt int64         // core.Demand.At of the latest renewal; only the link's goroutine uses it
+}
+
+func (d *demand) allow(n int) {
+	if d.allowance.Swap(int64(n)) != int64(n) {
+		signal(d.changed)
+	}
+}
+
+// runOnDemand keeps a flow running for each queue and selector that has demand, until ctx ends.
+func (l *link) runOnDemand(ctx context.Context, c *connection) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	flows := map[demandKey]*flow{}
+	for interval := time.Duration(0); wait.For(ctx.Done(), interval); {
+		interval = demandInterval
+		wanted, err := l.demand(ctx)
+		if err != nil {
+			l.status.block("", err)
+			continue
+		}
+		now := time.Now()
+		var queues []string
+		for i, d := range wanted {
+			queues = append(queues, d.Queue)
+			key := demandKey{d.Queue, d.Selector}
+			f := flows[key]
+			switch {
+			case d.Selector == "" && f == nil && len(flows) >= maxFlows:
+				l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d queues at a time", maxFlows))
+				continue
+			case d.Selector != "" && i >= maxSelectorDemand:
+				if d.Waiting {
+					l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
+				}
+				continue
+			case d.Selector != "" && f == nil && len(flows) >= maxSelectorFlows:
+				continue
+			case f == nil:
+				ctx, stop := context.WithCancel(ctx)
+				f = &flow{link: l, conn: c, queue: d.Queue, stop: stop}
+				f.demand = &demand{selector: d.Selector, changed: make(chan struct{}, 1)}
+				flows[key] = f
+				running.Go(func() { f.run(ctx) })
+			}
+			f.wantedAt = now
+			if d.At != f.demand.starvedAt {
+				f.demand.starvedAt = d.At
+				f.demand.allow(l.window())
+			}
+		}
+		for key, f := range flows {
+			if key.selector != "" {
+				interval = selectorInterval
+			}
+			idle := now.Sub(f.wantedAt)
+			if idle > 0 {
+				f.demand.starvedAt = 0
+				f.demand.allow(0)
+			}
+			if idle >= linger || idle >= demandInterval && len(flows) > maxSelectorDemand {
+				f.stop()
+				delete(flows, key)
+			}
+		}
+		l.status.keepOnly(queues)
+	}
+}
+
+// demand returns the demand that the link can serve. The queues take turns, so that one with many selectors cannot use up the
+// link's flows.
+func (l *link) demand(ctx context.Context) ([]core.Demand, error) {
+	prefix := l.Queue
+	if l.isPattern() {
+		prefix = l.pattern.LiteralPrefix()
+	}
+	all, err := l.client.Demand(ctx, prefix)
+	type ranked struct {
+		core.Demand
+		turn int
+	}
+	var served []ranked
+	turns := map[string]int{}
+	for _, d := range all {
+		if l.serves(d.Queue) && (d.Selector == "" || l.remote.protocol() == protocolAMQP) {
+			served = append(served, ranked{d, turns[d.Queue]})
+			turns[d.Queue]++
+		}
+	}
+	slices.SortStableFunc(served, func(a, b ranked) int { return cmp.Compare(a.turn, b.turn) })
+	all = all[:0]
+	for _, d := range served {
+		all = append(all, d.Demand)
+	}
+	return all, err
+}
+
+// demandedCredit returns how many messages an on-demand flow may have on their way, so that it pulls no more than the local
+// consumers are about to take. It must be called again when the returned channel, which may be nil, or demand.changed is ready.
+func (f *flow) demandedCredit(ctx context.Context, window int) (credit int, again <-chan time.Time, err error) {
+	allowance := f.demand.allowance.Load()
+	if allowance <= 0 {
+		return 0, nil, nil
+	}
+	if f.demand.selector != "" { // the queue's counters do not say how many of its messages match
+		return int(min(allowance, int64(window))), nil, nil
+	}
+	stats, err := f.client.Stats(ctx, f.queue)
+	if stats.Ready == 0 {
+		return window, time.After(demandInterval), err
+	}
+	return window - int(min(stats.Ready, int64(window))), time.After(grantInterval), err
+}
+
+// pulled uses up the allowance of a flow with a selector.
+func (d *demand) pulled(n int) {
+	if d.selector != "" {
+		d.allowance.Add(-int64(n))
+	}
+}

@@ -1,0 +1,66 @@
+package amqp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/leasemq/broker/frontends/amqp/convert"
+	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// Site implements [driver.MeshConn].
+func (c *conn) Site() string { return c.site }
+
+// HasTemporaries implements [driver.MeshConn].
+func (c *conn) HasTemporaries() bool { return c.peer == convert.LeaseMQ || c.peer == convert.ActiveMQ }
+
+// ReplySender implements [driver.MeshConn].
+func (c *conn) ReplySender(ctx context.Context, to destination.Name, fail func(error)) (driver.Sender, string, error) {
+	address := convert.Address(to)
+	s, err := c.Sender(ctx, address, func(err error) { fail(replyError(err, address)) })
+	if err != nil {
+		return nil, "", err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return s, s.(*sender).owner, nil
+}
+
+// ReplyReceiver implements [driver.MeshConn].
+func (c *conn) ReplyReceiver(ctx context.Context, from destination.Name, owner string, o driver.ReceiverOptions, fail func(error)) (driver.Receiver, error) {
+	address := convert.Address(from)
+	r := &receiver{link: link{conn: c, ctx: ctx, fail: func(err error) { fail(replyError(err, address)) }}, o: o}
+	r.onTransfer = r.transfer
+	return r, r.attach(&wire.Attach{
+		Receiver: true, SenderMode: wire.Some(wire.ModeUnsettled), Target: wire.Terminus{Type: wire.TypeTarget},
+		Source:     wire.Terminus{Type: wire.TypeSource, Address: address},
+		Properties: wire.Map(wire.Symbol(convert.OwnerProperty), wire.AppendBytes(nil, wire.CodeString, owner)),
+	})
+}
+
+// detachError is the reason for which the remote has closed a link.
+type detachError struct {
+	error
+	condition, description string
+}
+
+// replyError adds the meaning that a failure has for a link with replies.
+func replyError(err error, address string) error {
+	detached, _ := errors.AsType[detachError](err)
+	switch detached.condition {
+	case wire.NotFound, wire.ResourceDeleted:
+		return fmt.Errorf("%w: %w", driver.ErrGone, err)
+	case wire.InternalError:
+		if detached.description == address { // ActiveMQ's way to say so
+			return fmt.Errorf("%w: %w", driver.ErrGone, err)
+		}
+	case wire.ResourceLocked:
+		return fmt.Errorf("%w: %w", destination.ErrInUse, err)
+	case convert.OtherOwner:
+		return destination.ErrOtherOwner
+	}
+	return err
+}

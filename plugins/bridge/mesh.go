@@ -1,0 +1,135 @@
+package bridge
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// spreadTimeout limits how long the creation of a consumer queue waits for the other sites.
+const spreadTimeout = 2 * time.Second
+
+// Site implements core.Mesh.
+func (p *Plugin) Site() string { return p.config.Site }
+
+// Pulls implements core.Mesh. A remote that has not been reached since the start may be any site.
+func (p *Plugin) Pulls(site, queue string) bool {
+	for i := range p.config.Remotes {
+		r := &p.config.Remotes[i]
+		if actual, known := p.sites.Load(r.Name); known && actual != site {
+			continue
+		}
+		if slices.ContainsFunc(r.Links, func(l Link) bool { return l.pulls(queue) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// Spread implements core.Mesh.
+func (p *Plugin) Spread(ctx context.Context, queue string) {
+	ctx, cancel := context.WithTimeout(ctx, spreadTimeout)
+	defer cancel()
+	var spreading sync.WaitGroup
+	defer spreading.Wait()
+	for _, l := range p.runningLinks() {
+		if c := l.current.Load(); c != nil && l.pulls(queue) {
+			spreading.Go(func() { l.spread(ctx, c, queue) })
+		}
+	}
+}
+
+// pulls reports whether the link brings in all messages of the remote's consumer queue of the same name.
+func (l *Link) pulls(queue string) bool {
+	switch {
+	case !l.incoming(), l.Topic != "", l.Selector != "", l.Address != "" && l.Address != placeholder:
+		return false
+	case l.OnDemand && strings.HasSuffix(queue, ".fifo"):
+		return false
+	case !l.isPattern():
+		return queue == l.Queue
+	}
+	pattern, _ := match.ParsePattern(l.Queue) // Validate has accepted it
+	return pattern.MatchesName(queue) && !matchesAny(l.excludedQueues(), queue) && !strings.HasPrefix(queue, queuePrefix)
+}
+
+// relays reports whether the site passes topics on between other sites.
+func (c *Config) relays() bool {
+	return slices.ContainsFunc(c.Remotes, func(r Remote) bool {
+		return slices.ContainsFunc(r.Links, func(l Link) bool { return l.Relay })
+	})
+}
+
+// joinMesh records which site the link has reached, and spreads the consumer queues that were created while it had no
+// connection. A site that relays does not, because the sites behind it could not pull the copies.
+func (l *link) joinMesh(ctx context.Context, c *connection) {
+	remote, ok := c.Conn.(driver.MeshConn)
+	if !ok {
+		return
+	}
+	l.plugin.sites.Store(l.remote.Name, remote.Site())
+	if !l.incoming() || l.Topic != "" || !c.trusted.Load() || l.plugin.config.relays() {
+		return
+	}
+	for after := ""; ; {
+		page, err := l.client.Queues(ctx, l.pattern.LiteralPrefix(), after, maxFlows)
+		if err != nil && ctx.Err() == nil {
+			l.status.note(fmt.Errorf("list the consumer queues of virtual topics: %w", err))
+		}
+		for _, after = range page {
+			if ctx.Err() == nil && l.client.VirtualBindings(after) != nil && l.pulls(after) {
+				l.spread(ctx, c, after)
+			}
+		}
+		if len(page) < maxFlows {
+			return
+		}
+	}
+}
+
+// spread creates a virtual topic's consumer queue at a LeaseMQ remote. Until the queue exists at the publisher's site, each
+// other site that has it stores a copy of its own.
+func (l *link) spread(ctx context.Context, c *connection, queue string) {
+	remote, ok := c.Conn.(driver.MeshConn)
+	if !ok || !c.trusted.Load() || remote.Site() == "" { // a remote without links forwards no topics
+		return
+	}
+	if err := (&flow{link: l, conn: c, queue: queue}).attachOnce(ctx); err != nil {
+		l.status.note(fmt.Errorf("create the consumer queue %q at the remote: %w", queue, err))
+	}
+}
+
+// attachOnce attaches a receiver to the remote's queue, and closes it without granting credit.
+func (f *flow) attachOnce(ctx context.Context) error {
+	address, err := f.remoteAddress(f.queue)
+	if err != nil {
+		return err
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	receiver, err := f.conn.Receiver(ctx, driver.ReceiverOptions{
+		Address: address, Background: true,
+		Deliver: func(driver.Incoming) error { return context.Canceled },
+		Working: func() {}, Skip: func(error) {},
+	}, fail)
+	fail(err) // Close needs the context to have ended
+	if err == nil {
+		receiver.Close()
+	}
+	return err
+}
+
+// checkBinding makes a message poison if the link's queue consumes a virtual topic, and its users may not read the topic to
+// which the message was published.
+func (f *flow) checkBinding(m *driver.Incoming) error {
+	refused, err := f.client.BindingRefuses(f.queue, m.Message.Topic)
+	if refused && m.Err == nil {
+		m.Err = driver.Poison("the users of the queue may not read the topic %.300q", m.Message.Topic)
+	}
+	return err
+}
