@@ -1,11 +1,17 @@
 package crossprotocol
 
 import (
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 )
 
 // The error messages quote a value that the client has sent.
@@ -45,5 +51,108 @@ func TestSQSCannotForgeScopedDeduplicationIDs(t *testing.T) {
 	stomp.Must(t, "SEND", "x", "destination", "/queue/second.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", dedup.ScopedPrefix+"1")
 	if count := sqs.Attributes(t, second)["ApproximateNumberOfMessages"]; count != "2" {
 		t.Errorf("the queue has %s messages, want 2", count)
+	}
+}
+
+// Each worker must get only text that its protocol allows, and must be able to return the value.
+func TestHostileTextReachesEveryConsumerSafely(t *testing.T) {
+	forbidden := map[string]*regexp.Regexp{
+		"SQS":   regexp.MustCompile(`[\x00-\x08\x0b\x0c\x0e-\x1f\x{fffe}\x{ffff}]`),
+		"STOMP": regexp.MustCompile(`\x00`),
+		"MQTT":  regexp.MustCompile(`[\x00-\x1f\x7f-\x9f\x{fdd0}-\x{fdef}\x{fffe}\x{ffff}\x{1fffe}]`),
+	}
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory")...)
+	sqs := harness.DialSQS(t, n)
+	sqs.CreateQueue(t, "back", nil)
+	jms, stomp := newOpenWirePeer(t, n, "back"), stompPeer{t, harness.DialSTOMP(t, n.STOMP)}
+	for _, p := range protocols() {
+		to := place{queue: p.name}
+		sqs.CreateQueue(t, to.queue, nil)
+		worker := p.connect(t, n, to.queue)
+		receive := func(bad string) []part {
+			m := worker.receive()
+			for _, x := range m[1:] {
+				_, isText := x.value.(string)
+				text := x.name
+				if isText && x.typ != "Binary" && x.name != "correlation data" {
+					text += x.text()
+				}
+				if !utf8.ValidString(text) || forbidden[p.name] != nil && forbidden[p.name].MatchString(text) {
+					t.Errorf("%q: the %s consumer got %v", bad, p.name, x)
+				}
+			}
+			return m
+		}
+		for _, c := range []string{"\x00", "\x01", "\t", "\r\n", "\n\nuser-id:root", `\`, "]]>&", "\u0085", "\ufdd0", "\uffff", "\U0001fffe"} {
+			bad := "a" + c + "z"
+			jms.send(to, []part{
+				body("TextMessage", bad), field("JMSCorrelationID", bad), field("JMSType", bad), field("JMSReplyTo", "topic://"+bad),
+				property("content-type", bad), property(bad, "1"),
+			})
+			receive(bad)
+			jms.send(to, []part{body("TextMessage", "hi"), property("p", bad)})
+			worker.send(place{queue: "back"}, receive(bad))
+			if got := jms.receive(); len(got) != 2 || got[1].name != "p" || got[1].text() != bad {
+				t.Errorf("%q: the %s worker returned %v", bad, p.name, got)
+			}
+		}
+		const bad = "a\xffz"
+		m := []part{body("", bad), property(bad, "1")}
+		for _, name := range []string{"p", "content-type", "correlation-id", "type"} {
+			m = append(m, property(name, bad))
+		}
+		stomp.send(to, m)
+		receive(bad)
+	}
+}
+
+func TestOlderSTOMPVersionsGetLineBreaksInBase64(t *testing.T) {
+	n := harness.StartNode(t, "--memory")
+	harness.DialSQS(t, n).CreateQueue(t, "q", nil)
+	sqs := newSQSPeer(t, n, "q")
+	for version, want := range map[string][2]string{"1.0": {"YQ1i", "YQpi"}, "1.1": {"YQ1i", "a\nb"}, "1.2": {"a\rb", "a\nb"}} {
+		c, queue := harness.DialSTOMP(t, n.STOMP, "accept-version", version), "v"+version[2:]
+		c.Subscribe(t, queue, "auto")
+		sqs.send(place{queue: queue}, []part{body("", "hi"), attribute("cr", "String", "a\rb"), attribute("lf", "String", "a\nb")})
+		if h := c.Next(t).Headers; [2]string{h["cr"], h["lf"]} != want {
+			t.Errorf("STOMP %s: got %q, want the values %q", version, h, want)
+		}
+	}
+}
+
+// The topic's JMS name is longer than an OpenWire string, because each dot is escaped.
+func TestOpenWireConsumersGetMessagesOfVeryLongTopics(t *testing.T) {
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory")...)
+	harness.DialSQS(t, n).CreateQueue(t, "q", nil)
+	harness.CLI(t, n, "topic", "bind", "t/#", "q")
+	jms, topic := dialJMS(t, n), "t/"+strings.Repeat(".", 30_000)
+	jms.subscribe(openwiretest.Queue("q"), "")
+	jms.subscribe(openwiretest.Topic("t.>"), "")
+	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "d"}).MustPublish(t, harness.Publication{Topic: topic, Body: "hi"})
+	for range 2 {
+		if d, err := jms.Receive(time.Minute); d == nil {
+			t.Fatalf("no message: %v", err)
+		}
+	}
+}
+
+func TestSQSWorkersReturnMoreThanTenHeaders(t *testing.T) {
+	n := harness.StartNode(t, "--memory")
+	harness.DialSQS(t, n).CreateQueue(t, "in", nil)
+	stomp, worker := newSTOMPPeer(t, n, "back"), newSQSPeer(t, n, "in")
+	for _, count := range []int{10, 11, 100} {
+		m := []part{body("", "hi"), property("content-type", "text/csv")}
+		for i := range count - 1 {
+			m = append(m, property("p"+strconv.Itoa(100+i), "1"))
+		}
+		stomp.send(place{queue: "in"}, m)
+		received := worker.receive()
+		if count <= 11 && !hasPart(received, attribute(m[count].name, "String", "1")) {
+			t.Errorf("%d headers: the last one is not a separate attribute in %v", count, received)
+		}
+		worker.send(place{queue: "back"}, received)
+		if got := stomp.receive(); !slices.Equal(got, m) {
+			t.Errorf("%d headers: got %v, want %v", count, got, m)
+		}
 	}
 }

@@ -14,6 +14,13 @@ const (
 	MaxAttributeName = 256 // in bytes
 )
 
+// MaxReturnedAttributes is the number of attributes that a send may have if one of them is message.AttributePropertyList.
+// It lets a consumer send back a message from a protocol that allows more than MaxAttributes.
+const MaxReturnedAttributes = 64
+
+// maxSeparate is the number of headers that become separate attributes. It leaves room for those that the broker adds.
+const maxSeparate = 50
+
 // TopicPrefix starts the name of the core topic of every SNS topic.
 const TopicPrefix = "sns/"
 
@@ -51,6 +58,9 @@ func AppendAttributes(dst []message.Attribute, m *message.Stored, encoded bool) 
 	if topic := m.Topic; len(topic) > 0 && !strings.HasPrefix(string(topic), TopicPrefix) && !strings.HasPrefix(string(topic), "$temp/") {
 		l.add(message.AttributeTopic, "", topic)
 	}
+	if l.exceedsLimit() && !l.has(message.AttributePropertyList) {
+		l.add(message.AttributePropertyList, "", []byte("[]")) // see MaxReturnedAttributes
+	}
 	return l.all
 }
 
@@ -69,6 +79,17 @@ func (l *attributeList) add(name, typ string, value []byte) {
 
 func (l *attributeList) has(name string) bool {
 	return slices.ContainsFunc(l.all[l.start:], func(a message.Attribute) bool { return a.Name == name })
+}
+
+// exceedsLimit reports whether more than MaxAttributes attributes count toward that limit.
+func (l *attributeList) exceedsLimit() bool {
+	n := len(l.all) - l.start
+	for i := l.start; i < len(l.all) && n > MaxAttributes; i++ {
+		if message.ReservedName(l.all[i].Name) {
+			n--
+		}
+	}
+	return n > MaxAttributes
 }
 
 // addAsSent adds the attributes of a message whose sender follows the rules of SQS.
@@ -94,7 +115,7 @@ func (l *attributeList) addHeaders(m *message.Stored) {
 	m.Headers(message.OriginSQS, func(a message.Attribute) bool {
 		switch {
 		case a.Kind != message.AttributeUser:
-		case separable(&a), a.Name == message.PropertyQoS, a.Name == message.PropertyRetain: // these mean the same in SQS
+		case separable(&a) && len(l.all)-l.start < maxSeparate, a.Name == message.PropertyQoS, a.Name == message.PropertyRetain: // these mean the same in SQS
 			l.add(a.Name, a.Type, a.Value)
 		default:
 			list = append(list, a)

@@ -132,7 +132,9 @@ func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
 	if filter := k.subscription.Filter; filter != "" && len(d.Topic) > 0 && !k.destination.IsTemporary() {
 		// A subscription with wildcards or several topics must show the topic that the message was sent to.
 		if string(d.Topic) != filter || strings.Contains(k.destination.Name, ",") {
-			m.Destination = wire.Destination{Kind: wire.Topic, Name: destination.TopicName(string(d.Topic)).Text}
+			if name := destination.TopicName(string(d.Topic)).Text; wire.Fits(name) {
+				m.Destination = wire.Destination{Kind: wire.Topic, Name: name}
+			}
 		}
 	}
 	if !d.Redelivered || !k.retries {

@@ -21,7 +21,7 @@ const (
 // addAttributes validates the message attributes of the entry e and appends them to req.attributes. It returns their
 // MD5 digest.
 func (req *request) addAttributes(e *entry) (d digest, err error) {
-	if e.attributeCount-e.reservedAttributes() > maxMessageAttributes || e.attributeCount > maxSentAttributes {
+	if e.attributeCount > maxMessageAttributes && e.attributeCount > e.attributeLimit() {
 		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
 	}
 	req.order = req.order[:0]
@@ -47,15 +47,19 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// reservedAttributes returns the number of attributes that stand for other parts of a message, such as its topic. They do
-// not count toward maxMessageAttributes, so that a consumer can send back what it has received.
-func (e *entry) reservedAttributes() (n int) {
+// attributeLimit returns the number of attributes that the entry may have. Those that stand for other parts of a message,
+// such as its topic, raise the limit, so that a consumer can send back what it has received.
+func (e *entry) attributeLimit() int {
+	limit := maxMessageAttributes
 	for i := range e.attributes {
-		if message.ReservedName(e.attributes[i].name.view()) {
-			n++
+		switch name := e.attributes[i].name.view(); {
+		case name == message.AttributePropertyList:
+			return maxSentAttributes
+		case message.ReservedName(name):
+			limit++
 		}
 	}
-	return n
+	return min(limit, maxSentAttributes)
 }
 
 // marksEncoding reports whether an attribute says that the body is in base64, in which case the body may be empty.

@@ -1,5 +1,7 @@
 package sqs
 
+import "github.com/leasemq/broker/frontends/awswire"
+
 // Limits on the length of lists in a request.
 //
 // A decoder normally rejects the request as soon as a list is too long. For some lists, however, AWS's error message
@@ -7,9 +9,9 @@ package sqs
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
-	maxSentAttributes    = 2 * maxMessageAttributes // including those with reserved names
-	maxNames             = 1000                     // maximum names in one list parameter
-	maxPairs             = 64                       // maximum queue attributes or tags; no valid request has this many
+	maxSentAttributes    = awswire.MaxReturnedAttributes
+	maxNames             = 1000 // maximum names in one list parameter
+	maxPairs             = 64   // maximum queue attributes or tags; no valid request has this many
 )
 
 // integer is a numeric parameter. The zero value means absent.
@@ -109,7 +111,7 @@ func (p *params) reset() {
 
 func (e *entry) reset() {
 	*e = entry{
-		attributes: resetSlice(e.attributes, 2*maxSentAttributes),
+		attributes: resetSlice(e.attributes, 4*maxMessageAttributes),
 		system:     resetSlice(e.system, 2*maxMessageAttributes),
 	}
 }

@@ -113,7 +113,7 @@ func docMessages() []docRow {
 		{"batches: some entries fail", "200, with Successful and Failed", unknown, "", []string{"action/SendMessageBatch", "action/ChangeMessageVisibilityBatch", "transcript batch"}},
 		{"batches: some entries fail (FIFO)", "a missing group or body fails the whole batch", unknown, "", []string{"transcript fifo"}},
 		{"message size is the UTF-8 bytes of the body plus the attributes", "excludes system attributes", "no", "", []string{"limit/body with attributes/*", "limit/body with system attributes/*", "limit/body/1 MiB and 1 of UTF-8"}},
-		{"messages of other protocols", "not applicable", "not applicable", "binary bodies are base64-encoded and marked with an attribute; the STOMP `content-type` and [MQTT properties](mqtt.md#sqs) become attributes", []string{"TestMessagesFromOtherProtocols", "transcript properties"}},
+		{"messages of other protocols", "not applicable", "not applicable", "binary bodies are base64-encoded and marked with an attribute; the STOMP `content-type` and [MQTT properties](message-mapping.md#sqs-attributes) become attributes", []string{"TestMessagesFromOtherProtocols", "transcript properties"}},
 	}
 }
 

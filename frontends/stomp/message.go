@@ -143,7 +143,7 @@ func deathReason(r core.DeadLetterReason) string {
 // appendStored appends the headers stored with a message.
 func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
-		b = frame.AppendHeader(b, v, "content-type", m.ContentType)
+		b = frame.AppendHeader(b, v, "content-type", validUTF8(m.ContentType))
 	}
 	stamped, grouped := false, len(m.Group) == 0
 	hasPriority, hasExpiry := false, false
@@ -184,7 +184,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		return true
 	})
 	if !grouped {
-		b = frame.AppendHeader(b, v, groupName, m.Group)
+		b = frame.AppendHeader(b, v, groupName, validUTF8(m.Group))
 	}
 	if !stamped {
 		e, _ := m.Envelope()
@@ -213,21 +213,38 @@ func appendStandardProperty(b []byte, v frame.Version, a *core.Attribute) []byte
 	return b
 }
 
-// appendAttribute appends the header for an attribute. An attribute that has a type is from another protocol, so its value
-// may need base64, and its name may not be UTF-8.
+// appendAttribute appends the header for an attribute, in base64 if the version cannot hold its value.
 func appendAttribute(b []byte, v frame.Version, a *core.Attribute) []byte {
-	if a.Type == "" {
-		return frame.AppendHeader(b, v, a.Name, a.Value)
+	if v != frame.V10 || a.Type != "" {
+		a.Name = strings.ToValidUTF8(a.Name, "\uFFFD")
 	}
-	a.Name = strings.ToValidUTF8(a.Name, "\uFFFD")
-	forbidden := "\x00"
-	if v == frame.V10 { // it has no escapes
-		forbidden = "\x00\r\n"
-	}
-	if !a.IsBinary() && utf8.Valid(a.Value) && !bytes.ContainsAny(a.Value, forbidden) {
+	if fitsHeader(v, a) {
 		return frame.AppendHeader(b, v, a.Name, a.Value)
 	}
 	encoded, marker := a.AsBase64()
 	b = frame.AppendHeader(b, v, encoded.Name, encoded.Value)
 	return frame.AppendHeader(b, v, marker.Name, marker.Value)
+}
+
+// fitsHeader reports whether an attribute's value can be sent as text. An attribute without a type was sent as a header.
+func fitsHeader(v frame.Version, a *core.Attribute) bool {
+	if a.Type == "" {
+		return v == frame.V10 || utf8.Valid(a.Value) // STOMP 1.0 has no character set
+	}
+	unescapable := "\x00"
+	switch v {
+	case frame.V10:
+		unescapable = "\x00\r\n"
+	case frame.V11:
+		unescapable = "\x00\r"
+	}
+	return !a.IsBinary() && utf8.Valid(a.Value) && !bytes.ContainsAny(a.Value, unescapable)
+}
+
+// validUTF8 replaces invalid bytes with U+FFFD. It returns b itself if there are none.
+func validUTF8(b []byte) []byte {
+	if utf8.Valid(b) {
+		return b
+	}
+	return bytes.ToValidUTF8(b, []byte("\uFFFD"))
 }

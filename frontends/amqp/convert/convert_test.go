@@ -122,12 +122,35 @@ func TestInvalidMessages(t *testing.T) {
 		"list for a map":    {section(wire.TypeMessageAnnotations, amqptest.List()), wire.ErrMalformed},
 		"name not a string": {section(wire.TypeApplicationProperties, wire.Map(amqptest.List(), amqptest.List())), wire.ErrMalformed},
 		"huge count":        {section(wire.TypeApplicationProperties, wire.Value("\xd1\x00\x00\x00\x04\xff\xff\xff\xfe")), wire.ErrMalformed},
+		"invalid string":    {section(wire.TypeProperties, amqptest.List(amqptest.String("\xff"))), wire.ErrMalformed},
+		"invalid symbol":    {section(wire.TypeMessageAnnotations, wire.Map(wire.Symbol("é"), amqptest.String("a"))), wire.ErrMalformed},
 		"large body":        {data(strings.Repeat("x", 1025)), core.ErrTooLarge},
 		"large footer":      {section(wire.TypeFooter, wire.Map(wire.Symbol("k"), data(strings.Repeat("x", core.MaxAttributeBytes)))), core.ErrTooLarge},
 		"invalid delay":     {section(wire.TypeMessageAnnotations, wire.Map(wire.Symbol("x-opt-delivery-delay"), amqptest.String("soon"))), core.ErrInvalidArgument},
 	} {
 		if _, err := toCore(tc.payload); !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
+		}
+	}
+}
+
+func TestConsumersGetNoInvalidText(t *testing.T) {
+	deliver, section := deliverer(t), amqptest.Described
+	all := []core.Message{{Origin: core.OriginSQS, Attributes: []core.Attribute{{Name: "p", Type: "String.symbol", Value: []byte("é")}}}}
+	for _, bad := range []wire.Value{amqptest.String("\xff"), wire.Symbol("é"), amqptest.List(amqptest.String("\xff"))} {
+		m, err := toCore(slices.Concat(section(wire.TypeApplicationProperties, wire.Map(amqptest.String("p"), bad)), section(wire.TypeValue, bad)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, m)
+	}
+	for _, m := range all {
+		for rest := deliver(m).Payload; len(rest) > 0; {
+			v, after, err := wire.Cut(rest)
+			if err = errors.Join(err, v.CheckText()); err != nil {
+				t.Errorf("%+v: %v", m, err)
+			}
+			rest = after
 		}
 	}
 }

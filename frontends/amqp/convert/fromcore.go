@@ -1,7 +1,7 @@
 package convert
 
 import (
-	"bytes"
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -151,7 +151,7 @@ func (e *Encoder) describeForeign(d *core.Delivery, envelope message.Envelope, t
 	if kind == transcode.Map || kind == transcode.Stream {
 		return // the stored content type names OpenWire's encoding
 	}
-	if len(d.ContentType) > 0 && !bytes.ContainsFunc(d.ContentType, func(r rune) bool { return r >= utf8.RuneSelf }) {
+	if len(d.ContentType) > 0 && wire.ValidSymbol(d.ContentType) {
 		e.fill(fieldContentType, wire.AppendBytes(e.values, wire.CodeSymbol, d.ContentType))
 	}
 }
@@ -182,14 +182,14 @@ func (e *Encoder) translateBody(d *core.Delivery, envelope *message.Envelope, te
 	return body.Kind
 }
 
-// checkSections turns an encoded body into bytes if it is malformed, or so deeply nested that it could overflow a client's
-// stack.
+// checkSections turns an encoded body into bytes if it is malformed, has invalid text, or is so deeply nested that it could
+// overflow a client's stack.
 func (e *Encoder) checkSections() {
 	var err error
 	for rest := e.body; len(rest) > 0 && err == nil; {
 		var section wire.Value
 		if section, rest, err = wire.Cut(rest); err == nil {
-			err = section.Check()
+			err = section.CheckText()
 		}
 	}
 	if err != nil {
@@ -215,7 +215,10 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 	switch role := d.JMSRole(a); {
 	case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
 		key, rest, _ := wire.Cut(a.Value)
-		if v, _, err := wire.Cut(rest); err == nil && e.addName(string(key.Content())) {
+		v, _, err := wire.Cut(rest)
+		if err = cmp.Or(err, v.CheckText()); err != nil {
+			e.fail(fmt.Errorf("the property %.100q: %w", key.Content(), err))
+		} else if e.addName(string(key.Content())) {
 			e.application = append(e.application, v...)
 			e.checkProperty(string(key.Content()), v, native)
 		}
@@ -246,7 +249,9 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 	case role == message.JMSGroupSeq:
 		n, _ := strconv.ParseInt(string(a.Value), 10, 32) // 0 if invalid, and clamped if out of range
 		e.fill(fieldGroupSequence, wire.AppendNumber(e.values, wire.CodeUint, uint64(uint32(n))))
+	case role == message.JMSHidden:
 	case !utf8.Valid(a.Value):
+		e.fail(fmt.Errorf("the header %s is not UTF-8", a.Name))
 	case role == message.JMSType:
 		e.fill(fieldSubject, wire.AppendBytes(e.values, wire.CodeString, a.Value))
 	case role == message.JMSReplyTo && e.fields[fieldReplyTo].IsNull():

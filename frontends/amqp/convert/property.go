@@ -131,7 +131,7 @@ func appendExtra(b []byte, t wire.Code, text string) (_ []byte, ok bool) {
 	bits := 64
 	switch t {
 	case wire.CodeSymbol:
-		return wire.AppendBytes(b, t, text), utf8.ValidString(text)
+		return wire.AppendBytes(b, t, text), wire.ValidSymbol([]byte(text))
 	case wire.CodeUUID:
 		return appendUUID(b, text)
 	case wire.CodeTimestamp:

@@ -76,9 +76,9 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	} else if s.form != formSections {
 		s.body = bodyValue.Content()
 	}
-	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer), s.footer.Check())
+	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer), s.footer.CheckText())
 	for i := 0; i < len(s.fields) && err == nil; i++ {
-		err = s.fields[i].Check()
+		err = s.fields[i].CheckText()
 	}
 	if _, ok := s.fields[fieldUserID].Bytes(); !ok && !s.fields[fieldUserID].IsNull() { // a client might unwrap a described value
 		return fmt.Errorf("%w: user-id is not binary", wire.ErrMalformed)
@@ -104,7 +104,7 @@ func formOf(section wire.Descriptor, v wire.Value) transcode.Form {
 func checkMap(v wire.Value) error {
 	e := v.Elements(wire.CodeMap)
 	for e.Left > 0 {
-		if err := e.Next().Check(); err != nil {
+		if err := e.Next().CheckText(); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,10 @@
 package wire
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"slices"
+	"unicode/utf8"
+)
 
 const (
 	// MaxDepth is the deepest nesting of lists, maps, arrays and described values that [Value.Check] accepts.
@@ -20,8 +24,25 @@ func (v Value) Check() error {
 	return err
 }
 
+// CheckText is like [Value.Check], but also requires that every string is UTF-8 and every symbol is ASCII. Clients fail to
+// decode other text.
+func (v Value) CheckText() error {
+	if len(v) == 0 {
+		return nil
+	}
+	c := checker{text: true}
+	_, err := c.value(v, 0)
+	return err
+}
+
+// ValidSymbol reports whether b can be the content of a symbol (part 1, section 1.6.21).
+func ValidSymbol(b []byte) bool {
+	return !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
+}
+
 // checker holds the state of [Value.Check]. Each method takes something from the start of b, and returns the rest.
 type checker struct {
+	text          bool // check the contents of strings and symbols
 	emptyElements uint64
 }
 
@@ -54,7 +75,12 @@ func (c *checker) constructor(b []byte, depth int) (_ Code, rest []byte, newDept
 // content takes what follows a format code.
 func (c *checker) content(code Code, b []byte, depth int) (rest []byte, err error) {
 	content, rest, err := cutContent(code, b)
-	if err != nil || code < codeList8 {
+	switch {
+	case c.text && (code == CodeString || code == codeString8) && !utf8.Valid(content):
+		return nil, malformed("the string %.100q is not UTF-8", content)
+	case c.text && (code == CodeSymbol || code == codeSymbol8) && !ValidSymbol(content):
+		return nil, malformed("the symbol %.100q is not ASCII", content)
+	case err != nil || code < codeList8:
 		return rest, err
 	}
 	n, _ := code.width()

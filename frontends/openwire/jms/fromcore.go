@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/transcode"
 )
 
-// maxForeignBytes is the longest header value or property name that is taken from another protocol. Encoding can triple
+// maxForeignBytes is the longest message ID that is taken from another protocol. Encoding can triple
 // the length of a string, and OpenWire cannot send one that is longer than wire.MaxStringBytes.
 const maxForeignBytes = wire.MaxStringBytes / 3
 
@@ -51,7 +51,9 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	}
 	switch dead := d.DeadLetter.Reason != core.DeadLetterNone; {
 	case len(d.Topic) > 0 && (dead || m.Destination.Kind == wire.Queue):
-		m.OriginalDestination = topicDestination(string(d.Topic))
+		if topic := topicDestination(string(d.Topic)); wire.Fits(topic.Name) {
+			m.OriginalDestination = topic
+		}
 	case dead:
 		m.OriginalDestination = wire.Destination{Kind: wire.Queue, Name: d.DeadLetter.Source}
 	}
@@ -137,10 +139,10 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 				add(p.Name, p.Value)
 			}
 		case role == message.JMSProperty:
-			if native || len(a.Name) <= maxForeignBytes {
+			if wire.Fits(a.Name) {
 				add(a.Name, destination.PropertyValue(&a))
 			}
-		case native || len(a.Value) <= maxForeignBytes:
+		case role != message.JMSHidden && (native || wire.Fits(string(a.Value))):
 			setHeader(m, role, &a)
 		}
 		return true

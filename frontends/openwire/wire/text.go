@@ -84,6 +84,12 @@ func appendModifiedUTF8[T string | []byte](dst []byte, s T) []byte {
 	}
 }
 
+// Fits reports whether the encoding of s has at most MaxStringBytes.
+func Fits(s string) bool {
+	const growth = 3 // an invalid byte becomes U+FFFD
+	return len(s) <= MaxStringBytes/growth || len(s) <= MaxStringBytes && len(appendModifiedUTF8(nil, s)) <= MaxStringBytes
+}
+
 // FromModifiedUTF8 converts Java's modified UTF-8 to UTF-8, and reports whether b is valid. The result may be b itself.
 func FromModifiedUTF8(b []byte) ([]byte, bool) { return fromModifiedUTF8(nil, b) }
 
