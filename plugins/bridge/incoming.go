@@ -195,9 +195,10 @@ func (in *inbox) describe(m *driver.Incoming) {
 		out.Group, out.DedupID = cmp.Or(out.Group, in.Name), dedup.ScopedPrefix+hex.EncodeToString(key[:])
 	}
 	path, err := in.extend(out.Path())
-	if m.Err = err; err == nil {
-		m.Err = out.SetPath(path)
+	if err == nil {
+		err = out.SetPath(path)
 	}
+	m.Err = err
 }
 
 // store publishes and accepts messages in order. After a failure, it continues one message at a time, and repeats a

@@ -97,7 +97,8 @@ func decode(from *types.Message, labeled bool) driver.Incoming {
 	}
 	if in.Label == message.CarriedLabel {
 		data, err := base64.StdEncoding.DecodeString(aws.ToString(from.Body))
-		if in.Err = err; err == nil {
+		in.Err = err
+		if err == nil {
 			in.Message = core.Message{Body: data}
 		}
 	}
