@@ -230,6 +230,31 @@ func (m *Message) Readdress(topic string) {
 	m.Topic, m.Imported = "", nil
 }
 
+// Downgrade makes a bridged message's properties agree with how it is published: with QoS 0 if it is unreliable, and
+// without the retained flag unless it is retained.
+func (m *Message) Downgrade(unreliable, retained bool) {
+	outdated := func(a Attribute) bool {
+		if a.Kind != AttributeProperty {
+			return false
+		}
+		if a.Name == PropertyQoS {
+			return unreliable && string(a.Value) != "0"
+		}
+		toDeliveryProperty(&a)
+		return !retained && a.Name == PropertyRetain
+	}
+	if slices.ContainsFunc(m.Attributes, outdated) {
+		m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), outdated)
+	}
+	hasQoS := func(a Attribute) bool {
+		toDeliveryProperty(&a)
+		return a.Kind == AttributeProperty && a.Name == PropertyQoS
+	}
+	if unreliable && !slices.ContainsFunc(m.Attributes, hasQoS) {
+		m.Attributes = append(slices.Clip(m.Attributes), Attribute{Kind: AttributeProperty, Name: PropertyQoS, Value: []byte("0")})
+	}
+}
+
 // SetReplyTo replaces the topic on which the publisher expects a reply, if there is one. It does not change the envelope.
 func (m *Message) SetReplyTo(topic string) {
 	for i := range m.Attributes {

@@ -59,6 +59,7 @@ func (c *conn) applyLabel(label, queue string, p *core.TopicPublish) error {
 	}
 	if queue == "" {
 		carried.Readdress(p.Topic)
+		carried.Downgrade(p.Unreliable, p.Retain)
 	}
 	if m.DedupID != "" { // the queue is a FIFO queue
 		carried.Group, carried.DedupID = cmp.Or(carried.Group, m.Group), m.DedupID

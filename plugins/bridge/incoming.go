@@ -96,6 +96,7 @@ func weight(m *driver.Incoming) int64 { return int64(min(incomingBytes+m.Bytes, 
 
 // add queues a message, once there is room for it.
 func (in *inbox) add(ctx context.Context, m driver.Incoming) error {
+	in.replay.note(&m)
 	// After an error, the flow ends, so only the connection's account needs to stay exact.
 	if err := cmp.Or(in.slots.Acquire(ctx, 1), in.room.Acquire(ctx, weight(&m))); err != nil {
 		return err
@@ -118,6 +119,9 @@ func (in *inbox) free(batch []driver.Incoming) {
 	for i := range batch {
 		in.conn.account.Add(-incomingBytes - batch[i].Bytes)
 		in.room.Release(weight(&batch[i]))
+		if batch[i].Replayed {
+			in.replay.stored()
+		}
 	}
 	in.slots.Release(int64(len(batch)))
 }
@@ -185,6 +189,7 @@ func (in *inbox) describe(m *driver.Incoming) {
 	out := &m.Message
 	if in.Topic != "" && m.Label == message.CarriedLabel {
 		out.Readdress(m.Topic)
+		out.Downgrade(m.Unreliable, m.Retain)
 	}
 	out.StickyGroup = false // groups do not hold across sites
 	id := cmp.Or(out.DedupID, m.ID)
@@ -195,6 +200,9 @@ func (in *inbox) describe(m *driver.Incoming) {
 		out.Group, out.DedupID = cmp.Or(out.Group, in.Name), dedup.ScopedPrefix+hex.EncodeToString(key[:])
 	}
 	path, err := in.extend(out.Path())
+	if m.Replayed && errors.Is(err, errSkipped) {
+		return // this site may have lost its own message, whose path keeps it from crossing again
+	}
 	if err == nil {
 		err = out.SetPath(path)
 	}
@@ -222,7 +230,7 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		case m.Err == nil && in.parking:
 			err = in.park(ctx, batch[:n])
 		case m.Err == nil:
-			counts.Forwarded, err = int64(n), in.publish(ctx, batch[:n])
+			counts, err = in.publish(ctx, batch[:n])
 		case errors.Is(m.Err, errSkipped):
 			counts.Skipped = 1
 		default:
@@ -268,26 +276,17 @@ func permanent(err error) bool {
 }
 
 // publish publishes messages to their queue or topics.
-func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (err error) {
+func (in *inbox) publish(ctx context.Context, batch []driver.Incoming) (_ Counts, err error) {
 	if in.queue != "" {
 		messages := make([]core.Message, len(batch))
 		for i := range batch {
 			messages[i] = batch[i].Message
 		}
 		_, err = in.client.Publish(ctx, in.queue, messages, nil)
-		return err
+		return Counts{Forwarded: int64(len(batch))}, err
 	}
-	tx := in.client.Begin()
-	for _, m := range batch {
-		// As from a client, a message with QoS 0 does not wait for a full queue.
-		p := core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable, SkipFull: m.Unreliable}
-		if err := tx.PublishTopic(p); err != nil {
-			tx.Rollback()
-			return err
-		}
-	}
-	_, err = tx.Commit(ctx)
-	return err
+	skipped, err := in.session.agreements.publish(ctx, in.link, batch)
+	return Counts{Forwarded: int64(len(batch) - skipped), Skipped: int64(skipped)}, err
 }
 
 // deadLetter stores a poison message, from where an operator can redrive it to the link's queue or parking queue.

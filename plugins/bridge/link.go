@@ -52,6 +52,7 @@ type link struct {
 	hop     string        // the link's entry in a message's path
 	status  status
 	session *session // nil unless the remote uses MQTT
+	replay  replay   // of an incoming MQTT link
 
 	parkedSome chan struct{} // signaled when a message has been added to the parking queue
 

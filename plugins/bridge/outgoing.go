@@ -69,7 +69,7 @@ type outbox struct {
 
 // send forwards the queue's messages until something fails.
 func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
-	f.conn.awaitSubscriptions(ctx)
+	f.conn.awaitSubscriptions(ctx, f.link)
 	queue, err := f.client.Queue(ctx, f.queue)
 	if err != nil {
 		return err
@@ -89,6 +89,9 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		return err
 	}
 	defer o.sender.Close()
+	if f.session != nil && !f.incoming() {
+		o.sender = retainingSender{o.sender, ctx, &f.session.agreements}
+	}
 	defer func() { fail(err) }() // Close needs the context to have ended
 
 	o.singly = o.ordered && queue.Config.Kind == settings.KindFIFO

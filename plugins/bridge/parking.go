@@ -45,6 +45,9 @@ func (l *link) park(ctx context.Context, batch []driver.Incoming) error {
 	for i := range batch {
 		messages[i] = topicMessage(&batch[i])
 		messages[i].Internal = true // interceptors run when it is published
+		if batch[i].Replayed {
+			messages[i].DedupID = copyMark
+		}
 	}
 	_, err := l.client.Publish(ctx, l.parkingQueue(), messages, nil)
 	signal(l.parkedSome)
@@ -86,7 +89,7 @@ func (l *link) publishParked(ctx context.Context) {
 // sendLocally runs the flow with this broker as its target, until something fails.
 func (f *flow) sendLocally(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
-	f.conn = &connection{Conn: localTarget{f.client}, fail: fail, account: f.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
+	f.conn = &connection{Conn: localTarget{f.link}, fail: fail, account: f.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
 	defer f.conn.account.Close()
 	f.conn.account.SetUser(queuePrefix + f.remote.Name)
 	fail(f.send(ctx, fail))
@@ -94,7 +97,7 @@ func (f *flow) sendLocally(ctx context.Context) error {
 }
 
 // localTarget is a [driver.Conn], and its only [driver.Sender]. It publishes to this broker's topics.
-type localTarget struct{ client *core.Client }
+type localTarget struct{ link *link }
 
 // Sender implements [driver.Conn].
 func (t localTarget) Sender(context.Context, string, func(error)) (driver.Sender, error) {
@@ -111,12 +114,17 @@ func (localTarget) Close() {}
 
 // Send implements [driver.Sender]. No message overtakes a refused one of its topic.
 func (t localTarget) Send(batch []*driver.Outgoing) error {
+	if slices.ContainsFunc(batch, retains) && t.retain(batch...) == nil {
+		return nil
+	}
 	refused := map[string]error{}
 	for _, m := range batch {
 		topic, done := string(m.Topic), m.Done
 		err := refused[topic]
-		if err == nil {
-			err = t.client.PublishTopicAsync(parkedPublish(&m.Stored), func(_ []core.TopicResult, err error) { done(err) })
+		if err == nil && retains(m) {
+			err = t.retain(m)
+		} else if err == nil {
+			err = t.link.client.PublishTopicAsync(topicPublish(unpark(m)), func(_ []core.TopicResult, err error) { done(err) })
 		}
 		switch {
 		case err == nil:
@@ -130,22 +138,48 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 	return nil
 }
 
-// parkedPublish is the inverse of topicMessage. A redriven message is not retained, because its topic may have a newer value.
-func parkedPublish(s *core.Stored) core.TopicPublish {
-	m := core.Message{
+// retain publishes messages together with their agreements. If it succeeds, it has confirmed them.
+func (t localTarget) retain(batch ...*driver.Outgoing) error {
+	messages := make([]driver.Incoming, len(batch))
+	for i, m := range batch {
+		messages[i] = *unpark(m)
+	}
+	if _, err := t.link.session.agreements.publish(context.Background(), t.link, messages); err != nil {
+		return err
+	}
+	for _, m := range batch {
+		m.Done(nil)
+	}
+	return nil
+}
+
+// retains reports whether a parked message is to be retained. A redriven one is not, because its topic may have a newer value.
+func retains(m *driver.Outgoing) bool {
+	for a := range m.AttributeViews {
+		if isCause(a) {
+			return false
+		}
+	}
+	return m.Retain()
+}
+
+// isCause reports whether an attribute is the one that a link adds to its dead letters.
+func isCause(a core.Attribute) bool {
+	return a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix))
+}
+
+// unpark is the inverse of topicMessage.
+func unpark(s *driver.Outgoing) *driver.Incoming {
+	in := &driver.Incoming{Topic: string(s.Topic), Retain: retains(s), Unreliable: s.QoS() == 0, Replayed: isCopy(s), ParkedAt: s.EnqueuedAt}
+	in.Message = core.Message{
 		ID: s.ID, Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
 		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
 	}
-	redriven := false
 	for a := range s.Attributes {
-		if a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix)) {
-			redriven = true
-		} else {
-			m.Attributes = append(m.Attributes, a)
+		if !isCause(a) {
+			in.Message.Attributes = append(in.Message.Attributes, a)
 		}
 	}
-	unreliable := s.QoS() == 0
-	return core.TopicPublish{
-		Topic: string(s.Topic), Messages: []core.Message{m}, Retain: s.Retain() && !redriven, Unreliable: unreliable, SkipFull: unreliable,
-	}
+	in.Message.Downgrade(false, in.Retain)
+	return in
 }

@@ -29,10 +29,12 @@ type session struct {
 	dialer mqtt.Dialer
 	// connectedAt is when the connection was established, in Unix milliseconds. It is 0 while there is none.
 	connectedAt atomic.Int64
+	agreements  agreements
 	state       string // the latest value that the local state topic was given
 
+	loaded, tidied bool // the record has been read; the agreements of former links have been removed
+
 	mu     sync.Mutex
-	loaded bool
 	record sessionRecord
 }
 
@@ -50,6 +52,7 @@ type sessionRecord struct {
 // newSession joins the links to an MQTT remote.
 func newSession(b plugins.Broker, r *Remote, links []*link) *session {
 	s := &session{remote: r, links: links, broker: b, client: links[0].client}
+	s.agreements.session, s.agreements.wake = s, make(chan struct{}, 1)
 	s.dialer.Version, s.dialer.CleanSession = r.MQTTVersion, r.CleanSession
 	if !r.StateLocalOnly {
 		s.dialer.StateTopic = r.StateTopic
@@ -116,7 +119,10 @@ func (s *session) prepare(ctx context.Context) error {
 
 // begin runs once a connection is established, before the links start. Call end afterward, even if it fails.
 func (s *session) begin(ctx context.Context, c *connection) error {
-	c.subscribed = make(chan struct{})
+	c.mayStart = map[*link]chan struct{}{}
+	for _, l := range s.links {
+		c.mayStart[l] = make(chan struct{})
+	}
 	if !c.Conn.(driver.Session).Resumed() {
 		if s.stored().Epoch > 0 {
 			s.reportNewSession()
@@ -133,6 +139,7 @@ func (s *session) begin(ctx context.Context, c *connection) error {
 	for _, l := range s.links {
 		l.prepareOrNote(ctx) // QoS 0 messages are collected from now on
 	}
+	c.collectingSince = s.broker.Now()
 	return nil
 }
 
@@ -144,6 +151,7 @@ func (s *session) end(ctx context.Context) {
 	for _, l := range s.links {
 		_ = l.prepare(ctx) // the next attempt to connect repeats it
 	}
+	_ = s.agreements.flush(ctx) // after a failure, the messages are sent again
 	s.publishState(ctx, "0")
 }
 
@@ -217,14 +225,14 @@ func (s *session) crosses(local, remote string) bool {
 	return local != s.remote.StateTopic && remote != s.dialer.StateTopic && !isAdvisory(local)
 }
 
-// forwarder returns the outgoing link that sends a local topic's message to a remote topic, or nil. Of several links whose
-// filters overlap, that is the first with the highest QoS.
-func (s *session) forwarder(local, remote string, m *core.Stored) (best *link) {
+// forwarder returns the outgoing link that sends a message to the remote's name of its topic, or nil. Of several links whose
+// filters overlap, that is the first with the highest QoS. A nil message stands for one that a local client has published.
+func (s *session) forwarder(topics topicPair, m *core.Stored) (best *link) {
 	for _, l := range s.links {
 		if l.incoming() || best != nil && l.maxQoS() <= best.maxQoS() {
 			continue
 		}
-		if to, ok := l.remoteTopic(local); ok && to == remote && l.passes(m) {
+		if l.moves(topics) && (m == nil || l.passes(m)) {
 			best = l
 		}
 	}
@@ -240,11 +248,15 @@ func (l *link) route(m *driver.Outgoing) error {
 		return errSkipped
 	}
 	m.AtMostOnce = min(m.QoS(), l.maxQoS()) == 0
-	if m.QoS() == 0 && m.EnqueuedAt < s.connectedAt.Load() {
-		return errSkipped // it was published before the outage was noticed
+	if (m.QoS() == 0 || isCopy(m)) && m.EnqueuedAt < s.connectedAt.Load() {
+		return errSkipped // it was meant for an earlier connection
+	}
+	topics := topicPair{topic, m.To}
+	if m.Retain() && !l.passes(&m.Stored) && !slices.ContainsFunc(s.links, func(l *link) bool { return l.incoming() && l.moves(topics) }) {
+		s.agreements.confirm(topics, nil) // another bridge has taken over the topic, perhaps the remote's own
 	}
 	// Before BoundAt, the other link may not have collected the message.
-	if other := s.forwarder(topic, m.To, &m.Stored); other != nil && other != l && m.EnqueuedAt >= s.stored().BoundAt {
+	if other := s.forwarder(topics, &m.Stored); other != nil && other != l && m.EnqueuedAt >= s.stored().BoundAt {
 		return errSkipped
 	}
 	m.ReplyTopic = s.replyTopic(m.ReplyTo(), true)
@@ -297,12 +309,12 @@ const (
 	sendPatience = 5 * time.Second
 )
 
-// awaitSubscriptions delays an outgoing link until the incoming ones have subscribed. Responses then cannot be missed, and
-// the remote's older retained values cannot arrive after the link has replaced them.
-func (c *connection) awaitSubscriptions(ctx context.Context) {
-	if c.subscribed != nil {
+// awaitSubscriptions delays an outgoing link until the incoming ones have subscribed, and those for the same topics have
+// got the retained messages. Responses then cannot be missed, nor old values arrive after the link has replaced them.
+func (c *connection) awaitSubscriptions(ctx context.Context, l *link) {
+	if mayStart := c.mayStart[l]; mayStart != nil {
 		select {
-		case <-c.subscribed:
+		case <-mayStart:
 		case <-time.After(sendPatience):
 		case <-ctx.Done():
 		}

@@ -2,9 +2,11 @@ package bridge
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -17,27 +19,36 @@ type subscriber struct {
 	changing sync.Mutex
 }
 
-// run subscribes to the incoming links' filters. It returns when there is nothing left to do, or when ctx ends.
+// run subscribes to the incoming links' filters, and brings the retained messages of both sides into agreement. It returns
+// when ctx ends.
 func (s *session) run(ctx context.Context, c *connection) {
+	var subscribing, running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { c.fail(s.agreements.run(ctx)) })
 	s.publishState(ctx, "1")
 	sub := &subscriber{session: s, conn: c, peer: c.Conn.(driver.Session)}
 	if err := sub.resume(ctx); err != nil {
 		c.fail(err)
 		return
 	}
-	var attempted, running sync.WaitGroup
-	defer running.Wait()
+	pulled := map[*link]chan struct{}{}
 	for _, l := range s.links {
 		if l.incoming() {
-			attempted.Add(1)
-			running.Go(func() { sub.subscribe(ctx, l, sync.OnceFunc(attempted.Done)) })
+			done := make(chan struct{})
+			pulled[l] = done
+			subscribing.Add(1)
+			running.Go(func() {
+				sub.runIncoming(ctx, l, sync.OnceFunc(subscribing.Done), sync.OnceFunc(func() { close(done) }))
+			})
 		}
 	}
-	attempted.Wait()
-	close(c.subscribed)
-	sub.changing.Lock()
-	defer sub.changing.Unlock()
-	if err := sub.expect(ctx, nil); err != nil {
+	subscribing.Wait()
+	for _, l := range s.links {
+		if !l.incoming() {
+			running.Go(func() { sub.runOutgoing(ctx, l, pulled) })
+		}
+	}
+	if err := sub.tidy(ctx); err != nil {
 		c.fail(err)
 	}
 }
@@ -63,25 +74,73 @@ func (s *subscriber) resume(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// subscribe repeats a link's subscription until the remote accepts it. It calls attempted after each attempt.
-func (s *subscriber) subscribe(ctx context.Context, l *link, attempted func()) {
-	defer attempted()
+// subscription returns an incoming link's subscription.
+func (l *link) subscription() driver.Subscription {
+	return driver.Subscription{Filter: l.remoteFilter(), QoS: l.maxQoS(), Retained: true}
+}
+
+// runIncoming subscribes for a link and applies the remote's retained messages, until both have succeeded. It calls
+// responded once the remote has responded, and finished once the first attempt has ended.
+func (s *subscriber) runIncoming(ctx context.Context, l *link, responded, finished func()) {
 	for retry := backoff(0); ; {
-		refusals, err := s.peer.Subscribe(ctx, driver.Subscription{Filter: l.remoteFilter(), QoS: l.maxQoS(), Retained: true})
-		if err != nil {
-			s.conn.fail(err)
-			return
+		l.replay.begin(s.conn.account)
+		refusals, err := s.peer.Subscribe(ctx, l.subscription())
+		responded()
+		if err == nil {
+			err = refusals[0]
 		}
-		if refusals[0] == nil {
+		if err == nil {
 			l.status.unblock("")
+			err = s.pull(ctx, l)
+		}
+		l.replay.end()
+		finished()
+		if err == nil || ctx.Err() != nil {
 			return
 		}
-		l.status.block("", refusals[0])
-		attempted()
+		l.status.block("", err)
 		if !retry.wait(ctx) {
 			return
 		}
 	}
+}
+
+// runOutgoing lets a link start, and sends the retained messages that the remote lacks, once the incoming links for the same
+// topics have shown what it has.
+func (s *subscriber) runOutgoing(ctx context.Context, l *link, pulled map[*link]chan struct{}) {
+	for other, done := range pulled {
+		if match.Overlap(l.Topic, other.Topic) {
+			<-done
+		}
+	}
+	close(s.conn.mayStart[l])
+	for retry := backoff(0); ctx.Err() == nil; retry.wait(ctx) {
+		err := l.push(ctx, s.conn.collectingSince)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		l.status.note(fmt.Errorf("copy the retained messages: %w", err))
+	}
+}
+
+// tidy removes the subscriptions and agreements that links of an earlier configuration have left.
+func (s *subscriber) tidy(ctx context.Context) error {
+	s.changing.Lock()
+	err := s.expect(ctx, nil)
+	s.changing.Unlock()
+	if err != nil || s.tidied {
+		return err
+	}
+	err = s.agreements.pages(ctx, func(page []*agreement) error {
+		for _, agreed := range page {
+			if !slices.ContainsFunc(s.links, func(l *link) bool { return l.moves(agreed.topics) }) {
+				s.agreements.confirm(agreed.topics, nil)
+			}
+		}
+		return s.agreements.flush(ctx)
+	})
+	s.tidied = err == nil
+	return err
 }
 
 // expect removes the subscriptions that no link has, and records that the session may get the extra ones. The caller holds

@@ -58,10 +58,12 @@ type connection struct {
 	trusted atomic.Bool // the remote is a LeaseMQ broker that accepts the user as a bridge
 	// recognized is set if the remote is a LeaseMQ broker, which keeps paths whether or not it trusts the user.
 	recognized atomic.Bool
-	// subscribed is closed once an MQTT remote has responded to the links' subscriptions. It is nil for other remotes.
-	subscribed chan struct{}
 	// confirmedAt is when the remote last confirmed a message of any flow, in Unix nanoseconds.
 	confirmedAt atomic.Int64
+	// mayStart has a channel for each MQTT link, which is closed once an outgoing one need not wait for the incoming ones.
+	mayStart map[*link]chan struct{}
+	// collectingSince is the time, in Unix milliseconds, since which the queues of outgoing MQTT links get every message.
+	collectingSince int64
 }
 
 // run connects again whenever the connection fails, until ctx ends.

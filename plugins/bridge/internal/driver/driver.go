@@ -209,6 +209,10 @@ type Incoming struct {
 	Label string
 	// Retain and Unreliable are as in core.TopicPublish.
 	Retain, Unreliable bool
+	// Replayed is set by the link if the message is one that the remote had retained before the link subscribed.
+	Replayed bool
+	// ParkedAt is set by the link to the time since which the message has waited in a queue, in Unix milliseconds.
+	ParkedAt int64
 	// Err says why the message could not be converted. Its body then holds what the remote sent.
 	Err   error
 	Bytes int // estimated memory

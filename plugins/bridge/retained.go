@@ -1,0 +1,474 @@
+package bridge
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/zeebo/xxh3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/plugins/bridge/internal/driver"
+)
+
+// This file keeps track of the retained messages that cross MQTT links. ADR 39 has the rules.
+
+const (
+	// retainedPage is how many retained messages or agreements are handled at a time.
+	retainedPage = 256
+	// parallelReads limits concurrent reads. Each read waits for the pending commit, so they must not run in turn.
+	parallelReads = 64
+	// expiryTolerance is by how many milliseconds the two sides' expiry times of a message can differ.
+	expiryTolerance = 2000
+)
+
+// topicPair holds the two names of a topic.
+type topicPair struct{ local, remote string }
+
+// agreement describes the retained message that both sides had when one last crossed. A topic whose message was then
+// cleared has none. Comparing each side with the agreement tells which of them has changed.
+type agreement struct {
+	topics topicPair
+	agreedValue
+}
+
+// agreedValue is the part of an agreement that has a fixed size.
+type agreedValue struct {
+	ID        core.MessageID // of the local message
+	Hash      uint64         // of the payload
+	Epoch     uint32         // of the session in which the remote was last known to have the message
+	ExpiresAt int64          // of the message in Unix milliseconds, or 0
+	Refused   bool           // the remote has refused the message as poison, and still has an older one
+	// Unseen marks a message that the bridge has sent, but never got back. Its absence at the remote proves nothing, because
+	// an ACL can drop or hide it silently.
+	Unseen bool
+}
+
+// expired reports whether the message's time to live explains why it is gone.
+func (a *agreement) expired(now int64) bool {
+	return a.ExpiresAt != 0 && a.ExpiresAt <= now+expiryTolerance
+}
+
+func (a *agreement) encode() []byte {
+	b, _ := binary.Append(nil, binary.BigEndian, a.agreedValue) // the type has a fixed size
+	return append(b, a.topics.local+"\x00"+a.topics.remote...)
+}
+
+func decodeAgreement(b []byte) (*agreement, error) {
+	a := new(agreement)
+	n, err := binary.Decode(b, binary.BigEndian, &a.agreedValue)
+	end := slices.Index(b[n:], 0)
+	if err != nil || end < 0 {
+		return nil, errors.New("the record of a retained message is damaged")
+	}
+	a.topics = topicPair{string(b[n : n+end]), string(b[n+end+1:])}
+	return a, nil
+}
+
+// localValue describes a topic's local retained message.
+type localValue struct {
+	id                    core.MessageID
+	hash                  uint64
+	enqueuedAt, expiresAt int64
+	forwarded             bool // an outgoing link sends it to the remote
+}
+
+// expiresBefore reports whether the message expires noticeably before the given time, if both have an expiry time.
+func (v *localValue) expiresBefore(at int64) bool {
+	return v.expiresAt != 0 && at > v.expiresAt+expiryTolerance
+}
+
+// retainedState is what the broker knows about a topic. Each field is nil if there is no such thing.
+type retainedState struct {
+	local  *localValue
+	agreed *agreement
+}
+
+// unsent reports whether the local message has yet to reach the remote.
+func (t retainedState) unsent() bool {
+	return t.local != nil && t.local.forwarded && (t.agreed == nil || t.agreed.ID != t.local.id)
+}
+
+// lost reports whether the local message crossed in an earlier session, so that the remote may no longer have it.
+func (t retainedState) lost(epoch uint32) bool {
+	return t.local != nil && t.agreed != nil && t.agreed.ID == t.local.id && t.agreed.Epoch != epoch && !t.agreed.Refused
+}
+
+// equals reports whether the local message stands for the remote's, even if an interceptor has changed it.
+func (t retainedState) equals(remote agreedValue) bool {
+	if t.local == nil || t.local.expiresBefore(remote.ExpiresAt) {
+		return false
+	}
+	return t.local.hash == remote.Hash || t.agreed != nil && t.agreed.ID == t.local.id && t.agreed.Hash == remote.Hash
+}
+
+// verdict says what to do with a retained message from the remote.
+type verdict int
+
+const (
+	verdictRetain  verdict = iota // publish it, and retain it
+	verdictDeliver                // publish it, but keep the local retained message
+	verdictAgree                  // only note that both sides have it
+	verdictIgnore
+)
+
+// judge decides about a retained message from the remote. A replayed message shows the remote's state. Any other is an
+// event, which subscribers must get.
+func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool, now int64) verdict {
+	replayed := m.Replayed && len(m.Message.Body) > 0
+	// The local message has reached the remote after this one left, or will.
+	localWins := t.unsent() || m.ParkedAt != 0 && t.local != nil && t.local.forwarded && t.local.enqueuedAt >= m.ParkedAt
+	switch {
+	case !replayed && localWins:
+		return verdictDeliver
+	case !replayed:
+		return verdictRetain
+	case t.equals(remote):
+		return verdictAgree
+	case localWins, t.local != nil && t.agreed != nil && t.agreed.Refused:
+		return verdictIgnore
+	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now): // it was cleared here
+		return verdictIgnore
+	}
+	return verdictRetain
+}
+
+// agreements stores the agreements with one remote. It is safe for concurrent use.
+type agreements struct {
+	session *session
+	writing sync.Mutex // held from reading an agreement until the outcome is durable
+	wake    chan struct{}
+
+	mu sync.Mutex
+	// confirmed holds the agreements that the remote's confirmations have made, until they are stored. Nil removes one.
+	confirmed map[topicPair]*agreement
+}
+
+func (a *agreements) prefix() string { return a.session.recordName("retained/") }
+
+// name returns the name of a record. Topics can be too long for one.
+func (a *agreements) name(topics topicPair) string {
+	sum := xxh3.HashString128(topics.local + "\x00" + topics.remote).Bytes()
+	return a.prefix() + hex.EncodeToString(sum[:])
+}
+
+// put makes a transaction store an agreement, or remove it if it is nil.
+func (a *agreements) put(tx *core.Tx, topics topicPair, agreed *agreement) error {
+	if agreed == nil {
+		return tx.DropRecord(a.name(topics))
+	}
+	return tx.PutRecord(a.name(topics), agreed.encode())
+}
+
+// confirm notes an agreement without waiting.
+func (a *agreements) confirm(topics topicPair, agreed *agreement) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.confirmed == nil {
+		a.confirmed = map[topicPair]*agreement{}
+	}
+	a.confirmed[topics] = agreed
+	signal(a.wake)
+}
+
+// run stores the confirmed agreements until ctx ends or that fails.
+func (a *agreements) run(ctx context.Context) (err error) {
+	for err == nil {
+		select {
+		case <-a.wake:
+			err = a.flush(ctx)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return err
+}
+
+// flush stores the confirmed agreements.
+func (a *agreements) flush(ctx context.Context) error {
+	a.writing.Lock()
+	defer a.writing.Unlock()
+	return a.flushLocked(ctx)
+}
+
+func (a *agreements) flushLocked(ctx context.Context) (err error) {
+	a.mu.Lock()
+	confirmed := a.confirmed
+	a.confirmed = nil
+	a.mu.Unlock()
+	for len(confirmed) > 0 && err == nil {
+		tx, n := a.session.client.Begin(), 0
+		for topics, agreed := range confirmed {
+			err = errors.Join(err, a.put(tx, topics, agreed))
+			delete(confirmed, topics)
+			n++
+			if n == 4*retainedPage {
+				break
+			}
+		}
+		if err == nil {
+			_, err = tx.Commit(context.WithoutCancel(ctx))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("store the state of retained messages: %w", err)
+	}
+	return nil
+}
+
+// read returns the state of each topic.
+func (a *agreements) read(ctx context.Context, topics []topicPair) (map[topicPair]retainedState, error) {
+	var reads errgroup.Group
+	reads.SetLimit(parallelReads)
+	states := make([]retainedState, len(topics))
+	for i, pair := range topics {
+		reads.Go(func() (err error) {
+			states[i], err = a.readOne(ctx, pair)
+			return err
+		})
+	}
+	err := reads.Wait()
+	byTopic := make(map[topicPair]retainedState, len(topics))
+	for i, pair := range topics {
+		byTopic[pair] = states[i]
+	}
+	return byTopic, err
+}
+
+func (a *agreements) readOne(ctx context.Context, topics topicPair) (state retainedState, _ error) {
+	s := a.session
+	value, err := s.client.Record(ctx, a.name(topics))
+	if value != nil {
+		state.agreed, err = decodeAgreement(value)
+	}
+	if err != nil {
+		return state, err
+	}
+	err = s.client.Retained(ctx, topics.local, func(_ string, m *core.Stored) bool {
+		state.local = &localValue{
+			id: m.ID, hash: xxh3.Hash(m.Body), enqueuedAt: m.EnqueuedAt, expiresAt: m.ExpiresAt, forwarded: s.forwarder(topics, m) != nil,
+		}
+		return false
+	})
+	return state, err
+}
+
+// pages calls visit with all agreements, a page at a time, until it fails.
+func (a *agreements) pages(ctx context.Context, visit func([]*agreement) error) error {
+	for after, more := "", true; more; {
+		var page []*agreement
+		var damage error
+		more = false
+		err := a.session.client.Records(ctx, a.prefix(), after, func(name string, value []byte) bool {
+			var agreed *agreement
+			agreed, damage = decodeAgreement(value)
+			page, after = append(page, agreed), name
+			more = len(page) == retainedPage
+			return !more && damage == nil
+		})
+		if err = errors.Join(err, damage); err == nil {
+			err = visit(page)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// publish publishes an incoming link's messages, together with their agreements. It returns how many it has left out.
+func (a *agreements) publish(ctx context.Context, l *link, batch []driver.Incoming) (skipped int, err error) {
+	if slices.ContainsFunc(batch, func(m driver.Incoming) bool { return m.Retain }) {
+		a.writing.Lock()
+		defer a.writing.Unlock()
+		if err := a.flushLocked(ctx); err != nil {
+			return 0, err
+		}
+	}
+	const attempts = 10
+	for range attempts {
+		if skipped, err = a.tryPublish(ctx, l, batch); !errors.Is(err, core.ErrSuperseded) {
+			break
+		}
+	}
+	return skipped, err
+}
+
+// topicPublish returns the publish of an incoming message. As from a client, one with QoS 0 does not wait for a full queue.
+func topicPublish(m *driver.Incoming) core.TopicPublish {
+	return core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable, SkipFull: m.Unreliable}
+}
+
+// tryPublish fails with core.ErrSuperseded if a local client changes a retained message that a decision depends on.
+func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Incoming) (skipped int, _ error) {
+	s := a.session
+	publishes, pairs := make([]core.TopicPublish, len(batch)), make([]topicPair, len(batch))
+	var contested []topicPair
+	for i := range batch {
+		m := &batch[i]
+		publishes[i] = topicPublish(m)
+		if !m.Retain {
+			continue
+		}
+		remote, _ := l.toRemote(m.Topic)
+		pairs[i] = topicPair{m.Topic, remote}
+		if m.Replayed || s.forwarder(pairs[i], nil) != nil {
+			stop, err := s.client.WatchRetained(&publishes[i])
+			if err != nil {
+				return 0, err
+			}
+			defer stop()
+			contested = append(contested, pairs[i])
+		}
+	}
+	states, err := a.read(ctx, contested)
+	if err != nil {
+		return 0, err
+	}
+	tx := s.client.Begin()
+	for i := range batch {
+		publish := true
+		if batch[i].Retain {
+			publish, err = a.resolve(tx, &publishes[i], pairs[i], &batch[i], states)
+		}
+		if !publish {
+			skipped++
+		} else if err == nil {
+			err = tx.PublishTopic(publishes[i])
+		}
+		if err != nil {
+			tx.Rollback()
+			return 0, err
+		}
+	}
+	_, err = tx.Commit(ctx)
+	return skipped, err
+}
+
+// resolve applies the verdict on a retained message to p, tx and states. It reports whether p must be published.
+func (a *agreements) resolve(tx *core.Tx, p *core.TopicPublish, topics topicPair, in *driver.Incoming, states map[topicPair]retainedState) (bool, error) {
+	s, m, state := a.session, &p.Messages[0], states[topics]
+	now := s.broker.Now()
+	agreed := &agreement{topics, agreedValue{Hash: xxh3.Hash(m.Body), Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt}}
+	if m.TTL > 0 {
+		agreed.ExpiresAt = now + m.TTL.Milliseconds()
+	}
+	switch state.judge(in, agreed.agreedValue, s.forwarder(topics, nil) != nil, now) {
+	case verdictIgnore:
+		return false, nil
+	case verdictDeliver:
+		p.Retain = false
+		m.Downgrade(p.Unreliable, false)
+		return true, nil
+	case verdictAgree:
+		agreed.ID, agreed.ExpiresAt = state.local.id, state.local.expiresAt
+		if state.agreed != nil && *state.agreed == *agreed {
+			return false, nil
+		}
+		states[topics] = retainedState{state.local, agreed}
+		return false, a.put(tx, topics, agreed)
+	}
+	if len(m.Body) == 0 {
+		delete(states, topics)
+		return true, a.put(tx, topics, nil)
+	}
+	if m.ID == (core.MessageID{}) {
+		m.ID = core.NewMessageID()
+	}
+	agreed.ID = m.ID
+	states[topics] = retainedState{&localValue{id: m.ID, hash: agreed.Hash, expiresAt: agreed.ExpiresAt}, agreed}
+	return true, a.put(tx, topics, agreed)
+}
+
+// retainingSender keeps outdated messages from replacing the remote's retained ones, and notes what the remote confirms.
+type retainingSender struct {
+	driver.Sender
+	ctx        context.Context
+	agreements *agreements
+}
+
+// Send implements [driver.Sender].
+func (r retainingSender) Send(batch []*driver.Outgoing) error {
+	s := r.agreements.session
+	var doubtful []topicPair
+	for _, m := range batch {
+		if !m.Retain() {
+			continue
+		}
+		current, err := s.client.IsRetained(string(m.Topic), m.ID)
+		if err != nil {
+			return err
+		}
+		if !current {
+			doubtful = append(doubtful, topicPair{string(m.Topic), m.To})
+		}
+	}
+	states, err := r.agreements.read(r.ctx, doubtful)
+	if err != nil {
+		return err
+	}
+	send := make([]*driver.Outgoing, 0, len(batch))
+	for _, m := range batch {
+		if !m.Retain() || r.review(m, states) {
+			send = append(send, m)
+		} else {
+			m.Done(errSkipped)
+		}
+	}
+	return r.Sender.Send(send)
+}
+
+// replaced tells the replays that the bridge is sending a retained message.
+func (s *session) replaced(topics topicPair) {
+	for _, l := range s.links {
+		if l.incoming() && match.Matches(l.remoteFilter(), topics.remote) {
+			l.replay.replaced(topics.remote)
+		}
+	}
+}
+
+// review prepares a retained message, and reports whether it must be sent. The states are those of the topics for which
+// the batch has a message other than the current retained one.
+func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retainedState) bool {
+	s, topics, hash := r.agreements.session, topicPair{string(m.Topic), m.To}, xxh3.Hash(m.Body)
+	agreed := &agreement{topics, agreedValue{ID: m.ID, Hash: hash, Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt, Unseen: true}}
+	if state, doubtful := states[topics]; doubtful {
+		local := state.local
+		switch {
+		case local == nil && len(m.Body) == 0, local != nil && local.id == m.ID:
+		case isCopy(m):
+			return false
+		case local != nil && local.forwarded && local.enqueuedAt >= m.EnqueuedAt: // the current message follows
+		case local != nil && local.hash == hash: // a redriven message has a new ID
+			agreed.ID = local.id
+		default:
+			m.Superseded = true
+			return true
+		}
+	}
+	if isCopy(m) {
+		m.DedupID = nil
+	}
+	if len(m.Body) == 0 {
+		agreed = nil
+	}
+	s.replaced(topics)
+	done := m.Done
+	m.Done = func(err error) {
+		if poison := errors.Is(err, driver.ErrPoison); err == nil || poison {
+			s.replaced(topics) // a replay may have begun meanwhile
+			if agreed != nil {
+				agreed.Refused = poison
+			}
+			r.agreements.confirm(topics, agreed)
+		}
+		done(err)
+	}
+	return true
+}

@@ -1,0 +1,21 @@
+package bridge
+
+import (
+	"bytes"
+	"testing"
+)
+
+func FuzzAgreement(f *testing.F) {
+	f.Add((&agreement{topicPair{"a", "b/a"}, agreedValue{Hash: 1, Epoch: 2, ExpiresAt: 3, Refused: true}}).encode())
+	f.Add([]byte("short"))
+	f.Fuzz(func(t *testing.T, input []byte) {
+		a, err := decodeAgreement(input)
+		if err != nil {
+			return
+		}
+		again, err := decodeAgreement(a.encode())
+		if err != nil || *again != *a || !bytes.HasSuffix(input, []byte(a.topics.remote)) {
+			t.Errorf("got %+v and then %+v, error %v", a, again, err)
+		}
+	})
+}
