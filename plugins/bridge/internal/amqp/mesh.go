@@ -26,7 +26,9 @@ func (c *conn) ReplySender(ctx context.Context, to destination.Name, fail func(e
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s, s.(*sender).owner, nil
+	replies := s.(*sender)
+	replies.temporary = address
+	return s, replies.owner, nil
 }
 
 // ReplyReceiver implements [driver.MeshConn].
@@ -54,7 +56,7 @@ func replyError(err error, address string) error {
 	case wire.NotFound, wire.ResourceDeleted:
 		return fmt.Errorf("%w: %w", driver.ErrGone, err)
 	case wire.InternalError:
-		if detached.description == address { // ActiveMQ's way to say so
+		if detached.description == address { // ActiveMQ gives only the address as the reason
 			return fmt.Errorf("%w: %w", driver.ErrGone, err)
 		}
 	case wire.ResourceLocked:

@@ -19,7 +19,8 @@ const maxWriteBytes = 256 << 10
 // sender implements [driver.Sender].
 type sender struct {
 	link
-	relay     bool // each message names its topic
+	relay     bool   // each message names its topic
+	temporary string // the address, if the sender carries replies
 	encoder   convert.Encoder
 	unsettled map[uint32]*driver.Outgoing // by delivery ID; guarded by conn.mu
 }
@@ -173,6 +174,8 @@ func (s *sender) result(state *wire.State) error {
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
 		return driver.Refused("the remote returned the message without accepting it; check that its queue exists")
+	case s.temporary != "" && e.Description == s.temporary: // see replyError
+		return driver.ErrGone
 	case s.conn.peer == convert.ActiveMQ && strings.HasPrefix(e.Description, "Missing to field"):
 		return driver.Poison("ActiveMQ cannot convert the message's properties, and so finds no topic in it")
 	case e.Condition == "":
