@@ -68,13 +68,13 @@ func configFile(t testing.TB, format string, args ...any) string {
 type site struct {
 	api
 	node  *harness.Node     // the latest process
-	addrs map[string]string // by listener: sqs, mqtt, openwire, amqp and admin
+	addrs map[string]string // by listener: sqs, stomp, mqtt, openwire, amqp and admin
 	dir   string
 }
 
 func newSite(t testing.TB) *site {
 	s := &site{addrs: map[string]string{}, dir: t.TempDir()}
-	listeners := []string{"sqs", "mqtt", "openwire", "amqp", "admin"}
+	listeners := []string{"sqs", "stomp", "mqtt", "openwire", "amqp", "admin"}
 	for i, address := range clustertest.FreeAddresses(t, len(listeners)) {
 		s.addrs[listeners[i]] = address
 	}
@@ -88,7 +88,7 @@ func (s *site) start(format string, args ...any) *site {
 	ports := filepath.Join(s.t.TempDir(), "ports.json")
 	command := []string{
 		os.Getenv(harness.BrokerVariable), "serve", "--config", configFile(s.t, format, args...), "--data", s.dir, "--ports-file", ports,
-		"--frontends", "sqs,mqtt,openwire,amqp", "--mqtt-ws-listen", "", "--log-level", "warn",
+		"--frontends", "sqs,stomp,mqtt,openwire,amqp", "--stomp-ws-listen", "", "--mqtt-ws-listen", "", "--log-level", "warn",
 	}
 	for listener, address := range s.addrs {
 		command = append(command, "--"+listener+"-listen", address)

@@ -112,12 +112,6 @@ func (l *ledger) awaitCaughtUp() int {
 	return len(confirmed)
 }
 
-func (l *ledger) issuedSoFar() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.issued
-}
-
 func TestMigrationFromMosquitto(t *testing.T) {
 	conformanceOnly(t)
 	old := startMosquitto(t, "max_queued_messages 1000000") // step 1

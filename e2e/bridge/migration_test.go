@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -76,14 +77,15 @@ type ledger struct {
 	mu        sync.Mutex
 	issued    int
 	confirmed []int
-	arrivals  []int          // in the order of arrival, including repeats
-	sentBy    map[string]int // confirmed messages by producer
-	takenBy   map[string]int // arrivals by consumer
+	arrivals  []int            // in the order of arrival, including repeats
+	sentBy    map[string]int   // confirmed messages by producer
+	takenBy   map[string]int   // arrivals by consumer
+	numbers   map[string][]int // of the arrivals, by consumer
 	damaged   []string
 }
 
 func newLedger(t *testing.T) *ledger {
-	return &ledger{t: t, sentBy: map[string]int{}, takenBy: map[string]int{}}
+	return &ledger{t: t, sentBy: map[string]int{}, takenBy: map[string]int{}, numbers: map[string][]int{}}
 }
 
 // produce sends numbered messages continuously, until stop is called. The function send returns once a broker has
@@ -112,6 +114,7 @@ func (l *ledger) record(consumer string, n int, got, want string) {
 	defer l.mu.Unlock()
 	l.arrivals = append(l.arrivals, n)
 	l.takenBy[consumer]++
+	l.numbers[consumer] = append(l.numbers[consumer], n)
 	if got != want {
 		l.damaged = append(l.damaged, fmt.Sprintf("message %d at %s:\n got %s\nwant %s", n, consumer, got, want))
 	}
@@ -130,6 +133,9 @@ func (l *ledger) awaitTraffic(clients ...string) {
 		goals[client] = count(client) + stepMessages
 	}
 	await(l.t, "traffic", func() error {
+		if l.t.Failed() { // a client may have ended
+			l.t.FailNow()
+		}
 		for client, goal := range goals {
 			if n := count(client); n < goal {
 				return fmt.Errorf("%s has handled %d messages, want %d", client, n, goal)
@@ -139,11 +145,43 @@ func (l *ledger) awaitTraffic(clients ...string) {
 	})
 }
 
+// issuedSoFar returns the number that the next message will have.
+func (l *ledger) issuedSoFar() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.issued
+}
+
+// awaitArrival waits until a consumer has received a message whose number is at least n.
+func (l *ledger) awaitArrival(consumer string, n int) {
+	l.t.Helper()
+	await(l.t, fmt.Sprintf("message %d or a later one at %s", n, consumer), func() error {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if got := l.numbers[consumer]; len(got) == 0 || slices.Max(got) < n {
+			return fmt.Errorf("it has received %v", got)
+		}
+		return nil
+	})
+}
+
+// overlap returns how many messages both consumers have received.
+func (l *ledger) overlap(a, b string) (both int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for n := range l.issued {
+		if slices.Contains(l.numbers[a], n) && slices.Contains(l.numbers[b], n) {
+			both++
+		}
+	}
+	return both
+}
+
 // verify waits until every confirmed message has arrived. It fails the test if a message has changed, or if there are
 // more than maxRepeats repeats. It returns the numbers in the order of their arrival. Stop the producers first.
 func (l *ledger) verify(maxRepeats int) (arrivals []int) {
 	l.t.Helper()
-	const maxReports = 10
+	const maxReports = 20
 	arrived := map[int]bool{}
 	await(l.t, "all messages", func() error {
 		l.mu.Lock()
@@ -167,7 +205,10 @@ func (l *ledger) verify(maxRepeats int) (arrivals []int) {
 		l.t.Errorf("got %d repeats, want at most %d", repeats, maxRepeats)
 	}
 	if n := len(l.damaged); n > 0 {
-		l.t.Errorf("%d messages have changed:\n%s", n, strings.Join(l.damaged[:min(n, maxReports)], "\n"))
+		l.t.Errorf("%d messages have changed, including:", n)
+		for part := range slices.Chunk(l.damaged, n/maxReports+1) { // from every step of the migration
+			l.t.Log(part[0])
+		}
 	}
 	return arrivals
 }

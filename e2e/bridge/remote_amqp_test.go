@@ -3,7 +3,6 @@ package bridge
 import (
 	"context"
 	"fmt"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/Azure/go-amqp"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
@@ -24,14 +22,7 @@ const quickJVM = "-XX:TieredStopAtLevel=1"
 
 func TestRemoteActiveMQ(t *testing.T) {
 	conformanceOnly(t)
-	address := clustertest.FreeAddresses(t, 1)[0]
-	cmd := exec.Command("java", quickJVM, "-cp", installed(t, "jars/activemq-amqp/*"), "testdata/ActiveMQ.java", "amqp://"+address, t.TempDir())
-	server, err := servers.Start(cmd, cmd.Start)
-	must(t, err)
-	t.Cleanup(server.Kill)
-	server.Addresses["amqp"] = address
-	must(t, server.AwaitListener(t.Context(), "amqp"))
-	amqpRemote{addr: address, subscription: "topic://events.a"}.run(t)
+	amqpRemote{addr: startActiveMQ(t, "")["amqp"], subscription: "topic://events.a"}.run(t)
 }
 
 func TestRemoteArtemis(t *testing.T) {
@@ -41,6 +32,7 @@ func TestRemoteArtemis(t *testing.T) {
 	keepServer(t, server, err)
 	sendNative(t, server.Addresses["stomp"])
 	amqpRemote{addr: server.Addresses["amqp"], subscription: "events.a"}.run(t)
+	t.Run("JMS message types", func(t *testing.T) { testJMSTypesAtArtemis(t, server.Addresses["amqp"]) })
 }
 
 func TestRemoteRabbitMQ(t *testing.T) {

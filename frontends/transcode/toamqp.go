@@ -26,9 +26,11 @@ const maxDepth = amqp.MaxDepth - 1
 
 // ToAMQP translates OpenWire values. The zero value follows the AMQP JMS Mapping.
 type ToAMQP struct {
-	// ByteArrays encodes a byte[] as an array of bytes, except directly in the body of a map message. That is the only place
-	// where ActiveMQ converts a binary value.
+	// ByteArrays encodes a byte[] as an array of bytes, except directly in the body of a map message. ActiveMQ and Artemis
+	// fail to convert a binary value anywhere else.
 	ByteArrays bool
+	// Flat refuses lists and maps in a map message or a property. Artemis cannot deliver them to its other protocols.
+	Flat bool
 }
 
 // Body returns the section for the content of a map or stream message. It fails if the content is malformed or nested too
@@ -72,9 +74,20 @@ func (t ToAMQP) appendStream(b []byte, r *openwire.ValueReader) (_ []byte, err e
 	return amqp.EndCompound(b, start, count), r.Finish()
 }
 
+// checkDepth fails if a map or list is not allowed at a depth. Only the body of a map message has the depth 0.
+func (t ToAMQP) checkDepth(depth int) error {
+	switch {
+	case t.Flat && depth > 0:
+		return errors.New("the remote's JMS messages cannot hold a list or map as a value")
+	case depth >= maxDepth:
+		return errTooDeep
+	}
+	return nil
+}
+
 func (t ToAMQP) appendMap(b []byte, r *openwire.ValueReader, entries, depth int) (_ []byte, err error) {
-	if depth >= maxDepth {
-		return nil, errTooDeep
+	if err = t.checkDepth(depth); err != nil {
+		return nil, err
 	}
 	b, start := amqp.BeginCompound(b, amqp.CodeMap)
 	for range entries {
@@ -90,8 +103,8 @@ func (t ToAMQP) appendMap(b []byte, r *openwire.ValueReader, entries, depth int)
 }
 
 func (t ToAMQP) appendList(b []byte, r *openwire.ValueReader, elements, depth int) (_ []byte, err error) {
-	if depth >= maxDepth {
-		return nil, errTooDeep
+	if err = t.checkDepth(depth); err != nil {
+		return nil, err
 	}
 	b, start := amqp.BeginCompound(b, amqp.CodeList)
 	for range elements {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -257,6 +258,7 @@ func TestForwardFailsInsteadOfDamaging(t *testing.T) {
 	}{
 		"truncated map":     {sendOpenWire(openwire.Message{Kind: openwire.TypeMapMessage, Content: []byte{0, 0, 0, 1, 0}}), peers()},
 		"deep map":          {sendOpenWire(openwire.Message{Kind: openwire.TypeMapMessage, Content: deep}), peers()},
+		"list property":     {sendOpenWire(openwire.Message{Properties: primitiveMap(openwire.Property{Name: "l", Value: []any{}})}), []convert.Peer{convert.Artemis}},
 		"invalid name":      {attribute("\xff", "String"), peers()},
 		"binary property":   {attribute("b", "Binary"), []convert.Peer{convert.ActiveMQ}},
 		"reserved property": {attribute("JMS_AMQP_NATIVE", message.TypeBoolean), []convert.Peer{convert.ActiveMQ, convert.Artemis}},
@@ -268,6 +270,43 @@ func TestForwardFailsInsteadOfDamaging(t *testing.T) {
 		}
 		if got := receiveAMQP(c.d); got.Body() != string(c.d.Body) {
 			t.Errorf("%s: a consumer did not get the stored bytes", name)
+		}
+	}
+}
+
+func TestActiveMQGetsOnlyTheIDsOfRequests(t *testing.T) {
+	const messageIDField = 0
+	for name, c := range map[string]struct {
+		d    *core.Delivery
+		want bool
+	}{
+		"STOMP":            {store(core.Message{Origin: core.OriginSTOMP}), false},
+		"OpenWire":         {sendOpenWire(openwire.Message{}), false},
+		"OpenWire request": {sendOpenWire(openwire.Message{ReplyTo: openwire.Destination{Kind: openwire.Queue, Name: "replies"}}), true},
+	} {
+		for _, peer := range []convert.Peer{convert.ActiveMQ, convert.Artemis} {
+			id := must(forward(c.d, peer)).Field(amqp.TypeProperties, messageIDField)
+			if want := c.want || peer != convert.ActiveMQ; id.IsNull() == want {
+				t.Errorf("%s to peer %d: got the ID %q, want one: %t", name, peer, id, want)
+			}
+		}
+	}
+}
+
+func TestSTOMPReplyAddressesCrossRabbitMQ(t *testing.T) {
+	const replyToField = 4
+	for header, want := range map[string]openwire.Destination{
+		"/queue/replies":    {Kind: openwire.Queue, Name: "replies"},
+		"/topic/replies.eu": {Kind: openwire.Topic, Name: "replies.eu"},
+	} {
+		d := store(core.Message{Origin: core.OriginSTOMP, Attributes: []core.Attribute{{Name: message.HeaderReplyTo, Value: []byte(header)}}})
+		if got := must(forward(d, convert.RabbitMQ)).Field(amqp.TypeProperties, replyToField).Content(); string(got) != header {
+			t.Errorf("RabbitMQ gets the reply address %q, want %q", got, header)
+		}
+		wrapped := amqp.AppendBytes(nil, amqp.CodeString, "/queues/"+url.PathEscape(header))
+		properties := amqptest.Described(amqp.TypeProperties, amqptest.List(nil, nil, nil, nil, wrapped))
+		if got := receiveOpenWire(store(must(parseAMQP(slices.Concat(properties, data("")), convert.RabbitMQ)))).ReplyTo; got != want {
+			t.Errorf("%s from RabbitMQ: got %+v, want %+v", header, got, want)
 		}
 	}
 }

@@ -8,15 +8,18 @@ import org.apache.activemq.command.ActiveMQDestination;
 import org.apache.activemq.command.ConnectionInfo;
 
 /**
- * Runs ActiveMQ with its default KahaDB store. The arguments are the URL of its connector and its data directory. It accepts
- * only the password "guest", and lets nobody create the queue "missing". It sends one JMS message to the queue "native".
+ * Runs ActiveMQ with its default KahaDB store. The arguments are the URLs of its connectors, separated by spaces, and its data
+ * directory. It accepts only the password "guest", and lets nobody create the queue "missing". It sends one JMS message to the
+ * queue "native".
  */
 public class ActiveMQ {
     public static void main(String[] args) throws Exception {
         BrokerService broker = new BrokerService();
         broker.setUseJmx(false);
         broker.setDataDirectory(args[1]);
-        broker.addConnector(args[0]);
+        for (String url : args[0].split(" ")) {
+            broker.addConnector(url);
+        }
         broker.setPlugins(new BrokerPlugin[] {new Security()});
         broker.start();
         try (var connection = new ActiveMQConnectionFactory(broker.getVmConnectorURI()).createConnection("guest", "guest")) {

@@ -86,7 +86,6 @@ func (s *Sections) Key() []byte { return s.deliveryAnnotations.Lookup(annotation
 // RemoveUserID removes the field "user-id", if the caller cannot verify it.
 func (s *Sections) RemoveUserID() {
 	if !s.fields[fieldUserID].IsNull() {
-		s.fields[fieldUserID] = nil
-		_, s.properties = wire.Value(appendList(nil, wire.TypeProperties, s.fields[:])).Described()
+		s.setField(fieldUserID, nil)
 	}
 }

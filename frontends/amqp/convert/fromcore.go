@@ -201,7 +201,7 @@ func (e *Encoder) checkSections() {
 }
 
 func (e *Encoder) translator() transcode.ToAMQP {
-	return transcode.ToAMQP{ByteArrays: e.peer == ActiveMQ}
+	return transcode.ToAMQP{ByteArrays: e.peer.servesJMS(), Flat: e.peer == Artemis}
 }
 
 func (e *Encoder) setTopic(address string) {

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/transcode"
 )
 
@@ -48,12 +49,18 @@ func (p Peer) servesJMS() bool { return p == ActiveMQ || p == Artemis }
 func (e *Encoder) adapt(d *core.Delivery, envelope *message.Envelope, native bool) {
 	body, typed := transcode.Describe(&d.Stored, envelope)
 	if !typed || body.Kind == transcode.Message || body.Kind == transcode.Text || body.Kind == transcode.Bytes {
-		// An OpenWire sender has set the content type as a property, which its consumers expect to find.
-		property := d.Origin == core.OriginOpenWire && e.peer.servesJMS()
+		// An OpenWire sender has set the content type as a property, which its consumers expect to find. ActiveMQ also keeps the
+		// content type of a STOMP message there.
+		property := d.Origin == core.OriginOpenWire && e.peer.servesJMS() || d.Origin == core.OriginSTOMP && e.peer == ActiveMQ
 		omitted := !native && e.fields[fieldContentType].IsNull()
 		if len(d.ContentType) > 0 && (property || omitted || suggestsObject(d.ContentType)) {
 			e.moveContentType(d.ContentType)
 		}
+	}
+	if e.peer == ActiveMQ && !native {
+		e.adaptToActiveMQ(d)
+	} else if e.peer == RabbitMQ && !native {
+		e.adaptToRabbitMQ()
 	}
 	switch {
 	case e.peer == RabbitMQ && !native && e.form == formString:
@@ -64,6 +71,35 @@ func (e *Encoder) adapt(d *core.Delivery, envelope *message.Envelope, native boo
 		// A null value would become a text message, and no body without a content type a bytes message.
 		e.form = formSections
 		e.fields[fieldContentType] = wire.Symbol("")
+	}
+}
+
+// adaptToActiveMQ lets ActiveMQ's STOMP and MQTT consumers acknowledge a message that was not sent over AMQP.
+func (e *Encoder) adaptToActiveMQ(d *core.Delivery) {
+	// ActiveMQ refuses a STOMP client's ACK for a message that came with an ID, and disconnects the client. Only a JMS
+	// request needs its ID, which the responder may copy to the correlation ID.
+	if d.Origin != core.OriginOpenWire || e.fields[fieldReplyTo].IsNull() {
+		e.fields[fieldMessageID] = nil
+	}
+	// ActiveMQ's own MQTT connector sets this property. Without it, a durable message is delivered with QoS 0.
+	if d.Origin == core.OriginMQTT && e.addName("ActiveMQ.MQTT.QoS") {
+		e.application = wire.AppendNumber(e.application, wire.CodeInt, uint64(d.QoS()))
+	}
+}
+
+// annotationRabbitType is the message annotation in which RabbitMQ keeps the header "type" of its other protocols.
+const annotationRabbitType = "x-basic-type"
+
+// adaptToRabbitMQ puts the type where RabbitMQ's STOMP clients find it. It writes the reply address as /queue/NAME or
+// /topic/KEY, which its STOMP and AMQP clients can both use.
+func (e *Encoder) adaptToRabbitMQ() {
+	if subject := e.fields[fieldSubject]; !subject.IsNull() {
+		e.annotate(annotationRabbitType, subject)
+	}
+	address, _ := e.fields[fieldReplyTo].Bytes()
+	if n, options, err := ParseAddress(string(address), false); len(address) > 0 && options == "" && err == nil && n.Kind <= destination.Topic {
+		e.fields[fieldReplyTo] = nil
+		e.fill(fieldReplyTo, wire.AppendBytes(e.values, wire.CodeString, n.ReplyTo()))
 	}
 }
 
@@ -96,6 +132,12 @@ func (e *Encoder) checkProperty(name string, v wire.Value, native bool) {
 // and the content type would mislead a consumer.
 func (s *Sections) AdaptFrom(peer Peer) {
 	s.peer = peer
+	if peer == RabbitMQ {
+		s.unwrapSTOMPReplyTo()
+		if v := s.annotations.Lookup(annotationRabbitType); v.Type() == wire.CodeString && s.fields[fieldSubject].IsNull() {
+			s.setField(fieldSubject, v)
+		}
+	}
 	contentType, _ := s.fields[fieldContentType].Bytes()
 	body, typed := transcode.DescribeAMQP(s.form, s.annotations, contentType, s.body)
 	switch {
@@ -106,6 +148,39 @@ func (s *Sections) AdaptFrom(peer Peer) {
 	case body.Kind == transcode.Object && peer != LeaseMQ && !peer.servesJMS():
 		s.annotations = withKind(s.annotations, transcode.Bytes) // a STOMP or MQTT client may have chosen the content type
 	}
+}
+
+// unwrapSTOMPReplyTo restores the reply address of a STOMP sender. RabbitMQ takes the whole header for the name of a queue, so
+// that /topic/a arrives as /queues/%2Ftopic%2Fa.
+func (s *Sections) unwrapSTOMPReplyTo() {
+	wrapped, _, err := s.address(fieldReplyTo, annotationReplyTo)
+	if err != nil || wrapped.Kind != destination.Queue || !wrapped.Literal || !strings.HasPrefix(wrapped.Text, "/") {
+		return
+	}
+	if n, ok := destination.ParseReplyTo(wrapped.Text); ok {
+		s.setField(fieldReplyTo, wire.AppendBytes(nil, wire.CodeString, Address(n)))
+	}
+}
+
+// appendRabbitHeaders appends the headers whose names start with "x-", which RabbitMQ sends as message annotations. It leaves
+// out RabbitMQ's own annotations.
+func (s *Sections) appendRabbitHeaders(attributes []core.Attribute) []core.Attribute {
+	for e := s.annotations.Elements(wire.CodeMap); e.Left > 0 && e.Err == nil && len(attributes) <= core.MaxAttributes; {
+		name, v := string(e.Next().Content()), e.Next()
+		own := name == annotationRabbitType || name == "x-exchange" || name == "x-routing-key" || strings.HasPrefix(name, "x-opt-")
+		if !own && strings.HasPrefix(name, "x-") && v.Type() == wire.CodeString && s.applicationProperties.Lookup(name).IsNull() {
+			if a, ok := destination.PropertyAttribute(name, string(v.Content())); ok {
+				attributes = append(attributes, a)
+			}
+		}
+	}
+	return attributes
+}
+
+// setField replaces a field of the properties section. A nil value removes it.
+func (s *Sections) setField(field int, v wire.Value) {
+	s.fields[field] = v
+	_, s.properties = wire.Value(appendList(nil, wire.TypeProperties, s.fields[:])).Described()
 }
 
 // withKind returns a copy of message annotations in which transcode.KindAnnotation has the given value.

@@ -197,6 +197,9 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	if err := cmp.Or(s.schedule(&out, o.Now), s.addProperties(&out, o.Now)); err != nil {
 		return core.Message{}, err
 	}
+	if s.peer == RabbitMQ {
+		out.Attributes = s.appendRabbitHeaders(out.Attributes)
+	}
 	if len(out.Attributes) > core.MaxAttributes {
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 	}
