@@ -125,6 +125,17 @@ func TestRetainedMessagesConvergeWithMosquitto(t *testing.T) {
 	}
 }
 
+// By default, Mosquitto sends a subscription only about 1,000 retained messages with QoS 1.
+func TestRetainedMessagesBeyondMosquittosQueueLimit(t *testing.T) {
+	conformanceOnly(t)
+	const n = 3000
+	far, state := startMosquitto(t), map[string]string{}
+	retainAll(t, far, 1, state, numberedTopics("t/", n)...)
+	local := twoWay(t, newSite(t), far, "")
+	awaitRetained(t, local.addrs["mqtt"], "t/#", state)
+	local.awaitMessages("seen", n)
+}
+
 func TestOversizedMessageFromMosquittoIsReported(t *testing.T) {
 	conformanceOnly(t)
 	far := startMosquitto(t)

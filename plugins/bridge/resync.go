@@ -31,6 +31,8 @@ const (
 	maxProbes, maxProbeBytes = 100, 16 << 10
 	// A remote has lost its data if it has none of its retained messages left, and it had more than maxClearedAtOnce.
 	maxClearedAtOnce = 10
+	// commonQueueLimit is how many messages with QoS 1 Mosquitto queues for a client by default. It drops the rest of a replay.
+	commonQueueLimit = 1000
 )
 
 // replay tracks the retained messages that the remote sends in response to a link's subscription. They look like any
@@ -42,6 +44,7 @@ type replay struct {
 	topics   map[uint64]replayState // by hash of the remote's topic; nil outside a replay
 	arrived  int                    // replayed messages
 	unstored int                    // of those, how many the link has yet to store
+	reliable int                    // how many of them had QoS 1
 	doubtful bool                   // messages may have crossed or overtaken each other, so the replay must be repeated
 }
 
@@ -50,6 +53,7 @@ type replayState uint8
 
 const (
 	replayAwaited  replayState = iota
+	replayEarlier              // the topic has had a message, but the replay is being repeated
 	replayReplaced             // the bridge has sent a retained message, so the replayed one will be outdated
 	replayReceived
 	replayReceivedQoS0
@@ -61,7 +65,23 @@ func (r *replay) begin(account *budget.Account) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.account, r.topics = account, map[uint64]replayState{}
-	r.arrived, r.unstored, r.doubtful = 0, 0, false
+	r.arrived, r.unstored, r.reliable, r.doubtful = 0, 0, 0, false
+}
+
+// repeat makes the next retained message of each topic count as replayed again.
+func (r *replay) repeat() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for key := range r.topics {
+		r.topics[key] = replayEarlier
+	}
+}
+
+// truncated reports whether the replay has about the size of a full queue at the remote.
+func (r *replay) truncated(window int) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.reliable >= commonQueueLimit && r.reliable <= 2*commonQueueLimit+window
 }
 
 func (r *replay) end() {
@@ -90,6 +110,9 @@ func (r *replay) note(m *driver.Incoming) {
 	} else if r.setLocked(key, received) {
 		r.arrived++
 		r.unstored++
+		if !m.Unreliable {
+			r.reliable++
+		}
 		m.Replayed = true
 		if state == replayReplaced {
 			m.Err, r.doubtful = errSkipped, true
@@ -101,7 +124,7 @@ func (r *replay) note(m *driver.Incoming) {
 func (r *replay) replaced(topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if key := xxh3.HashString(topic); r.topics[key] == replayAwaited {
+	if key := xxh3.HashString(topic); r.topics[key] < replayReplaced {
 		r.setLocked(key, replayReplaced)
 	}
 }
@@ -168,9 +191,9 @@ func (s *subscriber) pull(ctx context.Context, l *link) error {
 	if err := s.awaitReplay(ctx, &l.replay, never); err != nil {
 		return err
 	}
-	if _, _, doubtful := l.replay.progress(); doubtful {
-		l.replay.begin(s.conn.account)
-		_, err := s.peer.Subscribe(ctx, l.subscription())
+	truncated := !s.conn.recognized.Load() && l.replay.truncated(l.window())
+	if _, _, doubtful := l.replay.progress(); doubtful || truncated {
+		err := s.repeatReplay(ctx, l, truncated)
 		if err = errors.Join(err, s.awaitReplay(ctx, &l.replay, never)); err != nil {
 			return err
 		}
@@ -216,6 +239,30 @@ func (s *subscriber) pull(ctx context.Context, l *link) error {
 		return err
 	}
 	return s.clearAbsent(ctx, l, suspects)
+}
+
+// repeatReplay asks for the retained messages again. After a truncated replay, it asks for them with QoS 0, which the remote
+// does not queue. That needs a second filter for the same topics, so that the link's own subscription keeps its QoS.
+func (s *subscriber) repeatReplay(ctx context.Context, l *link, truncated bool) error {
+	l.replay.repeat()
+	prefix, hasTwin := strings.CutSuffix(l.remoteFilter(), "#")
+	if truncated && !hasTwin {
+		l.status.miss(errors.New("the remote may have dropped retained messages; for Mosquitto, raise max_queued_messages"))
+	}
+	if !truncated || !hasTwin {
+		_, err := s.peer.Subscribe(ctx, l.subscription())
+		return err
+	}
+	twin := prefix + "+/#"
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	if err := s.expect(ctx, []string{twin}); err != nil {
+		return err
+	}
+	if _, err := s.peer.Subscribe(ctx, driver.Subscription{Filter: twin, Retained: true}); err != nil {
+		return err
+	}
+	return s.expect(ctx, nil) // at once, because live messages arrive twice meanwhile
 }
 
 // eachAgreed visits the agreements about a link's topics whose messages the remote had in the current session.
