@@ -56,7 +56,8 @@ func retainAll(t *testing.T, addr string, qos byte, state map[string]string, pai
 	defer client.Disconnect(0)
 	for i := 0; i < len(pairs); i += 2 {
 		must(t, pahoResult(client.Publish(pairs[i], qos, true, pairs[i+1])))
-		if state[pairs[i]] = pairs[i+1]; pairs[i+1] == "" {
+		state[pairs[i]] = pairs[i+1]
+		if pairs[i+1] == "" {
 			delete(state, pairs[i])
 		}
 	}

@@ -53,7 +53,7 @@ type sessionRecord struct {
 func newSession(b plugins.Broker, r *Remote, links []*link) *session {
 	s := &session{remote: r, links: links, broker: b, client: links[0].client}
 	s.agreements.session, s.agreements.wake = s, make(chan struct{}, 1)
-	s.dialer.Version, s.dialer.CleanSession = r.MQTTVersion, r.CleanSession
+	s.dialer.Version, s.dialer.CleanSession, s.dialer.DefaultID = r.MQTTVersion, r.CleanSession, r.ClientID == ""
 	if !r.StateLocalOnly {
 		s.dialer.StateTopic = r.StateTopic
 	}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,14 +37,17 @@ const (
 )
 
 var (
-	errVersion = errors.New("the remote does not support this version of MQTT")
-	errClosed  = errors.New("the remote closed the connection")
+	errVersion  = errors.New("the remote does not support this version of MQTT")
+	errClientID = errors.New("the remote does not accept the client ID; set another client_id")
+	errClosed   = errors.New("the remote closed the connection")
 )
 
 // Dialer connects to one remote, and remembers what must outlast a connection. It serves one connection at a time.
 type Dialer struct {
 	// Version is Version5 or Version311. If it is empty, the dialer uses MQTT 5 unless the remote refuses that version.
 	Version string
+	// DefaultID says that nobody chose the client ID. If the remote refuses it, the dialer replaces its dots with colons.
+	DefaultID bool
 	// CleanSession makes the remote keep nothing between connections.
 	CleanSession bool
 	// StateTopic, if set, has the retained message 1 at the remote while the bridge is connected, and otherwise 0.
@@ -85,6 +89,16 @@ type conn struct {
 
 // Dial implements [driver.Dial].
 func (d *Dialer) Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
+	c, err := d.negotiate(ctx, o)
+	if errors.Is(err, errClientID) && d.DefaultID { // nats-server allows no dots
+		o.ClientID = strings.ReplaceAll(o.ClientID, ".", ":")
+		return d.negotiate(ctx, o)
+	}
+	return c, err
+}
+
+// negotiate connects with the best protocol level that the remote supports.
+func (d *Dialer) negotiate(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	if d.Version != Version311 {
 		c, err := d.connect(ctx, o, level5)
 		switch {
@@ -152,6 +166,8 @@ func (c *conn) login(ctx context.Context) error {
 		return errors.New("the remote did not respond to the login as an MQTT broker does")
 	case ack.ReasonCode == packets.ConnackUnsupportedProtocolVersion:
 		return errVersion
+	case ack.ReasonCode == packets.ConnackInvalidClientID:
+		return fmt.Errorf("%w than %q", errClientID, c.o.ClientID)
 	case ack.ReasonCode != packets.ConnackSuccess:
 		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	}
