@@ -28,7 +28,7 @@ import org.apache.qpid.jms.JmsConnectionFactory;
 public class Clients {
     static final Object[] VALUES = {null, true, (byte) -1, (short) 2, 3, 4L, 5.5f, 6.0, 'c', "\u00e9\u20ac", "x".repeat(300)};
     static final byte[] BYTES = {0, -1, 'a'};
-    static final List<String> ADDED = List.of("JMSXDeliveryCount", "NATIVE_MESSAGE_ID", "_AMQ_DUPL_ID"); // the last two at Artemis
+    static final List<String> ADDED = List.of("JMSXDeliveryCount", "NATIVE_MESSAGE_ID", "_AMQ_DUPL_ID", "__AMQ_CID"); // Artemis adds the last three
     static final Map<String, Session> senders = new HashMap<>();
     static final Map<String, Connection> consumers = new HashMap<>();
 
