@@ -46,8 +46,7 @@ func compareDemand(a, b Demand) int {
 
 // Demand returns the demand on the readable queues with the given prefix, the most urgent first. There is demand while a
 // consumer is waiting for a message, or has found none within the last second. Consumers with a negative priority, such as
-// an on-demand bridge, do not count. A queue that has demand for any message reports none for selectors. A queue that spans
-// shards can report the same demand more than once.
+// an on-demand bridge, do not count. A queue that has demand for any message reports none for selectors.
 //
 // The cost depends only on the queues that have had demand since the previous call, and on their selectors. A shard that is
 // unreachable has no demand.
@@ -70,7 +69,13 @@ func (c *Client) Demand(ctx context.Context, prefix string) (all []Demand, err e
 		all = append(all, r.Demand(ctx, prefix)...)
 	}
 	slices.SortFunc(all, compareDemand)
-	return slices.DeleteFunc(all, func(d Demand) bool { return c.check(access.Read, d.Queue) != nil }), nil
+	seen := map[[2]string]bool{} // several shards can report the same demand
+	return slices.DeleteFunc(all, func(d Demand) bool {
+		key := [2]string{d.Queue, d.Selector}
+		repeated := seen[key]
+		seen[key] = true
+		return repeated || c.check(access.Read, d.Queue) != nil
+	}), nil
 }
 
 // noteDemandLocked records that a receive has found no message.

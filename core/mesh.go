@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// LinkBindingData is the BindingOptions.Data of a binding with OriginPlugin whose queue holds messages for another site.
+// LinkBindingData is the BindingOptions.Data of the broker's own binding whose queue holds messages for another site.
 const LinkBindingData = "bridge"
 
 // maxCopiedQueues limits the queues that message.CopiedAttribute lists.
@@ -76,7 +76,7 @@ func (e *Engine) consumesVirtualTopic(queue string) bool {
 
 // feedsLink reports whether the binding's queue holds messages for another site.
 func (b *binding) feedsLink() bool {
-	return b.Origin == OriginPlugin && b.operator && string(b.Options.Data) == LinkBindingData
+	return b.operator && string(b.Options.Data) == LinkBindingData
 }
 
 // copyKey returns a queue's entry in message.CopiedAttribute. It depends on the site and the topic, so that the attribute has
