@@ -5,7 +5,7 @@
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter], [QueueGuarder],
 // [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
-// [Warner] and [io.Closer].
+// [Warner], [Preparer] and [io.Closer].
 package plugins
 
 import (
@@ -141,6 +141,13 @@ type Runner interface {
 	//
 	// Call [core.Client.ConfirmPrimary] before passing messages or other results to an external system.
 	Run(ctx context.Context, b Broker) error
+}
+
+// A Preparer creates the queues, bindings or records that must exist before any client is served.
+type Preparer interface {
+	// Prepare is called each time the node becomes primary, before the frontends and runners start. Clients wait for it, so
+	// it must be quick. Its context ends after ten seconds. A failure is logged, and the node then serves all the same.
+	Prepare(ctx context.Context, b Broker) error
 }
 
 // A Reloader applies new settings on SIGHUP. It is also reloaded, with its current settings, when a file that one of its

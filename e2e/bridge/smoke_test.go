@@ -17,12 +17,12 @@ bridge:
     - {name: sqs, urls: [%q], user: key, password: secret, links: [{name: l, direction: in, queue: sqs}]}
     - {name: mqtt, urls: [%q], links: [{name: l, direction: out, topic: mqtt}]}
 `, remoteURL("amqp", remote.addrs["amqp"]), remoteURL("sqs", remote.addrs["sqs"]), remoteURL("mqtt", remote.addrs["mqtt"]))
-	local.awaitLinks(bridge.StateIdle)
 
 	const n = 3
+	local.publish("mqtt", numbered(0, n)) // the link need not be connected yet
+	local.awaitLinks(bridge.StateIdle, bridge.StateForwarding)
 	local.send("amqp", numbered(0, n))
 	remote.send("sqs", numbered(0, n))
-	local.publish("mqtt", numbered(0, n))
 	remote.awaitMessages("amqp", n)
 	local.awaitMessages("sqs", n)
 	remote.awaitMessages("mqtt", n)

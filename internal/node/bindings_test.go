@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins/bridge"
 )
 
 func withBindings(dir string, l *logs, bindings ...configs.Binding) []broker.Option {
@@ -84,6 +85,24 @@ func TestBindingFiltersAreValidated(t *testing.T) {
 		options := withBindings(t.TempDir(), new(logs), configs.Binding{Filter: filter, Queue: "a"})
 		if err := startError(t, options...); !strings.Contains(err.Error(), "topics.bindings: ") {
 			t.Errorf("filter %.20s: got %v, want an error about topics.bindings", filter, err)
+		}
+	}
+}
+
+// A publish right after the start must reach an outgoing topic link, even if the link is new.
+func TestTopicLinksAreBoundBeforeTheNodeServes(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"a", "b", "c"} {
+		node := run(t, broker.Data(dir), broker.Configure(func(c *bridge.Config) {
+			links := []bridge.Link{{Name: name, Direction: "out", Topic: name}}
+			*c = bridge.Config{Site: "eu", Remotes: []bridge.Remote{{Name: "us", URLs: []string{"amqp://127.0.0.1:1"}, Links: links}}}
+		}))
+		res, err := node.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: name, Messages: []core.Message{{Body: []byte("m")}}}, nil)
+		if err != nil || res[0].Matched != 1 {
+			t.Errorf("link %s: PublishTopic = %+v, %v; want one matched queue", name, res, err)
+		}
+		if err := node.Close(); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

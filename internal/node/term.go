@@ -19,6 +19,9 @@ import (
 // blockedTimeout is how long plugins may keep running after their engine has closed.
 const blockedTimeout = 10 * time.Second
 
+// prepareTimeout is how long a plugin may delay the start of a term; see plugins.Preparer.
+const prepareTimeout = 10 * time.Second
+
 var errBlocked = errors.New("a plugin is still blocked after the end of the term; hooks must return when their context is canceled")
 
 // term represents one period in which the node serves clients. It holds the engine for that period, and tracks the
@@ -33,7 +36,7 @@ type term struct {
 	failed    chan error // receives the error of each frontend that stops early; buffered so that none blocks
 }
 
-// openTerm opens the engine and applies the declared queues. After an error nothing is left open.
+// openTerm opens the engine, applies the declared queues and lets the plugins prepare. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
@@ -65,7 +68,19 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	if err != nil {
 		return nil, errors.Join(err, t.close())
 	}
+	t.preparePlugins(ctx)
 	return t, nil
+}
+
+func (t *term) preparePlugins(ctx context.Context) {
+	for p, preparer := range implementing[plugins.Preparer](t.node.plugins.enabled) {
+		ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+		err := p.call("Prepare", func() error { return preparer.Prepare(ctx, plugins.BrokerFor(preparer, t.engine)) })
+		cancel()
+		if err != nil {
+			t.node.log.Error("plugin preparation failed", "plugin", p.name, "error", err)
+		}
+	}
 }
 
 // Start implements replica.Term. It starts the frontends and Runner plugins.

@@ -84,6 +84,9 @@ func protocolOf(address string) string {
 
 func (r *Remote) protocol() string { return protocolOf(r.URLs[0]) }
 
+// principal returns bridge.REMOTE, the name under which the remote's links act locally.
+func (r *Remote) principal() string { return queuePrefix + r.Name }
+
 func (l *Link) incoming() bool { return l.Direction == "in" }
 
 func (l *Link) window() int { return cmp.Or(l.Window, defaultWindow) }
@@ -133,6 +136,9 @@ func (c *Config) Validate() error {
 }
 
 func (k *checker) remote(key string, r *Remote) {
+	// The tag "required" catches a missing list, but not an empty one.
+	k.refuse(r.URLs != nil && len(r.URLs) == 0, key+".urls", "list at least one URL")
+	k.refuse(r.Links != nil && len(r.Links) == 0, key+".links", "list at least one link, or remove the remote")
 	for i, text := range r.URLs {
 		// Do not quote the URL, which may hold a password.
 		key := fmt.Sprintf("%s.urls[%d]", key, i)

@@ -38,6 +38,8 @@ func TestInvalidSettingsNameTheirKeyAndNoSecret(t *testing.T) {
 	}{
 		{urls("amqp://h", "amqps://h:1/vhost"), ""},
 		{urls("sqs://eu-west-1?endpoint=http://h:9324"), ""},
+		{remote{URLs: []string{}}, ".urls: list at least one"},
+		{remote{URLs: []string{"mqtt://h"}, Links: []link{}}, ".links: list at least one"},
 		{remote{Name: "a.b"}, ".name: invalid name"},
 		{urls("stomp://ann:hunter2@h"), ".urls[0]: use amqp://"},
 		{urls("amqp://ann:hunter2%zz@h"), ".urls[0]: use amqp://"},

@@ -56,6 +56,7 @@ type site struct {
 	lenient   atomic.Bool            // makes BeforePublish accept every message
 	offered   atomic.Int64           // messages that anyone has tried to publish
 	accepting atomic.Pointer[func()] // if set, runs before each message is stored
+	prepared  func()                 // if set, runs once the plugin has prepared, and before it runs
 
 	// Set by connect.
 	plugin  *bridge.Plugin
@@ -159,6 +160,10 @@ func (s *site) connect(remotes ...bridge.Remote) {
 	host := s.host
 	host.Admin, host.Metrics = s.admin.Handle, s.metrics
 	check(s.t, errors.Join(config.Validate(), p.CheckFiles(), p.Init(host)))
+	check(s.t, p.Prepare(s.t.Context(), s.engine))
+	if s.prepared != nil {
+		s.prepared()
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {

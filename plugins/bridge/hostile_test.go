@@ -63,7 +63,7 @@ func publish(p packets.Publish) []byte {
 }
 
 // greet plays a remote that accepts a login and, for AMQP, a number of links. Until it has all links, it accepts
-// every message that does not contain the word "forbidden".
+// every message that does not contain the word "forbidden" or "released".
 func greet(c net.Conn, protocol string, links int) {
 	if protocol == "mqtt" {
 		_, _ = packets.ReadPacket(c)
@@ -90,6 +90,8 @@ func greet(c net.Conn, protocol string, links int) {
 			state := wire.State{Outcome: wire.TypeAccepted}
 			if bytes.Contains(f.Payload, []byte("forbidden")) {
 				state = wire.State{Outcome: wire.TypeRejected, Error: wire.Error{Condition: wire.UnauthorizedAccess}}
+			} else if bytes.Contains(f.Payload, []byte("released")) {
+				state.Outcome = wire.TypeReleased
 			}
 			_, _ = c.Write(frames(f.Channel, &wire.Disposition{Receiver: true, First: t.ID.N, Settled: true, State: state}))
 		}

@@ -225,6 +225,7 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		}
 		var counts Counts
 		var err error
+		stopWatching := in.watchStall()
 		// A publish that has begun must finish, or its messages would be repeated.
 		switch m, ctx := &batch[0], context.WithoutCancel(ctx); {
 		case m.Err == nil && in.parking:
@@ -241,6 +242,7 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 				counts.Poison, err = 0, nil
 			}
 		}
+		stopWatching()
 		switch {
 		case err == nil:
 			in.retry = 0
@@ -267,6 +269,20 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		}
 	}
 	return nil
+}
+
+// watchStall reports the flow as blocked unless stop is called within stallTimeout.
+func (in *inbox) watchStall() (stop func()) {
+	reported := make(chan struct{})
+	timer := time.AfterFunc(stallTimeout, func() {
+		defer close(reported)
+		in.status.block(in.queue, fmt.Errorf("this broker has not stored a message for %v", stallTimeout))
+	})
+	return func() {
+		if !timer.Stop() {
+			<-reported // the report must not follow that of the result
+		}
+	}
 }
 
 // permanent reports whether the core has refused a message for what it is.

@@ -1,6 +1,7 @@
 package bridge_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/eclipse/paho.golang/packets"
 
@@ -469,4 +471,124 @@ func TestFIFOLinkPipelinesOneGroupAndKeepsItsOrder(t *testing.T) {
 	}
 	p.target.configure("q.fifo", func(c *settings.QueueConfig) { c.MaxBytes = 0 })
 	p.target.expect("q.fifo", bodies...)
+}
+
+func TestReleasedTopicMessageIsKept(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "local")
+	s.connect(remoteAt("remote", "amqp", serve(t, func(c net.Conn) { greet(c, "amqp", 100) }), bridge.Link{Direction: "out", Topic: "t/#"}))
+	s.awaitBindings(1)
+	s.send("t/a", texts("released")...)
+	s.send("t/b", texts("accepted")...)
+	s.await("both results", func() bool { links := s.links(); return len(links) > 0 && links[0].Forwarded == 1 })
+	if status := s.links()[0]; status.Skipped != 0 || status.State != bridge.StateBlocked {
+		t.Fatalf("status = %+v", status)
+	}
+	s.expect("bridge.remote.l0", "released")
+}
+
+func TestIncomingMQTTLinkIsNotIdleBeforeItHasSubscribed(t *testing.T) {
+	t.Parallel()
+	asked, proceed := make(chan struct{}, 1), make(chan struct{})
+	s := newSite(t, "local")
+	s.connect(remoteAt("remote", "mqtt", serve(t, func(c net.Conn) {
+		_, _ = packets.ReadPacket(c)
+		_, _ = (&packets.Connack{Properties: &packets.Properties{ServerKeepAlive: new(uint16(0))}}).WriteTo(c)
+		p, err := packets.ReadPacket(c)
+		if err != nil {
+			return
+		}
+		asked <- struct{}{}
+		select {
+		case <-proceed:
+		case <-t.Context().Done():
+		}
+		_, _ = (&packets.Suback{PacketID: p.PacketID(), Reasons: []byte{1}, Properties: &packets.Properties{}}).WriteTo(c)
+		_, _ = io.Copy(io.Discard, c)
+	}), bridge.Link{Direction: "in", Topic: "t/#"}))
+	<-asked
+	s.await("a connection", func() bool { links := s.links(); return len(links) > 0 && links[0].URL != "" })
+	if status := s.links()[0]; status.State != bridge.StateDisconnected || !strings.Contains(status.LastError, "subscription") {
+		t.Errorf("status = %+v", status)
+	}
+	close(proceed)
+	if status := s.awaitState(bridge.StateIdle, ""); status.LastError != "" {
+		t.Errorf("status = %+v", status)
+	}
+}
+
+func TestIncomingLinkIsBlockedWhileItsPublishHangs(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	p := newPair(t, route{"amqp", "in", false})
+	hanging, proceed := context.WithCancel(t.Context())
+	p.target.accepting.Store(new(func() { <-hanging.Done() }))
+	p.start()
+	p.source.send("q", texts("m")...)
+	p.local.awaitState(bridge.StateBlocked, "has not stored")
+	proceed()
+	p.recovers(1)
+}
+
+func TestQueueOfATopicLinkIgnoresDefaultsThatWouldDivertItsMessages(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"amqp", "out", true})
+	p.source.declare("audit")
+	p.source.host.NewQueue = func(_ string, c *settings.QueueConfig) {
+		c.Delay, c.Forwarding.CopyTo = settings.MaxDelay, []string{"audit"}
+	}
+	p.start()
+	p.source.send(p.from, texts("m")...)
+	p.target.expect("q", "m")
+	if copies := p.source.peek("audit"); len(copies) != 0 {
+		t.Errorf("the reserved queue has passed on %d copies", len(copies))
+	}
+}
+
+func TestQueueOfATopicLinkDoesNotExpireDuringAnOutage(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	s := newSite(t, "a")
+	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "t/#"}))
+	s.awaitBindings(1)
+	before, err := s.client.Queue(t.Context(), "bridge.b.l0")
+	check(t, err)
+	s.configure("bridge.b.l0", func(c *settings.QueueConfig) { c.IdleExpiry = 5 * time.Second })
+	s.declare("later", func(c *settings.QueueConfig) { c.IdleExpiry = 7 * time.Second })
+	s.await("an unused queue to expire", func() bool {
+		_, err := s.client.Queue(t.Context(), "later")
+		return errors.Is(err, core.ErrNoQueue)
+	})
+	if after, err := s.client.Queue(t.Context(), "bridge.b.l0"); err != nil || after.ID != before.ID {
+		t.Errorf("the link's queue has been deleted; error %v, status %+v", err, s.links())
+	}
+}
+
+func TestMessagePublishedBeforeTheLinksRunCrossesOnce(t *testing.T) {
+	each(t, routes("out_topic"), func(t *testing.T, r route) {
+		p := newPair(t, r)
+		if r.protocol == "mqtt" { // sends one copy although the filters overlap
+			p.settings.Links = append(p.settings.Links, bridge.Link{Name: "l1", Direction: "out", Topic: "t/+"})
+		}
+		p.source.prepared = func() {
+			p.source.send(p.from, texts("early")...)
+			for sent := p.source.engine.Now(); p.source.engine.Now() == sent; {
+				time.Sleep(time.Millisecond)
+			}
+		}
+		p.source.connect(p.settings)
+		p.source.awaitCounts(bridge.Counts{Forwarded: 1, Skipped: int64(len(p.settings.Links) - 1)})
+		p.target.expect("q", "early")
+		if s := p.source.links()[0]; s.Gaps != 0 {
+			t.Errorf("status = %+v", s)
+		}
+	})
+}
+
+func TestLinkThatStartsWithoutItsQueueReportsAGap(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, route{"amqp", "out", true})
+	p.source.prepared = func() { check(t, p.source.client.Delete(t.Context(), "bridge.target.l0")) }
+	p.start()
+	p.source.await("a gap", func() bool { links := p.source.links(); return len(links) > 0 && links[0].Gaps == 1 })
 }

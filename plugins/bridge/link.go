@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -57,7 +58,7 @@ type link struct {
 	parkedSome chan struct{} // signaled when a message has been added to the parking queue
 
 	preparing sync.Mutex // held while prepare checks a topic link's queue
-	bound     bool       // that queue has been collecting messages
+	bound     bool       // that queue is expected to be collecting messages
 
 	hiddenPathSince int64 // see hiddenPathRecord
 	tracer          tracer
@@ -69,7 +70,7 @@ type link struct {
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
-	l.client = b.Client(core.Principal{Name: queuePrefix + r.Name, Broker: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
+	l.client = b.Client(core.Principal{Name: r.principal(), Broker: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
 	l.hiddenPathSince = p.hiddenPathSince
@@ -77,6 +78,13 @@ func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l.replies = &replies{link: l, routes: map[routeKey]*route{}}
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
+}
+
+// openAccount returns an account in the client budget. If the node needs its memory back, it calls fail.
+func (l *link) openAccount(fail func(error)) *budget.Account {
+	account := l.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })
+	account.SetUser(l.remote.principal())
+	return account
 }
 
 // topicQueue returns the name of the queue from which an outgoing topic link forwards. It is "" for other links.
@@ -88,7 +96,7 @@ func (l *link) topicQueue() string {
 }
 
 // qualifiedName returns bridge.REMOTE.LINK.
-func (l *link) qualifiedName() string { return queuePrefix + l.remote.Name + "." + l.Name }
+func (l *link) qualifiedName() string { return l.remote.principal() + "." + l.Name }
 
 // isTopicQueue reports whether a name has the form of a topic link's queue.
 func isTopicQueue(name string) bool {
@@ -118,9 +126,10 @@ func (l *link) prepare(ctx context.Context) error {
 	defer l.preparing.Unlock()
 	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: l.binding()}
 	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
-	if (errors.Is(err, core.ErrNoQueue) || err == nil && len(bindings) == 0) && l.bound {
+	collecting := slices.ContainsFunc(bindings, func(b core.Binding) bool { return b.Filter == l.Topic })
+	if l.bound && !collecting && (err == nil || errors.Is(err, core.ErrNoQueue)) {
 		l.bound = false
-		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted, so the link has collected no messages for a moment", queue))
+		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted or could not be created, so the link has collected no messages for a moment", queue))
 	}
 	if err := l.declare(ctx, queue, wanted); err != nil {
 		return err
@@ -154,6 +163,8 @@ func (l *link) tend(ctx context.Context) {
 	default:
 		for wait.For(ctx.Done(), patternInterval) {
 			l.prepareOrNote(ctx)
+			// During an outage, the queue has no consumer, and idle expiry would delete it with its binding.
+			_, _ = l.client.Touch(ctx, l.topicQueue())
 		}
 	}
 }
@@ -181,6 +192,7 @@ func (l *link) prepareOrNote(ctx context.Context) {
 
 // queueConfig returns the defaults of a queue that the link creates. A topic link's queue has no size limit, unless
 // auto_create_queue chooses to drop messages: by default, an outage must neither discard messages nor make publishes fail.
+// Nor does it take the defaults that would delay, copy or reorder its messages.
 func (l *link) queueConfig(name string) settings.QueueConfig {
 	cfg := settings.ImplicitQueueConfig(name, false)
 	if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
@@ -190,7 +202,7 @@ func (l *link) queueConfig(name string) settings.QueueConfig {
 		if cfg.Overflow != settings.OverflowDropOldest {
 			cfg.MaxMessages, cfg.MaxBytes = 0, 0
 		}
-		cfg.MaxMessageBytes = 0
+		cfg.MaxMessageBytes, cfg.Delay, cfg.Forwarding, cfg.Shards = 0, 0, settings.Forwarding{}, settings.ShardSet{}
 		cfg.SaveDefaults()
 	}
 	return cfg

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -58,12 +57,17 @@ func (l *link) park(ctx context.Context, batch []driver.Incoming) error {
 func topicMessage(in *driver.Incoming) core.Message {
 	m := in.Message
 	m.Topic = in.Topic
-	if !in.Retain {
-		m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), func(a core.Attribute) bool {
-			return a.Kind == core.AttributeProperty && a.Name == message.PropertyRetain
-		})
+	// The queue stores only the message, so its properties must say how to publish it.
+	m.Downgrade(in.Unreliable, in.Retain)
+	if in.Retain && !slices.ContainsFunc(m.Attributes, asksToRetain) {
+		m.Attributes = append(slices.Clip(m.Attributes), retainAttribute())
 	}
 	return m
+}
+
+// asksToRetain reports whether an attribute is the property with which an MQTT or STOMP client retains a message.
+func asksToRetain(a core.Attribute) bool {
+	return a.Kind == core.AttributeProperty && (a.Name == message.PropertyRetain || a.Name == "retain") && string(a.Value) == "true"
 }
 
 // publishParked publishes the messages of the parking queue until ctx ends, whether or not the remote is connected.
@@ -89,9 +93,8 @@ func (l *link) publishParked(ctx context.Context) {
 // sendLocally runs the flow with this broker as its target, until something fails.
 func (f *flow) sendLocally(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
-	f.conn = &connection{Conn: localTarget{f.link}, fail: fail, account: f.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
+	f.conn = &connection{Conn: localTarget{f.link}, fail: fail, account: f.openAccount(fail)}
 	defer f.conn.account.Close()
-	f.conn.account.SetUser(queuePrefix + f.remote.Name)
 	fail(f.send(ctx, fail))
 	return context.Cause(ctx)
 }

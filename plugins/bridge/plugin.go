@@ -64,6 +64,38 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
 }
 
+// Prepare implements [plugins.Preparer]. It binds the queues of the outgoing topic links, so that they get the first message
+// that a client publishes. If that fails, the link reports a gap once it runs.
+func (p *Plugin) Prepare(ctx context.Context, b plugins.Broker) (err error) {
+	if p.host.Shard != core.HomeShard {
+		return nil
+	}
+	hiddenPathSince(ctx, b)
+	for i := range p.config.Remotes {
+		links := p.newLinks(b, &p.config.Remotes[i])
+		for _, l := range links {
+			if l.topicQueue() != "" {
+				err = errors.Join(err, l.prepare(ctx))
+			}
+		}
+		if s := links[0].session; s != nil && err == nil {
+			err = s.load(ctx)
+		}
+	}
+	return err
+}
+
+// newLinks returns the links of a remote. Those of an MQTT remote share a session.
+func (p *Plugin) newLinks(b plugins.Broker, r *Remote) (links []*link) {
+	for i := range r.Links {
+		links = append(links, newLink(p, b, r, &r.Links[i]))
+	}
+	if r.protocol() == protocolMQTT {
+		shareSession(b, r, links)
+	}
+	return links
+}
+
 // Run implements [plugins.Runner].
 func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	if p.host.Shard != core.HomeShard { // that shard has the topics, and reaches every queue
@@ -74,19 +106,16 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	var running sync.WaitGroup
 	for i := range p.config.Remotes {
 		r := &p.config.Remotes[i]
-		var links []*link
-		for j := range r.Links {
-			links = append(links, newLink(p, b, r, &r.Links[j]))
-		}
+		links := p.newLinks(b, r)
 		all = append(all, links...)
 		for _, l := range links {
+			l.bound = true // by Prepare
 			running.Go(func() { l.tend(ctx) })
 		}
 		// With a connection per link, a remote that blocks one link does not block the others. MQTT has only one session.
-		perConnection := 1
-		var shared *session
-		if r.protocol() == protocolMQTT {
-			perConnection, shared = len(links), newSession(b, r, links)
+		perConnection, shared := 1, links[0].session
+		if shared != nil {
+			perConnection = len(links)
 		}
 		for group := range slices.Chunk(links, perConnection) {
 			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group, session: shared}).run(ctx) })

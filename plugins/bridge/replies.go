@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -242,13 +241,6 @@ func (r *replies) connect() (*connection, context.Context, error) {
 	}
 	r.conn, r.connCtx, r.dialedAt = c, ctx, time.Now()
 	return c, ctx, err
-}
-
-// openAccount returns an account in the client budget. If the node needs its memory back, it calls fail.
-func (r *replies) openAccount(fail func(error)) *budget.Account {
-	account := r.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })
-	account.SetUser(queuePrefix + r.remote.Name)
-	return account
 }
 
 // lost reports a reply that cannot be delivered. It is not kept as a dead letter, which others could read.

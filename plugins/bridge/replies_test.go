@@ -247,3 +247,16 @@ func TestUserWithTooManyReplyAddressesLosesOnlyTheirOwn(t *testing.T) {
 	x.responder.send(replies.Address(), "reply", "")
 	x.requester.expect(replies, "reply")
 }
+
+func TestReplyThatTheRequesterCannotTakeCountsAsOneGap(t *testing.T) {
+	t.Parallel()
+	x := newExchange(t, crossing{link: "topic", kind: "queue"})
+	mine := x.requester.temporary("queue")
+	x.ask(mine.Address())
+	x.responder.send(mine.Address(), "not for home", "")
+	x.responder.send(mine.Address(), "next", "")
+	x.requester.expect(mine, "next")
+	if s := x.home.links()[0]; s.Gaps != 1 || !strings.Contains(s.LastGap, "a reply") {
+		t.Errorf("status = %+v", s)
+	}
+}

@@ -293,7 +293,7 @@ func TestOutgoingLinkDoesNotClearWhatTheRemotesOwnBridgeHasTakenOver(t *testing.
 	p.far.connect(p.local.remote("mqtt", directed("out")...))
 	p.local.retain("t/a", "local", 1)
 	p.far.holds("seen", 1)
-	p.far.awaitBindings(2)
+	p.settle() // until the confirmation has arrived, the order of the two sides' writes is open
 	p.far.retain("t/a", "far", 1)
 	p.far.retain("t/a", "", 1)
 	p.local.holds("seen", 3)
@@ -352,4 +352,24 @@ func TestRefusedBacklogIsNotCopiedAgain(t *testing.T) {
 	want["t/allowed"], want["t/0"] = "copy", "newer"
 	p.far.awaitRetained(want)
 	p.far.holds("seen", n+2)
+}
+
+// A message that a plugin has retained need not have the property with which MQTT and STOMP clients ask for that.
+func TestParkedCopyIsRetainedAndIntercepted(t *testing.T) {
+	t.Parallel()
+	p := newMQTTPair(t, directed("in")...)
+	p.local.configure("seen", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+	p.local.send("t/full", texts("first")...)
+	p.far.publish(
+		core.TopicPublish{Topic: "t/a", Messages: texts("kept"), Retain: true},
+		core.TopicPublish{Topic: "t/b", Messages: texts("not for local"), Retain: true},
+	)
+	p.start()
+	p.local.expect(dlq, "not for local")
+	p.local.expect("bridge.far.l0.in", "kept")
+	p.local.configure("seen", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	if m := p.local.expect("seen", "first", "kept")[1]; m.Path() != "local/far" || len(m.DedupID) != 0 {
+		t.Errorf("got the path %q and the deduplication ID %q", m.Path(), m.DedupID)
+	}
+	p.local.awaitRetained(map[string]string{"t/a": "kept"})
 }

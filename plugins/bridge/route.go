@@ -218,7 +218,7 @@ func (t *route) send(ctx context.Context, c *connection, sender driver.Sender, b
 		select {
 		case r := <-results:
 			if errors.Is(r.err, driver.ErrPoison) {
-				t.client.CountDiscarded(discard.Refused, t.qualifiedName(), 1)
+				t.client.CountDiscarded(discard.Refused, t.remote.principal(), 1)
 				t.lost(r.err)
 			} else if r.err != nil {
 				refusal = cmp.Or(refusal, r.err)
@@ -310,9 +310,9 @@ func (t *route) publish(ctx context.Context, m *driver.Incoming) {
 	}
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		t.client.CountDiscarded(discard.NoQueue, t.qualifiedName(), 1)
+		t.client.CountDiscarded(discard.NoQueue, t.remote.principal(), 1)
 	case err != nil:
-		t.client.CountDiscarded(discard.Refused, t.qualifiedName(), 1)
+		t.client.CountDiscarded(discard.Refused, t.remote.principal(), 1)
 		t.lost(err)
 	}
 }

@@ -49,8 +49,8 @@ type sessionRecord struct {
 	BoundAt  int64  `json:"bound_at"`
 }
 
-// newSession joins the links to an MQTT remote.
-func newSession(b plugins.Broker, r *Remote, links []*link) *session {
+// shareSession gives the links to an MQTT remote their session.
+func shareSession(b plugins.Broker, r *Remote, links []*link) {
 	s := &session{remote: r, links: links, broker: b, client: links[0].client}
 	s.agreements.session, s.agreements.wake = s, make(chan struct{}, 1)
 	s.dialer.Version, s.dialer.CleanSession, s.dialer.DefaultID = r.MQTTVersion, r.CleanSession, r.ClientID == ""
@@ -60,7 +60,6 @@ func newSession(b plugins.Broker, r *Remote, links []*link) *session {
 	for _, l := range links {
 		l.session = s
 	}
-	return s
 }
 
 // recordName returns the name of one of the remote's records.
@@ -85,15 +84,24 @@ func (s *session) update(ctx context.Context, edit func(*sessionRecord)) error {
 	if err != nil {
 		return fmt.Errorf("store the state of the session: %w", err)
 	}
+	s.remember(record)
+	return nil
+}
+
+func (s *session) remember(record sessionRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.record = record
-	return nil
 }
 
 // prepare runs before each attempt to connect, once the links have their bindings.
 func (s *session) prepare(ctx context.Context) error {
 	s.publishState(ctx, "0")
+	return s.load(ctx)
+}
+
+// load reads the record, unless it has done so. The links must have their bindings.
+func (s *session) load(ctx context.Context) error {
 	if s.loaded {
 		return nil
 	}
@@ -111,8 +119,10 @@ func (s *session) prepare(ctx context.Context) error {
 	}
 	if hash := xxh3.HashString(bindings.String()); hash != record.Bindings {
 		record.Bindings, record.BoundAt = hash, s.broker.Now()
+		err = s.update(ctx, func(r *sessionRecord) { *r = record })
+	} else {
+		s.remember(record)
 	}
-	err = s.update(ctx, func(r *sessionRecord) { *r = record })
 	s.loaded = err == nil
 	return err
 }

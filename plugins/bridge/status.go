@@ -23,7 +23,7 @@ const (
 	StateIdle         = "idle"         // connected, with nothing to move
 	StateForwarding   = "forwarding"   // a message has been confirmed within the last few seconds
 	StateBlocked      = "blocked"      // connected, but at least one queue makes no progress
-	StateDisconnected = "disconnected" // the link has no connection to its remote
+	StateDisconnected = "disconnected" // the link has no connection to its remote, or no subscription there yet
 )
 
 const (
@@ -81,6 +81,7 @@ type status struct {
 
 	mu          sync.Mutex
 	url         string // empty while disconnected
+	subscribing bool   // the remote has yet to accept the subscription of an incoming MQTT link
 	counts      Counts
 	confirmedAt time.Time
 	last        problem
@@ -105,11 +106,19 @@ func (s *status) recordLocked(event string, err error) problem {
 	return s.last
 }
 
-func (s *status) connect(url string) {
+func (s *status) connect(url string, subscribing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.url = url
+	s.url, s.subscribing = url, subscribing
 	s.log.Info("bridge link connected", "url", url)
+}
+
+// subscribed records that the remote has accepted the subscription of an incoming MQTT link.
+func (s *status) subscribed() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.subscribing = false
+	delete(s.blocked, "")
 }
 
 func (s *status) disconnect(err error) {
@@ -199,6 +208,8 @@ func (s *status) snapshot() Status {
 		state, last = StateBlocked, slices.MaxFunc(slices.Collect(maps.Values(s.blocked)), func(a, b problem) int { return a.at.Compare(b.at) })
 	case time.Since(s.confirmedAt) < recent:
 		state = StateForwarding
+	case s.subscribing:
+		state, last = StateDisconnected, problem{"the remote has not yet accepted the subscription", time.Now()}
 	}
 	return Status{
 		State: state, URL: s.url, Counts: s.counts, LastConfirmedAt: s.confirmedAt,

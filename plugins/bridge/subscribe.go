@@ -90,7 +90,7 @@ func (s *subscriber) runIncoming(ctx context.Context, l *link, responded, finish
 			err = refusals[0]
 		}
 		if err == nil {
-			l.status.unblock("")
+			l.status.subscribed()
 			err = s.pull(ctx, l)
 		}
 		l.replay.end()

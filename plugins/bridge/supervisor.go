@@ -136,9 +136,8 @@ func (s *supervisor) connect(ctx context.Context) (err error) {
 func (s *supervisor) serve(ctx context.Context, address string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	c := &connection{fail: fail, account: s.plugin.host.Memory.Open(0, func() { fail(budget.ErrExhausted) })}
+	c := &connection{fail: fail, account: s.links[0].openAccount(fail)}
 	defer c.account.Close()
-	c.account.SetUser(queuePrefix + s.remote.Name)
 	var err error
 	if c.Conn, err = s.dial(ctx, address, c); err != nil {
 		return err
@@ -150,11 +149,13 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 			c.Close()
 			return fmt.Errorf("%w: %w", errLost, cmp.Or(context.Cause(ctx), err))
 		}
-		running.Go(func() { s.session.run(ctx, c) })
 	}
 	for _, l := range s.links {
-		l.status.connect(address)
+		l.status.connect(address, s.session != nil && l.incoming())
 		running.Go(func() { l.run(ctx, c) })
+	}
+	if s.session != nil {
+		running.Go(func() { s.session.run(ctx, c) })
 	}
 	<-ctx.Done()
 	closeConn := sync.OnceFunc(c.Close)
@@ -172,7 +173,7 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 		Missed:     s.missed,
 		Recognized: func(trust message.Trust) { s.recognized(c, trust) },
 		Dropped: func(filter string, counted discard.Reason, reason error) {
-			client.CountDiscarded(counted, queuePrefix+r.Name, 1)
+			client.CountDiscarded(counted, r.principal(), 1)
 			s.missed(filter, reason)
 		},
 	}

@@ -170,7 +170,7 @@ func (s *sender) result(state *wire.State) error {
 	switch e := &state.Error; {
 	case state.Outcome == wire.TypeAccepted:
 		return nil
-	case state.Outcome == wire.TypeReleased && s.relay:
+	case state.Outcome == wire.TypeReleased && s.relay && s.conn.peer == convert.RabbitMQ: // to others, it means "not processed"
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
 		return driver.Refused("the remote returned the message without accepting it; check that its queue exists")
