@@ -107,3 +107,20 @@ func consumeOnDemand(t *testing.T, remote *site, m *harness.Member) {
 		remote.awaitMessages(queue, 0)
 	}
 }
+
+func TestTopicLinkGetsTheFirstPublishOfAShardedCluster(t *testing.T) {
+	conformanceOnly(t)
+	remote := newSite(t).start(`{queues: {events: {}}, topics: {bindings: [{filter: events, queue: events}]}}`)
+	c := harness.StartShards(t, 2, "--config", configFile(t, `
+auto_create_queue: {shards: [0, 1]}
+bridge:
+  site: eu
+  remotes: [{name: us, urls: [%q], links: [{name: l, direction: out, topic: events}]}]
+`, remoteURL("amqp", remote.addrs["amqp"])))
+	const n = 10
+	api{t: t, addr: c.Shards[1].Primary().Addr("admin")}.publish("events", numbered(0, n))
+	remote.awaitMessages("events", n)
+	if s := (api{t: t, addr: c.Shards[0].Primary().Addr("admin")}).awaitLinks(bridge.StateIdle)[0]; s.Gaps != 0 {
+		t.Errorf("status = %+v", s)
+	}
+}
