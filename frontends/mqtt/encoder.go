@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"math"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
@@ -125,7 +126,7 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 		p.Properties = wire.AppendResponseTopic(p.Properties, a.Value)
 	case a.Name == propCorrelation:
 		p.Properties = wire.AppendCorrelation(p.Properties, a.Value)
-	case a.Name == propFormat:
+	case a.Name == propFormat && utf8.Valid(p.Payload): // a subscriber may disconnect if the indicator is wrong
 		p.Properties = wire.AppendFormat(p.Properties)
 	case a.Name == propZeros && len(a.Value) == 1:
 		p.zeros = a.Value[0] - '0'

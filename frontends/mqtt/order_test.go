@@ -241,6 +241,48 @@ func TestLiveMessagesAreNotLostIfTheyCannotWait(t *testing.T) {
 	}
 }
 
+// The subscriber keeps restarting replays and taking over its own session, while live and shared messages arrive.
+func TestReplaysLoseNothingAcrossTakeovers(t *testing.T) {
+	t.Parallel()
+	const topics, live = 150, 150
+	address, _ := listenAndServe(t, "mqtt")
+	p := dialText(t, address, "id=p clean")
+	p.publishAll(topics, func(i int) string { return publishText(fmt.Sprint("r/", i), i%3, i) + " retain" })
+	for qos := 1; qos <= 2; qos++ {
+		seed := rand.Uint64()
+		t.Log("seed", seed)
+		rng := rand.New(rand.NewPCG(seed, 0))
+		connect := func() *textClient {
+			return dialText(t, address, fmt.Sprintf("v=5 id=c%d expiry=60 rm=%d", qos, 1+rng.IntN(3)))
+		}
+		c := connect()
+		c.send(fmt.Sprintf("SUBSCRIBE 1 live:qos=%d $share/g%[1]d/shared:qos=%[1]d zero", qos))
+		c.await("SUBACK")
+		missing := map[string]bool{}
+		for n := 0; n < live || len(missing) > 0; n++ {
+			if n < live {
+				topic := []string{"live", "shared"}[n%2]
+				missing[fmt.Sprint(topic, n)] = true
+				p.publishAll(2, func(i int) string { return publishText([]string{topic, "zero"}[i], qos*(1-i), n) })
+				switch rng.IntN(20) {
+				case 0:
+					c = connect()
+				case 1:
+					c.send("UNSUBSCRIBE 2 r/#")
+				case 2, 3, 4:
+					c.send(fmt.Sprint("SUBSCRIBE 3 r/#:qos=", rng.IntN(3)))
+				}
+			}
+			m := c.receive()
+			delete(missing, m.topic+m.payload)
+		}
+		p.publishAll(1, func(int) string { return "PUBLISH zero p=last" })
+		for c.receive().payload != "last" {
+		}
+		c.send("DISCONNECT")
+	}
+}
+
 // After a reconnect, a held message could precede an unacknowledged retained one. If both had the same packet ID, the
 // client would drop one of them.
 func TestRetainedQoS2MessagesAvoidPacketIDsOfHeldMessages(t *testing.T) {
