@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"encoding/base64"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -17,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/transcode"
 )
 
 func (n *node) importLines(queue string, lines ...string) (res admin.ImportResult) {
@@ -133,9 +135,28 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 	letter := func(source string) string {
 		return fmt.Sprintf(`{"dead_letter":{"source":%q,"reason":"rejected"}}`, source)
 	}
+	// jms returns a message whose envelope has the given private part.
+	jms := func(protocol, private string) string {
+		a := (&message.Envelope{Private: []byte(private)}).Attribute(core.MessageID{})
+		return fmt.Sprintf(`{"protocol":%q,"body":"x","attributes":[{"kind":"system","name":%q,"value_base64":%q}]}`,
+			protocol, a.Name, base64.StdEncoding.EncodeToString(a.Value))
+	}
+	// amqp returns a message with a data section and the given fields.
+	amqp := func(count byte, fields string) string {
+		list := string([]byte{0xc0, byte(1 + len(fields)), count}) + fields
+		return jms("amqp", string([]byte{byte(transcode.FormData), 4, 0, byte(len(list))})+list+"\x00")
+	}
+	const encodedSender = `{"protocol":"openwire","attributes":[{"kind":"system","name":"jms.property","type":"Binary.openwire",` +
+		`"value":"\u0000\u0000\u0000\u0001\u0000\nJMSXUserID\t\u0000\u0003ann"}]}`
 	for line, allowed := range map[string][]string{
-		letter(settings.ScheduledPrefix + "topics"):                                  nil,
-		letter("reserved/lamp"):                                                      {"admin"},
+		jms("openwire", string([]byte{byte(transcode.Object.OpenWire()), 0, 0, 0, 0})): {"admin"},
+		jms("openwire", string([]byte{byte(transcode.Bytes.OpenWire()), 0, 0, 0, 0})):  {"admin", "operator"},
+		amqp(7, "@@@@@@\xa3\x24"+transcode.ObjectContentType):                          {"admin"},
+		amqp(2, "@\xa0\x03ann"):                     {"admin"},
+		amqp(1, "\xa1\x02id"):                       {"admin", "operator"},
+		encodedSender:                               {"admin"},
+		letter(settings.ScheduledPrefix + "topics"): nil,
+		letter("reserved/lamp"):                     {"admin"},
 		`{"protocol":"stomp","attributes":[{"name":"user-id","value":"ann"}]}`:       {"admin"},
 		`{"protocol":"openwire","attributes":[{"name":"JMSXUserID","value":"ann"}]}`: {"admin"},
 		`{"protocol":"amqp","attributes":[{"name":"JMSXUserID","value":"ann"}]}`:     {"admin"},
