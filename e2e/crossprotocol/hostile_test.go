@@ -1,6 +1,9 @@
 package crossprotocol
 
 import (
+	"net"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -9,8 +12,12 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/eclipse/paho.golang/packets"
+
 	"github.com/leasemq/broker/core/dedup"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
+	mqttwire "github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 )
 
@@ -51,6 +58,32 @@ func TestSQSCannotForgeScopedDeduplicationIDs(t *testing.T) {
 	stomp.Must(t, "SEND", "x", "destination", "/queue/second.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", dedup.ScopedPrefix+"1")
 	if count := sqs.Attributes(t, second)["ApproximateNumberOfMessages"]; count != "2" {
 		t.Errorf("the queue has %s messages, want 2", count)
+	}
+}
+
+// An anonymous bridge could forge the sender of the users that the other listener has authenticated.
+func TestAnonymousClientIsNoBridgeIfAnyListenerAuthenticates(t *testing.T) {
+	for keys, want := range map[string]message.Trust{"[]": message.Trusted, "[{id: test, secret: secret}]": message.Untrusted} {
+		config := filepath.Join(t.TempDir(), "broker.yaml")
+		if err := os.WriteFile(config, []byte("sqs: {access_keys: "+keys+"}"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		n := harness.StartNode(t, "--memory", "--config", config)
+		conn, err := net.Dial("tcp", n.MQTT)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		announcement := &packets.Properties{User: []packets.User{{Key: mqttwire.BridgeProperty, Value: mqttwire.BridgeVersion}}}
+		connect := packets.Connect{ProtocolName: "MQTT", ProtocolVersion: 5, ClientID: "c", CleanStart: true, Properties: announcement}
+		_, writeErr := connect.WriteTo(conn)
+		response, err := packets.ReadPacket(conn)
+		if err != nil {
+			t.Fatal(writeErr, err)
+		}
+		if got := response.Content.(*packets.Connack).Properties.User; !slices.Contains(got, packets.User{Key: mqttwire.BridgeProperty, Value: string(want)}) {
+			t.Errorf("with the keys %s, CONNACK has %v, want %s", keys, got, want)
+		}
 	}
 }
 

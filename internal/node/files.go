@@ -131,18 +131,26 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
+// identifiesUsers reports whether any client can log in as a user: with a password, a token, an access key or a certificate.
+func (f *files) identifiesUsers(s *pluginSet) bool {
+	for _, p := range s.enabled {
+		for _, l := range p.listeners {
+			if l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != "" {
+				return true
+			}
+		}
+	}
+	return len(s.auth) > 0
+}
+
 // warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
 func (f *files) warnings(s *pluginSet) (warnings []string) {
-	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
 		if w, ok := p.impl.(plugins.Warner); ok {
 			warnings = append(warnings, w.Warnings()...)
 		}
-		for _, l := range p.listeners {
-			identified = identified || l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
-		}
 	}
-	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
+	if acl := f.acl.Load(); acl != nil && acl.Named() && !f.identifiesUsers(s) {
 		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
 	}
 	return warnings

@@ -151,7 +151,6 @@ func (s *pluginSet) explainQueue(queue string) (findings []plugins.Finding) {
 // hooks.
 func (s *pluginSet) addHooks(o *core.Options) {
 	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
-	o.Authenticates = len(s.auth) > 0
 	for p, defaulter := range implementing[plugins.QueueDefaulter](s.all) {
 		others := o.QueueDefaults
 		o.QueueDefaults = func(q *core.Queue) {

@@ -48,6 +48,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	db := n.store.db.Load()
 	o.Quotas, o.Space, o.AwaitStore = n.quotas.Load, db.Space, db.AwaitCompaction
+	o.Authenticates = n.files.identifiesUsers(n.plugins)
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
 	if n.replica != nil {
