@@ -120,7 +120,7 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 	r := c.rights()
 	if r != nil && v&access.Read != 0 {
 		for _, b := range c.VirtualBindings(name) {
-			if err := c.checkSubscribe(b.Filter); err != nil {
+			if err := c.checkVirtualTopic(r, b.Filter); err != nil {
 				return err
 			}
 		}
@@ -129,6 +129,17 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 		return &denial{user: c.principal.Name, kind: "queue", verb: v, resource: name}
 	}
 	return nil
+}
+
+// checkVirtualTopic checks that c, whose rights are r, may read a consumer queue that is bound to the filter.
+//
+// Another site's link binds any consumer queue that a client creates, and the queue then gets all topics that the link's user
+// may read. So if the ACL admits bridges, it is not enough that the client may read some of the filter's topics.
+func (c *Client) checkVirtualTopic(r *access.Rights, filter string) error {
+	if c.engine.acl().HasBridges() && !r.Bridge() {
+		return c.CheckTopic(access.Read, filter)
+	}
+	return c.checkSubscribe(filter)
 }
 
 // AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches. A

@@ -3,7 +3,6 @@ package core
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
@@ -59,6 +58,6 @@ func (c *Client) Unpack(data []byte) (message.Carried, error) {
 
 // mayReturnTo reports whether the client may name a queue as the source of a dead letter. A redrive moves the message there.
 func (c *Client) mayReturnTo(source string) bool {
-	internal := c.ReservedQueue(source) || strings.HasPrefix(source, settings.ScheduledPrefix)
+	internal := c.ReservedQueue(source) || c.Guard(source).Reserved
 	return settings.ValidQueueName(source) && !internal && c.CheckQueue(access.Write, source) == nil
 }

@@ -79,11 +79,15 @@ type Policy struct {
 	groups       map[string]*rules
 	everyone     rules
 	usesClientID bool
+	hasBridges   bool
 	digest       [sha256.Size]byte
 }
 
 // Digest returns a hash of the ACL file. Comments, blank lines and indentation do not affect the hash.
 func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
+
+// HasBridges reports whether any user or group has the rule "bridge". The policy may be nil.
+func (p *Policy) HasBridges() bool { return p != nil && p.hasBridges }
 
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
@@ -111,10 +115,10 @@ func Parse(r io.Reader) (*Policy, error) {
 		case kind == "bridge" && rest != "":
 			return nil, fmt.Errorf("line %d: the rule bridge takes no arguments; put it below a user or group line", n)
 		case kind == "bridge" && group != nil:
-			group.bridge = n
+			group.bridge, p.hasBridges = n, true
 			continue
 		case kind == "bridge":
-			p.rulesFor(user).bridge = n
+			p.rulesFor(user).bridge, p.hasBridges = n, true
 			continue
 		case rest == "":
 		case kind == "user":

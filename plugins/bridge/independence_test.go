@@ -334,6 +334,31 @@ func TestClientsCannotUseTheQueuesOfTopicLinks(t *testing.T) {
 	})
 }
 
+func TestDeadLettersAreGuardedByLocalTopics(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a")
+	s.connect(remoteAt("b", "mqtt", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "t/#", LocalPrefix: "site/"}))
+	for filter, want := range map[string]error{"t/#": core.ErrForbidden, "site/t/#": nil} {
+		s.allow("user wide\nqueue all *\ntopic read " + filter)
+		if err := s.engine.Client(core.Principal{Name: "wide"}).CheckQueue(access.Read, dlq); !errors.Is(err, want) {
+			t.Errorf("a reader of %s got %v, want %v", filter, err, want)
+		}
+	}
+}
+
+func TestCarriedDeadLetterCannotReturnToALinksQueue(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a")
+	for source, kept := range map[string]bool{"orders": true, "bridge.b.l0": false} {
+		letter := stored(t, core.Message{Imported: &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected}}})
+		m, err := s.client.Unpack(letter.AppendCarried(nil, "", 0))
+		check(t, err)
+		if (m.Imported != nil) != kept {
+			t.Errorf("the source %s became %+v", source, m.Imported)
+		}
+	}
+}
+
 func TestTopicLinkForwardsOnlyItsFilter(t *testing.T) {
 	each(t, routes("out_topic"), func(t *testing.T, r route) {
 		const queue = "bridge.target.l0"

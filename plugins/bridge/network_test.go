@@ -2,6 +2,7 @@ package bridge_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,8 +11,10 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -268,9 +271,9 @@ func TestVirtualTopicCrossesASiteThatRelays(t *testing.T) {
 func TestConsumerQueuePullsNoTopicThatItsUserMayNotRead(t *testing.T) {
 	t.Parallel()
 	const queue = "Consumer.eve.VirtualTopic.*"
-	sites := newMesh(t, 2, true)
-	a, b := sites[0], sites[1]
-	b.allow(networkACL + "user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
+	a, b := newMember(t, "a", true), newMember(t, "b", true)
+	b.allow("user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
+	b.join(meshLinks(), a)
 	mallory := b.login("mallory")
 	r := mallory.receiver(queue, nil)
 	a.await("the consumer queue", func() bool { return slices.Contains(a.bound(), queue) })
@@ -278,6 +281,28 @@ func TestConsumerQueuePullsNoTopicThatItsUserMayNotRead(t *testing.T) {
 	a.send("VirtualTopic/public", texts("public")...)
 	mallory.expect(r, "public")
 	b.expect(dlq, "secret")
+}
+
+// A link binds the queue with its own user's permissions, at either site.
+func TestLinkDoesNotWidenWhatAConsumerQueueShows(t *testing.T) {
+	t.Parallel()
+	const queue = "Consumer.eve.VirtualTopic.*"
+	a, b := newMember(t, "a", true), newMember(t, "b", true)
+	b.allow(networkACL + "user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
+	mallory := b.engine.Client(core.Principal{Name: "mallory"})
+	_, _, err := mallory.Declare(t.Context(), queue, settings.ImplicitQueueConfig(queue, false))
+	check(t, err)
+	b.join(meshLinks(), a)
+	a.await("the consumer queue", func() bool { return slices.Contains(a.bound(), queue) })
+	a.join([]bridge.Link{{Direction: "in", Queue: "Consumer.>", OnDemand: true}}, b)
+	b.await("a secret in the queue", func() bool {
+		b.send("VirtualTopic/secret", texts("secret")...)
+		return len(b.peek(queue)) > 0
+	})
+	if got, err := mallory.Receive(t.Context(), queue, core.ReceiveOptions{}, nil); !errors.Is(err, core.ErrForbidden) {
+		t.Errorf("got %d messages of a forbidden topic, and the error %v", len(got), err)
+	}
+	check(t, mallory.CheckQueue(access.Read, "Consumer.eve.VirtualTopic.public"))
 }
 
 func TestLinkLeavesOutExcludedTopics(t *testing.T) {

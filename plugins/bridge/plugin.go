@@ -163,7 +163,7 @@ func (p *Plugin) GuardQueue(name string) (guard core.QueueGuard) {
 	for i := range p.config.Remotes {
 		for _, l := range p.config.Remotes[i].Links {
 			if l.Topic != "" {
-				guard.Topics = append(guard.Topics, l.Topic)
+				guard.Topics = append(guard.Topics, l.LocalPrefix+l.Topic)
 			}
 		}
 	}
