@@ -77,6 +77,10 @@ func sentinels() []error {
 		48: core.ErrNoService,
 		49: core.ErrClocksDisagree,
 		50: core.ErrSuperseded,
+		51: core.ErrNotBridge,
+		52: message.ErrInvalidPath,
+		53: message.ErrInvalidCarried,
+		54: message.ErrEncoding,
 	}
 }
 

@@ -202,10 +202,17 @@ func TestSessionIsInterruptedIfItsAcknowledgementWaitsForALostLink(t *testing.T)
 	c := f.connect(0)
 	d := c.take("q", nil)
 
-	// Use up the link's credit of 8 MiB before the link counts as stalled.
+	// Use up the link's credit of 8 MiB. On a busy machine, the link can count as stalled first, and refuse the publish.
 	large := slices.Repeat([]core.Message{{Body: make([]byte, 200<<10)}}, 45)
-	f.Network.Pause(0, 1)
-	f.must(f.Client(0).PublishAsync("q", large, func([]core.Published, error) {}))
+	f.eventually("the paused link accepts a publish", func() bool {
+		f.Network.Pause(0, 1)
+		err := f.Client(0).PublishAsync("q", large, func([]core.Published, error) {})
+		if err != nil {
+			f.wantError(err, core.ErrShardUnavailable)
+			f.Network.Heal(0, 1)
+		}
+		return err == nil
+	})
 	f.wantError(c.acknowledge("q", d), core.ErrShardUnavailable)
 	f.eventually("the session is interrupted", c.Interrupted)
 }
