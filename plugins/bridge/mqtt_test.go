@@ -307,6 +307,7 @@ func TestClientIDAndCleanSession(t *testing.T) {
 		if !clean && !named {
 			t.Errorf("no session of the client ID among %q", p.far.bound())
 		}
+		p.settle()
 		p.cut()
 		p.far.await("the end of the connection", func() bool { return !clean || len(p.far.bound()) == 1 })
 		p.far.publish(mqttPublish("t/a", "during", 1, false))

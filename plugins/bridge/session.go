@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 	"github.com/leasemq/broker/plugins/bridge/internal/mqtt"
@@ -118,7 +119,9 @@ func (s *session) load(ctx context.Context) error {
 		fmt.Fprintf(&bindings, "%s %q %d\n", l.topicQueue(), l.Topic, l.maxQoS())
 	}
 	if hash := xxh3.HashString(bindings.String()); hash != record.Bindings {
-		record.Bindings, record.BoundAt = hash, s.broker.Now()
+		// A message of the current millisecond may be older than a binding, so let that millisecond pass.
+		record.Bindings, record.BoundAt = hash, s.broker.Now()+1
+		wait.For(ctx.Done(), time.Millisecond)
 		err = s.update(ctx, func(r *sessionRecord) { *r = record })
 	} else {
 		s.remember(record)
