@@ -1,6 +1,7 @@
 package bridge_test
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net"
@@ -170,6 +171,35 @@ func TestQoSIsAMaximum(t *testing.T) {
 			source.publish(mqttPublish(c.topic, "m", c.qos, false))
 			if got := target.holds("seen", i+2)[i+1].QoS(); int(got) != c.want {
 				t.Errorf("%+v: got QoS %d", c, got)
+			}
+		}
+	})
+}
+
+func TestOrderHoldsAcrossQoSLevels(t *testing.T) {
+	each(t, []string{"in", "out"}, func(t *testing.T, direction string) {
+		p := newMQTTPair(t, directed(direction)...)
+		source, target := p.local, p.far
+		if direction == "in" {
+			source, target = target, source
+		}
+		// As in an MQTT session, each QoS has a queue, and the sequence numbers give the order.
+		target.subscribe("qos0", "t/0")
+		target.subscribe("qos1", "t/1")
+		source.retain("t/start", "start", 1)
+		p.start()
+		target.holds("seen", 1)
+		const n = 40 // fits in the window
+		var publishes []core.TopicPublish
+		for i := range n {
+			publishes = append(publishes, mqttPublish(fmt.Sprint("t/", i%2), fmt.Sprint(i), i%2, false))
+		}
+		source.publish(publishes...)
+		got := append(target.holds("qos0", n/2), target.holds("qos1", n/2)...)
+		slices.SortFunc(got, func(a, b core.Peeked) int { return cmp.Compare(a.Seq, b.Seq) })
+		for i, m := range got {
+			if string(m.Body) != fmt.Sprint(i) {
+				t.Fatalf("got message %s, want %d", m.Body, i)
 			}
 		}
 	})
