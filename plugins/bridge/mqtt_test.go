@@ -354,6 +354,23 @@ func TestClientIDAndCleanSession(t *testing.T) {
 	})
 }
 
+func TestClosedLoginSuggestsAnotherVersionOnlyUntilMQTT5HasWorked(t *testing.T) {
+	var accept atomic.Bool
+	address := serve(t, func(c net.Conn) {
+		_, _ = c.Read(make([]byte, 4096))
+		if accept.Swap(false) {
+			_, _ = c.Write([]byte{0x20, 3, 0, 0, 0}) // CONNACK
+		}
+	})
+	local := newSite(t, "local")
+	local.connect(remoteAt("far", "mqtt", address, directed("out")...))
+	local.awaitState(bridge.StateDisconnected, "set mqtt_version")
+	accept.Store(true)
+	local.await("an error without the suggestion", func() bool {
+		return strings.HasSuffix(local.links()[0].LastError, "during the login")
+	})
+}
+
 func TestSubscriptionOfAFormerLinkIsRemoved(t *testing.T) {
 	t.Parallel()
 	p := newMQTTPair(t, bridge.Link{Direction: "in", Topic: "old/#"})

@@ -53,6 +53,7 @@ type Dialer struct {
 	// StateTopic, if set, has the retained message 1 at the remote while the bridge is connected, and otherwise 0.
 	StateTopic string
 
+	knows5   bool // the remote has accepted MQTT 5
 	echoes   echoes
 	suspects suspects
 }
@@ -101,7 +102,10 @@ func (d *Dialer) Dial(ctx context.Context, o driver.Options) (driver.Conn, error
 func (d *Dialer) negotiate(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	if d.Version != Version311 {
 		c, err := d.connect(ctx, o, level5)
+		d.knows5 = d.knows5 || err == nil
 		switch {
+		case errors.Is(err, errClosed) && d.knows5:
+			return nil, fmt.Errorf("%w during the login", err)
 		case errors.Is(err, errClosed):
 			// A network failure looks the same, and must not cost the messages their properties.
 			return nil, fmt.Errorf("%w during the login; if it supports only MQTT 3.1.1, set mqtt_version", err)
