@@ -25,6 +25,9 @@ type Principal struct {
 	// Operator lets a Broker principal also read and manage the internal queues of all plugins, as the admin API does.
 	// It does not allow creating such a queue or adding messages to it, except by returning its dead letters.
 	Operator bool
+	// Link marks a Broker principal that passes on messages from another broker. If such a message chooses its own topic
+	// (see settings.Forwarding.SenderChoosesTopic), the ACL must allow the user Name to publish there.
+	Link bool
 
 	Groups   []string // groups that the authenticator assigned to the user
 	Protocol string   // name of the frontend that the client uses

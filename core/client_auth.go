@@ -133,10 +133,10 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 
 // checkVirtualTopic checks that c, whose rights are r, may read a consumer queue that is bound to the filter.
 //
-// Another site's link binds any consumer queue that a client creates, and the queue then gets all topics that the link's user
-// may read. So if the ACL admits bridges, it is not enough that the client may read some of the filter's topics.
+// Links bind any consumer queue that a client creates, and the queue then gets all topics that the link's user may read. So
+// if this broker has links or admits bridges, it is not enough that the client may read some of the filter's topics.
 func (c *Client) checkVirtualTopic(r *access.Rights, filter string) error {
-	if c.engine.acl().HasBridges() && !r.Bridge() {
+	if e := c.engine; (e.mesh != nil || e.acl().HasBridges()) && !r.Bridge() {
 		return c.CheckTopic(access.Read, filter)
 	}
 	return c.checkSubscribe(filter)

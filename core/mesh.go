@@ -45,23 +45,6 @@ func (c *Client) Site() string {
 	return c.engine.mesh.Site()
 }
 
-// BindingRefuses reports whether a queue on the home shard is bound to a topic only for users who may not read that topic.
-// Such a queue must not get the topic's messages from another site either, where the link's user has made the binding.
-//
-// Unstable: for use by the broker's own packages.
-func (c *Client) BindingRefuses(queue, topic string) (bool, error) {
-	e := c.engine
-	if topic == "" || e.acl() == nil || !e.consumesVirtualTopic(queue) {
-		return false, nil
-	}
-	if err := e.bindings.awaitLoaded(); err != nil {
-		return false, err
-	}
-	bindings := slices.DeleteFunc(e.bindings.tree.Append(nil, topic), func(b *binding) bool { return b.Queue != queue })
-	authorized := func(b *binding) bool { return b.authorized(e, &TopicPublish{Topic: topic}) }
-	return len(bindings) > 0 && !slices.ContainsFunc(bindings, authorized), nil
-}
-
 // spread is called for a queue that the client has created. Another site's link spreads the queue by itself, and two sites
 // that waited for each other's links would stall.
 func (c *Client) spread(ctx context.Context, queue string) {

@@ -165,9 +165,6 @@ func (in *inbox) step(ctx context.Context) error {
 	for i := range batch {
 		in.largest = max(in.largest, batch[i].Bytes)
 		in.describe(&batch[i])
-		if err := in.checkBinding(&batch[i]); err != nil {
-			return err
-		}
 	}
 	in.replies.prepareIncoming(ctx, in.conn, batch)
 	return in.store(ctx, batch)

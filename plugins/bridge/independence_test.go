@@ -359,6 +359,21 @@ func TestCarriedDeadLetterCannotReturnToALinksQueue(t *testing.T) {
 	}
 }
 
+func TestIncomingMessageChoosesOnlyAPermittedTopic(t *testing.T) {
+	each(t, routes("amqp_in", "sqs_in"), func(t *testing.T, r route) {
+		p := newPair(t, r)
+		p.target.allow("user bridge.source\ntopic write devices/+/down\n")
+		p.target.configure("q", func(c *settings.QueueConfig) { c.Forwarding.PublishTopic = "{to}" })
+		p.target.subscribe("all", "#")
+		for _, topic := range []string{"doors/1/open", "devices/7/down"} {
+			p.source.send("q", core.Message{Body: []byte(topic), Attributes: []core.Attribute{{Name: "to", Type: "String", Value: []byte(topic)}}})
+		}
+		p.start()
+		p.target.expect(dlq, "doors/1/open")
+		p.target.expect("all", "devices/7/down")
+	})
+}
+
 func TestTopicLinkForwardsOnlyItsFilter(t *testing.T) {
 	each(t, routes("out_topic"), func(t *testing.T, r route) {
 		const queue = "bridge.target.l0"

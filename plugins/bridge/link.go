@@ -70,7 +70,7 @@ type link struct {
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
-	l.client = b.Client(core.Principal{Name: r.principal(), Broker: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
+	l.client = b.Client(core.Principal{Name: r.principal(), Broker: true, Link: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
 	l.hiddenPathSince = p.hiddenPathSince

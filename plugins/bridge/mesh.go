@@ -123,13 +123,3 @@ func (f *flow) attachOnce(ctx context.Context) error {
 	}
 	return err
 }
-
-// checkBinding makes a message poison if the link's queue consumes a virtual topic, and its users may not read the topic to
-// which the message was published.
-func (f *flow) checkBinding(m *driver.Incoming) error {
-	refused, err := f.client.BindingRefuses(f.queue, m.Message.Topic)
-	if refused && m.Err == nil {
-		m.Err = driver.Poison("the users of the queue may not read the topic %.300q", m.Message.Topic)
-	}
-	return err
-}

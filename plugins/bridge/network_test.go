@@ -268,21 +268,6 @@ func TestVirtualTopicCrossesASiteThatRelays(t *testing.T) {
 	}
 }
 
-func TestConsumerQueuePullsNoTopicThatItsUserMayNotRead(t *testing.T) {
-	t.Parallel()
-	const queue = "Consumer.eve.VirtualTopic.*"
-	a, b := newMember(t, "a", true), newMember(t, "b", true)
-	b.allow("user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
-	b.join(meshLinks(), a)
-	mallory := b.login("mallory")
-	r := mallory.receiver(queue, nil)
-	a.await("the consumer queue", func() bool { return slices.Contains(a.bound(), queue) })
-	a.send("VirtualTopic/secret", texts("secret")...)
-	a.send("VirtualTopic/public", texts("public")...)
-	mallory.expect(r, "public")
-	b.expect(dlq, "secret")
-}
-
 // A link binds the queue with its own user's permissions, at either site.
 func TestLinkDoesNotWidenWhatAConsumerQueueShows(t *testing.T) {
 	t.Parallel()
@@ -303,6 +288,12 @@ func TestLinkDoesNotWidenWhatAConsumerQueueShows(t *testing.T) {
 		t.Errorf("got %d messages of a forbidden topic, and the error %v", len(got), err)
 	}
 	check(t, mallory.CheckQueue(access.Read, "Consumer.eve.VirtualTopic.public"))
+
+	// Links also fill the queue if no user has the rule "bridge".
+	b.allow("user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
+	if err := mallory.CheckQueue(access.Read, queue); !errors.Is(err, core.ErrForbidden) {
+		t.Errorf("without the rule, got the error %v", err)
+	}
 }
 
 func TestLinkLeavesOutExcludedTopics(t *testing.T) {
