@@ -244,7 +244,7 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err
 func (c *conn) refusal(qos byte, id uint16, err error) []byte {
 	if errors.Is(err, core.ErrTooLarge) {
 		c.LogTooLarge(err)
-	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard) {
+	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInvalidArgument, core.ErrInterceptorPanic, core.ErrCrossShard) {
 		return nil
 	}
 	return c.encoder.failure(responseType(qos), id, wire.Errorf(reasonOf(err), "%v", err))

@@ -9,8 +9,10 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/zeebo/xxh3"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/leasemq/broker/core"
@@ -42,6 +44,7 @@ type inbox struct {
 	room     *semaphore.Weighted // limits the size of the messages that wait
 	slots    *semaphore.Weighted // limits their number, even if the remote ignores its credit
 	arrived  chan struct{}
+	skipped  atomic.Int64 // messages that stay at the remote
 
 	mu      sync.Mutex
 	waiting []driver.Incoming
@@ -79,7 +82,7 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 		Address: address, Selector: text, Background: f.OnDemand,
 		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
 		Working: func() { f.status.unblock(f.queue) },
-		Skip:    func(err error) { f.status.miss(err); signal(in.arrived) },
+		Skip:    in.skip,
 	}, fail)
 	if err != nil {
 		return err
@@ -90,6 +93,16 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 	}
 	fail(err) // Close needs the context to have ended
 	return err
+}
+
+// skip reports a message that stays at the remote. Some brokers send no more once a window of them is unsettled, so the flow
+// then counts as blocked until it stores another message.
+func (in *inbox) skip(err error) {
+	in.status.miss(err)
+	if in.skipped.Add(1) >= int64(in.window()) {
+		in.status.block(in.queue, err)
+	}
+	signal(in.arrived)
 }
 
 func weight(m *driver.Incoming) int64 { return int64(min(incomingBytes+m.Bytes, maxWindowBytes)) }
@@ -179,7 +192,15 @@ func (in *inbox) describe(m *driver.Incoming) {
 		return
 	}
 	if in.Topic != "" {
+		remote := m.Topic
 		if m.Err = in.admit(m); m.Err != nil {
+			return
+		}
+		if m.Outdated {
+			if !in.replay.expected(remote, xxh3.Hash(m.Message.Body)) {
+				in.reportOverruled(m)
+			}
+			m.Err = errSkipped
 			return
 		}
 	}

@@ -150,8 +150,10 @@ func TestMoreOversizedMessagesThanTheWindow(t *testing.T) {
 	p := newPair(t, route{"amqp", "in", false}, smallBodies)
 	p.settings.Links[0].Window = 2
 	large := strings.Repeat("x", 1<<20+100)
-	p.source.send("q", texts(large, large, large, large, large, "next")...)
+	p.source.send("q", texts(large, large, large, large, large)...)
 	p.start()
+	p.local.awaitState(bridge.StateBlocked, "stays at the remote")
+	p.source.send("q", texts("next")...)
 	p.target.expect("q", "next")
 	p.source.holds("q", 5)
 	if s := p.local.links()[0]; s.Gaps != 5 || !strings.Contains(s.LastGap, "stays at the remote") {

@@ -117,17 +117,17 @@ func (localTarget) Close() {}
 
 // Send implements [driver.Sender]. No message overtakes a refused one of its topic.
 func (t localTarget) Send(batch []*driver.Outgoing) error {
-	if slices.ContainsFunc(batch, retains) && t.retain(batch...) == nil {
+	if slices.ContainsFunc(batch, t.retains) && t.retain(batch...) == nil {
 		return nil
 	}
 	refused := map[string]error{}
 	for _, m := range batch {
 		topic, done := string(m.Topic), m.Done
 		err := refused[topic]
-		if err == nil && retains(m) {
+		if err == nil && t.retains(m) {
 			err = t.retain(m)
 		} else if err == nil {
-			err = t.link.client.PublishTopicAsync(topicPublish(unpark(m)), func(_ []core.TopicResult, err error) { done(err) })
+			err = t.link.client.PublishTopicAsync(topicPublish(t.unpark(m)), func(_ []core.TopicResult, err error) { done(err) })
 		}
 		switch {
 		case err == nil:
@@ -145,7 +145,7 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 func (t localTarget) retain(batch ...*driver.Outgoing) error {
 	messages := make([]driver.Incoming, len(batch))
 	for i, m := range batch {
-		messages[i] = *unpark(m)
+		messages[i] = *t.unpark(m)
 	}
 	if _, err := t.link.session.agreements.publish(context.Background(), t.link, messages); err != nil {
 		return err
@@ -157,29 +157,29 @@ func (t localTarget) retain(batch ...*driver.Outgoing) error {
 }
 
 // retains reports whether a parked message is to be retained. A redriven one is not, because its topic may have a newer value.
-func retains(m *driver.Outgoing) bool {
+func (t localTarget) retains(m *driver.Outgoing) bool {
 	for a := range m.AttributeViews {
-		if isCause(a) {
+		if t.link.isCause(a) {
 			return false
 		}
 	}
 	return m.Retain()
 }
 
-// isCause reports whether an attribute is the one that a link adds to its dead letters.
-func isCause(a core.Attribute) bool {
-	return a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix))
+// isCause reports whether an attribute is the one that this link adds to its dead letters.
+func (l *link) isCause(a core.Attribute) bool {
+	return a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix+l.remote.Name+"/"+l.Name+":"))
 }
 
 // unpark is the inverse of topicMessage.
-func unpark(s *driver.Outgoing) *driver.Incoming {
-	in := &driver.Incoming{Topic: string(s.Topic), Retain: retains(s), Unreliable: s.QoS() == 0, Replayed: isCopy(s), ParkedAt: s.EnqueuedAt}
+func (t localTarget) unpark(s *driver.Outgoing) *driver.Incoming {
+	in := &driver.Incoming{Topic: string(s.Topic), Retain: t.retains(s), Unreliable: s.QoS() == 0, Replayed: isCopy(s), ParkedAt: s.EnqueuedAt}
 	in.Message = core.Message{
 		ID: s.ID, Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
 		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
 	}
 	for a := range s.Attributes {
-		if !isCause(a) {
+		if !t.link.isCause(a) {
 			in.Message.Attributes = append(in.Message.Attributes, a)
 		}
 	}

@@ -42,6 +42,7 @@ type replay struct {
 
 	mu       sync.Mutex
 	topics   map[uint64]replayState // by hash of the remote's topic; nil outside a replay
+	payloads map[[2]uint64]struct{} // hashes of a replaced topic, and of a payload that the remote may replay for it
 	arrived  int                    // replayed messages
 	unstored int                    // of those, how many the link has yet to store
 	reliable int                    // how many of them had QoS 1
@@ -64,7 +65,7 @@ func (r *replay) begin(account *budget.Account) {
 	r.end()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.account, r.topics = account, map[uint64]replayState{}
+	r.account, r.topics, r.payloads = account, map[uint64]replayState{}, map[[2]uint64]struct{}{}
 	r.arrived, r.unstored, r.reliable, r.doubtful = 0, 0, 0, false
 }
 
@@ -88,12 +89,12 @@ func (r *replay) end() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.topics != nil {
-		r.account.Add(-replayTopicBytes * len(r.topics))
-		r.topics = nil
+		r.account.Add(-replayTopicBytes * (len(r.topics) + len(r.payloads)))
+		r.topics, r.payloads = nil, nil
 	}
 }
 
-// note sets m.Replayed, and m.Err if the message is outdated. It must see the messages in the order of their arrival.
+// note sets m.Replayed and m.Outdated. It must see the messages in the order of their arrival.
 func (r *replay) note(m *driver.Incoming) {
 	if !m.Retain {
 		return
@@ -115,18 +116,41 @@ func (r *replay) note(m *driver.Incoming) {
 		}
 		m.Replayed = true
 		if state == replayReplaced {
-			m.Err, r.doubtful = errSkipped, true
+			m.Outdated, r.doubtful = true, true
 		}
 	}
 }
 
-// replaced reports that the bridge is sending a retained message to one of the remote's topics.
-func (r *replay) replaced(topic string) {
+// replaced reports that the bridge is sending a retained message to one of the remote's topics. The payloads are the hashes
+// of those that the remote is known to have had.
+func (r *replay) replaced(topic string, payloads ...uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if key := xxh3.HashString(topic); r.topics[key] < replayReplaced {
-		r.setLocked(key, replayReplaced)
+	key := xxh3.HashString(topic)
+	if r.topics[key] > replayReplaced || !r.setLocked(key, replayReplaced) {
+		return
 	}
+	for _, payload := range payloads {
+		if _, ok := r.payloads[[2]uint64{key, payload}]; !ok && len(r.payloads) < maxReplayTopics {
+			r.payloads[[2]uint64{key, payload}] = struct{}{}
+			r.account.Add(replayTopicBytes)
+		}
+	}
+}
+
+// expected reports whether a payload was passed to replaced.
+func (r *replay) expected(topic string, payload uint64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, ok := r.payloads[[2]uint64{xxh3.HashString(topic), payload}]
+	return ok
+}
+
+// awaits reports whether a replay is in progress that has yet to bring the topic's message.
+func (r *replay) awaits(topic string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.topics != nil && r.topics[xxh3.HashString(topic)] < replayReplaced
 }
 
 // setLocked sets the state of a topic, and reports whether there is a replay with room for it.

@@ -112,10 +112,11 @@ func (t retainedState) equals(remote agreedValue) bool {
 type verdict int
 
 const (
-	verdictRetain  verdict = iota // publish it, and retain it
-	verdictDeliver                // publish it, but keep the local retained message
-	verdictAgree                  // only note that both sides have it
-	verdictIgnore
+	verdictRetain   verdict = iota // publish it, and retain it
+	verdictDeliver                 // publish it, but keep the local retained message
+	verdictAgree                   // only note that both sides have it
+	verdictIgnore                  // both sides have seen it, and it has been replaced since
+	verdictOverrule                // ignore it although it is new, because the local value wins
 )
 
 // judge decides about a retained message from the remote. A replayed message shows the remote's state. Any other is an
@@ -131,6 +132,8 @@ func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool
 		return verdictRetain
 	case t.equals(remote):
 		return verdictAgree
+	case localWins && (t.agreed == nil || t.agreed.Hash != remote.Hash):
+		return verdictOverrule
 	case localWins, t.local != nil && t.agreed != nil && t.agreed.Refused:
 		return verdictIgnore
 	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now): // it was cleared here
@@ -335,7 +338,7 @@ func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Inc
 	for i := range batch {
 		publish := true
 		if batch[i].Retain {
-			publish, err = a.resolve(tx, &publishes[i], pairs[i], &batch[i], states)
+			publish, err = a.resolve(l, tx, &publishes[i], pairs[i], &batch[i], states)
 		}
 		if !publish {
 			skipped++
@@ -352,7 +355,9 @@ func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Inc
 }
 
 // resolve applies the verdict on a retained message to p, tx and states. It reports whether p must be published.
-func (a *agreements) resolve(tx *core.Tx, p *core.TopicPublish, topics topicPair, in *driver.Incoming, states map[topicPair]retainedState) (bool, error) {
+func (a *agreements) resolve(l *link, tx *core.Tx, p *core.TopicPublish, topics topicPair, in *driver.Incoming,
+	states map[topicPair]retainedState,
+) (bool, error) {
 	s, m, state := a.session, &p.Messages[0], states[topics]
 	now := s.broker.Now()
 	agreed := &agreement{topics, agreedValue{Hash: xxh3.Hash(m.Body), Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt}}
@@ -362,10 +367,19 @@ func (a *agreements) resolve(tx *core.Tx, p *core.TopicPublish, topics topicPair
 	switch state.judge(in, agreed.agreedValue, s.forwarder(topics, nil) != nil, now) {
 	case verdictIgnore:
 		return false, nil
+	case verdictOverrule:
+		l.reportOverruled(in)
+		return false, nil
 	case verdictDeliver:
 		p.Retain = false
 		m.Downgrade(p.Unreliable, false)
-		return true, nil
+		if !state.unsent() || len(m.Body) == 0 {
+			return true, nil
+		}
+		// Without an ID, the agreement only says that subscribers have had the remote's message.
+		agreed.Unseen = true
+		states[topics] = retainedState{state.local, agreed}
+		return true, a.put(tx, topics, agreed)
 	case verdictAgree:
 		agreed.ID, agreed.ExpiresAt = state.local.id, state.local.expiresAt
 		if state.agreed != nil && *state.agreed == *agreed {
@@ -384,6 +398,14 @@ func (a *agreements) resolve(tx *core.Tx, p *core.TopicPublish, topics topicPair
 	agreed.ID = m.ID
 	states[topics] = retainedState{&localValue{id: m.ID, hash: agreed.Hash, expiresAt: agreed.ExpiresAt}, agreed}
 	return true, a.put(tx, topics, agreed)
+}
+
+// reportOverruled reports a retained message that is not published because the local value wins. It seems to be replayed,
+// but MQTT gives no way to be sure. If it was live, subscribers have missed it.
+func (l *link) reportOverruled(m *driver.Incoming) {
+	if !m.Unreliable {
+		l.status.miss(fmt.Errorf("both sides have written the retained topic %.300q, and the remote's message was not delivered", m.Topic))
+	}
 }
 
 // retainingSender keeps outdated messages from replacing the remote's retained ones, and notes what the remote confirms.
@@ -405,7 +427,7 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 		if err != nil {
 			return err
 		}
-		if !current {
+		if !current || s.awaitsReplay(m.To) {
 			doubtful = append(doubtful, topicPair{string(m.Topic), m.To})
 		}
 	}
@@ -424,17 +446,24 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 	return r.Sender.Send(send)
 }
 
-// replaced tells the replays that the bridge is sending a retained message.
-func (s *session) replaced(topics topicPair) {
+// awaitsReplay reports whether a replay has yet to bring the message of one of the remote's topics.
+func (s *session) awaitsReplay(topic string) bool {
+	return slices.ContainsFunc(s.links, func(l *link) bool {
+		return l.incoming() && l.replay.awaits(topic) && match.Matches(l.remoteFilter(), topic)
+	})
+}
+
+// replaced tells the replays that the bridge is sending a retained message; see replay.replaced.
+func (s *session) replaced(topics topicPair, payloads ...uint64) {
 	for _, l := range s.links {
 		if l.incoming() && match.Matches(l.remoteFilter(), topics.remote) {
-			l.replay.replaced(topics.remote)
+			l.replay.replaced(topics.remote, payloads...)
 		}
 	}
 }
 
 // review prepares a retained message, and reports whether it must be sent. The states are those of the topics for which
-// the batch has a message other than the current retained one.
+// the batch has a message other than the current retained one, or for which a replay is waiting.
 func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retainedState) bool {
 	s, topics, hash := r.agreements.session, topicPair{string(m.Topic), m.To}, xxh3.Hash(m.Body)
 	agreed := &agreement{topics, agreedValue{ID: m.ID, Hash: hash, Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt, Unseen: true}}
@@ -458,11 +487,15 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 	if len(m.Body) == 0 {
 		agreed = nil
 	}
-	s.replaced(topics)
+	payloads := []uint64{hash}
+	if earlier := states[topics].agreed; earlier != nil {
+		payloads = append(payloads, earlier.Hash)
+	}
+	s.replaced(topics, payloads...)
 	done := m.Done
 	m.Done = func(err error) {
 		if poison := errors.Is(err, driver.ErrPoison); err == nil || poison {
-			s.replaced(topics) // a replay may have begun meanwhile
+			s.replaced(topics, payloads...) // a replay may have begun meanwhile
 			if agreed != nil {
 				agreed.Refused = poison
 			}

@@ -168,6 +168,15 @@ func TestTwoWayLinksKeepBothSidesChanges(t *testing.T) {
 		want = map[string]string{"t/first": "local", "t/0": "local", "t/1": "far", "t/2": "local", "t/3": "far", "t/4": "local"}
 		p.local.awaitRetained(want)
 		p.far.awaitRetained(want)
+
+		// Subscribers got the remote's changes from its session, but never its first value, which might have been live.
+		gaps := ""
+		for _, status := range p.local.links() {
+			gaps += status.LastGap
+		}
+		if qos == 0 && gaps != "" || qos == 1 && !strings.Contains(gaps, `"t/first"`) {
+			t.Errorf("the last gap is %q", gaps)
+		}
 	})
 }
 

@@ -211,6 +211,8 @@ type Incoming struct {
 	Retain, Unreliable bool
 	// Replayed is set by the link if the message is one that the remote had retained before the link subscribed.
 	Replayed bool
+	// Outdated is set by the link if it has sent a retained message to the topic while this one was being replayed.
+	Outdated bool
 	// ParkedAt is set by the link to the time since which the message has waited in a queue, in Unix milliseconds.
 	ParkedAt int64
 	// Err says why the message could not be converted. Its body then holds what the remote sent.

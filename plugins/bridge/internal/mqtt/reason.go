@@ -65,7 +65,9 @@ func result(response *packets.ControlPacket) error {
 		return nil
 	}
 	code, text := ack.ReasonCode, reason(ack.ReasonCode, ack.Properties.ReasonString)
-	if code == packets.PubackQuotaExceeded && strings.Contains(text, core.ErrTooLarge.Error()) { // LeaseMQ has one code for both
+	// LeaseMQ uses this code for all limits, including those that the message will always exceed.
+	if code == packets.PubackQuotaExceeded &&
+		(strings.Contains(text, core.ErrTooLarge.Error()) || strings.Contains(text, core.ErrInvalidArgument.Error())) {
 		code = tooLarge
 	}
 	switch code {
