@@ -37,7 +37,7 @@ func withBroadcasts(t *testing.T, kind settings.QueueKind, tune func(*core.Optio
 	})
 }
 
-// failingLanes is a Store in which the next loads of queues with messages fail.
+// failingLanes is a Store in which the next loads of the queue "q" fail if it has messages.
 type failingLanes struct {
 	core.Store
 	failures atomic.Int64
@@ -46,7 +46,7 @@ type failingLanes struct {
 func (s *failingLanes) install(o *core.Options) { s.Store, o.Store = o.Store, s }
 
 func (s *failingLanes) Lanes(qid core.QID, from core.Place, visit func(core.Place, []byte) bool) error {
-	if s.failures.Add(-1) >= 0 {
+	if failing, _ := s.QueueID("q"); qid == failing && s.failures.Add(-1) >= 0 {
 		return core.ErrCorrupt
 	}
 	return s.Store.Lanes(qid, from, visit)
@@ -290,6 +290,7 @@ func TestStuckBroadcastsWaitInTheStore(t *testing.T) {
 				}
 				n.unfinished(110)
 				n.sendAs("", "other", text("m"))
+				n.unfinished(110) // the worker has served "other", and has unloaded it if it had to load it
 				n.holds("other", "m")
 				_, err := n.try(text("refused"))
 				n.fails(err, core.ErrCorrupt)
