@@ -99,14 +99,20 @@ func (r elasticMQ) testPoison(t *testing.T) {
 	for i := range 11 {
 		many = append(many, admin.Attribute{Name: fmt.Sprint("a", i), Type: "String", Value: "v"})
 	}
-	poison := []admin.NewMessage{{BodyBase64: []byte{255}}, {Body: "eleven attributes", Attributes: many}, {Body: "control character \x01"}, {}}
+	poison := []admin.NewMessage{{Body: "eleven attributes", Attributes: many}}
+	encoded := []admin.NewMessage{{BodyBase64: []byte{255}}, {Body: "\x01"}, {}} // SQS accepts none of these as text
 	client, url := r.create(t, "poison", nil)
 	local := r.bridge(t, string(r), "out", "poison")
-	local.send("poison", slices.Concat(numbered(0, 1), poison, []admin.NewMessage{{Body: "1", Attributes: many[:10]}}))
+	local.send("poison", slices.Concat(numbered(0, 1), poison, encoded, []admin.NewMessage{{Body: "1", Attributes: many[:10]}}))
 	local.awaitMessages("poison", 0)
-	awaitLinkCounts(t, local, bridge.Counts{Forwarded: 2, Poison: int64(len(poison))})
-	local.awaitMessages("bridge.DLQ", len(poison))
-	must(t, coversNumbers(sqsBodies(sqsTake(t, client, url, sqsCount(t, client, url))), 2, 0))
+	awaitLinkCounts(t, local, bridge.Counts{Forwarded: 5, Poison: 1})
+	local.awaitMessages("bridge.DLQ", 1)
+	got := sqsBodies(sqsTake(t, client, url, 5))
+	for _, want := range []string{"0", "1", "/w==", "AQ=="} {
+		if !slices.Contains(got, want) {
+			t.Errorf("the remote has %q, which lacks %q", got, want)
+		}
+	}
 }
 
 func (r elasticMQ) testFullQueue(t *testing.T) {

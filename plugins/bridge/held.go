@@ -162,7 +162,13 @@ func (h *heldTopics) restart() {
 // schedule sets the time of the next round, given how long the last one took.
 func (h *heldTopics) schedule(worked time.Duration) {
 	h.pause = min(max(2*h.pause, 2*minRetry), maxRetry)
-	h.nextAt = time.Now().Add(h.pause/2 + rand.N(h.pause/2) + restFactor*worked)
+	h.nextAt = time.Now().Add(h.pause/2 + rand.N(h.pause/2))
+	h.rest(worked)
+}
+
+// rest postpones the next round after some work on held topics. The limit keeps a slow round from delaying recovery.
+func (h *heldTopics) rest(worked time.Duration) {
+	h.nextAt = time.Now().Add(min(time.Until(h.nextAt)+restFactor*worked, maxRetry))
 }
 
 func (h *heldTopics) selectOthersLocked() {

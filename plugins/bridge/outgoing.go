@@ -280,7 +280,7 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 	}
 	batch, err := o.client.Receive(slice, o.queue, options, nil)
 	if errors.Is(err, context.Canceled) && slice.Err() != nil && ctx.Err() == nil {
-		o.held.nextAt = o.held.nextAt.Add(restFactor * scanSlice)
+		o.held.rest(scanSlice)
 		return 0, false, nil
 	}
 	for i := range batch {

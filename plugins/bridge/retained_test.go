@@ -225,7 +225,7 @@ func TestRedrivenMessageDoesNotReplaceANewerRetainedOne(t *testing.T) {
 	p.local.holds(dlq, 1)
 	p.local.retain("t/a", "new", 1)
 	p.far.awaitRetained(map[string]string{"t/a": "new"})
-	p.far.name = "tolerant"
+	p.far.lenient.Store(true)
 	_, err := p.local.client.StartMove(t.Context(), core.MoveOptions{Source: dlq})
 	check(t, err)
 	if p.far.expect("seen", "new", "not for far")[1].Retain() {
