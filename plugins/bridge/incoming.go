@@ -197,10 +197,10 @@ func (in *inbox) describe(m *driver.Incoming) {
 			return
 		}
 		if m.Outdated {
-			if !in.replay.expected(remote, xxh3.Hash(m.Message.Body)) {
-				in.reportOverruled(m)
-			}
 			m.Err = errSkipped
+			if !in.replay.expected(remote, xxh3.Hash(m.Message.Body)) {
+				m.Err = in.overrule(m)
+			}
 			return
 		}
 	}

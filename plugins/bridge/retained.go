@@ -116,7 +116,7 @@ const (
 	verdictDeliver                 // publish it, but keep the local retained message
 	verdictAgree                   // only note that both sides have it
 	verdictIgnore                  // both sides have seen it, and it has been replaced since
-	verdictOverrule                // ignore it although it is new, because the local value wins
+	verdictOverrule                // do not publish it although it is new, because the local value wins
 )
 
 // judge decides about a retained message from the remote. A replayed message shows the remote's state. Any other is an
@@ -368,7 +368,9 @@ func (a *agreements) resolve(l *link, tx *core.Tx, p *core.TopicPublish, topics 
 	case verdictIgnore:
 		return false, nil
 	case verdictOverrule:
-		l.reportOverruled(in)
+		if err := l.overrule(in); !errors.Is(err, errSkipped) {
+			return false, err
+		}
 		return false, nil
 	case verdictDeliver:
 		p.Retain = false
@@ -400,12 +402,15 @@ func (a *agreements) resolve(l *link, tx *core.Tx, p *core.TopicPublish, topics 
 	return true, a.put(tx, topics, agreed)
 }
 
-// reportOverruled reports a retained message that is not published because the local value wins. It seems to be replayed,
-// but MQTT gives no way to be sure. If it was live, subscribers have missed it.
-func (l *link) reportOverruled(m *driver.Incoming) {
-	if !m.Unreliable {
-		l.status.miss(fmt.Errorf("both sides have written the retained topic %.300q, and the remote's message was not delivered", m.Topic))
+// overrule returns the error for a retained message that is not published because the local value wins. It seems to be
+// replayed, but MQTT gives no way to be sure. Unless it has QoS 0, it becomes a dead letter, and the link reports a gap.
+func (l *link) overrule(m *driver.Incoming) error {
+	if m.Unreliable {
+		return errSkipped
 	}
+	err := fmt.Errorf("%w: both sides have written the retained topic %.300q, and the local value wins", core.ErrRejected, m.Topic)
+	l.status.miss(err)
+	return err
 }
 
 // retainingSender keeps outdated messages from replacing the remote's retained ones, and notes what the remote confirms.

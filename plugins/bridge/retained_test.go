@@ -177,6 +177,10 @@ func TestTwoWayLinksKeepBothSidesChanges(t *testing.T) {
 		if qos == 0 && gaps != "" || qos == 1 && !strings.Contains(gaps, `"t/first"`) {
 			t.Errorf("the last gap is %q", gaps)
 		}
+		letters := p.local.peek(dlq)
+		if qos == 0 && len(letters) > 0 || qos == 1 && (len(letters) == 0 || string(letters[0].Body) != "far") {
+			t.Errorf("got the dead letters %+v, want the remote's first value if it had QoS 1", letters)
+		}
 	})
 }
 
