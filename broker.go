@@ -91,11 +91,11 @@ func (n *Node) Close() error { return (*node.Node)(n).Close() }
 type Option func(*node.Options)
 
 // Memory keeps all state in memory, which is the default.
-func Memory() Option { return Edit(func(c *configs.Config) { c.Node.Memory = true }) }
+func Memory() Option { return Edit(func(c *configs.Config) { c.Storage.InMemory = true }) }
 
 // Data stores the node's state in dir, creating it if necessary.
 func Data(dir string) Option {
-	return Edit(func(c *configs.Config) { c.Node.Data, c.Node.Memory = dir, false })
+	return Edit(func(c *configs.Config) { c.Storage.Dir, c.Storage.InMemory = dir, false })
 }
 
 // WithFrontends starts only the named frontends.

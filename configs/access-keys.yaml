@@ -1,7 +1,7 @@
 # A broker that is reachable from other machines. SQS clients sign requests with an access key; the admin
 # listener stays on loopback.
-node:
-  data: /var/lib/broker
+storage:
+  dir: /var/lib/broker
 sqs:
   listen: 0.0.0.0:9324
   url_base: http://broker.example.org:9324

@@ -1,8 +1,8 @@
 # A typical production setup of ActiveMQ Classic. docs/migrating-from-activemq.md maps activemq.xml to these settings.
 node:
-  data: /var/lib/broker
   memory_limit: 2GiB
 storage:
+  dir: /var/lib/broker
   max_size: 50GiB
 max_connections: 1000
 

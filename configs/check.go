@@ -35,8 +35,8 @@ func (l *Loaded) Check(frontends []string) error {
 	if c.Storage.MaxSize > 0 && c.Storage.MaxSize < 1<<20 {
 		k.fail("storage.max_size", "use at least 1MiB, or 0 for no limit")
 	}
-	if c.Node.Data == "" && !c.Node.Memory {
-		k.fail("node.data", "a directory is required unless node.memory is set")
+	if c.Storage.Dir == "" && !c.Storage.InMemory {
+		k.fail("storage.dir", "a directory is required unless storage.in_memory is set")
 	}
 	c.walk(walker{visit: k.tags})
 	for _, s := range c.sections {

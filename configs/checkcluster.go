@@ -14,7 +14,7 @@ func (k *checker) cluster(c Config) {
 	if !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(s.Name) {
 		k.fail("cluster.name", "invalid name %q: use 1-64 letters, digits, hyphens or underscores", s.Name)
 	}
-	if !s.On() {
+	if !c.Clustered() {
 		for _, f := range []struct {
 			key string
 			set bool
@@ -22,19 +22,18 @@ func (k *checker) cluster(c Config) {
 			{"cluster.join", len(s.Join) > 0},
 			{"cluster.witness", s.Witness},
 			{"cluster.nats", s.NATS != ""},
-			{"cluster.postgres", s.Postgres != ""},
-			{"cluster.mysql", s.MySQL != ""},
+			{"cluster.database_url", s.DatabaseURL != ""},
 			{"cluster.shard", s.Shard != 0},
-			{"cluster.shards", s.Shards > 1},
+			{"cluster.shard_count", s.ShardCount > 1},
 		} {
 			if f.set {
-				k.fail(f.key, "requires cluster.node (--node)")
+				k.fail(f.key, "requires node.name (--node)")
 			}
 		}
 		return
 	}
-	if !ValidNodeName(s.Node) {
-		k.fail("cluster.node", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", s.Node)
+	if !ValidNodeName(c.Node.Name) {
+		k.fail("node.name", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", c.Node.Name)
 	}
 	if s.Secret != "" && s.SecretFile != "" {
 		k.fail("cluster.secret", "set either secret or secret_file, not both")
@@ -42,11 +41,11 @@ func (k *checker) cluster(c Config) {
 	if s.ExtraSecretFile != "" && s.SecretFile == "" && s.Secret == "" {
 		k.fail("cluster.extra_secret_file", "requires cluster.secret_file or cluster.secret")
 	}
-	if c.Node.Memory {
-		k.fail("node.memory", "a cluster node must store its state on disk")
+	if c.Storage.InMemory {
+		k.fail("storage.in_memory", "a cluster node must store its state on disk")
 	}
 	if c.Storage.Sync != "commit" {
-		k.fail("storage.sync", "%q is only for standalone nodes; use cluster.sync in a cluster", c.Storage.Sync)
+		k.fail("storage.sync", "%q is only for standalone nodes; use cluster.ack in a cluster", c.Storage.Sync)
 	}
 	if host := strings.Trim(s.Advertise, "[]"); s.Advertise != "" && (checkHost(host) != nil || net.ParseIP(host).IsUnspecified()) {
 		k.fail("cluster.advertise", "other nodes cannot connect to %q: use this node's host name or IP address, without a port", s.Advertise)
@@ -58,11 +57,7 @@ func (k *checker) cluster(c Config) {
 		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
 	k.natsServers(s.NATS)
-	k.database(s, "cluster.postgres", s.Postgres, "postgres", "postgresql")
-	k.database(s, "cluster.mysql", s.MySQL, "mysql")
-	if s.Postgres != "" && s.MySQL != "" {
-		k.fail("cluster.mysql", "set either cluster.mysql or cluster.postgres, not both")
-	}
+	k.database(s)
 	for key, addr := range map[string]string{
 		"cluster.listen": s.Listen, "cluster.relay_listen": s.RelayListen, "cluster.gossip_listen": s.GossipListen,
 	} {
@@ -70,16 +65,16 @@ func (k *checker) cluster(c Config) {
 	}
 }
 
-// database validates the settings for a log in the database whose URL has the given key. Its errors never quote the URL,
-// which may hold a password.
-func (k *checker) database(s Cluster, key string, url Secret, schemes ...string) {
-	if url == "" {
+// database validates the settings for a log in a database. Its errors never quote the URL, which may hold a password.
+func (k *checker) database(s Cluster) {
+	const key = "cluster.database_url"
+	if s.DatabaseURL == "" {
 		return
 	}
-	scheme, rest, _ := strings.Cut(string(url), "://")
+	scheme, rest, _ := strings.Cut(string(s.DatabaseURL), "://")
 	switch at := strings.LastIndexByte(rest, '@'); {
-	case !slices.Contains(schemes, scheme):
-		k.fail(key, "not a URL such as %s://USER@HOST:PORT/DATABASE", schemes[0])
+	case !slices.Contains([]string{"postgres", "postgresql", "mysql"}, scheme):
+		k.fail(key, "not a URL such as postgres://USER@HOST:PORT/DATABASE or mysql://USER@HOST:PORT/DATABASE")
 	case at >= 0 && strings.ContainsAny(rest[:at], "/?#@"):
 		// The user name or password seems to contain a special character that is not percent-encoded. The URL parser
 		// would mistake part of the password for the host or database name, and those names appear in error messages.
@@ -130,7 +125,7 @@ func (k *checker) clusterAddress(key, given string, c Config) {
 	}
 }
 
-// ValidNodeName reports whether name is a valid value of cluster.node.
+// ValidNodeName reports whether name is a valid value of node.name.
 func ValidNodeName(name string) bool {
 	return regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(name)
 }

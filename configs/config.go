@@ -29,7 +29,6 @@ type Config struct {
 	Quotas    Quotas   `yaml:"quotas"`
 	Cluster   Cluster  `yaml:"cluster"`
 	Log       Log      `yaml:"log"`
-	Drain     Drain    `yaml:"drain"`
 
 	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count. 0: no limit."`
 	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
@@ -66,22 +65,22 @@ type VirtualTopic struct {
 // MinMemoryLimit is the lowest value of node.memory_limit, in bytes.
 const MinMemoryLimit = 128 << 20
 
-// Node configures the data directory and memory limits.
+// Node configures the node's name and memory limits.
 type Node struct {
-	Data           string `yaml:"data" flag:"data" doc:"Data directory; created if missing."`
-	Memory         bool   `yaml:"memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. node.data is not used."`
-	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it. 0: the limit of the cgroup, or the memory of the system."`
+	Name           string `yaml:"name" flag:"node" doc:"Unique, permanent name of this node in its cluster: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
+	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it; setting 4GiB or more also enlarges the store's caches. 0: the limit of the cgroup, or the memory of the system."`
 	ReceiveBuffers int64  `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received. When it is exhausted, senders wait up to ten seconds and are then rejected."`
 
 	ExpiryGrace time.Duration `yaml:"expiry_grace" min:"0s" max:"720h" doc:"How long retention and the expiry of sessions and idle queues are suspended for stored data after a restore, or after a start that finds the clock five minutes or more ahead of the stored time. 0s: no grace period."`
 }
 
-// Storage configures the store's durability and memory use.
+// Storage configures the store's location, durability and size.
 type Storage struct {
+	Dir          string        `yaml:"dir" flag:"data" doc:"Data directory; created if missing."`
+	InMemory     bool          `yaml:"in_memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. storage.dir is not used."`
 	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. With 'commit', writes are acknowledged after fsync; with 'interval' or 'never', they are acknowledged without waiting for fsync."`
 	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
 	MaxSize      int64         `yaml:"max_size" min:"0" max:"1024TiB" unit:"bytes" doc:"Size of the stored data at which publishes are rejected until consumers free space. 0: only free disk space limits the store."`
-	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
 
 // TLS names the certificate files that all TLS listeners use. The files are reloaded when they change.
@@ -93,7 +92,6 @@ type TLS struct {
 
 // Cluster configures replication.
 type Cluster struct {
-	Node         string   `yaml:"node" flag:"node" doc:"Unique, permanent name of this node: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
 	Name         string   `yaml:"name" doc:"Cluster name, identical on all nodes: up to 64 letters, digits, hyphens or underscores."`
 	Witness      bool     `yaml:"witness" flag:"witness" doc:"Run as a witness, which stores the replication log but no queues. Two brokers and a witness form a cluster."`
 	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication traffic between nodes: HOST:PORT or :PORT."`
@@ -102,30 +100,28 @@ type Cluster struct {
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
 	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
 	Secret       Secret   `yaml:"secret" loadfile:"false" doc:"The shared cluster secret itself, as an alternative to cluster.secret_file."`
-	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Without this file or cluster.secret, cluster listeners must be on loopback."`
+	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it; setting 4GiB or more also enlarges the store's caches. Without this file or cluster.secret, cluster listeners must be on loopback."`
 
-	Shard  int `yaml:"shard" flag:"shard" min:"0" max:"65535" doc:"Number of the shard that this node belongs to; it cannot change after the first start. Each shard has its own primary, standbys and replication log. Shard 0 also serves topics and MQTT."`
-	Shards int `yaml:"shards" min:"1" max:"256" doc:"Number of shards that shard 0 adds to the cluster by itself, numbered from 0. A retired shard is not added again. To add a shard later, use 'broker shard add' or raise this number."`
+	Shard      int `yaml:"shard" flag:"shard" min:"0" max:"65535" doc:"Number of the shard that this node belongs to; it cannot change after the first start. Each shard has its own primary, standbys and replication log. Shard 0 also serves topics and MQTT."`
+	ShardCount int `yaml:"shard_count" min:"1" max:"256" doc:"Number of shards that shard 0 adds to the cluster by itself, numbered from 0. A retired shard is not added again. To add a shard later, use 'broker shard add' or raise this number."`
 
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
-	Postgres     Secret `yaml:"postgres" flag:"cluster-postgres" doc:"URL of a PostgreSQL database that stores the replication log, such as postgres://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.postgres_file."`
-	PostgresFile string `yaml:"postgres_file" doc:"File containing the URL for cluster.postgres."`
-	MySQL        Secret `yaml:"mysql" flag:"cluster-mysql" doc:"URL of a MySQL or MariaDB database that stores the replication log, such as mysql://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.mysql_file."`
-	MySQLFile    string `yaml:"mysql_file" doc:"File containing the URL for cluster.mysql."`
+	DatabaseURL     Secret `yaml:"database_url" flag:"cluster-database-url" doc:"URL of a database that stores the replication log: postgres://leasemq@db/leasemq for PostgreSQL, or mysql://leasemq@db/leasemq for MySQL and MariaDB. Two brokers then need no witness. If the URL contains a password, prefer cluster.database_url_file."`
+	DatabaseURLFile string `yaml:"database_url_file" doc:"File containing the URL for cluster.database_url."`
 
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
-	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
+	Ack                string        `yaml:"ack" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
 	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space. Choose a size that can hold all writes made while a standby is offline."`
 	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
 	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`
 }
 
-// On reports whether the node belongs to a cluster.
-func (c Cluster) On() bool { return c.Node != "" }
+// Clustered reports whether the node belongs to a cluster.
+func (c Config) Clustered() bool { return c.Node.Name != "" }
 
 // Admin configures the admin listener: health, metrics, the REST API and the console.
 type Admin struct {
@@ -146,33 +142,27 @@ type Log struct {
 	AuditFile string `yaml:"audit_file" doc:"File that receives the audit log as JSON lines. If empty, audit entries go to the main log."`
 }
 
-// Drain configures graceful shutdown.
-type Drain struct {
-	Timeout time.Duration `yaml:"timeout" min:"0s" max:"4s" doc:"How long shutdown waits for pending responses to be sent."`
-}
-
 // Default returns the default settings of a node with the given plugin sections.
 func Default(sections ...Section) Config { return nodeDefaults().With(sections...) }
 
 func nodeDefaults() Config {
 	return Config{
 		Listen:  "127.0.0.1",
-		Node:    Node{Data: "./data", ReceiveBuffers: 512 << 20, ExpiryGrace: time.Hour},
-		Storage: Storage{Sync: "commit", SyncInterval: 10 * time.Millisecond, Profile: "small"},
+		Node:    Node{ReceiveBuffers: 512 << 20, ExpiryGrace: time.Hour},
+		Storage: Storage{Dir: "./data", Sync: "commit", SyncInterval: 10 * time.Millisecond},
 		Admin:   Admin{Listen: ":9325", MetricQueues: 200, Console: true},
 		Cluster: Cluster{
 			Name:         "leasemq",
 			Listen:       ":6222",
 			RelayListen:  ":0",
 			GossipListen: ":7946",
-			Shards:       1,
-			Sync:         "quorum",
+			ShardCount:   1,
+			Ack:          "quorum",
 			LogSize:      4 << 30,
 			Lease:        2 * time.Second,
 			TrimAfter:    10 * time.Minute,
 		},
-		Log:   Log{Level: "info", Format: "text"},
-		Drain: Drain{Timeout: 4 * time.Second},
+		Log: Log{Level: "info", Format: "text"},
 
 		Listeners: map[string]Listener{},
 	}

@@ -1,5 +1,5 @@
 # An in-memory broker for tests and CI, reachable from other machines without authentication.
 listen: 0.0.0.0
 dev: true
-node:
-  memory: true
+storage:
+  in_memory: true

@@ -116,13 +116,22 @@ func describe(section string, defaults reflect.Value) ([]Field, error) {
 	fields := d.fields(defaults.Type(), strings.TrimPrefix(section+".", "."), nil)
 	for i := range fields {
 		f := &fields[i]
-		name := strings.ReplaceAll(f.Key, ".", "_")
-		f.Env, f.Default = EnvPrefix+strings.ToUpper(name), f.text(defaults.FieldByIndex(f.index))
+		f.Env, f.Default = envName(f.Key), f.text(defaults.FieldByIndex(f.index))
 		if f.Flag == "" && f.isFlat() && !f.secret {
-			f.Flag = strings.ReplaceAll(name, "_", "-")
+			f.Flag = flagName(f.Key)
 		}
 	}
 	return fields, errors.Join(d.errs...)
+}
+
+// envName returns the environment variable of a key.
+func envName(key string) string {
+	return EnvPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
+}
+
+// flagName returns the flag of a key that does not declare a shorter one.
+func flagName(key string) string {
+	return strings.ReplaceAll(strings.ReplaceAll(key, ".", "-"), "_", "-")
 }
 
 // describer uses reflection to build a Field for each configuration key that a struct declares. It skips invalid

@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -29,7 +30,7 @@ type Loaded struct {
 	//   - BROKER_* variable names that look like typos
 	//
 	// An unknown BROKER_* variable is at most a warning, because the user may not have set it. For example, Kubernetes
-	// sets BROKER_PORT if a service is named "broker".
+	// sets BROKER_PORT if a service is named "broker". The variable of a removed key is an error.
 	Warnings []string
 
 	origins    map[string]string
@@ -138,7 +139,8 @@ func (b *builder) set(key, value, origin string) {
 	b.out.Config.setValueFile(key, "")
 	switch {
 	case !ok:
-		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
+		unknown := fmt.Errorf("unknown key %s%s", key, didYouMean(key, fieldKeys(b.fields)))
+		b.fail("%s: %w", origin, cmp.Or(removedKeyError("", key), unknown))
 	case f.isFlat():
 		if err := f.parse(f.in(&b.out.Config), value); err != nil {
 			b.fail("%s: %s: %w", origin, key, err)
@@ -182,7 +184,7 @@ func (b *builder) environ(environ []string) {
 	}
 	var names []string
 	// byFlag supplies "did you mean" hints when a user guesses a variable's name from a flag. For example, a user who
-	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_NODE_MEMORY.
+	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_STORAGE_IN_MEMORY.
 	byFlag := map[string]string{}
 	for _, f := range b.fields {
 		env := f.Env
@@ -211,6 +213,10 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
+		if err := removedVariableError(name, b.fields); err != nil {
+			b.errs = append(b.errs, err)
+			continue
+		}
 		meant := byFlag[name]
 		if near := Nearest(strings.TrimPrefix(name, EnvPrefix), names); meant == "" && near != "" {
 			meant = EnvPrefix + near

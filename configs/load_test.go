@@ -65,18 +65,18 @@ func wantCheckError(t *testing.T, edit func(*configs.Config), want string) {
 }
 
 func TestLaterSourceWins(t *testing.T) {
-	file := write(t, "broker.yaml", "storage:\n  sync: interval\n  sync_interval: 7ms\n  profile: large\nlog:\n  level: debug\n")
+	file := write(t, "broker.yaml", "storage:\n  sync: interval\n  sync_interval: 7ms\n  dir: a\nlog:\n  level: debug\n")
 	l := load(t, configs.Sources{
 		File:    file,
-		Environ: []string{"BROKER_STORAGE_SYNC_INTERVAL=8ms", "BROKER_STORAGE_PROFILE=small", "BROKER_LOG_LEVEL=warn", "HOME=/root"},
-		Set:     []string{"storage.profile=large", "log.level=info"},
+		Environ: []string{"BROKER_STORAGE_SYNC_INTERVAL=8ms", "BROKER_STORAGE_DIR=b", "BROKER_LOG_LEVEL=warn", "HOME=/root"},
+		Set:     []string{"storage.dir=c", "log.level=info"},
 		Flags:   map[string]string{"log.level": "error"},
 	})
 	for _, c := range []struct{ key, want, origin string }{
-		{"drain.timeout", "4s", "default"},
+		{"cluster.lease", "2s", "default"},
 		{"storage.sync", "interval", "file " + file + ":2"},
 		{"storage.sync_interval", "8ms", "environment BROKER_STORAGE_SYNC_INTERVAL"},
-		{"storage.profile", "large", "--set"},
+		{"storage.dir", "c", "--set"},
 		{"log.level", "error", "flag --log-level"},
 	} {
 		i := slices.IndexFunc(configs.Default(sections()...).Fields(), func(f configs.Field) bool { return f.Key == c.key })
@@ -221,7 +221,7 @@ func TestOnlyMisspelledVariablesWarn(t *testing.T) {
 		"BROKER_MEMORY=true", "BROKER_FOO=1",
 	}})
 	want := []string{
-		"BROKER_MEMORY is not a setting; did you mean BROKER_NODE_MEMORY?", // a name wrongly guessed from the --memory flag
+		"BROKER_MEMORY is not a setting; did you mean BROKER_STORAGE_IN_MEMORY?", // a name wrongly guessed from the --memory flag
 		"BROKER_STORAGE_SNYC is not a setting; did you mean BROKER_STORAGE_SYNC?",
 	}
 	if !slices.Equal(l.Warnings, want) {
@@ -275,10 +275,10 @@ func TestCheckBounds(t *testing.T) {
 		"url without scheme":  {func(c *configs.Config) { sqsOf(c).URLBase = "broker:9324" }, "sqs.url_base"},
 		"sync":                {func(c *configs.Config) { c.Storage.Sync = "often" }, "storage.sync"},
 		"interval zero":       {func(c *configs.Config) { c.Storage.SyncInterval = 0 }, "storage.sync_interval: 0s is not between 1ms and 10s"},
-		"drain":               {func(c *configs.Config) { c.Drain.Timeout = -time.Second }, "drain.timeout"},
+		"lease":               {func(c *configs.Config) { c.Cluster.Lease = -time.Second }, "cluster.lease"},
 		"metric queues":       {func(c *configs.Config) { c.Admin.MetricQueues = -1 }, "admin.metric_queues"},
-		"no data":             {func(c *configs.Config) { c.Node.Data = "" }, "node.data"},
-		"no data in memory":   {func(c *configs.Config) { c.Node.Data, c.Node.Memory = "", true }, ""},
+		"no data":             {func(c *configs.Config) { c.Storage.Dir = "" }, "storage.dir"},
+		"no data in memory":   {func(c *configs.Config) { c.Storage.Dir, c.Storage.InMemory = "", true }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			wantCheckError(t, c.edit, c.want)
@@ -288,12 +288,12 @@ func TestCheckBounds(t *testing.T) {
 
 func TestCheckCollectsAllErrors(t *testing.T) {
 	cfg := configs.Default(sections()...)
-	sqsOf(cfg).Account, sqsOf(cfg).Region, cfg.Drain.Timeout = "", "", -1
+	sqsOf(cfg).Account, sqsOf(cfg).Region, cfg.Cluster.Lease = "", "", -1
 	err := cfg.Check(frontends)
 	if err == nil {
 		t.Fatal("Check accepted invalid settings")
 	}
-	for _, key := range []string{"sqs.account", "sqs.region", "drain.timeout"} {
+	for _, key := range []string{"sqs.account", "sqs.region", "cluster.lease"} {
 		if !strings.Contains(err.Error(), key) {
 			t.Errorf("error lacks %s:\n%v", key, err)
 		}
@@ -301,7 +301,7 @@ func TestCheckCollectsAllErrors(t *testing.T) {
 }
 
 func TestCheckErrorsIncludeOrigin(t *testing.T) {
-	file := write(t, "broker.yaml", "log:\n  level: debug\ndrain:\n  timeout: 9s\n")
+	file := write(t, "broker.yaml", "log:\n  level: debug\ncluster:\n  lease: 9m\n")
 	l := load(t, configs.Sources{
 		File:    file,
 		Environ: []string{"BROKER_SQS_REGION=EU"},
@@ -312,7 +312,7 @@ func TestCheckErrorsIncludeOrigin(t *testing.T) {
 		t.Fatal("Check accepted invalid settings")
 	}
 	for _, want := range []string{
-		file + ":4: drain.timeout: 9s is not between",
+		file + ":4: cluster.lease: 9m is not between",
 		"environment BROKER_SQS_REGION: sqs.region: ",
 		"flag --sqs-account: sqs.account: ",
 		"admin.listen: 0.0.0.0:9325 can be reached",

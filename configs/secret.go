@@ -80,7 +80,8 @@ func (f Field) holdsSecret(c *Config) (found bool) {
 	return found
 }
 
-// mayHoldSecret reports whether YAML text contains the name of a secret setting. Errors must not quote such text.
+// mayHoldSecret reports whether YAML text contains the name of a secret setting, or a URL with credentials. Errors must
+// not quote such text.
 func mayHoldSecret(source string, fields []Field) bool {
 	source = strings.ToLower(source)
 	for _, f := range fields {
@@ -88,7 +89,7 @@ func mayHoldSecret(source string, fields []Field) bool {
 			return true
 		}
 	}
-	return strings.Contains(source, "secret")
+	return strings.Contains(source, "secret") || strings.Contains(source, "://") && strings.Contains(source, "@")
 }
 
 // readSecret returns the contents of a file without trailing newlines.

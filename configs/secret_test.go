@@ -172,15 +172,15 @@ func TestCheckAccessKeys(t *testing.T) {
 func TestDatabasePasswordIsNeverShown(t *testing.T) {
 	const password = "hunter2"
 	for _, scheme := range []string{"postgres", "mysql"} {
-		key, url := "cluster."+scheme, scheme+"://app:"+password+"@db1,db2:5433/app"
+		key, url := "cluster.database_url", scheme+"://app:"+password+"@db1,db2:5433/app"
 		for setting, want := range map[string]string{
 			key + "=" + url: "",
 			key + "_file=" + write(t, "url", url+"\n"):          "",
 			key + "=host=db password=" + password:               "not a URL",
 			key + "=" + scheme + "://app:1/" + password + "@db": "percent-encode",
 		} {
-			c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", setting}}).Config
-			got, err := string(c.Cluster.Postgres+c.Cluster.MySQL), c.Check(frontends)
+			c := load(t, configs.Sources{Set: []string{"node.name=a", "cluster.join=127.0.0.1:7946", setting}}).Config
+			got, err := string(c.Cluster.DatabaseURL), c.Check(frontends)
 			if want == "" && (err != nil || got != url) || !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s: URL %q and error %v, want error %q", setting, got, err, want)
 			}
@@ -192,10 +192,10 @@ func TestDatabasePasswordIsNeverShown(t *testing.T) {
 }
 
 func TestOnlyOneServiceStoresTheLog(t *testing.T) {
-	for _, other := range []string{"cluster.postgres=postgres://db/app", "cluster.nats=nats://a:4222", "cluster.witness=true"} {
-		c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", "cluster.mysql=mysql://app@db/app", other}}).Config
+	for _, other := range []string{"cluster.nats=nats://a:4222", "cluster.witness=true"} {
+		c := load(t, configs.Sources{Set: []string{"node.name=a", "cluster.join=127.0.0.1:7946", "cluster.database_url=mysql://app@db/app", other}}).Config
 		if key, _, _ := strings.Cut(other, "="); !strings.Contains(fmt.Sprint(c.Check(frontends)), key) {
-			t.Errorf("cluster.mysql was accepted together with %s", key)
+			t.Errorf("cluster.database_url was accepted together with %s", key)
 		}
 	}
 }

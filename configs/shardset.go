@@ -71,7 +71,7 @@ func (s ShardSet) Value() any {
 
 // shards rejects a queue that needs a shard other than 0 on a broker that can never have one.
 func (k *checker) shards(c Config, key string, q Queue) {
-	if s := q.Shards; s != nil && !c.Cluster.On() && len(s.List) > 0 && slices.Max(s.List) > 0 {
+	if s := q.Shards; s != nil && !c.Clustered() && len(s.List) > 0 && slices.Max(s.List) > 0 {
 		k.fail(key+".shards", "a standalone broker has no shard %d: use all, or remove this setting", slices.Max(s.List))
 	}
 }

@@ -1,7 +1,6 @@
 # A durable standalone broker for local clients.
-node:
-  data: /var/lib/broker
 storage:
+  dir: /var/lib/broker
   sync: commit       # acknowledge writes only after fsync
 sqs:
   listen: 127.0.0.1:9324

@@ -1,8 +1,8 @@
 # Trades durability for speed: writes are acknowledged before fsync, which runs at least every 50 ms. A
 # process or machine crash can lose the last 50 ms of writes.
-node:
-  data: /var/lib/broker
 storage:
+  dir: /var/lib/broker
   sync: interval
   sync_interval: 50ms
-  profile: large
+node:
+  memory_limit: 4GiB # this much or more enlarges the store's caches

@@ -28,13 +28,18 @@ const (
 
 // database returns the driver and the URL of the database that stores the log. The driver is nil if NATS stores it.
 func (o *Options) database() (sqllog.Driver, string) {
-	switch {
-	case o.Postgres != "":
-		return postgres.Driver{}, o.Postgres
-	case o.MySQL != "":
-		return mysql.Driver{}, o.MySQL
+	if o.DatabaseURL == "" {
+		return nil, ""
 	}
-	return nil, ""
+	return driverFor(o.DatabaseURL), o.DatabaseURL
+}
+
+// driverFor selects a driver by the scheme of a database URL. The driver validates the URL.
+func driverFor(url string) sqllog.Driver {
+	if strings.HasPrefix(url, "mysql://") {
+		return mysql.Driver{}
+	}
+	return postgres.Driver{}
 }
 
 // backendOf returns the name of a node's log backend. A broker announces the name of its database as a gossip role.

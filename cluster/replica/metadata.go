@@ -288,10 +288,10 @@ func CheckFormat(dir string) error {
 func CheckStandalone(dir string) error {
 	md, err := readMetadata(dir, slog.New(slog.DiscardHandler))
 	if md == nil && err == nil && hasLog(dir) {
-		return fmt.Errorf("data directory %s belongs to a cluster node; set cluster.node (--node)", dir)
+		return fmt.Errorf("data directory %s belongs to a cluster node; set node.name (--node)", dir)
 	}
 	if md != nil {
-		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set cluster.node (--node), "+
+		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set node.name (--node), "+
 			"restore a backup ('broker backup download'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
 	}
 	return err

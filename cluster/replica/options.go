@@ -37,7 +37,7 @@ type Options struct {
 	HostAddr netip.Addr
 	Join     []string // gossip addresses of seed nodes
 
-	Postgres, MySQL string // URL of a database that stores the log; may contain a password; at most one is set
+	DatabaseURL string // PostgreSQL or MySQL database that stores the log; may contain a password
 
 	NATS                     string // URLs of an external NATS cluster; if empty, the node runs its own server
 	NATSUser, NATSSystemUser NATSUser

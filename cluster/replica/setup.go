@@ -6,9 +6,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
-	"github.com/leasemq/broker/cluster/internal/mysql"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
-	"github.com/leasemq/broker/cluster/internal/postgres"
 )
 
 // SeedHosts returns the host of each valid gossip seed, which has the form "host" or "host:port".
@@ -21,12 +19,9 @@ func ReadSecret(path string) ([]byte, error) { return identity.ReadSecret(path) 
 // name.
 func ParseSecret(name string, text []byte) ([]byte, error) { return identity.ParseSecret(name, text) }
 
-// PostgresAddress validates a connection string and returns its hosts and database name, such as
+// DatabaseAddress validates a database URL and returns its hosts and database name, such as
 // "db1:5432,db2:5432/app". Neither the result nor the error contains the password.
-func PostgresAddress(url string) (string, error) { return postgres.Driver{}.Address(url) }
-
-// MySQLAddress is like [PostgresAddress] for the URL of a MySQL or MariaDB database.
-func MySQLAddress(url string) (string, error) { return mysql.Driver{}.Address(url) }
+func DatabaseAddress(url string) (string, error) { return driverFor(url).Address(url) }
 
 // StoredRecords yields the sequence number and data of each intact log record in the log directory of a stopped node. It
 // reads the given log generation, or the newest one if generation is 0. An unreadable record leaves a gap in the

@@ -26,7 +26,7 @@ const statusTimeout = time.Second
 // rolePaused is the role that the status shows for a primary that is waiting for the log.
 const rolePaused = "paused"
 
-const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
+const asyncWarning = "replication is asynchronous (cluster.ack async): acknowledged writes may be lost if the primary fails"
 
 func followsLog(s peers.Status) bool {
 	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby

@@ -66,11 +66,11 @@ func bannerLines(p plugins.Plugin, bound map[string]string) (lines []string) {
 // roleText returns the first half of the banner's sentence about storage, such as "messages are kept". The text depends
 // on the node's role. storageText returns the second half, such as "in memory".
 func roleText(cfg configs.Config) string {
-	switch c := &cfg.Cluster; {
-	case c.Witness:
-		return fmt.Sprintf("node %s is a witness and stores the replication log", c.Node)
-	case c.Node != "":
-		return fmt.Sprintf("node %s serves clients once the cluster has a primary; messages are kept", c.Node)
+	switch {
+	case cfg.Cluster.Witness:
+		return fmt.Sprintf("node %s is a witness and stores the replication log", cfg.Node.Name)
+	case cfg.Clustered():
+		return fmt.Sprintf("node %s serves clients once the cluster has a primary; messages are kept", cfg.Node.Name)
 	}
 	return "messages are kept"
 }
@@ -78,12 +78,12 @@ func roleText(cfg configs.Config) string {
 // storageText describes where data is stored, and whether acknowledged writes can be lost.
 func storageText(cfg configs.Config) string {
 	switch {
-	case cfg.Node.Memory:
+	case cfg.Storage.InMemory:
 		return "in memory"
 	case cfg.Storage.Sync != "commit":
-		return fmt.Sprintf("in %s; writes are acknowledged before fsync (storage.sync is %s)", cfg.Node.Data, cfg.Storage.Sync)
+		return fmt.Sprintf("in %s; writes are acknowledged before fsync (storage.sync is %s)", cfg.Storage.Dir, cfg.Storage.Sync)
 	}
-	return "in " + cfg.Node.Data
+	return "in " + cfg.Storage.Dir
 }
 
 // reachable returns an address that a local client can dial. It replaces a wildcard host in addr with 127.0.0.1.

@@ -232,7 +232,7 @@ func (d *demo) args(n *demoNode) []string {
 		"--join", strings.Join(join, ","), "--set", "cluster.log_size=" + demoLogSize,
 	}
 	if d.shards > 1 {
-		args = append(args, "--shard", strconv.Itoa(n.shard), "--cluster-shards", strconv.Itoa(d.shards), "--config", d.configFile())
+		args = append(args, "--shard", strconv.Itoa(n.shard), "--cluster-shard-count", strconv.Itoa(d.shards), "--config", d.configFile())
 	}
 	if len(d.frontends) > 0 {
 		args = append(args, "--frontends", strings.Join(d.frontends, ","))

@@ -23,8 +23,8 @@ import (
 
 const initConfig = `# Other machines connect over TLS. The plain listeners stay on this address.
 listen: 127.0.0.1
-node:
-  data: {{path "data" | yaml}}
+storage:
+  dir: {{path "data" | yaml}}
 tls:
   cert_file: {{path "server.pem" | yaml}}
   key_file: {{path "server-key.pem" | yaml}}

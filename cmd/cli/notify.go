@@ -20,10 +20,10 @@ type notifier struct {
 	stopped bool // set once STOPPING has been sent; no notification follows that one
 }
 
-func newNotifier(cluster configs.Cluster, log *slog.Logger) *notifier {
+func newNotifier(cfg configs.Config, log *slog.Logger) *notifier {
 	n := &notifier{log: log, running: "Running"}
-	if cluster.On() {
-		n.running = "Running as cluster node " + cluster.Node + " (see 'broker cluster status')"
+	if cfg.Clustered() {
+		n.running = "Running as cluster node " + cfg.Node.Name + " (see 'broker cluster status')"
 	}
 	return n
 }

@@ -33,7 +33,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 			return failf(exitUsage, "--data is required: pass the data directory to restore into")
 		}
 		if cmd.Flags().Changed("node") && !configs.ValidNodeName(r.Node) {
-			return failf(exitUsage, "--node %q is not a valid value of cluster.node", r.Node)
+			return failf(exitUsage, "--node %q is not a valid value of node.name", r.Node)
 		}
 		r.Confirm = func() error {
 			if yes {

@@ -28,7 +28,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.Version = thisBuild().Version
 	root.SetHelpTemplate("{{.Short}}.{{with .Long}}\n\n{{. | trimTrailingWhitespaces}}{{end}}\n\n{{.UsageString}}")
 	root.SetUsageFunc(printUsage)
-	root.SetFlagErrorFunc(suggestFlag)
+	root.SetFlagErrorFunc(settings.explainFlagError)
 	group := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title})
 		for _, cmd := range commands {

@@ -76,7 +76,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
-		tuner.Go(func() { tuneGC(tuning, cfg.Cluster.Node != "" && cfg.Cluster.NATS == "") })
+		tuner.Go(func() { tuneGC(tuning, cfg.Clustered() && cfg.Cluster.NATS == "") })
 		defer tuner.Wait()
 		defer stop()
 	}
@@ -92,7 +92,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 			return err
 		}
 	}
-	systemd := newNotifier(cfg.Cluster, log)
+	systemd := newNotifier(cfg, log)
 	systemd.starting()
 	b := thisBuild()
 	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -88,8 +89,8 @@ func settingGroup(f configs.Field) string {
 		return "Admin API"
 	case "cluster":
 		return "Cluster"
-	case "log", "drain":
-		return "Logging and shutdown"
+	case "log":
+		return "Logging"
 	case "queues", "auto_create_queue", "topics":
 		return "Queues and topics"
 	}
@@ -134,6 +135,12 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 func (s *settingFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(s.flags)
+}
+
+// explainFlagError names the replacement of a removed setting's flag, and leaves other errors to suggestFlag.
+func (s *settingFlags) explainFlagError(cmd *cobra.Command, err error) error {
+	name := strings.TrimPrefix(err.Error(), "unknown flag: --")
+	return cmp.Or(s.defaults.CheckRemovedFlag(name), suggestFlag(cmd, err))
 }
 
 // load reads the settings from the configuration files, the environment and the flags.

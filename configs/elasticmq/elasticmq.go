@@ -166,9 +166,9 @@ func (m *importer) section(key string, v *hocon.Value) {
 	case "auto-create-queues":
 		m.autoCreate(v)
 	case "queues-storage":
-		m.storage(v, key, "path", "the file%s is not read, but can be imported separately; all queues are stored in node.data")
+		m.storage(v, key, "path", "the file%s is not read, but can be imported separately; all queues are stored in storage.dir")
 	case "messages-storage":
-		m.storage(v, key, "uri", "the database%s is not read; messages are kept in node.data")
+		m.storage(v, key, "uri", "the database%s is not read; messages are kept in storage.dir")
 	default:
 		m.ignore(v, "", key)
 	}

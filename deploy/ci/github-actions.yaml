@@ -15,7 +15,7 @@ jobs:
         ports: ["9324:9324"]
         env:
           BROKER_DEV: "true" # accept any credentials
-          BROKER_NODE_MEMORY: "true" # store nothing on disk
+          BROKER_STORAGE_IN_MEMORY: "true" # store nothing on disk
           BROKER_QUEUES: "{orders: {visibility_timeout: 10s}, jobs.fifo: {content_dedup: true}}"
     env:
       AWS_ENDPOINT_URL_SQS: http://localhost:9324

@@ -32,7 +32,7 @@ services:
     <<: *broker
     environment:
       <<: *environment
-      BROKER_CLUSTER_NODE: a
+      BROKER_NODE_NAME: a
     ports:
       - 127.0.0.1:9324:9324 # SQS
       - 127.0.0.1:9325:9325 # admin API and web console
@@ -46,7 +46,7 @@ services:
     <<: *broker
     environment:
       <<: *environment
-      BROKER_CLUSTER_NODE: b
+      BROKER_NODE_NAME: b
     ports:
       - 127.0.0.1:9424:9324 # SQS
       - 127.0.0.1:9425:9325 # admin API and web console
@@ -60,7 +60,7 @@ services:
     <<: *broker
     environment:
       <<: *environment
-      BROKER_CLUSTER_NODE: c
+      BROKER_NODE_NAME: c
     ports:
       - 127.0.0.1:9524:9324 # SQS
       - 127.0.0.1:9525:9325 # admin API and web console

@@ -1,5 +1,5 @@
 # Two brokers that keep their replication log in your database. docs/docker.md shows how to generate the passwords in
-# .env. Add either LEASEMQ_MYSQL_URL or LEASEMQ_POSTGRES_URL to that file.
+# .env. Add LEASEMQ_DATABASE_URL to that file.
 # The listeners do not use TLS, so they are published only on the host's loopback interface.
 x-broker: &broker
   build: { context: ../.., dockerfile: deploy/Dockerfile }
@@ -27,15 +27,14 @@ x-broker: &broker
     BROKER_ADMIN_PASSWORD: ${LEASEMQ_ADMIN_PASSWORD}
     BROKER_CLUSTER_JOIN: mq-a,mq-b
     BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/docker.md}
-    BROKER_CLUSTER_MYSQL: ${LEASEMQ_MYSQL_URL:-}
-    BROKER_CLUSTER_POSTGRES: ${LEASEMQ_POSTGRES_URL:-}
+    BROKER_CLUSTER_DATABASE_URL: ${LEASEMQ_DATABASE_URL:?see docs/docker.md}
 
 services:
   mq-a:
     <<: *broker
     environment:
       <<: *environment
-      BROKER_CLUSTER_NODE: a
+      BROKER_NODE_NAME: a
     ports:
       - 127.0.0.1:9324:9324 # SQS
       - 127.0.0.1:9325:9325 # admin API and web console
@@ -49,7 +48,7 @@ services:
     <<: *broker
     environment:
       <<: *environment
-      BROKER_CLUSTER_NODE: b
+      BROKER_NODE_NAME: b
     ports:
       - 127.0.0.1:9424:9324 # SQS
       - 127.0.0.1:9425:9325 # admin API and web console

@@ -49,6 +49,6 @@ queues: {orders: {visibility_timeout: %s, shards: all}}
 		t.Fatalf("the declared value did not reach shard 1: %v", err)
 	}
 
-	write(fmt.Sprintf(declared, "10m") + "drain: {timeout: 3s}\n")
+	write(fmt.Sprintf(declared, "10m") + "node: {expiry_grace: 3s}\n")
 	browse(c.Shards[0].Standby().Node, "--configuration")
 }

@@ -20,10 +20,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-const (
-	postgresFlag = "--cluster-postgres"
-	mysqlFlag    = "--cluster-mysql"
-)
+const databaseFlag = "--cluster-database-url"
 
 // databaseServer is a postgrestest.Server or a mysqltest.Server.
 type databaseServer interface {
@@ -39,15 +36,15 @@ type databaseServer interface {
 
 // database describes one kind of database that can store the log.
 type database struct {
-	name, flag, password string
-	start                func(*testing.T) databaseServer
-	dropTables           string      // SQL that erases the replication log
-	unsafe               [][3]string // the name, an unsafe value and a safe value of each durability setting
+	name, password string
+	start          func(*testing.T) databaseServer
+	dropTables     string      // SQL that erases the replication log
+	unsafe         [][3]string // the name, an unsafe value and a safe value of each durability setting
 }
 
 func postgres() database {
 	return database{
-		name: "PostgreSQL", flag: postgresFlag, password: postgrestest.Password,
+		name: "PostgreSQL", password: postgrestest.Password,
 		start: func(t *testing.T) databaseServer { return postgrestest.Start(t) },
 		// The DROP can deadlock with a query from a broker, and PostgreSQL then aborts whichever session detects the
 		// deadlock first. The long deadlock_timeout delays detection in the test's session, so that the broker's query is
@@ -59,7 +56,7 @@ func postgres() database {
 
 func mysql() database {
 	return database{
-		name: "MySQL", flag: mysqlFlag, password: mysqltest.Password,
+		name: "MySQL", password: mysqltest.Password,
 		start:      func(t *testing.T) databaseServer { return mysqltest.Start(t, "log_bin=binlog") },
 		dropTables: "DROP DATABASE leasemq; CREATE DATABASE leasemq",
 		unsafe:     [][3]string{{"innodb_flush_log_at_trx_commit", "2", "1"}, {"sync_binlog", "0", "1"}},
@@ -92,7 +89,7 @@ type databasePair struct {
 func (d database) startPair(t *testing.T) *databasePair {
 	t.Helper()
 	db := d.start(t)
-	p := &databasePair{startDamageCluster(t, harness.NewRand(t), d.flag, db.URL()), d, db}
+	p := &databasePair{startDamageCluster(t, harness.NewRand(t), databaseFlag, db.URL()), d, db}
 	t.Cleanup(func() {
 		for _, m := range p.members() {
 			if strings.Contains(m.earlierOutput+m.process.Log.String(), d.password) {
@@ -109,9 +106,7 @@ func (p *databasePair) each(f func(*member)) {
 }
 
 // useDatabase sets the database URL for the node's next start.
-func (m *member) useDatabase(url string) { m.args[slices.IndexFunc(m.args, isDatabaseFlag)+1] = url }
-
-func isDatabaseFlag(arg string) bool { return arg == postgresFlag || arg == mysqlFlag }
+func (m *member) useDatabase(url string) { m.args[slices.Index(m.args, databaseFlag)+1] = url }
 
 // requireStartFails starts the node and expects it to exit with an error that contains the given text.
 func (m *member) requireStartFails(text string) {

@@ -55,7 +55,7 @@ func startGray(t testing.TB, d deployment, args ...string) *grayCluster {
 	args = append([]string{"--cluster-log-size", "4GiB"}, args...) // the broker's default
 	if d == onPostgres {
 		g.db = postgrestest.StartAt(t, g.lan.ServerAddress())
-		args = append(args, postgresFlag, g.db.URL())
+		args = append(args, databaseFlag, g.db.URL())
 	}
 	g.Cluster = harness.StartShardsWithFaults(t, g.lan, shards, args...)
 	g.Shard = g.Shards[0]

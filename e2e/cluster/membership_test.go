@@ -110,7 +110,7 @@ func TestMembershipChangesUnderLoad(t *testing.T) {
 	requireSoak(t)
 	for _, mode := range []string{"quorum", "all"} {
 		t.Run(mode, func(t *testing.T) {
-			r, tc := harness.NewRand(t), startCluster(t, "--cluster-sync", mode)
+			r, tc := harness.NewRand(t), startCluster(t, "--cluster-ack", mode)
 			d, e := tc.newBroker("d"), tc.newBroker("e")
 			tc.watch(d, e)
 			l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs, d.sqs, e.sqs)
@@ -223,7 +223,7 @@ func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 
 func TestMembershipOnPostgres(t *testing.T) {
 	requireSoak(t)
-	tc := startCluster(t, postgresFlag, postgrestest.Start(t).URL())
+	tc := startCluster(t, databaseFlag, postgrestest.Start(t).URL())
 	d := tc.newBroker("d")
 	d.start()
 	tc.makePrimary(d)

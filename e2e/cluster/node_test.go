@@ -179,7 +179,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	var join []string
 	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
-	if slices.ContainsFunc(args, isDatabaseFlag) {
+	if slices.Contains(args, databaseFlag) {
 		names = names[:2] // a cluster that keeps its log in a database needs no witness
 	}
 	gossip := freePorts(t, len(names))

@@ -41,7 +41,7 @@ func TestOperatorSoakOnCluster(t *testing.T) {
 func TestOperatorSoakOnShards(t *testing.T) {
 	s := newSoak(t)
 	s.lan = harness.NewLAN(t, "198.18.84.", 8)
-	s.args = append(s.args, "--cluster-shards", "2", "--set", `policies=[{match: "s0-plain", shards: [0]}, {match: "s0-ordered.fifo", shards: [0]},
+	s.args = append(s.args, "--cluster-shard-count", "2", "--set", `policies=[{match: "s0-plain", shards: [0]}, {match: "s0-ordered.fifo", shards: [0]},
 		{match: "s1-plain", shards: [1]}, {match: "s1-ordered.fifo", shards: [1]}]`)
 	s.addShard("a0", "b0", "w0")
 	s.addShard("a1", "b1", "w1")
@@ -134,7 +134,7 @@ func (s *soak) newHost(name string) *member {
 	if s.db.primary != nil {
 		first, second := s.db.primary.Proxy(), s.db.replica.Proxy()
 		h.links = map[*postgrestest.Server]*clustertest.Proxy{s.db.primary: first, s.db.replica: second}
-		h.args = append(h.args, postgresFlag, strings.Replace(first.URL(), first.Addr, first.Addr+","+second.Addr, 1))
+		h.args = append(h.args, databaseFlag, strings.Replace(first.URL(), first.Addr, first.Addr+","+second.Addr, 1))
 	}
 	s.hosts[m] = h
 	return m

@@ -26,7 +26,7 @@ func TestPostgresThroughput(t *testing.T) {
 		t.Fatalf("build broker-bench: %v\n%s", err, out)
 	}
 	loopback := func(string) placement { return placement{} }
-	embedded, pair := launchCluster(t, loopback), launchCluster(t, loopback, postgresFlag, postgrestest.Start(t).URL())
+	embedded, pair := launchCluster(t, loopback), launchCluster(t, loopback, databaseFlag, postgrestest.Start(t).URL())
 	for _, workload := range [][]string{
 		{"sqs", "--batch", "10", "--senders", "64", "--receivers", "64"},
 		{"stomp", "--window", "1000"},

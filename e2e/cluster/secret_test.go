@@ -60,7 +60,7 @@ func TestSecretRotation(t *testing.T) {
 	})
 	t.Run("postgres", func(t *testing.T) {
 		old, next := writeSecrets(t)
-		tc := startCluster(t, "--cluster-secret-file", old, postgresFlag, postgrestest.Start(t).URL())
+		tc := startCluster(t, "--cluster-secret-file", old, databaseFlag, postgrestest.Start(t).URL())
 		tc.rotateSecret(old, next, tc.a, tc.b)
 	})
 }

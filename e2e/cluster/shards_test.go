@@ -131,7 +131,7 @@ func TestMySQLIsSharedByShards(t *testing.T) {
 
 func (d database) testShards(t *testing.T) {
 	t.Parallel()
-	c := harness.StartShards(t, 2, d.flag, d.start(t).URL())
+	c := harness.StartShards(t, 2, databaseFlag, d.start(t).URL())
 	before, err := c.Shards[0].Primary().Status()
 	must(t, err)
 	s := c.Shards[1]

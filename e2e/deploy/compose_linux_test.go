@@ -31,7 +31,7 @@ func TestCompose(t *testing.T) {
 			t.Setenv("LEASEMQ_ADMIN_PASSWORD", rand.Text())
 			t.Setenv("LEASEMQ_CLUSTER_SECRET", rand.Text())
 			if tc.database != "" {
-				t.Setenv("LEASEMQ_"+strings.ToUpper(tc.database)+"_URL", startDatabase(t, tc.database))
+				t.Setenv("LEASEMQ_DATABASE_URL", startDatabase(t, tc.database))
 			}
 			var project struct {
 				Services map[string]struct {

@@ -36,8 +36,8 @@ func TestWrongClocksLoseNothing(t *testing.T) {
 		"primary is briefly ahead": briefErrorOfPrimary, "promoted standby is ahead": promoteOutlier,
 		"all nodes are ahead": promoteWithAllAhead, "standalone node starts ahead": startStandaloneAhead,
 		"reset with shards": resetShards, "reset of a large store": resetLargeStore,
-		"PostgreSQL": func(r *clockRun) { useDatabase(r, "--cluster-postgres", postgrestest.Start(r.t).URL()) },
-		"MySQL":      func(r *clockRun) { useDatabase(r, "--cluster-mysql", mysqltest.Start(r.t).URL()) },
+		"PostgreSQL": func(r *clockRun) { useDatabase(r, "--cluster-database-url", postgrestest.Start(r.t).URL()) },
+		"MySQL":      func(r *clockRun) { useDatabase(r, "--cluster-database-url", mysqltest.Start(r.t).URL()) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := &clockRun{t: t}

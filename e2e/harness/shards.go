@@ -54,7 +54,7 @@ type network interface {
 }
 
 // Shard is two brokers and a witness, plus any added brokers. The nodes of shard 1 are named a1, b1 and w1. A shard
-// has no witness if the cluster's arguments include --cluster-postgres, --cluster-mysql or --cluster-nats.
+// has no witness if the cluster's arguments include --cluster-database-url or --cluster-nats.
 type Shard struct {
 	Number  int
 	Members []*Member // the two brokers, the witness, and then the added brokers
@@ -84,7 +84,7 @@ type Member struct {
 }
 
 // StartShards starts a cluster on loopback and waits until each shard is healthy and active. Shard 0 registers the shards by
-// itself (cluster.shards). Every node gets the extra arguments.
+// itself (cluster.shard_count). Every node gets the extra arguments.
 func StartShards(t testing.TB, shards int, args ...string) *Cluster {
 	t.Helper()
 	return (&Cluster{t: t}).start(shards, args)
@@ -98,7 +98,7 @@ func (c *Cluster) start(shards int, args []string) *Cluster {
 		t.Fatal(err)
 	}
 	c.args = append([]string{
-		"--cluster-secret-file", secret, "--cluster-shards", strconv.Itoa(shards), "--cluster-log-size", "256MiB", "--log-level", "info",
+		"--cluster-secret-file", secret, "--cluster-shard-count", strconv.Itoa(shards), "--cluster-log-size", "256MiB", "--log-level", "info",
 	}, args...)
 	t.Cleanup(c.saveLogs)
 	for range shards {
@@ -137,7 +137,7 @@ func (c *Cluster) NewShard() *Shard {
 	s := &Shard{Number: len(c.Shards), cluster: c}
 	c.Shards = append(c.Shards, s)
 	letters := []string{"a", "b", "w"}
-	if slices.Contains(c.args, "--cluster-postgres") || slices.Contains(c.args, "--cluster-mysql") || slices.Contains(c.args, "--cluster-nats") {
+	if slices.Contains(c.args, "--cluster-database-url") || slices.Contains(c.args, "--cluster-nats") {
 		letters = letters[:2]
 	}
 	for _, letter := range letters {

@@ -22,11 +22,8 @@ const (
 	clusterPassword = "shop-password"
 )
 
-// Flags that select a database for the replication log.
-const (
-	mysqlFlag    = "--cluster-mysql"
-	postgresFlag = "--cluster-postgres"
-)
+// databaseFlag selects a database for the replication log.
+const databaseFlag = "--cluster-database-url"
 
 // member is a cluster node. Its directory and addresses stay the same across restarts.
 type member struct {
@@ -57,7 +54,7 @@ func startCluster(t *testing.T, args ...string) []*member {
 	must(t, os.WriteFile(users, []byte(clusterUser+":"+string(hash)+"\n"), 0o600))
 
 	names := []string{"a", "b", "w"}
-	if slices.Contains(args, mysqlFlag) || slices.Contains(args, postgresFlag) {
+	if slices.Contains(args, databaseFlag) {
 		names = names[:2]
 	}
 	free := clustertest.FreeAddresses(t, 6*len(names))

@@ -135,8 +135,8 @@ func TestCompareOnDatabase(t *testing.T) {
 		return &setup{name: name, address: primary.Listeners["openwire"] + login, pid: primary.PID()}
 	}
 	setups := []*setup{
-		pair("LeaseMQ on MySQL", mysqlFlag, db.URL()),
-		pair("LeaseMQ on PostgreSQL", postgresFlag, postgrestest.Start(t).URL()),
+		pair("LeaseMQ on MySQL", databaseFlag, db.URL()),
+		pair("LeaseMQ on PostgreSQL", databaseFlag, postgrestest.Start(t).URL()),
 		{name: "ActiveMQ on MySQL", address: address, pid: activeMQ.PIDs[0]},
 	}
 	const runs = 3

@@ -27,7 +27,7 @@ func TestSpringApplicationSurvivesFailovers(t *testing.T) {
 	for _, libraries := range []string{"spring5", "spring7"} { // with ActiveMQ's clients 5.18 and 6
 		t.Run(libraries, func(t *testing.T) { testSpringFailovers(t, libraries) })
 	}
-	t.Run("mysql", func(t *testing.T) { testSpringFailovers(t, "spring7", mysqlFlag, mysqltest.Start(t).URL()) })
+	t.Run("mysql", func(t *testing.T) { testSpringFailovers(t, "spring7", databaseFlag, mysqltest.Start(t).URL()) })
 }
 
 func testSpringFailovers(t *testing.T, libraries string, brokerArgs ...string) {

@@ -98,7 +98,7 @@ func (s *site) startNode(m *machine) {
 			return s.replicate(ctx, m, host, storage)
 		}
 	}
-	s.config.Node.Data = m.dir
+	s.config.Storage.Dir = m.dir
 	started, err := broker.Run(context.Background(), broker.FromConfig(s.config), broker.WithLogger(s.logger.With("node", m.name)), simulation.Apply)
 	check(s.t, err)
 	m.node = started

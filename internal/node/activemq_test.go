@@ -37,7 +37,7 @@ type exampleNode struct {
 func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), overrides ...string) {
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "admin", "p", "app", "p", "guest", "p")
-	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "node.data="+t.TempDir())
+	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "storage.dir="+t.TempDir())
 	l, err := configs.Load(configs.Sources{File: "../../configs/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
 	if err != nil {
 		t.Fatal(err)

@@ -59,15 +59,15 @@ func (n *Node) openAdmin() (err error) {
 	if len(n.plugins.auth) > 0 {
 		o.Auth = n.plugins.hostAuth
 	}
-	if !c.Node.Memory && !c.Cluster.Witness {
+	if !c.Storage.InMemory && !c.Cluster.Witness {
 		o.Backups = &backups{
-			store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), shard: c.Cluster.Shard, log: n.log,
+			store: n.store, dir: filepath.Join(c.Storage.Dir, backupsDir), replicated: c.Clustered(), shard: c.Cluster.Shard, log: n.log,
 			status: func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) }, downloading: make(chan struct{}, 1),
 		}
 	}
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
 	// the admin API serves its first request.
-	if c.Cluster.On() {
+	if c.Clustered() {
 		o.Cluster, o.Shards, o.Shard = clusterAdmin{n}, shardAdmin{n}, c.Cluster.Shard
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
@@ -134,10 +134,9 @@ func (n *Node) serveAdmin() (stop func() error) {
 }
 
 func (n *Node) describe() (d admin.Node, err error) {
-	c := n.config.Cluster
-	d = admin.Node{Version: n.opts.Version, Name: c.Node, Listeners: n.addrs, Users: len(n.plugins.auth) > 0, Unapplied: n.unapplied()}
-	if c.On() {
-		d.Sync = c.Sync
+	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: len(n.plugins.auth) > 0, Unapplied: n.unapplied()}
+	if n.config.Clustered() {
+		d.Sync = n.config.Cluster.Ack
 	}
 	d.Plugins, err = n.plugins.describe()
 	return d, err

@@ -28,7 +28,7 @@ const logRateVariable = "LEASEMQ_TEST_LOG_RATE"
 
 // openReplica prepares the node to join its cluster. It does not wait for peers.
 func (n *Node) openReplica() error {
-	c, dir := n.config.Cluster, n.config.Node.Data
+	c, dir := n.config.Cluster, n.config.Storage.Dir
 	if err := checkFormat(dir); err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (n *Node) openReplica() error {
 	}
 	n.dirLock = lock
 	n.store.options.Reserve.ReleaseForStart()
-	name := c.Node
+	name := n.config.Node.Name
 	if c.Witness {
 		name = ""
 	}
@@ -54,10 +54,10 @@ func (n *Node) openReplica() error {
 	}
 	n.queues.openVersion(dir)
 	o := replica.Options{
-		Cluster: c.Name, Node: c.Node, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
-		Join: c.Join, Postgres: string(c.Postgres), MySQL: string(c.MySQL),
+		Cluster: c.Name, Node: n.config.Node.Name, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
+		Join: c.Join, DatabaseURL: string(c.DatabaseURL),
 		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
-		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
+		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Ack, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset,
 		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, MemoryLimit: n.memory.limit, HomeListeners: n.homeListeners,

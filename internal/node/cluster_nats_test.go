@@ -113,7 +113,7 @@ func TestShardsShareExternalNATS(t *testing.T) {
 	for shard, name := range []string{"a0", "a1"} {
 		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
 			broker.Edit(func(s *configs.Config) {
-				s.Cluster.Node, s.Cluster.Shard, s.Cluster.GossipListen, s.Cluster.Join = name, shard, gossip[shard], gossip
+				s.Node.Name, s.Cluster.Shard, s.Cluster.GossipListen, s.Cluster.Join = name, shard, gossip[shard], gossip
 				s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.LogSize = urls, user, 64<<20
 			}))
 		if err != nil {
@@ -137,7 +137,7 @@ func TestUnsyncedLogIsRefused(t *testing.T) {
 	at, urls, user, system := clustertest.FreeAddresses(t, 2), startNATS(t, false), userFile(t, "broker"), userFile(t, "system")
 	node, err := broker.Run(context.Background(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
-			s.Cluster.Node, s.Cluster.GossipListen, s.Cluster.Join = "a", at[0], at
+			s.Node.Name, s.Cluster.GossipListen, s.Cluster.Join = "a", at[0], at
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = urls, user, system
 			s.Cluster.LogSize = 64 << 20
 		}))

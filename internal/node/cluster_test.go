@@ -114,7 +114,7 @@ func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) 
 	}
 	return broker.Run(context.Background(), extra, broker.Data(dir), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
-			s.Cluster.Node, s.Cluster.Witness = name, i == 2
+			s.Node.Name, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
 			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, cmp.Or(c.trimAfter, time.Second)
@@ -619,7 +619,7 @@ func TestOversizedLogWarns(t *testing.T) {
 		addr := clustertest.FreeAddresses(t, 2)
 		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&logged, nil))),
 			broker.Edit(func(s *configs.Config) {
-				s.Cluster.Node, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", addr[0], addr[1], addr[1:]
+				s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", addr[0], addr[1], addr[1:]
 				s.Cluster.LogSize = size
 			}))
 		if err != nil {
@@ -685,7 +685,7 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 	addr := clustertest.FreeAddresses(t, 2)
 	in := func(name string) broker.Option {
 		return broker.Edit(func(s *configs.Config) {
-			s.Cluster.Node, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = name, addr[0], addr[1], addr[1:]
+			s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = name, addr[0], addr[1], addr[1:]
 		})
 	}
 	_ = startError(t, broker.Data(standalone), in("a"), quiet)
@@ -725,7 +725,7 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 	relay := at(2)
 	node, err := broker.Run(context.Background(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
-			s.Cluster.Node, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", at(0), at(1), []string{at(1)}
+			s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", at(0), at(1), []string{at(1)}
 			s.Cluster.RelayListen = relay[len(elsewhere):]
 		}))
 	if err != nil {

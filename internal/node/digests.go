@@ -20,7 +20,7 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	// A witness serves no clients, so it uses the access settings only to authenticate admin requests. If its admin API
 	// requires no authentication, the witness has no settings worth comparing.
 	witness := n.config.Cluster.Witness
-	if !n.config.Cluster.On() || witness && !admin.AuthRequired() {
+	if !n.config.Clustered() || witness && !admin.AuthRequired() {
 		return
 	}
 	digests := map[string]string{}

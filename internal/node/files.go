@@ -59,27 +59,23 @@ func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
 		check("", p.call("CheckFiles", checker.CheckFiles))
 	}
 	check("", f.loadACL())
-	if c.Cluster.On() && c.Cluster.SecretFile != "" {
+	if c.Clustered() && c.Cluster.SecretFile != "" {
 		f.secret, err = replica.ReadSecret(c.Cluster.SecretFile)
 		check("cluster.secret_file: ", err)
 	}
-	if c.Cluster.On() && c.Cluster.Secret != "" {
+	if c.Clustered() && c.Cluster.Secret != "" {
 		f.secret, err = replica.ParseSecret("cluster.secret", []byte(c.Cluster.Secret))
 		check("", err)
 	}
-	if c.Cluster.On() && c.Cluster.ExtraSecretFile != "" {
+	if c.Clustered() && c.Cluster.ExtraSecretFile != "" {
 		f.extraSecret, err = replica.ReadSecret(c.Cluster.ExtraSecretFile)
 		check("cluster.extra_secret_file: ", err)
 	}
-	if c.Cluster.Postgres != "" {
-		_, err = replica.PostgresAddress(string(c.Cluster.Postgres)) // also reads the certificates that the URL names
-		check("cluster.postgres: ", err)
+	if c.Cluster.DatabaseURL != "" {
+		_, err = replica.DatabaseAddress(string(c.Cluster.DatabaseURL)) // also reads the certificates that the URL names
+		check("cluster.database_url: ", err)
 	}
-	if c.Cluster.MySQL != "" {
-		_, err = replica.MySQLAddress(string(c.Cluster.MySQL))
-		check("cluster.mysql: ", err)
-	}
-	if c.Cluster.On() && c.Cluster.NATS != "" {
+	if c.Clustered() && c.Cluster.NATS != "" {
 		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)
 		check("cluster.nats_user_file: ", err)
 		f.natsSystemUser, err = readNATSUser(c.Cluster.NATSSystemUserFile)

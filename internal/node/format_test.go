@@ -62,7 +62,7 @@ func TestDataOfAnotherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 			_, salvageErr := internal.Salvage(t.Context(), dir, out, log)
 			for command, err := range map[string]error{
 				"serve":              startError(t, broker.Data(dir)),
-				"serve in a cluster": startError(t, broker.Data(dir), broker.Set("cluster.node", "a"), broker.Set("cluster.join", "127.0.0.1:1"), broker.Set("cluster.secret_file", secret)),
+				"serve in a cluster": startError(t, broker.Data(dir), broker.Set("node.name", "a"), broker.Set("cluster.join", "127.0.0.1:1"), broker.Set("cluster.secret_file", secret)),
 				"verify":             internal.VerifyStore(t.Context(), dir),
 				"salvage":            salvageErr,
 				"restore":            restoreTo(out, "a").FromDirectory(t.Context(), dir),
@@ -100,14 +100,14 @@ func TestClusterFilesOfAnotherFormatAreRefusedAndLeftUntouched(t *testing.T) {
 		"metadata lost":        {fstest.MapFS{"log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
 		"PostgreSQL": {
 			fstest.MapFS{"cluster.json": metadata(`"version": 1, "backend": "PostgreSQL"`)},
-			func(c *configs.Cluster) { c.Postgres = "postgres://127.0.0.1:1/unused" },
+			func(c *configs.Cluster) { c.DatabaseURL = "postgres://127.0.0.1:1/unused" },
 		},
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
 		noError(t, os.CopyFS(dir, c.files))
 		before := treeOf(t, dir)
 		err := startError(t, broker.Data(dir), broker.Edit(func(config *configs.Config) {
-			config.Cluster.Node, config.Cluster.Join = "a", []string{"127.0.0.1:1"}
+			config.Node.Name, config.Cluster.Join = "a", []string{"127.0.0.1:1"}
 			if c.edit != nil {
 				c.edit(&config.Cluster)
 			}

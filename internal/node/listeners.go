@@ -104,7 +104,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		if l.TLS && n.files.certs == nil {
 			err = errors.New("TLS requires tls.cert_file and tls.key_file")
 		}
-		if err == nil && n.config.Cluster.On() {
+		if err == nil && n.config.Clustered() {
 			var resolved netip.AddrPort
 			resolved, err = n.addressFinder().Bind(ctx, addr)
 			addr = resolved.String()

@@ -28,6 +28,7 @@ const (
 	heapAlarmMargin     = 32 << 20  // the heap is full when it is this close to three quarters of the limit
 	minCommitBytes      = 20 << 20  // exceeds the largest message of any protocol
 	fullBodyLimit       = 512 << 20 // lowest memory limit that allows bodies of core.MaxBodyBytes
+	largeStoreLimit     = 4 << 30   // lowest node.memory_limit that selects storage.LargeProfile
 	heapCheckInterval   = time.Second
 	// heapAlarmChecks is how many checks in a row must find the heap full. The copies that commits and compactions make
 	// of large messages are freed sooner.
@@ -68,10 +69,10 @@ type memory struct {
 	alarm   atomic.Bool // true while producers are blocked because the heap is nearly full
 }
 
-func newMemory(c configs.Node, log *slog.Logger) *memory {
-	limit := memoryLimit(c)
+func newMemory(c configs.Config, log *slog.Logger) *memory {
+	limit := memoryLimit(c.Node)
 	shared := sharedBytes(limit)
-	if c.Memory {
+	if c.Storage.InMemory {
 		shared = min(shared, limit*2/5) // the stored data takes a quarter
 	}
 	return &memory{limit: limit, clients: budget.NewSharedPool(shared, limit/5, log), log: log}
@@ -80,6 +81,15 @@ func newMemory(c configs.Node, log *slog.Logger) *memory {
 // sharedBytes returns the memory that connections, their buffers, stored subscriptions, message groups and leases share.
 // A small limit has a smaller part to share, because the rest of the process does not shrink with it.
 func sharedBytes(limit int64) int64 { return max(limit*3/8, limit*2/3-programBytes*3/2) }
+
+// storeProfile returns the store's cache sizes, which fitStore then reduces under a small limit. Only a limit that the
+// operator has set selects the large profile: detected memory may be shared with other programs.
+func storeProfile(c configs.Node) storage.Profile {
+	if c.MemoryLimit >= largeStoreLimit {
+		return storage.LargeProfile()
+	}
+	return storage.DefaultProfile()
+}
 
 func (m *memory) fitStore(o *storage.Options) {
 	o.Profile.CacheBytes = int(min(int64(o.Profile.CacheBytes), m.limit/8))

@@ -100,9 +100,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	n.conns.quotas.Source = n.quotas.Load
 	n.limitConnections()
 	n.store = newStore(n.config, n.log, o.editStorage)
-	n.memory = newMemory(n.config.Node, n.log)
+	n.memory = newMemory(n.config, n.log)
 	n.memory.fitStore(&n.store.options)
-	if !n.config.Node.Memory {
+	if !n.config.Storage.InMemory {
 		n.store.options.Reserve = storage.NewReserve(n.store.options)
 	}
 	n.ctx, n.cancel = context.WithCancel(ctx)
@@ -166,7 +166,7 @@ func (n *Node) open() error {
 	if err := n.openAdmin(); err != nil {
 		return err
 	}
-	if n.config.Cluster.On() {
+	if n.config.Clustered() {
 		n.updateDigests(n.config.Admin)
 		return n.openReplica()
 	}
@@ -179,7 +179,7 @@ func (n *Node) open() error {
 	}
 	err = n.startStandalone(boot)
 	if errors.Is(err, change.ErrCorrupt) {
-		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", err, n.config.Node.Data)
+		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", err, n.config.Storage.Dir)
 	}
 	return err
 }

@@ -25,7 +25,6 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
@@ -196,12 +195,6 @@ func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 	}
 	if _, body := get(t, "http://"+node.Addr("admin")+"/metrics"); strings.Contains(body, `queue="q"`) {
 		t.Error("per-queue metrics are exported although they are disabled")
-	}
-}
-
-func TestDrainLimitMatchesFrontends(t *testing.T) {
-	if configs.Default().Drain.Timeout != frontends.MaxDrain {
-		t.Errorf("the default drain.timeout is %v, want it to equal frontends.MaxDrain (%v)", configs.Default().Drain.Timeout, frontends.MaxDrain)
 	}
 }
 

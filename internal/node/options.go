@@ -51,7 +51,7 @@ func (s Simulation) Apply(o *Options) {
 
 func (o *Options) config() (configs.Config, error) {
 	c := configs.Default(Sections(o.Plugins)...)
-	c.Node.Memory = true
+	c.Storage.InMemory = true
 	for _, f := range c.Fields() {
 		// Cluster addresses keep their defaults, because peers must know them in advance.
 		if f.Address != "" && f.Default != "" && !strings.HasPrefix(f.Key, "cluster.") {

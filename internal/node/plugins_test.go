@@ -418,16 +418,18 @@ func TestEarlyReturnFromServeStopsTheNode(t *testing.T) {
 }
 
 func TestDrainTimeoutClosesTheEngine(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
 	a, stopped := newFake("a"), false
 	a.serve = func(ctx context.Context, b plugins.Broker) error {
 		<-ctx.Done()
-		for !stopped {
+		for ; !stopped; time.Sleep(10 * time.Millisecond) {
 			_, err := b.Client(core.Principal{}).Publish(context.Background(), "q", []core.Message{{}}, nil)
 			stopped = errors.Is(err, core.ErrStopped)
 		}
 		return nil
 	}
-	n := run(t, append(withQueues(t.TempDir(), new(logs), configs.Queue{Name: "q"}), broker.WithPlugins(a), broker.Set("drain.timeout", "1ms"))...)
+	n := run(t, append(withQueues(t.TempDir(), new(logs), configs.Queue{Name: "q"}), broker.WithPlugins(a))...)
 	if err := n.Close(); err != nil || !stopped {
 		t.Errorf("Close = %v and frontend saw ErrStopped = %t, want nil and true", err, stopped)
 	}
@@ -466,7 +468,7 @@ func TestWitnessAsksForARestartOnlyToEnableAnAuthenticator(t *testing.T) {
 	addr := clustertest.FreeAddresses(t, 4)
 	n := run(t, broker.Data(t.TempDir()), broker.WithPlugins(a, jsonschema.New()),
 		broker.WithLogger(slog.New(slog.NewTextHandler(log, nil))), broker.Edit(func(c *configs.Config) {
-			c.Cluster.Node, c.Cluster.Witness = "c", true
+			c.Node.Name, c.Cluster.Witness = "c", true
 			c.Cluster.Listen, c.Cluster.GossipListen, c.Cluster.Join = addr[0], addr[1], addr[1:]
 		}))
 	cfg := n.Config()
@@ -487,7 +489,7 @@ func TestBlockedPluginDoesNotPreventShutdown(t *testing.T) {
 	t.Parallel()
 	a := newFake("a")
 	a.serve = func(context.Context, plugins.Broker) error { <-t.Context().Done(); return nil }
-	n, err := broker.Run(t.Context(), broker.WithPlugins(a), broker.Set("drain.timeout", "1ms"))
+	n, err := broker.Run(t.Context(), broker.WithPlugins(a))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -122,7 +122,7 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Re
 		entry.Reason = "some settings were not applied"
 		r.problems.set("reload", "the last reload failed: see the log, or run 'broker reload' again", "last reload")
 	}
-	result.Node = n.config.Cluster.Node
+	result.Node = n.config.Node.Name
 	result.NeedRestart, _ = r.reportRestart()
 	n.audit.Record(entry)
 	return result, err

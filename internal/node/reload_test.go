@@ -160,7 +160,7 @@ func TestMountedSecretsAreReloaded(t *testing.T) {
 	v := secretVolume{t, t.TempDir(), map[string]string{"password": first, "tokens": tokens(first)}}
 	v.update("key", first)
 	file := filepath.Join(t.TempDir(), "broker.yaml")
-	noError(t, os.WriteFile(file, fmt.Appendf(nil, `{node: {memory: true}, frontends: [sqs, stomp], stomp: {listen: ":0", ws_listen: ""},
+	noError(t, os.WriteFile(file, fmt.Appendf(nil, `{storage: {in_memory: true}, frontends: [sqs, stomp], stomp: {listen: ":0", ws_listen: ""},
   admin: {listen: ":0", roles: {monitor: [ops]}}, sqs: {listen: ":0", access_keys: [{id: app, secret_file: %q}]},
   users: [{name: ann, password_file: %q}]}`, v.path("key"), v.path("password")), 0o600))
 	loaded, err := configs.Load(configs.Sources{File: file, Environ: []string{"BROKER_ADMIN_TOKENS_FILE=" + v.path("tokens")}}, internal.Sections(broker.Standard())...)

@@ -10,7 +10,7 @@ import (
 
 // resources reports the node's current use of disk space, memory and connections.
 func (n *Node) resources() (r admin.Resources) {
-	if db := n.store.db.Load(); db != nil && !n.config.Node.Memory {
+	if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
 		m := db.Metrics()
 		r.Disk = &admin.DiskUsage{
 			StoreBytes: int64(m.DiskBytes), FreeBytes: int64(m.DiskFreeBytes), TotalBytes: int64(m.DiskTotalBytes),

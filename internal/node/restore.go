@@ -219,7 +219,7 @@ func checkRestored(dir, node string) error {
 		return nil
 	}
 	if want := strings.TrimSpace(string(b)); err == nil && want != node {
-		return fmt.Errorf("data directory %s was restored for the cluster broker %q; set cluster.node (--node) to that name, without cluster.witness", dir, want)
+		return fmt.Errorf("data directory %s was restored for the cluster broker %q; set node.name (--node) to that name, without cluster.witness", dir, want)
 	}
 	return err
 }

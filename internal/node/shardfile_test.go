@@ -33,7 +33,7 @@ func TestCopiesOfAStoreStayWithTheirShard(t *testing.T) {
 	must(err)
 
 	inShard := func(shard string) []string {
-		return []string{"cluster.node=a", "cluster.join=127.0.0.1:1", "cluster.shard=" + shard}
+		return []string{"node.name=a", "cluster.join=127.0.0.1:1", "cluster.shard=" + shard}
 	}
 	for _, tt := range []struct {
 		dir, want string

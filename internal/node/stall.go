@@ -20,7 +20,7 @@ const (
 // diskStall returns how long the node has been waiting for its disk. Waiting for free space does not count, because a
 // restart would not help.
 func (n *Node) diskStall() time.Duration {
-	if n.config.Node.Memory {
+	if n.config.Storage.InMemory {
 		return 0
 	}
 	stall := n.store.DiskStall()
@@ -46,11 +46,11 @@ func (n *Node) watchDisk() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
-		for stalled := false; !n.config.Node.Memory && wait.For(ctx.Done(), maxCommitWait); {
+		for stalled := false; !n.config.Storage.InMemory && wait.For(ctx.Done(), maxCommitWait); {
 			stall, was := n.diskStall(), stalled
 			stalled = stall > maxCommitWait
 			if stalled && !was {
-				n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Node.Data)
+				n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Storage.Dir)
 			} else if was && !stalled {
 				n.log.Info("disk responds again")
 			}

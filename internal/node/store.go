@@ -44,26 +44,23 @@ type store struct {
 func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *store {
 	s := &store{fsync: newFsyncHistogram()}
 	s.options = storage.Options{
-		Memory:       c.Node.Memory,
+		Memory:       c.Storage.InMemory,
 		SyncInterval: c.Storage.SyncInterval,
-		Profile:      storage.DefaultProfile(),
+		Profile:      storeProfile(c.Node),
 		Logger:       log,
 		OnDisk:       s.setDiskFull,
 		MaxBytes:     uint64(c.Storage.MaxSize),
 		OnLimit:      s.setStoreFull,
 		OnSync:       func(took time.Duration) { s.fsync.Observe(took.Seconds()) },
 	}
-	if !c.Node.Memory {
-		s.options.Dir = c.Node.Data
+	if !c.Storage.InMemory {
+		s.options.Dir = c.Storage.Dir
 	}
 	switch c.Storage.Sync {
 	case "interval":
 		s.options.Sync = storage.SyncInterval
 	case "never":
 		s.options.Sync = storage.SyncNever
-	}
-	if c.Storage.Profile == "large" {
-		s.options.Profile = storage.LargeProfile()
 	}
 	if edit != nil {
 		edit(&s.options)

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -171,7 +172,7 @@ func (t *term) Stop(cause error, graceful bool) error {
 
 // drain stops the frontends and Runner plugins and waits for them.
 //
-// A graceful stop gives these plugins until drain.timeout to send pending responses. After the timeout, drain closes
+// A graceful stop gives these plugins frontends.MaxDrain to send pending responses. After the timeout, drain closes
 // the engine, so that any calls still blocked in the engine fail.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
@@ -194,7 +195,7 @@ func (t *term) drain(graceful bool) {
 				t.router.Leave()
 			}
 			return
-		case <-time.After(t.node.config.Drain.Timeout):
+		case <-time.After(frontends.MaxDrain):
 		case <-t.engine.Failed():
 		}
 	}

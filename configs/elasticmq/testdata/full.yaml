@@ -1,6 +1,6 @@
 # testdata/full.conf:19:12: rest-stats: the admin listener uses this address, but its API differs from ElasticMQ's
-# testdata/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, but can be imported separately; all queues are stored in node.data
-# testdata/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in node.data
+# testdata/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, but can be imported separately; all queues are stored in storage.dir
+# testdata/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in storage.dir
 # testdata/full.conf:56:10: defaults: no equivalent setting; ignored
 frontends: [sqs]
 sqs:

@@ -5,7 +5,7 @@
 # testdata/odd.conf:5:61: rest-sqs.threads: no equivalent setting; ignored
 # testdata/odd.conf:6:24: rest-stats.enabled: ignored; the admin listener is always started
 # testdata/odd.conf:7:42: messages-storage.url: no equivalent setting; ignored
-# testdata/odd.conf:7:18: messages-storage: the database is not read; messages are kept in node.data
+# testdata/odd.conf:7:18: messages-storage: the database is not read; messages are kept in storage.dir
 # testdata/odd.conf:8:36: akka: no equivalent setting; ignored
 # testdata/odd.conf:9:47: auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in .fifo
 # testdata/odd.conf:11:38: queues.plain.defaultVisibilityTimeout: 10ms is truncated to 0s, as in ElasticMQ

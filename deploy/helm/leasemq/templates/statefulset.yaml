@@ -82,7 +82,7 @@ spec:
           args: [serve]
           env:
             - { name: BROKER_CONFIG, value: /etc/leasemq/broker.yaml }
-            - { name: BROKER_NODE_DATA, value: /data }
+            - { name: BROKER_STORAGE_DIR, value: /data }
             {{- range $listener, $ports := .Values.listeners }}
             {{- $prefix := printf "BROKER_%s" ($listener | replace "-" "_" | upper) }}
             {{- if $.Values.tls.secretName }}
@@ -106,18 +106,18 @@ spec:
             {{- $peers = append $peers (printf "%s-%d.%s-headless.%s.svc.%s" $set . $name $.Release.Namespace $.Values.cluster.domain) }}
             {{- end }}
             {{- end }}
-            - { name: BROKER_CLUSTER_NODE, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: BROKER_NODE_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: BROKER_CLUSTER_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: BROKER_CLUSTER_JOIN, value: {{ join "," $peers | quote }} }
             - { name: BROKER_CLUSTER_RELAY_LISTEN, value: ":7947" }
             - { name: BROKER_CLUSTER_SECRET_FILE, value: /run/secrets/leasemq/cluster-secret }
             {{- with $database.type }}
-            - { name: BROKER_CLUSTER_{{ upper . }}_FILE, value: /run/secrets/database/{{ $database.urlKey }} }
+            - { name: BROKER_CLUSTER_DATABASE_URL_FILE, value: /run/secrets/database/{{ $database.urlKey }} }
             {{- end }}
             {{- if $shard }}
             - { name: BROKER_CLUSTER_SHARD, value: {{ quote $shard }} }
             {{- else if gt (int .Values.shards) 1 }}
-            - { name: BROKER_CLUSTER_SHARDS, value: {{ int .Values.shards | quote }} }
+            - { name: BROKER_CLUSTER_SHARD_COUNT, value: {{ int .Values.shards | quote }} }
             {{- end }}
             {{- end }}
             # The address and login for commands that run inside the pod, such as "broker queue ls".

@@ -227,8 +227,8 @@ async function checkConfiguration() {
   await page.goto(`${url}/console/#/`);
   await button("Reload configuration").click();
   await submit("Reload", "reload");
-  await page.getByRole("status").getByText(/Reloaded the configuration of node .*Restart to apply: drain.timeout/).waitFor();
-  await page.locator(".warning", { hasText: "restart to apply drain.timeout; queue orders: visibility_timeout differs" }).waitFor();
+  await page.getByRole("status").getByText(/Reloaded the configuration of node .*Restart to apply: node.expiry_grace/).waitFor();
+  await page.locator(".warning", { hasText: "restart to apply node.expiry_grace; queue orders: visibility_timeout differs" }).waitFor();
   await accessible("the overview with configuration problems");
 }
 
