@@ -311,7 +311,7 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. Any write that had not reached a "+
 			"running node with its log (%s) is lost, and deleted messages can return. The log holds only recent writes: %s. "+
 			"If the previous directory still exists, start %[2]s with it instead. Otherwise, make sure that the previous "+
-			"machine never starts again, and run 'broker cluster replace %[2]s --confirm %[2]s'",
+			"machine never starts again, and run 'broker cluster replace %[2]s --yes'",
 			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"), stores)
 	}
 	if _, err := a.call(ctx, waiting[0].Address, admissionRequest{To: waiting[0].ID, Confirm: true}); err != nil {

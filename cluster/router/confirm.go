@@ -88,9 +88,9 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	case !apply:
 		return effects, nil
 	case preview == "" && names != nil && !r.isHome():
-		return nil, fmt.Errorf("%w: the confirmation would discard messages, so it needs the ID of a preview; run 'broker shard confirm %d' without --yes", ErrState, r.shard)
+		return nil, fmt.Errorf("%w: the confirmation would discard messages, so it needs the ID of a preview; run 'broker shard resume %d' without --yes", ErrState, r.shard)
 	case preview != "" && preview != PreviewID(effects):
-		return nil, fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard confirm %d' without --yes to see them", ErrState, preview, r.shard)
+		return nil, fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard resume %d' without --yes to see them", ErrState, preview, r.shard)
 	}
 	if err := r.identity.save(true); err != nil {
 		return nil, err

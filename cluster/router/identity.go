@@ -194,7 +194,7 @@ func (id *identity) reasonLocked() string {
 			}
 		}
 	}
-	return fmt.Sprintf("shard %d %s; start it with its latest volumes, or accept the loss with 'broker shard confirm %[1]d'", self, what)
+	return fmt.Sprintf("shard %d %s; start it with its latest volumes, or accept the loss with 'broker shard resume %[1]d'", self, what)
 }
 
 // reason says why this shard is suspended, or returns "".

@@ -70,12 +70,12 @@ func (s *simulation) wantSuspended(shard int, queue string) {
 		}
 		status := s.status(via)
 		i := slices.IndexFunc(status.Shards, func(other router.ShardStatus) bool { return other.Shard == shard })
-		if got := status.Shards[i]; !got.Suspended || got.Contents != nil || !strings.Contains(strings.Join(status.Problems, ""), "broker shard confirm") {
+		if got := status.Shards[i]; !got.Suspended || got.Contents != nil || !strings.Contains(strings.Join(status.Problems, ""), "broker shard resume") {
 			s.t.Fatalf("through shard %d: got %+v with the problems %q, want a suspended shard", via, got, status.Problems)
 		}
 		err := s.trySend(via, queue, "", "refused")
 		s.wantError(err, core.ErrShardUnavailable)
-		if !strings.Contains(err.Error(), "broker shard confirm") {
+		if !strings.Contains(err.Error(), "broker shard resume") {
 			s.t.Fatalf("send through shard %d: got %q, want the reason for the suspension", via, err)
 		}
 		_, err = s.Client(via).Stats(s.t.Context(), queue)

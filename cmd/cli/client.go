@@ -61,7 +61,7 @@ func addClient(cmd *cobra.Command) *client {
 // endpoint returns the URL of a path on the admin listener. Returned errors carry an exit code.
 func (c *client) endpoint(path string) (string, error) {
 	if isSTOMP(c.base) {
-		return "", failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
+		return "", failf(exitUsage, "only pub, receive and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
 	}
 	base := c.base
 	if !strings.Contains(base, "://") {

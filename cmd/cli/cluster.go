@@ -223,18 +223,21 @@ func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
 }
 
 func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
-	var confirm string
 	cmd := &cobra.Command{
 		Use:   "replace NAME",
 		Short: "Let an empty node replace a log member although writes may be lost",
 		Long: "An empty node replaces a log member by itself if the other two log members are running with their data,\n" +
 			"and another broker is the primary or the node is a witness. Otherwise it waits for this command.\n" +
-			"Without --confirm, the command only says what could be lost.",
+			"Without --yes, the command only says what could be lost.",
 		Args: cobra.ExactArgs(1),
 	}
-	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node again, to accept the possible loss")
+	yes := addAcceptFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/replace", admin.ReplaceRequest{Node: args[0], Confirm: confirm}, nil); err != nil {
+		req := admin.ReplaceRequest{Node: args[0]}
+		if *yes {
+			req.Confirm = req.Node
+		}
+		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/replace", req, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "%s will join; service resumes once every other lost log member has returned or is replaced and confirmed\n", args[0])
@@ -281,24 +284,30 @@ func newClusterVerifyCommand(std streams, c *client) *cobra.Command {
 }
 
 func newClusterReseedCommand(std streams, c *client) *cobra.Command {
-	var confirm string
 	cmd := &cobra.Command{
-		Use:   "reseed",
+		Use:   "reseed NAME",
 		Short: "Rebuild a lost replication log from one node's data",
 		Long: "Use this when the log is gone or has lost acknowledged writes. The node at --admin starts a new log\n" +
 			"generation from its own state, which replaces the state of the other nodes. Data that only they had\n" +
-			"is lost: run 'broker cluster status' on each node and choose the one with the highest APPLIED.",
-		Args: cobra.NoArgs,
+			"is lost: run 'broker cluster status' on each node and choose the one with the highest APPLIED.\n" +
+			"NAME must be the name of that node. Without --yes, the command only says what could be lost.",
+		Example: "  broker cluster reseed a --yes\n  broker cluster reseed a --without b --yes",
+		Args:    cobra.ExactArgs(1),
 	}
-	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node whose data to keep")
-	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		if confirm == "" {
-			return failf(exitUsage, "--confirm is required: pass the name of the node whose data to keep")
+	yes := addAcceptFlag(cmd)
+	without := cmd.Flags().StringSlice("without", nil, "proceed although this `BROKER` is unreachable, and give up its data (repeatable)")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if !*yes {
+			return failf(exitUsage, "this would replace the data of all other nodes with that of %s, and lose what only they have; pass --yes to confirm", args[0])
 		}
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/reseed", admin.ReseedRequest{Confirm: confirm}, nil); err != nil {
+		req := admin.ReseedRequest{Confirm: args[0]}
+		if len(*without) > 0 {
+			req.Confirm += " without " + strings.Join(slices.Compact(slices.Sorted(slices.Values(*without))), " without ")
+		}
+		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/reseed", req, nil); err != nil {
 			return err
 		}
-		printEscaped(std.err, "reseeded the log from the data of %s\n", confirm)
+		printEscaped(std.err, "reseeded the log from the data of %s\n", args[0])
 		return nil
 	})
 	return cmd

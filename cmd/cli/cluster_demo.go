@@ -408,7 +408,7 @@ func (d *demo) announce() error {
 Send to one node, receive from the other:
   %[1]s queue create orders --admin %[2]s
   %[1]s pub orders hello --admin %[2]s
-  %[1]s sub orders --count 1 --admin %[3]s
+  %[1]s receive orders --count 1 --admin %[3]s
 
 Show the cluster, then promote the standby and switch back:
   %[1]s cluster status --admin %[3]s
@@ -419,7 +419,7 @@ Kill the primary while a message is queued. The standby takes over in under a se
 and delivers the message:
   %[1]s pub orders kept --admin %[2]s
   kill -9 %[4]d
-  %[1]s sub orders --count 1 --admin %[3]s
+  %[1]s receive orders --count 1 --admin %[3]s
 `, os.Args[0], primary.addrs["admin"], standby.addrs["admin"], primary.child.pid())
 	if d.shards > 1 {
 		last := d.nodes[len(d.nodes)-d.brokers-1] // the first broker of the last shard
@@ -428,7 +428,7 @@ In this demo, a policy puts new standard queues on all shards.
 Send to shard %[4]d, list the shards, and receive through shard 0:
   %[1]s pub orders far --admin %[2]s
   %[1]s shard ls --admin %[2]s
-  %[1]s sub orders --count 1 --admin %[3]s
+  %[1]s receive orders --count 1 --admin %[3]s
 `, os.Args[0], last.addrs["admin"], standby.addrs["admin"], last.shard)
 	}
 	fmt.Fprint(d.out, "\nCtrl-C stops the nodes; run again with the same --data to resume.\n\n")

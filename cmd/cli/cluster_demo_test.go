@@ -271,7 +271,7 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	if strings.Contains(string(b), `"sqs":""`) {
 		t.Errorf("the ports file lists disabled listeners: %s", b)
 	}
-	for _, line := range []string{"pub orders hello --admin h:8\n", "sub orders --count 1 --admin h:4\n", "kill -9 ", "holds 2 shards, but --shards is 1"} {
+	for _, line := range []string{"pub orders hello --admin h:8\n", "receive orders --count 1 --admin h:4\n", "kill -9 ", "holds 2 shards, but --shards is 1"} {
 		if !strings.Contains(out.String(), line) {
 			t.Errorf("the demo's output\n%s\ndoes not contain %q", &out, line)
 		}

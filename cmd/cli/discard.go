@@ -15,6 +15,11 @@ func addDiscardFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation if messages would be discarded")
 }
 
+// addAcceptFlag adds --yes to a command that can lose the data of a whole node or shard. Such a command has no prompt.
+func addAcceptFlag(cmd *cobra.Command) *bool {
+	return cmd.Flags().BoolP("yes", "y", false, "accept the loss; required even at a terminal")
+}
+
 // confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages.
 func confirmDiscards(ctx context.Context, std streams, c *client, path string, body any) error {
 	var estimate admin.DiscardEstimate

@@ -18,13 +18,13 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Limits of the "broker pub" and "broker sub" commands.
+// Limits of the "broker pub" and "broker receive" commands.
 const (
 	pubBatch     = 100
 	pubBatchSize = 4 << 20 // total body bytes per request
-	subBatch     = 10
-	subPoll      = 20 * time.Second // longest wait that the API allows in one receive
-	maxKeep      = 1000             // maximum number of messages that "sub --keep" leases at once
+	receiveBatch = 10
+	receivePoll  = 20 * time.Second // longest wait that the API allows in one receive
+	maxKeep      = 1000             // maximum number of messages that "receive --keep" leases at once
 )
 
 // pubFlags holds the flags of "broker pub" and "broker topic pub".
@@ -161,7 +161,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	return out.show(res.Messages, t, ids...)
 }
 
-// messageSource supplies messages to the "broker sub" command, through either the admin API or STOMP.
+// messageSource supplies messages to the "broker receive" command, through either the admin API or STOMP.
 type messageSource interface {
 	// receive returns the next messages, or none if the wait time elapses first. The limit argument caps their number.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
@@ -171,10 +171,10 @@ type messageSource interface {
 	close(ctx context.Context) error
 }
 
-const watchHint = "to watch a topic, use 'broker topic sub FILTER'"
+const watchHint = "to watch a topic, use 'broker topic watch FILTER'"
 
-// subscriber holds the state of a running "broker sub" command.
-type subscriber struct {
+// receiver holds the state of a running "broker receive" command.
+type receiver struct {
 	source messageSource
 	out    *output
 	err    io.Writer
@@ -185,26 +185,26 @@ type subscriber struct {
 	interrupted <-chan struct{}
 }
 
-func newSubCommand(std streams) *cobra.Command {
-	s := &subscriber{err: std.err}
+func newReceiveCommand(std streams) *cobra.Command {
+	s := &receiver{err: std.err}
 	cmd := &cobra.Command{
-		Use:   "sub QUEUE",
+		Use:   "receive QUEUE",
 		Short: "Receive, print and delete messages",
 		Long: "Prints each body on its own line; -o json and -o yaml include the metadata. Runs until interrupted\n" +
-			"or until --count or --wait is reached. With both, exits with 7 if too few messages arrived. During\n" +
+			"or until --count or --timeout is reached. With both, exits with 7 if too few messages arrived. During\n" +
 			"a failover, waits up to 30 seconds for the new primary." + stompHelp,
-		Example: "  broker sub orders --count 1\n  broker sub /queue/orders --admin stomp://localhost",
+		Example: "  broker receive orders --count 1\n  broker receive /queue/orders --admin stomp://localhost",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), noAddressArgument),
 	}
 	c := addClient(cmd)
 	s.out = addOutput(cmd, std.out, "table")
 	f := cmd.Flags()
 	f.IntVar(&s.count, "count", 0, "exit after this many messages")
-	addDuration(cmd, &s.wait, "wait", "exit when no message has arrived for this long")
+	addDuration(cmd, &s.wait, "timeout", "exit when no message has arrived for this long")
 	f.BoolVar(&s.keep, "keep", false, "release the messages on exit instead of deleting them; their receive counts increase")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if s.count < 0 || s.wait < 0 {
-			return failf(exitUsage, "--count and --wait must not be negative")
+			return failf(exitUsage, "--count and --timeout must not be negative")
 		}
 		if s.keep && s.count > maxKeep {
 			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
@@ -225,7 +225,7 @@ func newSubCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-func (s *subscriber) run(ctx context.Context) (err error) {
+func (s *receiver) run(ctx context.Context) (err error) {
 	defer func() {
 		// Release the messages even if the command was interrupted.
 		err = errors.Join(err, s.retry(func() error { return s.source.close(context.WithoutCancel(ctx)) }))
@@ -233,7 +233,7 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 	got := 0
 	last := time.Now()
 	for {
-		limit := subBatch
+		limit := receiveBatch
 		switch {
 		case s.count > 0:
 			limit = min(limit, s.count-got)
@@ -243,7 +243,7 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 		if limit <= 0 {
 			return nil
 		}
-		wait := subPoll
+		wait := receivePoll
 		if s.wait > 0 {
 			wait = min(wait, max(0, s.wait-time.Since(last)))
 		}
@@ -274,7 +274,7 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 
 // retry repeats an operation while the cluster has no primary. The operation must be safe to repeat, because a failed
 // attempt may have taken effect. Receiving, deleting and releasing messages all qualify.
-func (s *subscriber) retry(operation func() error) error {
+func (s *receiver) retry(operation func() error) error {
 	err := operation()
 	if hasExitCode(err, exitNotPrimary) {
 		printEscaped(s.err, "waiting for a primary: %v\n", err)
@@ -292,7 +292,7 @@ func (s *subscriber) retry(operation func() error) error {
 }
 
 // deliver prints messages and only then deletes them. If printing fails, the remaining messages stay in the queue.
-func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) (err error) {
+func (s *receiver) deliver(ctx context.Context, messages []admin.Message) (err error) {
 	printed := 0
 	for ; printed < len(messages); printed++ {
 		if err = s.print(messages[printed]); err != nil {
@@ -305,7 +305,7 @@ func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) (err
 	return errors.Join(err, s.retry(func() error { return s.source.ack(ctx, printed) }))
 }
 
-func (s *subscriber) print(m admin.Message) error {
+func (s *receiver) print(m admin.Message) error {
 	if s.out.format != "table" {
 		return s.out.stream(m, m.ID)
 	}

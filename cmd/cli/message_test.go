@@ -15,7 +15,7 @@ import (
 
 // The fake admin API answers the first attempt of each request with a not_primary error, as a broker does during a
 // failover.
-func TestSubRetriesDuringFailover(t *testing.T) {
+func TestReceiveRetriesDuringFailover(t *testing.T) {
 	requests := map[string]int{}
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		operation := r.URL.Path[strings.LastIndexByte(r.URL.Path, '/')+1:]
@@ -32,7 +32,7 @@ func TestSubRetriesDuringFailover(t *testing.T) {
 	}))
 	defer api.Close()
 	var out, errs bytes.Buffer
-	code := run(t.Context(), []string{"sub", "orders", "--count", "1", "--admin", api.URL}, streams{in: strings.NewReader(""), out: &out, err: &errs})
+	code := run(t.Context(), []string{"receive", "orders", "--count", "1", "--admin", api.URL}, streams{in: strings.NewReader(""), out: &out, err: &errs})
 	if code != exitOK || out.String() != "kept\n" || requests["settle"] != 2 {
 		t.Errorf("exit code %d, stdout %q, stderr %q, %d settle requests; want 0, the message and 2 requests", code, &out, &errs, requests["settle"])
 	}
@@ -48,15 +48,15 @@ func TestInterruptedCommandIsReported(t *testing.T) {
 	}
 }
 
-func TestSubWaitLimitsFailoverRetries(t *testing.T) {
+func TestReceiveTimeoutLimitsFailoverRetries(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		fmt.Fprint(w, `{"error":{"code":"not_primary","message":"node is not primary"}}`)
 	}))
 	defer api.Close()
-	code := run(t.Context(), []string{"sub", "orders", "--wait", "1ms", "--admin", api.URL}, streams{in: strings.NewReader(""), out: io.Discard, err: io.Discard})
+	code := run(t.Context(), []string{"receive", "orders", "--timeout", "1ms", "--admin", api.URL}, streams{in: strings.NewReader(""), out: io.Discard, err: io.Discard})
 	if code != exitNotPrimary {
-		t.Errorf("sub exits with %d, want %d", code, exitNotPrimary)
+		t.Errorf("receive exits with %d, want %d", code, exitNotPrimary)
 	}
 }
 

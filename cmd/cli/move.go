@@ -109,7 +109,7 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 		wait.For(ctx.Done(), poll)
 		moves, err := listMoves(ctx, m.c, source)
 		if err != nil {
-			return fmt.Errorf("%w; the task continues, see 'broker queue moves %s'", err, source)
+			return fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
 		}
 		i := slices.IndexFunc(moves, func(other admin.Move) bool { return other.ID == move.ID })
 		if i < 0 {
@@ -243,8 +243,21 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func newQueueMovesCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "moves NAME", Short: "List a queue's recent move tasks, newest first", Args: cobra.ExactArgs(1)}
+func newTaskCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "task",
+		Short: "List and cancel the tasks that move or delete messages",
+		Long:  "'queue move', 'queue redrive' and 'queue rm-message' start tasks, and so does SQS's StartMessageMoveTask.",
+		Args:  onlyCommands,
+		RunE:  action(needSubcommand),
+	}
+	c := addClient(cmd)
+	cmd.AddCommand(newTaskListCommand(std, c), newTaskCancelCommand(std, c))
+	return cmd
+}
+
+func newTaskListCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls QUEUE", Short: "List a queue's recent move tasks, newest first", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		moves, err := listMoves(cmd.Context(), c, args[0])
@@ -256,9 +269,9 @@ func newQueueMovesCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func newQueueCancelMoveCommand(std streams, c *client) *cobra.Command {
+func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "cancel-move NAME [ID]",
+		Use:   "cancel QUEUE [ID]",
 		Short: "Cancel a move task; messages already moved are not moved back",
 		Args:  cobra.RangeArgs(1, 2),
 	}

@@ -45,8 +45,6 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueRemoveMessageCommand(std, c),
 		newQueueRedriveCommand(std, c),
 		newQueueMoveCommand(std, c),
-		newQueueMovesCommand(std, c),
-		newQueueCancelMoveCommand(std, c),
 	)
 	return cmd
 }

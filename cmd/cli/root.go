@@ -21,7 +21,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory                 # run a node without storing anything on disk
   broker queue create orders      # then, in another terminal
-  broker pub orders hello && broker sub orders --count 1`
+  broker pub orders hello && broker receive orders --count 1`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands
@@ -40,8 +40,8 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
 		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
-	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
-		newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
+	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newReceiveCommand(std),
+		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
 	group("Other commands", newVersionCommand(std))
 	root.SetCompletionCommandGroupID("Other commands")
 	addAliases(root)
@@ -52,9 +52,9 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 func addAliases(cmd *cobra.Command) {
 	aliases := map[string][]string{
 		"ls": {"list"}, "rm": {"delete", "remove"}, "show": {"describe", "get", "info"}, "set": {"update"},
-		"pub": {"publish", "send"}, "sub": {"subscribe", "receive"}, "rm-message": {"delete-message"},
+		"pub": {"publish", "send"}, "rm-message": {"delete-message"},
 		"queue": {"queues"}, "topic": {"topics"}, "connection": {"connections"}, "session": {"sessions"},
-		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"}, "bridge": {"bridges"},
+		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"}, "bridge": {"bridges"}, "task": {"tasks"},
 	}
 	for _, sub := range cmd.Commands() {
 		sub.Aliases = append(sub.Aliases, aliases[sub.Name()]...)

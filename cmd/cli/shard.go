@@ -26,13 +26,13 @@ const shardPoll = time.Second
 func newShardCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "shard",
-		Short: "List, add, drain and confirm the shards of a cluster",
+		Short: "List, add, drain and resume the shards of a cluster",
 		Long:  "--admin may point to any node of any shard.",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c), newShardConfirmCommand(std, c))
+	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c), newShardResumeCommand(std, c))
 	return cmd
 }
 
@@ -148,9 +148,9 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 	})
 }
 
-func newShardConfirmCommand(std streams, c *client) *cobra.Command {
+func newShardResumeCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "confirm NUMBER",
+		Use:   "resume NUMBER",
 		Short: "Accept that a shard has lost data, and use it again",
 		Long: "A shard that returns empty or with older data, as after a restore, is suspended. It resumes by itself if you\n" +
 			"start it with its latest volumes. If those are lost, this command makes it resume with the data that it has.\n" +
@@ -158,7 +158,7 @@ func newShardConfirmCommand(std streams, c *client) *cobra.Command {
 			"If the confirmation discards the messages of deleted queues, also pass --preview with the ID that this prints.",
 		Args: cobra.ExactArgs(1),
 	}
-	yes := cmd.Flags().BoolP("yes", "y", false, "accept the loss")
+	yes := addAcceptFlag(cmd)
 	preview := cmd.Flags().String("preview", "", "with --yes, accept only the effects of the preview with this `ID`")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		shard, err := parseShard(args[0])

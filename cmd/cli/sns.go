@@ -13,9 +13,15 @@ import (
 	"github.com/leasemq/broker/frontends/sns"
 )
 
-func newTopicSNSCommand(std streams, c *client) *cobra.Command {
+func newSNSCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{Use: "sns", Short: "List SNS topics and their subscriptions", Args: onlyCommands, RunE: action(needSubcommand)}
+	cmd.AddCommand(newSNSListCommand(std, addClient(cmd)))
+	return cmd
+}
+
+func newSNSListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sns [NAME]", Short: "List the SNS topics, or the subscriptions of one", Args: cobra.MaximumNArgs(1),
+		Use: "ls [NAME]", Short: "List the SNS topics, or the subscriptions of one", Args: cobra.MaximumNArgs(1),
 		Long: "The other commands know the SNS topic NAME as sns/NAME. Only HTTP and HTTPS subscriptions have a backlog.\n" +
 			"Their counts include confirmation requests, and start at zero after a restart or failover.\n" +
 			"A URL is shown without its path and query.",
@@ -33,7 +39,7 @@ func newTopicSNSCommand(std streams, c *client) *cobra.Command {
 		case query.Get("name") == "":
 			return showSNSTopics(out, topics)
 		case len(topics) == 0:
-			return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker topic sns'", args[0])
+			return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker sns ls'", args[0])
 		}
 		return showSNSSubscriptions(out, topics[0])
 	})

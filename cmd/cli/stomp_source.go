@@ -27,7 +27,7 @@ type stompSource struct {
 }
 
 func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
-	s := &stompSource{address: address, destination: queueDestination(queue), prefetch: subBatch, remaining: count}
+	s := &stompSource{address: address, destination: queueDestination(queue), prefetch: receiveBatch, remaining: count}
 	switch {
 	case keep:
 		s.prefetch = cmp.Or(count, maxKeep)

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker"
 )
 
-func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
+func TestSTOMPReceiveAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	n, err := broker.Run(t.Context(), broker.WithFrontends("stomp"), broker.WithLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		t.Fatal(err)
@@ -32,12 +32,12 @@ func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	command("pub /queue/q --lines", io.Discard, exitOK)
 	_, broken := io.Pipe()
 	_ = broken.Close()
-	command("sub q", broken, exitError)
-	command("sub q --keep", broken, exitError)
+	command("receive q", broken, exitError)
+	command("receive q --keep", broken, exitError)
 	var out strings.Builder
-	command("sub q --count 50 --wait 10s --keep", &out, exitOK)
-	command("sub q --count 50 --wait 10s", &out, exitOK)
-	command("sub q --wait 1ms", &out, exitOK)
+	command("receive q --count 50 --timeout 10s --keep", &out, exitOK)
+	command("receive q --count 50 --timeout 10s", &out, exitOK)
+	command("receive q --timeout 1ms", &out, exitOK)
 	if out.String() != bodies+bodies {
 		t.Errorf("got %q, want each body twice", &out)
 	}
@@ -88,11 +88,11 @@ func TestSTOMPPubFailsWithoutReceipt(t *testing.T) {
 	}
 }
 
-func TestSTOMPSubReconnectsAndStopsOnInterrupt(t *testing.T) {
+func TestSTOMPReceiveReconnectsAndStopsOnInterrupt(t *testing.T) {
 	address := fakeSTOMP(t, frame.SUBSCRIBE, frame.COMMIT, frame.CONNECT)
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "m0", stop: stop}
-	code := run(ctx, []string{"sub", "q", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
+	code := run(ctx, []string{"receive", "q", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
 	if code != exitOK || out.text.String() != "m2\nm0\n" {
 		t.Errorf("exit code %d, output %q; want 0 and a message from each subscription", code, &out.text)
 	}
@@ -111,8 +111,8 @@ func TestSTOMPCallTimesOut(t *testing.T) {
 	})
 }
 
-func TestSTOMPSubReportsLostFinalAcknowledgement(t *testing.T) {
-	args := []string{"sub", "q", "--count", "1", "--admin", fakeSTOMP(t, frame.COMMIT)}
+func TestSTOMPReceiveReportsLostFinalAcknowledgement(t *testing.T) {
+	args := []string{"receive", "q", "--count", "1", "--admin", fakeSTOMP(t, frame.COMMIT)}
 	if code := run(t.Context(), args, streams{out: io.Discard, err: t.Output()}); code != exitCannotConnect {
 		t.Errorf("exit code %d, want %d", code, exitCannotConnect)
 	}

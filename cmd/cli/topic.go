@@ -23,7 +23,7 @@ const (
 func newTopicCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
-		Short: "Watch and publish to topics, manage bindings and retained messages, list SNS topics",
+		Short: "Watch and publish to topics, and manage bindings and retained messages",
 		Long: "A topic consists of levels separated by /, such as orders/eu/new. In a filter, + matches one level\n" +
 			"and a trailing # matches all remaining levels. A queue that is bound to a filter receives a copy of\n" +
 			"every message published to a matching topic.",
@@ -32,21 +32,20 @@ func newTopicCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	cmd.AddCommand(
-		newTopicListCommand(std, c),
+		newTopicBindingsCommand(std, c),
 		newTopicBindCommand(c),
 		newTopicUnbindCommand(c),
 		newTopicPubCommand(std, c),
-		newTopicSubCommand(std, c),
+		newTopicWatchCommand(std, c),
 		newTopicRetainedCommand(std, c),
 		newTopicRemoveRetainedCommand(std, c),
-		newTopicSNSCommand(std, c),
 	)
 	return cmd
 }
 
-func newTopicListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List the bindings of one queue or of all queues", Args: cobra.MaximumNArgs(1)}
-	cmd.Long = "SNS subscriptions are not bindings; list them with 'broker topic sns'."
+func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "bindings [QUEUE]", Short: "List the bindings of one queue or of all queues", Args: cobra.MaximumNArgs(1)}
+	cmd.Long = "SNS subscriptions are not bindings; list them with 'broker sns ls'."
 	out := addOutput(cmd, std.out, "table")
 	list := addListFlags(cmd, "filter or queue", "filter or queue")
 	kind := cmd.Flags().String("kind", "", "list one `KIND`: queue (bindings of ordinary queues) or subscription (those of sessions)")

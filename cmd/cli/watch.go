@@ -20,10 +20,10 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// watchSilence is how long "broker topic sub" waits for a line before it considers the connection lost.
+// watchSilence is how long "broker topic watch" waits for a line before it considers the connection lost.
 const watchSilence = 3 * admin.WatchHeartbeat
 
-// topicWatcher holds the state of a running "broker topic sub" command.
+// topicWatcher holds the state of a running "broker topic watch" command.
 type topicWatcher struct {
 	client   *client
 	out      *output
@@ -34,37 +34,37 @@ type topicWatcher struct {
 	wait     time.Duration // exit after this long without a message; 0 means no limit
 
 	got    int
-	idle   *time.Timer // fires when wait has elapsed; nil without --wait
+	idle   *time.Timer // fires when wait has elapsed; nil without --timeout
 	lostAt time.Time   // when the latest connection ended; zero until then
 }
 
-// watchedMessage is a message in the JSON and YAML output of "broker topic sub".
+// watchedMessage is a message in the JSON and YAML output of "broker topic watch".
 type watchedMessage struct {
 	admin.Message
 	Retained bool `json:"retained,omitzero"`
 }
 
-func newTopicSubCommand(std streams, c *client) *cobra.Command {
+func newTopicWatchCommand(std streams, c *client) *cobra.Command {
 	w := &topicWatcher{client: c, err: std.err}
 	cmd := &cobra.Command{
-		Use:   "sub FILTER",
+		Use:   "watch FILTER",
 		Short: "Watch the messages that are published to topics",
 		Long: "Prints the topic and body of each message on one line; -o json and -o yaml print the exact body and the\n" +
 			"metadata. Watching takes no message from anyone and never slows a publisher: if the output is too slow,\n" +
 			"the command skips messages and reports how many. After a failover, it reconnects and reports the gap.\n" +
-			"Runs until interrupted or until --count or --wait is reached. With both, exits with 7 if too few\n" +
+			"Runs until interrupted or until --count or --timeout is reached. With both, exits with 7 if too few\n" +
 			"messages arrived. Requires the operator role.",
-		Example: "  broker topic sub 'lamps/#' --retained",
+		Example: "  broker topic watch 'lamps/#' --retained",
 		Args:    cobra.ExactArgs(1),
 	}
 	w.out = addOutput(cmd, std.out, "table")
 	cmd.Flags().IntVar(&w.count, "count", 0, "exit after this many messages")
 	cmd.Flags().BoolVar(&w.retained, "retained", false, "first print the retained messages")
-	addDuration(cmd, &w.wait, "wait", "exit when no message has arrived for this long")
+	addDuration(cmd, &w.wait, "timeout", "exit when no message has arrived for this long")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		w.filter = args[0]
 		if w.count < 0 || w.wait < 0 {
-			return failf(exitUsage, "--count and --wait must not be negative")
+			return failf(exitUsage, "--count and --timeout must not be negative")
 		}
 		return w.run(cmd.Context())
 	})

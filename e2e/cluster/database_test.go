@@ -126,7 +126,7 @@ func (p *databasePair) reseedAfterDivergence() {
 	}
 	retry(p.t, "reseed", func() (err error) {
 		for _, m := range p.members() {
-			if _, err = runBroker(p.t, "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin); err == nil {
+			if _, err = runBroker(p.t, "cluster", "reseed", m.name, "--yes", "--admin", "http://"+m.admin); err == nil {
 				break
 			}
 		}
@@ -268,7 +268,7 @@ func (p *databasePair) serveFromOutdatedBroker() {
 
 func (p *databasePair) reseedWithoutB() {
 	retry(p.t, "reseed without b", func() error {
-		_, err := runBroker(p.t, "cluster", "reseed", "--confirm", "a without b", "--admin", "http://"+p.a.admin)
+		_, err := runBroker(p.t, "cluster", "reseed", "a", "--without", "b", "--yes", "--admin", "http://"+p.a.admin)
 		return err
 	})
 }

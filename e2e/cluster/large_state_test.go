@@ -140,7 +140,7 @@ func (m *member) reseed() {
 	m.t.Helper()
 	var last []byte
 	err := harness.Eventually(clusterTimeout, func() (bool, error) {
-		cmd := exec.CommandContext(m.t.Context(), os.Getenv(harness.BrokerVariable), "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin)
+		cmd := exec.CommandContext(m.t.Context(), os.Getenv(harness.BrokerVariable), "cluster", "reseed", m.name, "--yes", "--admin", "http://"+m.admin)
 		var rejected error
 		if last, rejected = cmd.CombinedOutput(); rejected != nil {
 			time.Sleep(pollInterval)

@@ -193,7 +193,7 @@ func (s *soak) replaceDuringOutage(sh *soakShard) string {
 	}
 	for _, empty := range []*member{m, down} {
 		retry(s.t, "confirm the replacement of "+empty.name, func() error {
-			if _, err := runBroker(s.t, "cluster", "replace", empty.name, "--confirm", empty.name, "--admin", survivor.admin); err != nil && !empty.ready() {
+			if _, err := runBroker(s.t, "cluster", "replace", empty.name, "--yes", "--admin", survivor.admin); err != nil && !empty.ready() {
 				return err
 			}
 			return nil
@@ -325,7 +325,7 @@ func (s *soak) loseHistory(sh *soakShard, l loss, prepare func()) {
 	sh.awaitPrimary("")
 	// An empty shard learns of its loss from another shard. Until then, a confirmation succeeds but has no effect.
 	retry(s.t, "wait for the suspension", func() error {
-		out, err := runBroker(s.t, "shard", "confirm", strconv.Itoa(sh.number), "--admin", sh.a.admin)
+		out, err := runBroker(s.t, "shard", "resume", strconv.Itoa(sh.number), "--admin", sh.a.admin)
 		if !strings.Contains(out, "are lost") {
 			return fmt.Errorf("the shard reports no loss: %v: %s", err, out)
 		}
@@ -338,7 +338,7 @@ func (s *soak) loseHistory(sh *soakShard, l loss, prepare func()) {
 	}); i >= 0 && sh.number > 0 {
 		s.t.Errorf("shard %d took a send before the operator confirmed the loss: %v", sh.number, &old[i])
 	}
-	sh.a.command("shard", "confirm", strconv.Itoa(sh.number), "--yes")
+	sh.a.command("shard", "resume", strconv.Itoa(sh.number), "--yes")
 	sh.losses[len(sh.losses)-1].resumed = sh.recorder.Now()
 
 	sends := sh.recorder.Count(history.Send) + 2*soakStep

@@ -61,7 +61,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	}
 	awaitOutput(t, home, "shard 1 differs from shard 0 in policies", "shard", "ls")
 	runOn(t, home, "topic", "bind", "news/#", "jobs")
-	requireContains(t, runOn(t, node, "topic", "ls"), "news/#")
+	requireContains(t, runOn(t, node, "topic", "bindings"), "news/#")
 	runOn(t, node, "pub", "jobs", "hello")
 	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 .*\s+on shard 0 +0 .*\s+on shard 1 +1 `, "queue", "show", "jobs")
 	awaitOutput(t, home, "would discard about 1 message;", "queue", "set", "jobs", "--retention", "2ms")
@@ -69,7 +69,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	requireContains(t, metricsOf(t, c.Shards[0].Primary()), `broker_shard_link_up{peer="1"} 1`)
 
 	awaitOutput(t, node, `messages left: 1; jobs: 1 ready.*\n.*still waiting after 2s`, "shard", "drain", "1", "--timeout", "2s")
-	requireContains(t, runOn(t, home, "sub", "jobs", "--count", "1"), "hello")
+	requireContains(t, runOn(t, home, "receive", "jobs", "--count", "1"), "hello")
 	for _, m := range []*harness.Member{node, home} {
 		requireContains(t, runOn(t, m, "shard", "drain", "1"), "shard 1 is retired")
 	}
@@ -133,15 +133,15 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned`, "shard", "ls")
 	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_suspended{shard="1"} 1`)
 	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
-	if _, err := runBroker(t, "shard", "confirm", "1", "--yes", "--preview", "other", "--admin", home.Addr("admin")); err == nil {
+	if _, err := runBroker(t, "shard", "resume", "1", "--yes", "--preview", "other", "--admin", home.Addr("admin")); err == nil {
 		t.Error("a confirmation with the ID of another preview succeeded")
 	}
-	if out, err := runBroker(t, "shard", "confirm", "1", "--admin", home.Addr("admin")); err == nil || !strings.Contains(out, "are lost") {
+	if out, err := runBroker(t, "shard", "resume", "1", "--admin", home.Addr("admin")); err == nil || !strings.Contains(out, "are lost") {
 		t.Errorf("without --yes: got %v, want a failure that describes the loss:\n%s", err, out)
 	}
-	requireContains(t, runOn(t, home, "shard", "confirm", "1", "--yes"), "is confirmed")
+	requireContains(t, runOn(t, home, "shard", "resume", "1", "--yes"), "is confirmed")
 	runOn(t, home, "shard", "ls")
-	requireContains(t, runOn(t, home, "sub", "pinned", "--count", "1"), "saved")
+	requireContains(t, runOn(t, home, "receive", "pinned", "--count", "1"), "saved")
 	runOn(t, home, "pub", "later", "new")
 }
 
@@ -175,11 +175,11 @@ func TestShardLossKeepsMessagesOfOtherShards(t *testing.T) {
 		for _, m := range []*harness.Member{other, home.Primary()} {
 			awaitOutput(t, m, `(?s)\n0 +suspended .*degraded: shard 0 has returned`, "shard", "ls")
 		}
-		runOn(t, home.Standby(), "shard", "confirm", "0", "--yes")
+		runOn(t, home.Standby(), "shard", "resume", "0", "--yes")
 		awaitOutput(t, home.Primary(), `(?s)retention +14d.*messages +1 |messages +1 .*retention +14d`, "queue", "show", "q")
 		runOn(t, home.Primary(), "shard", "ls")
 	}
-	requireContains(t, runOn(t, home.Primary(), "sub", "q", "--count", "1"), "kept")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
 func TestShardLossEndsWhenTheVolumesReturn(t *testing.T) {
@@ -201,5 +201,5 @@ func TestShardLossEndsWhenTheVolumesReturn(t *testing.T) {
 	}
 	s.Start()
 	awaitOutput(t, home, `\n1 +draining +\S+ +yes +1 +1 +1 `, "shard", "ls")
-	requireContains(t, runOn(t, home, "sub", "q", "--count", "1"), "kept")
+	requireContains(t, runOn(t, home, "receive", "q", "--count", "1"), "kept")
 }

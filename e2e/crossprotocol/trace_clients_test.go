@@ -324,7 +324,7 @@ func attributeFlags(h headers, args ...string) []string {
 }
 
 func receiveCLI(t *testing.T, n *harness.Node, queue string, count int) map[string]headers {
-	lines := json.NewDecoder(strings.NewReader(harness.CLI(t, n, "sub", queue, "--count", strconv.Itoa(count), "--wait", "20s", "-o", "json")))
+	lines := json.NewDecoder(strings.NewReader(harness.CLI(t, n, "receive", queue, "--count", strconv.Itoa(count), "--timeout", "20s", "-o", "json")))
 	list := make([]admin.Message, count)
 	for i := range list {
 		must(t, lines.Decode(&list[i]))

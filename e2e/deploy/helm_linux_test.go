@@ -379,7 +379,7 @@ func TestHelmBackupAndRestore(t *testing.T) {
 	mustExec(brokers[0], "broker", "restore", "/backups/shard-0.tar", "--data", "/data", "--node", "mq-leasemq-0", "--yes")
 	brokers[1], brokers[2] = newPod(1, pod), newPod(2, pod)
 	start()
-	if out := mustExec(brokers[2], "broker", "sub", "orders", "--count", "1"); !strings.Contains(out, "saved") {
+	if out := mustExec(brokers[2], "broker", "receive", "orders", "--count", "1"); !strings.Contains(out, "saved") {
 		t.Errorf("received %q from the restored cluster, want the message in the backup", out)
 	}
 }

@@ -31,7 +31,7 @@ retry() { until "$@"; do sleep 0.2; done; }
 exercise() {
 	retry broker queue create orders
 	retry broker pub orders hello
-	retry broker sub orders --count 1
+	retry broker receive orders --count 1
 	retry broker backup create monday
 	kill -HUP "$1"
 	kill $(jobs -p)

@@ -74,7 +74,7 @@ func TestSecurityGuideRuns(t *testing.T) {
 		_, port, _ := net.SplitHostPort(n.Listeners[name+"_tls"])
 		replacements = append(replacements, ":"+defaultPort, ":"+port, " "+defaultPort, " "+port)
 	}
-	script += "broker sub orders --count 1\n"
+	script += "broker receive orders --count 1\n"
 	script += "! broker queue ls --admin http://mq.example.org:9335\n"
 	out := runScript(t, n, dir, strings.NewReplacer(replacements...).Replace(script))
 	for _, want := range []string{`"QueueUrl": "https://`, "\nallowed\n", "\nhello\n", "use https://"} {

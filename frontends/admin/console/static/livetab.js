@@ -29,7 +29,7 @@ export function liveTab(query) {
   let leaving = null; // the page's signal
 
   function drawCommand() {
-    command.setText(cli('topic sub', [filter.value], { retained: retained.checked }));
+    command.setText(cli('topic watch', [filter.value], { retained: retained.checked }));
   }
   function draw() {
     for (const make of pending) list.body.prepend(make());

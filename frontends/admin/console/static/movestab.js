@@ -35,7 +35,7 @@ function moveRow(queue, m, app, failed) {
     cancel.disabled = true;
     try {
       const { moved } = await request('DELETE', path('queues', queue, 'moves', m.id));
-      notice(`Move canceled; ${count(moved)} messages were moved. CLI equivalent: ${cli('queue cancel-move', [queue, m.id])}`);
+      notice(`Move canceled; ${count(moved)} messages were moved. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
       app.refresh();
     } catch (err) {
       cancel.disabled = false;

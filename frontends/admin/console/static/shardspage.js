@@ -52,7 +52,7 @@ async function confirm(shard, refresh) {
   const about = error ?? `${effects.join('; ')}. This cannot be undone.`;
   dialog({
     title: `Confirm the loss on shard ${shard}`, label: 'Confirm loss', danger: true, typed: String(shard), about,
-    command: () => `${cli('shard confirm', [String(shard)])} --yes${preview && ` --preview ${preview}`}`,
+    command: () => `${cli('shard resume', [String(shard)])} --yes${preview && ` --preview ${preview}`}`,
     async run() {
       await request('POST', `${route}?preview=${preview}`);
       refresh();

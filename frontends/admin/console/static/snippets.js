@@ -30,7 +30,7 @@ const lines = (text) => text.split('\n').map((line, i, all) => el('span', { clas
 const broker = (queue, create) => [
   create && cli('queue create', [queue]),
   cli('pub', [queue, 'hello'], queue.endsWith('.fifo') ? { group: 'a', 'dedup-id': '1' } : {}),
-  cli('sub', [queue], { count: 1 }),
+  cli('receive', [queue], { count: 1 }),
 ].filter(Boolean).join('\n');
 
 function sqs(node, queue, create) {

@@ -7,7 +7,7 @@ import { pagedList } from './list.js';
 import { age, cli, count } from './format.js';
 
 const endpoint = 'plugins/sns/topics';
-const equivalent = (...names) => [el('h2', {}, 'CLI equivalent'), code(cli('topic sns', names)).node];
+const equivalent = (...names) => [el('h2', {}, 'CLI equivalent'), code(cli('sns ls', names)).node];
 
 export const snsPage = ([name], query, app) => (name ? topicPage(name) : listPage(query, app));
 
