@@ -192,6 +192,8 @@ func (k *checker) frontends(c Config, frontends []string) {
 	seen := map[string]bool{}
 	for _, name := range c.Frontends {
 		switch {
+		case name == "sns" && !slices.Contains(frontends, name):
+			k.fail("frontends", "sqs includes SNS, which shares its listener: list sqs and leave out sns")
 		case !slices.Contains(frontends, name):
 			k.fail("frontends", "%q is not one of %s%s", name, strings.Join(frontends, ", "), didYouMean(name, frontends))
 		case seen[name]:

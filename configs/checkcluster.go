@@ -58,11 +58,7 @@ func (k *checker) cluster(c Config) {
 	}
 	k.natsServers(s.NATS)
 	k.database(s)
-	for key, addr := range map[string]string{
-		"cluster.listen": s.Listen, "cluster.relay_listen": s.RelayListen, "cluster.gossip_listen": s.GossipListen,
-	} {
-		k.clusterAddress(key, addr, c)
-	}
+	k.clusterAddresses(c)
 }
 
 // database validates the settings for a log in a database. Its errors never quote the URL, which may hold a password.
@@ -107,22 +103,39 @@ func (k *checker) natsServers(urls string) {
 	}
 }
 
-// clusterAddress validates the address of a cluster listener. Without a cluster secret, only loopback addresses are
-// allowed.
-func (k *checker) clusterAddress(key, given string, c Config) {
+// clusterAddresses validates the addresses of the listeners for other nodes.
+func (k *checker) clusterAddresses(c Config) {
+	s := c.Cluster
+	log := k.clusterAddress("cluster.listen", s.Listen, c)
+	gossip := k.clusterAddress("cluster.gossip_listen", s.GossipListen, c)
+	if host, _, err := net.SplitHostPort(gossip); err == nil {
+		c.Listen = host // the relay's default host
+	}
+	relay := k.clusterAddress("cluster.relay_listen", s.RelayListen, c)
+	if relay == "" || strings.HasSuffix(relay, ":0") || s.Witness { // a witness has no relay listener
+		return
+	}
+	switch relay {
+	case gossip:
+		k.fail("cluster.relay_listen", "%s is also used by cluster.gossip_listen; change one of them", relay)
+	case log:
+		k.fail("cluster.relay_listen", "%s is also used by cluster.listen; change one of them", relay)
+	}
+}
+
+// clusterAddress validates the address of a cluster listener, and returns it as HOST:PORT, or "" if it is malformed.
+// Without a cluster secret, only loopback addresses are allowed.
+func (k *checker) clusterAddress(key, given string, c Config) string {
 	addr, err := c.Resolve(given)
 	if err != nil {
 		k.fail(key, "%w", err)
-		return
+		return ""
 	}
-	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		k.fail(key, "%w", err)
-		return
-	}
+	host, _, _ := net.SplitHostPort(addr) // Resolve has checked the form
 	if !loopback(host) && c.Cluster.SecretFile == "" && c.Cluster.Secret == "" {
 		k.fail(key, "%s can be reached from other machines: set cluster.secret_file", addr)
 	}
+	return addr
 }
 
 // ValidNodeName reports whether name is a valid value of node.name.

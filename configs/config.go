@@ -95,7 +95,7 @@ type Cluster struct {
 	Name         string   `yaml:"name" doc:"Cluster name, identical on all nodes: up to 64 letters, digits, hyphens or underscores."`
 	Witness      bool     `yaml:"witness" flag:"witness" doc:"Run as a witness, which stores the replication log but no queues. Two brokers and a witness form a cluster."`
 	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication traffic between nodes: HOST:PORT or :PORT."`
-	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Port 0 picks a free port and announces it to the other nodes."`
+	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Nodes that share an IP address need different ports; port 0 picks a free one and announces it to the other nodes."`
 	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address for node discovery, over TCP and UDP."`
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
 	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
@@ -154,7 +154,7 @@ func nodeDefaults() Config {
 		Cluster: Cluster{
 			Name:         "leasemq",
 			Listen:       ":6222",
-			RelayListen:  ":0",
+			RelayListen:  ":7947",
 			GossipListen: ":7946",
 			ShardCount:   1,
 			Ack:          "quorum",

@@ -39,5 +39,6 @@ EXPOSE 61616
 EXPOSE 5672
 # MQTT over TCP and WebSocket
 EXPOSE 1883 8083
+# Cluster nodes also connect to each other on TCP 6222, 7946 and 7947, and UDP 7946. Clients do not need these ports.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=1m CMD ["broker", "health"]
 ENTRYPOINT ["broker"]

@@ -63,7 +63,7 @@ func newClientRelay(ctx context.Context, o *Options, id *identity.Identity) (*cl
 	if !o.Witness {
 		ln, err := new(net.ListenConfig).Listen(ctx, "tcp", o.RelayAddr.String())
 		if err != nil {
-			return nil, fmt.Errorf("listen for the relay: %w", err)
+			return nil, fmt.Errorf("cluster.relay_listen: %w; nodes that share an IP address each need their own --cluster-relay-listen, such as :0 for a free port", err)
 		}
 		c.inbound, c.addr = relay.NewSocket(ln), ln.Addr().(*net.TCPAddr).AddrPort()
 	}

@@ -229,7 +229,7 @@ func (d *demo) args(n *demoNode) []string {
 	}
 	args := []string{
 		"serve", "--node", n.name, "--data", filepath.Join(d.dir, n.name), "--ports-file", d.portsFileOf(n),
-		"--join", strings.Join(join, ","), "--set", "cluster.log_size=" + demoLogSize,
+		"--join", strings.Join(join, ","), "--cluster-relay-listen", ":0", "--set", "cluster.log_size=" + demoLogSize,
 	}
 	if d.shards > 1 {
 		args = append(args, "--shard", strconv.Itoa(n.shard), "--cluster-shard-count", strconv.Itoa(d.shards), "--config", d.configFile())

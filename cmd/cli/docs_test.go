@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -32,33 +33,53 @@ func TestConfigurationReference(t *testing.T) {
 		}
 		return "`" + prefix + s + "`"
 	}
-	var b strings.Builder
-	group := ""
+	var titles []string
+	groups := map[string][]configs.Field{}
 	for _, f := range configs.Default(node.Sections(broker.Standard())...).Fields() {
-		if settingGroup(f) != group {
-			group = settingGroup(f)
-			fmt.Fprintf(&b, "\n### %s\n\n| Key | Flag | Default | Description |\n| --- | --- | --- | --- |\n", group)
+		title := settingGroup(f)
+		if groups[title] == nil {
+			titles = append(titles, title)
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), settingHelp(f))
-		describeItems(&b, f.Key, f)
+		groups[title] = append(groups[title], f)
 	}
-	b.WriteString("\n## Keys of a queue\n\n| Key | Type | Description |\n| --- | --- | --- |\n")
+	// The node's own sections, whose plugin name is empty, come first.
+	slices.SortStableFunc(titles, func(a, b string) int { return strings.Compare(groups[a][0].Section, groups[b][0].Section) })
+	var b strings.Builder
+	for _, title := range titles {
+		fmt.Fprintf(&b, "\n### %s\n\n| Key | Flag | Default | Reloads | Description |\n| --- | --- | --- | --- | --- |\n", title)
+		for _, f := range groups[title] {
+			fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n",
+				f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), reloads(f, f.Key), settingHelp(f))
+			describeItems(&b, f, f.Key, f)
+		}
+	}
 	for _, f := range configs.QueueFields() {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.Key, f.Kind, settingHelp(f))
 	}
 	checkGenerated(t, "../../docs/configuration.md", b.String())
 }
 
+// reloads returns the Reloads column for a key, which is the setting itself or a key nested in it.
+func reloads(setting configs.Field, key string) string {
+	switch {
+	case setting.Reload:
+		return "yes"
+	case node.RereadsFiles(setting) && strings.HasSuffix(key, "_file"):
+		return "contents"
+	}
+	return "no"
+}
+
 // describeItems writes a table row for each key of a list's or a map's items, at any depth.
-func describeItems(b *strings.Builder, key string, f configs.Field) {
+func describeItems(b *strings.Builder, setting configs.Field, key string, f configs.Field) {
 	for _, child := range f.Children() {
 		if key == "policies" && child.Key != "match" && child.Key != "apply_to" {
 			continue // the queue settings have their own table
 		}
 		if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
 			key := key + item + "." + child.Key
-			fmt.Fprintf(b, "| `%s` | none | none | %s |\n", key, settingHelp(child))
-			describeItems(b, key, child)
+			fmt.Fprintf(b, "| `%s` | none | none | %s | %s |\n", key, reloads(setting, key), settingHelp(child))
+			describeItems(b, setting, key, child)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -50,21 +49,39 @@ func printUsage(cmd *cobra.Command) error {
 	return err
 }
 
+// helpAllFlag names the flag that prints the help with every setting.
+const helpAllFlag = "help-all"
+
+// addHelpAll adds --help-all to a command that accepts the node's settings.
+func addHelpAll(cmd *cobra.Command) {
+	cmd.Flags().BoolFunc(helpAllFlag, "show the help with the flags of all settings", func(value string) error {
+		return cmd.Flags().Set("help", value)
+	})
+}
+
 // flagHelp returns the help text for a command's flags, grouped under headings. There is a flag for nearly every node
-// setting, so only "broker serve --help" lists them all. "broker --help" lists just the common settings.
+// setting, so only --help-all lists them all.
 func flagHelp(cmd *cobra.Command) string {
-	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
+	all := cmd.Flags().Changed(helpAllFlag)
 	footer := ""
+	if !all && cmd.Flags().Lookup(helpAllFlag) != nil {
+		footer = fmt.Sprintf("\nRun '%s --help-all' for the flags of all settings.\n", cmd.CommandPath())
+		switch {
+		case !cmd.HasParent():
+			return briefFlagHelp(cmd, []briefGroup{{"Flags", basicFlags()}}) + footer
+		case cmd.Name() == "serve":
+			return briefFlagHelp(cmd, serveFlags(cmd)) + footer
+		}
+	}
+	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		title, group := "Flags", f.Annotations[groupAnnotation]
-		switch {
-		case group == nil:
-		case cmd.Name() == "serve":
+		title := "Flags"
+		if group := f.Annotations[groupAnnotation]; group != nil {
+			if !all {
+				return
+			}
 			title = group[0]
-		case cmd.HasParent() || !slices.Contains([]string{"data", "memory", "frontends"}, f.Name):
-			footer = "\nEvery setting listed by 'broker serve --help' is also accepted.\n"
-			return
 		}
 		if groups[title] == nil {
 			titles, groups[title] = append(titles, title), &pflag.FlagSet{}
@@ -78,4 +95,83 @@ func flagHelp(cmd *cobra.Command) string {
 		}
 	}
 	return b.String() + footer
+}
+
+// briefFlag describes a flag in one line. The flag's full description appears in --help-all.
+type briefFlag struct{ name, placeholder, summary string }
+
+type briefGroup struct {
+	title string
+	flags []briefFlag
+}
+
+// basicFlags lists the flags that "broker --help" shows.
+func basicFlags() []briefFlag {
+	return []briefFlag{
+		{"config", "FILE", "YAML configuration file"},
+		{"data", "DIR", "data directory"},
+		{"memory", "", "keep all data in memory and lose it on exit"},
+		{"frontends", "LIST", "protocols to serve, such as sqs,stomp"},
+	}
+}
+
+// serveFlags lists the flags that "broker serve --help" shows.
+func serveFlags(cmd *cobra.Command) []briefGroup {
+	addresses := []briefFlag{{"listen", "HOST", "host for addresses that give only a port"}}
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if v, ok := f.Value.(*settingValue); ok && v.field.Key == v.field.Section+".listen" {
+			summary := "address of the " + v.field.Section + " frontend"
+			if v.field.OptIn != "" {
+				summary += ", usually " + v.field.OptIn + " (default off)"
+			}
+			addresses = append(addresses, briefFlag{f.Name, "ADDR", summary})
+		}
+	})
+	return []briefGroup{
+		{"Flags", append(basicFlags(), []briefFlag{
+			{"sync", "WHEN", "when to fsync: commit, interval or never"},
+			{"memory-limit", "SIZE", "memory that the node may use; 0 detects it"},
+			{"log-level", "LEVEL", "debug, info, warn or error"},
+			{"import", "FILE", "ElasticMQ configuration file to import"},
+			{"set", "KEY=VALUE", "override any setting; repeatable"},
+		}...)},
+		{"Addresses", append(addresses, briefFlag{"admin-listen", "ADDR", "address of the admin API, console and metrics"})},
+		{"Security", []briefFlag{
+			{"tls-cert", "FILE", "PEM certificate chain for listeners such as --admin-tls-listen"},
+			{"tls-key", "FILE", "PEM private key of the certificate"},
+			{"users-file", "FILE", "password file, as written by 'broker user add'"},
+			{"acl-file", "FILE", "permissions of each user for queues and topics"},
+			{"dev", "", "development mode: allow public listeners without authentication"},
+		}},
+		{"Cluster", []briefFlag{
+			{"node", "NAME", "permanent name of this node; omit it to run standalone"},
+			{"join", "LIST", "gossip addresses of the nodes, including this one"},
+			{"witness", "", "store the replication log but no queues"},
+			{"cluster-secret-file", "FILE", "file containing the shared cluster secret"},
+			{"cluster-database-url", "URL", "PostgreSQL or MySQL database that stores the replication log"},
+		}},
+	}
+}
+
+func briefFlagHelp(cmd *cobra.Command, groups []briefGroup) string {
+	var b strings.Builder
+	for _, group := range groups {
+		fmt.Fprintf(&b, "\n%s:\n", group.title)
+		for _, brief := range group.flags {
+			f := cmd.Flags().Lookup(brief.name)
+			if f == nil {
+				continue // this build lacks the flag's plugin
+			}
+			short := ""
+			if f.Shorthand != "" {
+				short = "-" + f.Shorthand + ","
+			}
+			fmt.Fprintf(&b, "  %3s --%-25s %s", short, f.Name+" "+brief.placeholder, brief.summary)
+			if _, isSetting := f.Value.(*settingValue); isSetting && brief.placeholder != "" && f.DefValue != "" {
+				fmt.Fprintf(&b, " (default %s)", f.DefValue)
+			}
+			b.WriteString("\n")
+		}
+	}
+	return b.String()
 }

@@ -119,7 +119,7 @@ func TestClusterNodeIsReadyForSystemdWithoutItsPeers(t *testing.T) {
 	systemd := listenForNotifications(t)
 	addrs := clustertest.FreeAddresses(t, 4)
 	stop := serveInBackground(t, "--data", t.TempDir(), "--node", "a",
-		"--gossip-listen", addrs[0], "--join", strings.Join(addrs[:3], ","), "--cluster-listen", addrs[3])
+		"--gossip-listen", addrs[0], "--join", strings.Join(addrs[:3], ","), "--cluster-relay-listen=:0", "--cluster-listen", addrs[3])
 	systemd.expect("STATUS=Opening the store")
 	systemd.expect("STATUS=Running as cluster node a .*\nREADY=1")
 	stop()

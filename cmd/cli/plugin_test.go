@@ -58,18 +58,33 @@ func wantMatches(t *testing.T, text string, patterns ...string) {
 	}
 }
 
-func TestHelp(t *testing.T) {
-	help := func(args ...string) string {
-		var out strings.Builder
-		run(t.Context(), append(args, "--help"), streams{out: &out, err: io.Discard}, append(broker.Standard(), newAcme())...)
-		return out.String()
+func helpText(t *testing.T, args string, extra ...plugins.Plugin) string {
+	var out strings.Builder
+	run(t.Context(), strings.Fields(args), streams{out: &out, err: io.Discard}, append(broker.Standard(), extra...)...)
+	return out.String()
+}
+
+func TestHelpFitsOnTwoScreens(t *testing.T) {
+	for _, command := range []string{"", "serve", "config check", "config show"} {
+		text := helpText(t, command+" --help")
+		if n := strings.Count(text, "\n"); n > 48 || regexp.MustCompile(`.{101}`).MatchString(text) {
+			t.Errorf("broker %s --help has %d lines, want at most 48 of at most 100 columns:\n%s", command, n, text)
+		}
+		wantMatches(t, text, `-c, --config FILE`, `--help-all`)
+		wantMatches(t, helpText(t, command+" --help-all", newAcme()),
+			`Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
 	}
-	root := help()
-	if n := strings.Count(root, "\n"); n > 51 {
-		t.Errorf("broker --help has %d lines, want at most 51", n)
+}
+
+func TestHelpListsCommandsAndCommonFlags(t *testing.T) {
+	wantMatches(t, helpText(t, "--help"), `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
+	serve := helpText(t, "serve --help")
+	wantMatches(t, serve, `--mqtt-listen ADDR .*\(default :1883\)`)
+	for _, group := range serveFlags(newRootCommand(streams{}, broker.Standard())) {
+		for _, f := range group.flags {
+			wantMatches(t, serve, ` --`+f.name+` `)
+		}
 	}
-	wantMatches(t, root, `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
-	wantMatches(t, help("serve"), `Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
 }
 
 func TestRootCommandStartsOnlySelectedFrontends(t *testing.T) {

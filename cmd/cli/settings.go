@@ -61,7 +61,7 @@ func checkPlugins(list []plugins.Plugin) error {
 	defaults := configs.Default(node.Sections(list)...)
 	errs := []error{defaults.CheckSections()}
 	reserved := []string{
-		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--version",
+		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--help-all", "--version",
 		"BROKER_CONFIG", "BROKER_IMPORT", "BROKER_ADMIN",
 	}
 	reserved = append(reserved, credentialVariables()...)
@@ -75,26 +75,31 @@ func checkPlugins(list []plugins.Plugin) error {
 	return errors.Join(errs...)
 }
 
-// settingGroup returns the heading under which a setting appears in --help and in the generated documentation.
+// settingGroup returns the heading under which a setting appears in --help-all and in the generated documentation.
 func settingGroup(f configs.Field) string {
-	if f.Section != "" {
-		return "Plugin " + f.Section
-	}
-	switch section, _, _ := strings.Cut(f.Key, "."); section {
-	case "node", "storage":
+	section, _, _ := strings.Cut(f.Key, ".")
+	switch section {
+	case "listen", "frontends", "dev", "node":
+		return "Node"
+	case "storage":
 		return "Storage"
-	case "tls", "acl_file":
-		return "TLS and authorization"
+	case "tls", "acl_file", "users", "users_file":
+		return "TLS, users and permissions"
 	case "admin":
 		return "Admin API"
+	case "quotas":
+		return "Quotas"
 	case "cluster":
 		return "Cluster"
 	case "log":
 		return "Logging"
-	case "queues", "auto_create_queue", "topics":
+	case "queues", "policies", "topics":
 		return "Queues and topics"
 	}
-	return "General"
+	if f.Section != "" {
+		return "Plugin " + f.Section
+	}
+	return "All protocols"
 }
 
 // settingHelp describes a key and its allowed values.
@@ -110,7 +115,7 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
 	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(node.Sections(list)...)}
 	flags.SortFlags = false
-	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
+	flags.StringVarP(&s.file, "config", "c", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
 	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"), "ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
 	flags.StringArrayVar(&s.set, "set", nil, "override a setting with `KEY=VALUE`; repeatable")
 	for _, f := range s.defaults.Fields() {
@@ -135,10 +140,14 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 func (s *settingFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(s.flags)
+	addHelpAll(cmd)
 }
 
 // explainFlagError names the replacement of a removed setting's flag, and leaves other errors to suggestFlag.
 func (s *settingFlags) explainFlagError(cmd *cobra.Command, err error) error {
+	if cmd.Flags().Lookup(helpAllFlag) == nil { // the command takes no settings
+		return suggestFlag(cmd, err)
+	}
 	name := strings.TrimPrefix(err.Error(), "unknown flag: --")
 	return cmp.Or(s.defaults.CheckRemovedFlag(name), suggestFlag(cmd, err))
 }
@@ -174,11 +183,31 @@ func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(i
 			loaded.Warnings = append(loaded.Warnings, "only the last --"+v.field.Flag+" is used; separate several values with commas")
 		}
 	}
+	loaded.Warnings = append(loaded.Warnings, s.unusedAddresses(loaded)...)
 	warn(w, loaded)
 	if err := errors.Join(err, node.Check(loaded, s.plugins)); err != nil {
 		return nil, fail(exitUsage, err)
 	}
 	return loaded, nil
+}
+
+// unusedAddresses returns a warning for each address that was chosen for a frontend that does not run.
+func (s *settingFlags) unusedAddresses(loaded *configs.Loaded) (warnings []string) {
+	c, off := loaded.Config, map[string]bool{}
+	for _, p := range s.plugins {
+		_, isFrontend := p.(plugins.Frontend)
+		off[p.Name()] = isFrontend && len(c.Frontends) > 0 && !slices.Contains(c.Frontends, p.Name())
+	}
+	for _, f := range c.Fields() {
+		if !off[f.Section] || f.Address == "" || f.Text(c) == "" {
+			continue
+		}
+		// A file may repeat the defaults, as the output of "config show" does.
+		if f.Text(c) != f.Default || s.flags.Changed(f.Flag) {
+			warnings = append(warnings, fmt.Sprintf("%s (%s) is not used, because frontends does not list %s", f.Key, loaded.Origin(f.Key), f.Section))
+		}
+	}
+	return warnings
 }
 
 // logWarnings prints warnings in the node's log format, so that a JSON log contains only JSON.

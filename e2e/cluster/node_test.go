@@ -199,7 +199,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 		m := &member{t: t, name: name, prefix: at.prefix, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
 		m.args = append([]string{
 			"--node", name, "--listen", host, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info",
-			"--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),
+			"--cluster-relay-listen=:0", "--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),
 			"--admin-listen", m.admin,
 		}, args...)
 		if name == "w" && !at.noWitness {

@@ -129,7 +129,7 @@ func (s *soak) newHost(name string) *member {
 	m.sqs, m.admin, h.gossip = free[0], free[1], free[2]
 	h.args = []string{
 		"--listen", ip, "--data", m.dataDir(), "--ports-file", m.ports,
-		"--admin-listen", m.admin, "--gossip-listen", h.gossip, "--cluster-listen", free[3],
+		"--admin-listen", m.admin, "--gossip-listen", h.gossip, "--cluster-relay-listen=:0", "--cluster-listen", free[3],
 	}
 	if s.db.primary != nil {
 		first, second := s.db.primary.Proxy(), s.db.replica.Proxy()

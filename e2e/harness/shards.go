@@ -208,6 +208,7 @@ func (s *Shard) newMember(letter string) *Member {
 		host, m.prefix = c.network.host(m.index)
 	}
 	m.Args = []string{"--node", m.Name, "--shard", strconv.Itoa(s.Number), "--listen", host, "--data", m.Dir, "--ports-file", m.ports}
+	m.Args = append(m.Args, "--cluster-relay-listen=:0")
 	listeners := []string{"cluster", "gossip", "admin"}
 	if m.Witness {
 		m.Args = append(m.Args, "--witness")

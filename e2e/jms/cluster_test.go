@@ -65,7 +65,7 @@ func startCluster(t *testing.T, args ...string) []*member {
 		m := &member{ports: filepath.Join(t.TempDir(), "ports.json")}
 		m.args = []string{
 			"--node", name, "--data", t.TempDir(), "--ports-file", m.ports, "--users-file", users,
-			"--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","), "--cluster-listen", own[0], "--admin-listen", own[1],
+			"--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","), "--cluster-relay-listen=:0", "--cluster-listen", own[0], "--admin-listen", own[1],
 		}
 		if name == "w" {
 			m.args = append(m.args, "--witness")

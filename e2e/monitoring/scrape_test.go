@@ -205,7 +205,7 @@ func startCluster(t *testing.T, args []string) (primary, standby, witness *harne
 		ports := filepath.Join(t.TempDir(), "ports.json")
 		own := []string{
 			"--node", name, "--data", t.TempDir(), "--ports-file", ports, "--admin-listen", "127.0.0.1:0",
-			"--cluster-listen", replication[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","),
+			"--cluster-relay-listen=:0", "--cluster-listen", replication[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","),
 		}
 		if name == "w" {
 			own = append(own, "--witness")

@@ -72,7 +72,7 @@ func startCluster(t *testing.T, args ...string) []member {
 			"--cluster-lease", "6s", // a long lease prevents unplanned failovers on a busy machine
 			"--node", name, "--listen", "127.0.0.1", "--admin-listen", "127.0.0.1:0",
 			"--data", filepath.Join(dir, name), "--ports-file", filepath.Join(dir, name+".json"),
-			"--cluster-listen", peer[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","))...), line[i]})
+			"--cluster-relay-listen=:0", "--cluster-listen", peer[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","))...), line[i]})
 	}
 	for i, name := range names {
 		members[i].AwaitListeners(filepath.Join(dir, name+".json"))

@@ -714,7 +714,7 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 	}
 	t.Parallel()
 	const elsewhere = "127.0.0.3"
-	addr := clustertest.FreeAddresses(t, 3)
+	addr := clustertest.FreeAddresses(t, 5)
 	at := func(i int) string {
 		_, port, err := net.SplitHostPort(addr[i])
 		if err != nil {
@@ -731,6 +731,10 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	wantError(t, startError(t, broker.Data(t.TempDir()), broker.Edit(func(s *configs.Config) {
+		s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "b", at(3), at(4), []string{at(1)}
+		s.Cluster.RelayListen = relay
+	})), "each need their own --cluster-relay-listen")
 	conn, err := net.Dial("tcp", relay)
 	if err != nil {
 		t.Errorf("dial relay: %v", err)

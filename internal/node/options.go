@@ -52,8 +52,9 @@ func (s Simulation) Apply(o *Options) {
 func (o *Options) config() (configs.Config, error) {
 	c := configs.Default(Sections(o.Plugins)...)
 	c.Storage.InMemory = true
+	c.Cluster.RelayListen = ":0" // peers learn this port through gossip
 	for _, f := range c.Fields() {
-		// Cluster addresses keep their defaults, because peers must know them in advance.
+		// The other cluster addresses keep their defaults, because peers must know them in advance.
 		if f.Address != "" && f.Default != "" && !strings.HasPrefix(f.Key, "cluster.") {
 			if err := c.Set(f.Key, ":0"); err != nil {
 				return c, err

@@ -58,13 +58,19 @@ func (r *reloadState) watched() []string { return *r.paths.Load() }
 func (r *reloadState) setApplied(c configs.Config) {
 	r.applied = c
 	r.files = slices.DeleteFunc(c.Files(), func(f configs.File) bool {
-		return !r.reloadable[f.Setting.Key] && f.Setting.Key != "acl_file" && !isTLSFile(f) && !isClusterFile(f)
+		return !r.reloadable[f.Setting.Key] && !RereadsFiles(f.Setting) && !isClusterFile(f)
 	})
 	var paths []string
 	for _, f := range r.files {
 		paths = append(paths, f.Path)
 	}
 	r.paths.Store(&paths)
+}
+
+// RereadsFiles reports whether a running node applies changes to the files that a setting names, although a change of
+// the setting itself needs a restart.
+func RereadsFiles(setting configs.Field) bool {
+	return setting.Key == "acl_file" || isTLSFile(configs.File{Setting: setting})
 }
 
 func isTLSFile(f configs.File) bool {

@@ -109,7 +109,6 @@ spec:
             - { name: BROKER_NODE_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: BROKER_CLUSTER_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: BROKER_CLUSTER_JOIN, value: {{ join "," $peers | quote }} }
-            - { name: BROKER_CLUSTER_RELAY_LISTEN, value: ":7947" }
             - { name: BROKER_CLUSTER_SECRET_FILE, value: /run/secrets/leasemq/cluster-secret }
             {{- with $database.type }}
             - { name: BROKER_CLUSTER_DATABASE_URL_FILE, value: /run/secrets/database/{{ $database.urlKey }} }
