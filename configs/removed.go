@@ -82,7 +82,7 @@ func removedVariableError(name string, fields []Field) error {
 	return nil
 }
 
-// CheckRemovedFlag returns an error that names the replacement if an unknown flag, given without its dashes, stands for
+// CheckRemovedFlag returns an error that names the replacement if an unknown flag, given without its dashes, belongs to
 // a key that was removed.
 func (c Config) CheckRemovedFlag(name string) error {
 	for _, r := range removedKeys() {

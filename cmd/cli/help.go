@@ -109,9 +109,8 @@ type briefGroup struct {
 func basicFlags() []briefFlag {
 	return []briefFlag{
 		{"config", "FILE", "YAML configuration file"},
-		{"data", "DIR", "data directory"},
-		{"memory", "", "keep all data in memory and lose it on exit"},
 		{"frontends", "LIST", "protocols to serve, such as sqs,stomp"},
+		{"data", "DIR", "data directory"},
 	}
 }
 
@@ -129,6 +128,7 @@ func serveFlags(cmd *cobra.Command) []briefGroup {
 	})
 	return []briefGroup{
 		{"Flags", append(basicFlags(), []briefFlag{
+			{"memory", "", "keep all data in memory and lose it on exit"},
 			{"sync", "WHEN", "when to fsync: commit, interval or never"},
 			{"memory-limit", "SIZE", "memory that the node may use; 0 detects it"},
 			{"log-level", "LEVEL", "debug, info, warn or error"},
