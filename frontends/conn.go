@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/connlimit"
 )
 
@@ -25,6 +26,7 @@ type Conn struct {
 	endWait  atomic.Pointer[context.CancelCauseFunc] // see SetWaiting
 	once     sync.Once
 	err      error // result of the first Close
+	traffic  traffic.Counters
 
 	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
 	header    headerCounter
@@ -40,6 +42,7 @@ type Conn struct {
 // Read reads from the connection.
 func (c *Conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
+	c.traffic.Add(traffic.BytesIn, n)
 	if c.handshake != nil && n > 0 {
 		c.handshake.Reset()
 	} else if c.relayed {
@@ -77,6 +80,9 @@ func (c *Conn) EndWait(cause error) {
 	}
 }
 
+// Traffic returns the connection's counters. The connection counts its bytes, and the frontend adds messages and errors.
+func (c *Conn) Traffic() *traffic.Counters { return &c.traffic }
+
 // Listener returns the listener that accepted c.
 func (c *Conn) Listener() *Listener { return c.listener }
 
@@ -109,6 +115,7 @@ func (c *Conn) OnUnsent(f func()) { c.unsent.Store(&f) }
 // Write writes to the connection.
 func (c *Conn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
+	c.traffic.Add(traffic.BytesOut, n)
 	if err != nil {
 		if f := c.unsent.Swap(nil); f != nil {
 			(*f)()

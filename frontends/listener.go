@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -52,6 +53,8 @@ type Limits struct {
 	Refusal []byte
 	// OnDrop, if set, is called for each connection that is refused or evicted.
 	OnDrop func(remote net.Addr, reason string)
+	// Traffic, if set, gets the totals of all connections; see [Conn.Traffic].
+	Traffic *traffic.Counters
 }
 
 // Reasons passed to Limits.OnDrop.
@@ -90,7 +93,7 @@ type Listener struct {
 //
 // ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
 // Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress,
-// Limits.TLS, Limits.AllowAnonymous and Limits.OnDrop from ln, unless the limits argument sets them.
+// Limits.TLS, Limits.AllowAnonymous, Limits.OnDrop and Limits.Traffic from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -98,6 +101,7 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if base, ok := ln.(*Listener); ok {
 		ln, limits.PerAddress = base.inner, cmp.Or(limits.PerAddress, base.limits.PerAddress)
 		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
+		limits.Traffic = cmp.Or(limits.Traffic, base.limits.Traffic)
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
@@ -159,7 +163,7 @@ func isTemporary(err error) bool {
 // admit tracks a newly accepted connection. If a limit is reached or the Listener is closed, admit refuses
 // the connection and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
-	c := &Conn{Conn: inner, listener: l}
+	c := &Conn{Conn: inner, listener: l, traffic: traffic.Counters{Total: l.limits.Traffic}}
 	if l.limits.TLS != nil {
 		c.handshake = &connlimit.HandshakeConn{Conn: inner, OnRead: c.chargeTLSBuffer}
 		c.Conn = tls.Server(c.handshake, l.limits.TLS)
@@ -175,6 +179,7 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 	admitted := err == nil && !l.closed
 	if admitted {
 		l.conns[c] = ""
+		c.traffic.Add(traffic.Opened, 1)
 	}
 	l.mu.Unlock()
 	if !admitted {
@@ -323,6 +328,9 @@ func (l *Listener) assign(c *Conn, user string) bool {
 func (l *Listener) untrack(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if _, open := l.conns[c]; open {
+		c.traffic.Add(traffic.Closed, 1)
+	}
 	l.shares.Release(l.conns[c])
 	delete(l.conns, c)
 	l.slots.Release(&c.slot)

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 )
 
 // Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
@@ -47,6 +48,9 @@ type Host struct {
 	// Metrics is where the plugin registers its metrics. Their names get the prefix broker_NAME_, where NAME is the
 	// plugin's name.
 	Metrics prometheus.Registerer
+	// Traffic holds a [Frontend]'s totals since the node started, which the node exports as broker_client_* with the plugin's
+	// name as the protocol. To count for a connection too, add to frontends.Conn.Traffic instead.
+	Traffic *traffic.Counters
 	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
 	// as "GET /stats", and may be called only during Init. Clients need the admin role to use the handler.
 	//

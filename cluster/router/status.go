@@ -55,9 +55,9 @@ type Contents struct {
 
 // Backlog describes the messages of one queue on one shard.
 type Backlog struct {
-	Queue                              string
-	Messages, Ready, InFlight, Delayed int64
-	DeadLetters                        bool // the queue is a dead-letter queue
+	Queue                                       string
+	Messages, Ready, Blocked, InFlight, Delayed int64
+	DeadLetters                                 bool // the queue is a dead-letter queue
 }
 
 // report is one shard's contribution to a Status.
@@ -184,8 +184,9 @@ func (r *Router) contents(ctx context.Context) (c Contents, err error) {
 	})
 	for _, b := range backlogs[:min(len(backlogs), examinedQueues)] {
 		// If the queue has just been deleted or is unreadable, its messages are not counted by state.
-		stats, _ := r.broker.Stats(ctx, b.Queue)
-		b.Ready, b.InFlight, b.Delayed = stats.Ready, stats.InFlight, stats.Delayed
+		report, _ := r.options.Engine.Definitions().Report(ctx, b.Queue)
+		stats := report.Stats
+		b.Ready, b.Blocked, b.InFlight, b.Delayed = stats.Ready-report.Blocked, report.Blocked, stats.InFlight, stats.Delayed
 		c.Ready, c.InFlight, c.Delayed = c.Ready+b.Ready, c.InFlight+b.InFlight, c.Delayed+b.Delayed
 		if len(c.Largest) < listedQueues {
 			b.DeadLetters = r.holdsDeadLetters(ctx, b.Queue)

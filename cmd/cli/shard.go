@@ -212,6 +212,9 @@ func drainProgress(s admin.Shard) string {
 	text := "messages left: " + count(*s.Messages)
 	for _, b := range s.Largest {
 		text += fmt.Sprintf("; %s: %d ready, %d in flight, %d delayed", b.Queue, b.Ready, b.InFlight, b.Delayed)
+		if b.Blocked > 0 {
+			text += fmt.Sprintf(", %d blocked", b.Blocked)
+		}
 		if b.DeadLetters {
 			text += " (dead letters: redrive, consume or purge them)"
 		}

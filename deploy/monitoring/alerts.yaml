@@ -209,7 +209,7 @@ groups:
       - alert: LeaseMQQueueNotConsumed
         expr: |
           max by (leasemq_cluster, queue) (
-            max_over_time(broker_queue_messages{state="ready", queue!~"(mqtt|share|dsub|temp|.scheduled)/.*"}[2m])
+            max_over_time(broker_queue_messages{state=~"ready|blocked", queue!~"(mqtt|share|dsub|temp|.scheduled)/.*"}[2m])
           ) > 0
           unless on (leasemq_cluster, queue) max_over_time(broker_queue_consumers[5m]) > 0
           unless on (leasemq_cluster, queue) rate(broker_queue_delivered_total[5m]) > 0
@@ -218,13 +218,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Queue {{ $labels.queue }} in {{ $labels.leasemq_cluster }} has ready messages but no consumers."
+          summary: "Queue {{ $labels.queue }} in {{ $labels.leasemq_cluster }} has waiting messages but no consumers."
           runbook_url: docs/runbook.md#leasemqqueuenotconsumed
 
       - alert: LeaseMQDeadLetters
         expr: |
           sum by (leasemq_cluster, queue) (
-            max by (leasemq_cluster, shard, queue) (max_over_time(broker_queue_messages{state="ready"}[2m]))
+            max by (leasemq_cluster, shard, queue, state) (max_over_time(broker_queue_messages{state=~"ready|blocked"}[2m]))
           ) > 0
           and on (leasemq_cluster, queue) max_over_time(broker_queue_is_dead_letter[2m]) == 1
         for: 5m

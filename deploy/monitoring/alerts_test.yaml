@@ -383,6 +383,22 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", queue="orders", severity="warning"}', value: 1 }
 
+  - name: Blocked messages count as waiting
+    interval: 1m
+    input_series:
+      - series: 'broker_queue_messages{leasemq_cluster="prod", instance="a", queue="orders", state="blocked"}'
+        values: 5x20
+      - series: 'broker_queue_messages{leasemq_cluster="prod", instance="a", queue="dead", state="blocked"}'
+        values: 5x20
+      - series: 'broker_queue_is_dead_letter{leasemq_cluster="prod", instance="a", queue="dead"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: sum by (alertname, queue) (ALERTS{queue!="", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="LeaseMQQueueNotConsumed", queue="orders"}', value: 1 }
+          - { labels: '{alertname="LeaseMQDeadLetters", queue="dead"}', value: 1 }
+
   - name: LeaseMQDeadLetters
     interval: 1m
     input_series:

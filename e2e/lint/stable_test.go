@@ -22,7 +22,7 @@ import (
 func stablePackages() []string {
 	return []string{
 		".", "cmd/cli", "configs", "configs/elasticmq",
-		"core", "core/access", "core/claim", "core/event", "core/message", "core/settings",
+		"core", "core/access", "core/claim", "core/event", "core/message", "core/settings", "core/traffic",
 		"frontends", "frontends/frontendtest", "plugins", "plugins/plugintest",
 	}
 }

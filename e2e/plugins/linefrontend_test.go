@@ -165,6 +165,9 @@ func TestExampleSurvivesFailover(t *testing.T) {
 	consume()
 	call("GET orders 30s", "MSG") // Leave this message unacknowledged during the failover.
 	awaitPage(t, primary.Admin, "/metrics", "broker_line_commands_total 19\n")
+	awaitPage(t, primary.Admin, "/metrics", `broker_client_messages_received_total{protocol="line"} 11`+"\n")
+	awaitPage(t, primary.Admin, "/metrics", `broker_client_sockets{protocol="line"} 1`+"\n")
+	awaitPage(t, standby.Admin, "/metrics", `broker_client_sockets{protocol="line"} 0`+"\n")
 	awaitPage(t, primary.Admin, "/api/v1/plugins/line/limits", "2048")
 	awaitPage(t, primary.Admin, "/api/v1/connections", `"ann"`)
 
@@ -177,6 +180,7 @@ func TestExampleSurvivesFailover(t *testing.T) {
 	call("GET orders 4s", "EMPTY")
 	call(`PUB orders "{}"`, "ERR message rejected")
 	call(fmt.Sprintf("PUB orders %q", validOrder), "OK")
+	awaitPage(t, standby.Admin, "/metrics", `broker_client_messages_acknowledged_total{protocol="line"} 9`+"\n")
 	if code := standby.Stop(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM with a client connected\n%s", code, standby.Log)
 	}

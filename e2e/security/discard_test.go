@@ -29,7 +29,7 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 	f.wantError(publish(), "queue_full")
 	for i, destination := range []string{"/topic/b.x", "/queue/b-free,/topic/b.x"} {
 		f.wantError(harness.DialSTOMP(t, f.node.STOMP).Do("SEND", "x", "destination", destination), "Queue is full")
-		f.awaitMetric(fmt.Sprint("broker_stomp_topic_copies_refused_total ", i+1))
+		f.awaitMetric(fmt.Sprint(`broker_client_messages_refused_total{protocol="stomp"} `, i+1))
 	}
 	for _, f.driver = range drivers() {
 		if c, ok := f.as("bob").(topicClient); !ok {

@@ -648,6 +648,33 @@ func TestMetricsIdentifyDeadLetterQueues(t *testing.T) {
 	}
 }
 
+func TestMetricsHaveTheStatesOfTheAPI(t *testing.T) {
+	n := start(t)
+	n.create("q.fifo", `"content_dedup":true`)
+	path := admin.QueuePath("q.fifo")
+	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"1","group":"a"},{"body":"2","group":"a"},{"body":"3","group":"a"}]}`, nil)
+	n.want(200, "POST", path+"/receive", `{"max":1,"visibility":"1h"}`, nil)
+	_, body := n.call("GET", "/metrics", "")
+	for _, sample := range []string{`"ready"} 0`, `"blocked"} 2`, `"in_flight"} 1`, `"delayed"} 0`} {
+		if line := `broker_queue_messages{queue="q.fifo",state=` + sample + "\n"; !strings.Contains(body, line) {
+			t.Errorf("metrics lack %s", line)
+		}
+	}
+}
+
+// JavaScript would round a sequence number that is a JSON number.
+func TestSequenceIsAString(t *testing.T) {
+	n := start(t)
+	n.create("q", "")
+	_, published := n.call("POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"x"}]}`)
+	_, peeked := n.call("GET", admin.QueuePath("q")+"/messages", "")
+	for _, body := range []string{published, peeked} {
+		if !strings.Contains(body, `"sequence":"`) {
+			t.Errorf("the sequence is not a string: %s", body)
+		}
+	}
+}
+
 func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	n := start(t, func(o *admin.Options) { o.MetricQueues = 2 })
 	for _, name := range []string{"a", "b", "c"} {

@@ -213,17 +213,19 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 		}
 		return
 	}
-	st, err := client.Stats(ctx, name)
+	report, err := a.engine.Definitions().Report(ctx, name)
 	if err != nil {
 		c.log.Debug("reading queue metrics failed", "queue", name, "error", err)
 		return
 	}
+	st := apiStats(report)
 	gauge(c.messages, float64(st.Ready), "ready")
-	gauge(c.messages, float64(st.InFlight), "inflight")
+	gauge(c.messages, float64(st.Blocked), "blocked")
+	gauge(c.messages, float64(st.InFlight), "in_flight")
 	gauge(c.messages, float64(st.Delayed), "delayed")
 	gauge(c.bytes, float64(st.Bytes))
 	gauge(c.waiters, float64(st.Waiters))
-	gauge(c.consumers, float64(a.engine.Consumers(name)))
+	gauge(c.consumers, float64(report.Consumers))
 	gauge(c.paused, float64(min(described.Config.PausedAt, 1)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
 	if sources, err := client.Sources(ctx, name, "", 1); err != nil {

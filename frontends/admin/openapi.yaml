@@ -1669,7 +1669,7 @@ components:
       required: [id, sequence]
       properties:
         id: {type: string, description: Message ID.}
-        sequence: {type: integer, format: int64, description: Sequence number of the message.}
+        sequence: {type: string, pattern: "^[0-9]+$", description: "Sequence number of the message. It is a string because it exceeds 2^53."}
         duplicate: {type: boolean, description: "The message was not stored again, because it is a duplicate."}
     Message:
       type: object
@@ -1677,7 +1677,7 @@ components:
       required: [id, sequence, priority, enqueued_at, receives]
       properties:
         id: {type: string, description: Message ID.}
-        sequence: {type: integer, format: int64, description: Sequence number of the message.}
+        sequence: {type: string, pattern: "^[0-9]+$", description: "Sequence number of the message. It is a string because it exceeds 2^53."}
         body: {type: string, example: hello, description: "The body, if it is valid UTF-8 and not empty."}
         body_base64: {type: string, format: byte, description: "The body, if it is not valid UTF-8."}
         attributes: {type: array, items: {$ref: "#/components/schemas/Attribute"}}
@@ -2315,6 +2315,7 @@ components:
         queue: {type: string}
         messages: {type: integer, format: int64}
         ready: {type: integer, format: int64}
+        blocked: {type: integer, format: int64}
         in_flight: {type: integer, format: int64}
         delayed: {type: integer, format: int64}
         dead_letters: {type: boolean, description: The queue is a dead-letter queue.}

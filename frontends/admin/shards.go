@@ -78,6 +78,7 @@ type ShardBacklog struct {
 	Queue       string `json:"queue"`
 	Messages    int64  `json:"messages"`
 	Ready       int64  `json:"ready"`
+	Blocked     int64  `json:"blocked,omitzero"`
 	InFlight    int64  `json:"in_flight"`
 	Delayed     int64  `json:"delayed"`
 	DeadLetters bool   `json:"dead_letters,omitzero"` // the queue is a dead-letter queue

@@ -146,14 +146,14 @@ type PublishResponse struct {
 // Published is the result of sending one message.
 type Published struct {
 	ID        string `json:"id"`
-	Sequence  uint64 `json:"sequence"`
+	Sequence  uint64 `json:"sequence,string"`
 	Duplicate bool   `json:"duplicate,omitzero"`
 }
 
 // Message is a peeked or delivered message.
 type Message struct {
 	ID            string      `json:"id"`
-	Sequence      uint64      `json:"sequence"`
+	Sequence      uint64      `json:"sequence,string"`
 	Body          string      `json:"body,omitempty"`
 	BodyBase64    []byte      `json:"body_base64,omitempty"`
 	Attributes    []Attribute `json:"attributes,omitempty"`

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
@@ -222,9 +223,7 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
-	if errors.Is(reason, destination.ErrSlowConsumer) {
-		c.server.counters.slow.Add(1)
-	} else if !plugins.CredentialsEnded(reason) && !errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted) {
+	if !plugins.CredentialsEnded(reason) && !errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted, destination.ErrSlowConsumer) {
 		reason = fail(wire.ConnectionForced, "the broker closed the connection: %v", reason)
 	}
 	c.Lock()
@@ -308,7 +307,7 @@ func (c *conn) flushed() {
 		}
 		c.Settle(k.subscription.Queue, batch)
 	}
-	c.server.counters.acked.Add(int64(n))
+	c.Traffic().Add(traffic.Acknowledged, n)
 	// Only now shorten the list, so that releaseLeases waits for these deletions.
 	c.Lock()
 	defer c.Unlock()
@@ -341,7 +340,6 @@ func (c *conn) checkAckTimeout(now int64) {
 	defer c.Unlock()
 	for k := range c.consumers {
 		if timeout > 0 && k.unacked > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
-			c.server.counters.ackTimeouts.Add(1)
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
 			c.endLocked(fail(wire.ResourceLimitExceeded, "the receiver of %.200q settled no message for %v (amqp.ack_timeout)", k.address, timeout))

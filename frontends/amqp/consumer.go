@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
@@ -302,7 +303,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 	}
 	k.next.rest = nil
 	if k.leased {
-		c.server.counters.delivered.Add(int64(taken))
+		c.Traffic().Add(traffic.Delivered, taken)
 	}
 	k.checkDrainLocked()
 	return taken

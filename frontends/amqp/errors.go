@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
@@ -84,7 +85,12 @@ func (c *conn) errorOf(err error) wire.Error {
 	if err == nil {
 		return wire.Error{}
 	}
-	c.server.counters.errors.Add(1)
+	c.Traffic().Add(traffic.Errors, 1)
+	return c.convertError(err)
+}
+
+// convertError is like errorOf, but does not count the error, which must not be nil.
+func (c *conn) convertError(err error) wire.Error {
 	e := wire.Error{Condition: conditionOf(err), Description: err.Error()}
 	switch own, ok := errors.AsType[*wire.Error](err); {
 	case ok:

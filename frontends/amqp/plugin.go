@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
@@ -59,7 +57,7 @@ func (p *Plugin) Enabled() bool { return p.config.Listen != "" || p.config.TLSLi
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
+	return nil
 }
 
 // Listeners implements [plugins.Frontend]. There are no WebSocket listeners.
@@ -74,12 +72,11 @@ func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p
 // server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	*destination.Server
-	config   *Config
-	host     plugins.Host
-	broker   plugins.Broker
-	id       string // the broker's container ID
-	buffers  bufpool.Pool
-	counters counters
+	config  *Config
+	host    plugins.Host
+	broker  plugins.Broker
+	id      string // the broker's container ID
+	buffers bufpool.Pool
 
 	oldClients *frontends.SampledLogger
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/bufpool"
@@ -263,11 +264,10 @@ func (p *producer) send(in incoming, payload []byte) {
 	}
 	size := len(payload) * max(len(o.Targets), 1)
 	c.beginCommit(size)
+	c.Traffic().Add(traffic.Received, 1)
 	done := func(_ bool, err error) {
-		if err == nil {
-			c.server.counters.received.Add(1)
-		} else {
-			c.server.counters.refused.Add(1)
+		if err != nil {
+			c.Traffic().Add(traffic.Refused, 1)
 		}
 		p.finish(in, size, wire.State{Outcome: wire.TypeAccepted}, err)
 	}

@@ -158,6 +158,9 @@ func (s *session) disposition(f *wire.Disposition) error {
 		outcomes[i], k.activeAt = d.decide(state, cause, now), now
 		k.untrackLocked()
 		k.source.Acknowledged()
+		if k.leased && tx == nil {
+			c.Traffic().Settled(outcomes[i].action == core.SettleDelete, 1)
+		}
 		if k.limit > 0 && (tx != nil || outcomes[i].action == core.SettleDelete) {
 			k.source.WakeLocked() // otherwise it is woken once the message has been requeued
 		}
@@ -205,7 +208,6 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 		for ; len(outcomes) > 0 && outcomes[0].consumer == k; outcomes = outcomes[1:] {
 			if o := &outcomes[0]; k.leased {
 				batch, requeues = append(batch, o.settlement()), requeues || o.action != core.SettleDelete
-				c.server.counters.settled(o.action)
 			}
 		}
 		if len(batch) > 0 {

@@ -172,8 +172,6 @@ func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 			p.finish(in, size, accepted, err)
 		})
 		if err == nil {
-			c.server.counters.commits.Add(1)
-			t.settlements(func(_ string, s core.Settlement) { c.server.counters.settled(s.Action) })
 			t.End()
 			return
 		}
@@ -182,7 +180,7 @@ func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 		c.endCommitLocked(size)
 		c.Unlock()
 		if !unknownOutcome(err) {
-			err = fail(wire.TransactionRollback, "the transaction was rolled back: %s", c.errorOf(err).Description)
+			err = fail(wire.TransactionRollback, "the transaction was rolled back: %s", c.convertError(err).Description)
 		}
 	}
 	c.rollback(t)
@@ -222,7 +220,6 @@ func (t *transaction) respondLocked(c *conn, state *wire.State) {
 // rollback ends a transaction, and requeues its deliveries as failed ones. Unlike an OpenWire client, an AMQP client relies
 // on the broker to redeliver them.
 func (c *conn) rollback(t *transaction) {
-	c.server.counters.rollbacks.Add(1)
 	for i := range t.acks {
 		t.acks[i].action, t.acks[i].cause = core.SettleReject, ""
 	}

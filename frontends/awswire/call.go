@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -22,6 +23,8 @@ type Endpoint struct {
 	URLBase         string // sqs.url_base without a trailing slash; may be empty
 	Lenient         bool   // ARNs of other regions and accounts are accepted
 	SNS             bool   // the SNS plugin is enabled
+	// SNSTraffic holds the SNS plugin's counters, to which the SQS frontend adds the failed SNS requests. It may be nil.
+	SNSTraffic *traffic.Counters
 	// HasKey reports whether an access key with the given ID exists now. It is nil if the SQS frontend is disabled.
 	HasKey func(id string) bool
 }

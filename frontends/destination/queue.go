@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 )
 
 // Target is a core queue or topic that a message is sent to. Exactly one of Queue and Topic is set.
@@ -298,7 +299,10 @@ func (c *Conn) DeclareMemory(name, label string, apply func(*settings.QueueConfi
 			return err
 		}
 	}
-	_, err := c.client.DeclareMemory(name, cfg, c.conn.Owner, func() { c.options.End(&SlowConsumerError{label}) })
+	_, err := c.client.DeclareMemory(name, cfg, c.conn.Owner, func() {
+		c.conn.Traffic().Add(traffic.SlowSubscribers, 1)
+		c.options.End(&SlowConsumerError{label})
+	})
 	return err
 }
 

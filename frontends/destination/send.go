@@ -121,12 +121,7 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	deduplicate := o.Producer != "" && slices.ContainsFunc(o.Targets, func(t Target) bool { return !t.Temporary })
 	if t := o.Targets[0]; !deduplicate && len(o.Targets) == 1 {
 		if t.Topic != "" {
-			err := c.client.PublishTopicAsync(c.topicPublish(t, o), func(results []core.TopicResult, err error) {
-				c.server.countRefusedCopies(results, err)
-				done(false, err)
-			})
-			c.server.countRefusedCopies(nil, err)
-			return err
+			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(false, err) })
 		}
 		return c.client.PublishAsync(t.Queue, []core.Message{o.Message}, func(_ []core.Published, err error) { done(false, err) })
 	}
@@ -138,32 +133,7 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	if deduplicate {
 		tx.Deduplicate(o.Producer, o.Sequence)
 	}
-	return c.commit(tx, done)
-}
-
-// commit starts committing a core transaction. If it returns nil, done is called later.
-func (c *Conn) commit(tx *core.Tx, done func(duplicate bool, err error)) error {
-	err := tx.CommitAsync(func(_ []core.Published, err error) {
-		c.server.countRefusedCopies(tx.Topics(), err)
-		done(tx.Duplicate(), err)
-	})
-	c.server.countRefusedCopies(nil, err)
-	return err
-}
-
-// RefusedCopies returns how many copies of the clients' topic messages were refused by full queues. A publish can succeed
-// although some queues refuse their copies, and those refusals count too.
-func (s *Server) RefusedCopies() int64 { return s.refusedCopies.Load() }
-
-func (s *Server) countRefusedCopies(results []core.TopicResult, err error) {
-	if errors.Is(err, core.ErrCopyRefused) {
-		s.refusedCopies.Add(1)
-	}
-	for _, r := range results {
-		if r.Full > 0 {
-			s.refusedCopies.Add(int64(r.Full))
-		}
-	}
+	return tx.CommitAsync(func(_ []core.Published, err error) { done(tx.Duplicate(), err) })
 }
 
 // stage adds one copy of the message per destination to a core transaction.

@@ -72,8 +72,6 @@ type Server struct {
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
-
-	refusedCopies atomic.Int64
 }
 
 // NewServer returns a server that shares client IDs and temporary destinations with the broker's other servers.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/traffic"
 )
 
 // Limits on open transactions.
@@ -25,13 +26,14 @@ var ErrTxTooLarge = fmt.Errorf("%w: a transaction is limited to %d operations an
 // Tx buffers a local transaction's sends until its commit, and enforces the limits on transactions. The frontend keeps
 // the acknowledgements. A Tx is not safe for concurrent use.
 type Tx struct {
-	conn    *Conn
-	sends   []*Outgoing // pointers, because growing a slice of values would hold each message twice
-	ops     int
-	bytes   int          // size of the sends
-	memory  int          // memory of the operations
-	share   budget.Share // reserves that memory in registry.txMemory
-	failure error
+	conn      *Conn
+	sends     []*Outgoing // pointers, because growing a slice of values would hold each message twice
+	ops       int
+	bytes     int          // size of the sends
+	memory    int          // memory of the operations
+	share     budget.Share // reserves that memory in registry.txMemory
+	failure   error
+	submitted bool // the core has taken the commit, and its callback counts the outcome
 }
 
 // Begin opens a transaction, or returns [ErrLimit]. The caller must call [Tx.End].
@@ -47,6 +49,9 @@ func (c *Conn) Begin() (*Tx, error) {
 // End frees the transaction's memory, whether or not it was committed. The caller may hold the connection's lock.
 func (t *Tx) End() {
 	c := t.conn
+	if !t.submitted {
+		c.conn.Traffic().Add(traffic.Rollbacks, 1)
+	}
 	c.openTxs.Add(-1)
 	c.server.shared.txMemory.TryResize(&t.share, c.conn.Account, 0)
 	c.conn.Account.Add(-t.memory - txBytes)
@@ -156,10 +161,30 @@ func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, se
 	for i := 0; i < len(t.sends) && err == nil; i++ {
 		err = t.conn.stage(tx, t.sends[i])
 	}
-	settlements(func(queue string, s core.Settlement) { err = cmp.Or(err, settle(tx, queue, s)) })
+	var settled struct{ acknowledged, rejected int }
+	settlements(func(queue string, s core.Settlement) {
+		err = cmp.Or(err, settle(tx, queue, s))
+		if s.Action == core.SettleDelete {
+			settled.acknowledged++
+		} else {
+			settled.rejected++
+		}
+	})
 	if err != nil {
 		tx.Rollback()
 		return err
 	}
-	return t.conn.commit(tx, func(_ bool, err error) { done(err) })
+	counts := t.conn.conn.Traffic()
+	err = tx.CommitAsync(func(_ []core.Published, err error) {
+		if err == nil {
+			counts.Add(traffic.Commits, 1)
+			counts.Add(traffic.Acknowledged, settled.acknowledged)
+			counts.Add(traffic.Rejected, settled.rejected)
+		} else {
+			counts.Add(traffic.Rollbacks, 1)
+		}
+		done(err)
+	})
+	t.submitted = err == nil
+	return err
 }

@@ -49,6 +49,9 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	if s := t.delivery.source; s != nil {
 		s.consumer.Acknowledged()
 	}
+	if action == ackSettle || action == ackCommit && t.kind == packets.Pubrec {
+		c.Traffic().Settled(!wire.Failed(a.Reason), 1)
+	}
 	switch {
 	case action == ackSettle:
 		c.settleLater(t.delivery, a.Reason)

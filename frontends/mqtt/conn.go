@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -259,6 +260,9 @@ func (c *conn) Close(reason error) {
 
 // closeLocked stops the connection and sends DISCONNECT if the protocol allows. Only the first call has an effect.
 func (c *conn) closeLocked(fault *wire.Error) {
+	if !c.StoppedLocked() {
+		c.Traffic().Add(traffic.Errors, 1)
+	}
 	if !c.StoppedLocked() && !unavailable(fault.Reason) {
 		c.failure = fault
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -156,6 +157,7 @@ func superseded(claimant, holder evictable) bool {
 
 // refuse sends a negative CONNACK and stops the connection.
 func (c *conn) refuse(err error) error {
+	c.Traffic().Add(traffic.Errors, 1)
 	var fault *wire.Error
 	if !errors.As(err, &fault) {
 		logError(c.server.log, "opening session failed", ignore(err, core.ErrQuota))

@@ -57,7 +57,7 @@ func feed(t testing.TB, s pipeServer, stream []byte) {
 	_ = conn.SetWriteDeadline(deadline)
 	_, _ = conn.Write(stream) // the server may close before reading everything
 	_ = conn.Close()
-	for ; s.push.Stats().Connections > 0; runtime.Gosched() {
+	for ; s.traffic.Sockets() > 0; runtime.Gosched() {
 		if time.Now().After(deadline) {
 			t.Fatalf("connection did not close after input %x", stream)
 		}

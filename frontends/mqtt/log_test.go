@@ -44,7 +44,7 @@ func TestDisconnectReasonIsLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 1; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); s.traffic.Sockets() > 1; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("connections are still open")
 		}

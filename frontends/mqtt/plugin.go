@@ -30,7 +30,7 @@ func (*Plugin) ReservedQueuePrefixes() []string { return []string{"mqtt/", share
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	return p.registerMetrics()
+	return nil
 }
 
 // Listeners implements [plugins.Frontend]. MQTT runs only on shard 0, which stores the topics and sessions.

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -43,7 +44,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 	if err != nil {
 		return err
 	}
-	c.server.received.Add(1)
+	c.Traffic().Add(traffic.Received, 1)
 	c.server.sessions.recovered.beforePublish(c.session, topic)
 	if batchable(topic, &p) {
 		return c.batchQoS0(topic, &p)
@@ -67,9 +68,10 @@ func (c *conn) publish(pk *wire.Packet) error {
 	}
 	switch {
 	case invalid != nil && !errors.Is(invalid, core.ErrRejected):
+		c.Traffic().Add(traffic.Refused, 1)
 		return invalid
 	case invalid != nil && p.QoS == 0:
-		c.Client.CountDiscarded(discard.Refused, topic, 1)
+		c.dropQoS0(topic)
 		return nil
 	case p.QoS == 0:
 		return c.publishQoS0(queue, &m)
@@ -78,6 +80,8 @@ func (c *conn) publish(pk *wire.Packet) error {
 	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
 	if duplicate {
 		c.Client.CountDuplicates(1)
+	} else if err != nil {
+		c.Traffic().Add(traffic.Refused, 1)
 	}
 	if duplicate || err != nil {
 		c.flushRepliesLocked()
@@ -104,19 +108,26 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 	}
 	if reservedTopic(m.Topic) {
 		if c.version != wire.V5 {
+			c.Traffic().Add(traffic.Refused, 1)
 			return wire.Errorf(packets.ErrTopicNameInvalid, "%v", errReservedTopic)
 		}
-		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
+		c.dropQoS0(m.Topic)
 		return nil
 	}
 	return c.Client.PublishTopicEach(*m, func(err error) error {
-		c.server.dropped.Add(1)
-		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
+		c.dropQoS0(m.Topic)
 		if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid {
 			return coreError("publish", err)
 		}
 		return nil
 	})
+}
+
+// dropQoS0 counts a refused QoS 0 message.
+func (c *conn) dropQoS0(topic string) {
+	c.server.dropped.Add(1)
+	c.Traffic().Add(traffic.Refused, 1)
+	c.Client.CountDiscarded(discard.Refused, topic, 1)
 }
 
 // batchable reports whether p is a QoS 0 message that differs from others of its topic only in its payload.
@@ -233,8 +244,13 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err
 	defer c.Unlock()
 	c.addCallbacksLocked(-1)
 	if err != nil {
+		c.Traffic().Add(traffic.Refused, 1)
 		c.closeLocked(coreError("store the message", err))
 		return
+	}
+	if wire.Failed(reason.Code) {
+		c.Traffic().Add(traffic.Refused, 1)
+		c.Traffic().Add(traffic.Errors, 1)
 	}
 	c.inbound.complete(ticket, reason, raw)
 	c.flushRepliesLocked()
@@ -255,6 +271,7 @@ func (c *conn) refusal(qos byte, id uint16, err error) []byte {
 // MQTT 3 has no negative acknowledgement, so the broker closes an MQTT 3 connection instead. However, if the reason for
 // the refusal is an ACL denial, the broker drops the message and keeps the connection open.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
+	c.Traffic().Add(traffic.Refused, 1)
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte
 	switch {
@@ -275,6 +292,9 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	}
 	c.Lock()
 	defer c.Unlock()
+	if c.version == wire.V5 {
+		c.Traffic().Add(traffic.Errors, 1)
+	}
 	c.inbound.complete(ticket, fault.Reason, raw)
 	c.flushRepliesLocked()
 	return nil

@@ -8,7 +8,6 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
@@ -41,8 +40,7 @@ func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
 	topic := m.Topic
 	countDrop := func(_ []core.Published, err error) {
 		if err != nil {
-			c.server.dropped.Add(1)
-			c.Client.CountDiscarded(discard.Refused, topic, 1)
+			c.dropQoS0(topic)
 		}
 	}
 	err := queueError(c.Client.PublishAsync(queue, m.Messages, countDrop))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
@@ -35,12 +36,13 @@ type server struct {
 	memoryQueues atomic.Uint64 // counter for unique queue names
 	qos0Batches  sync.Pool     // holds *core.TopicPublish; see conn.batchQoS0
 
-	// Statistics; see registerMetrics and systemValues.
-	connects, peakClients, packets, received, sent, dropped, tooLarge atomic.Int64
+	// Statistics; see systemValues.
+	traffic                                 *traffic.Counters
+	connects, peakClients, packets, dropped atomic.Int64
 }
 
 func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
-	s := &server{config: config, version: host.Version, broker: b, log: host.Logger.With("frontend", "mqtt")}
+	s := &server{config: config, version: host.Version, broker: b, traffic: host.Traffic, log: host.Logger.With("frontend", "mqtt")}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.oversized = frontends.NewSampledLogger("mqtt", "message too large for subscriber", host.Logger)
@@ -88,7 +90,7 @@ func systemMessage(value string) core.Message {
 
 // systemValues returns the current $SYS values by topic. The topic names follow Mosquitto.
 func (s *server) systemValues() map[string]string {
-	online, traffic := s.sessions.registry.online.Load(), s.push.Stats()
+	online := s.sessions.registry.online.Load()
 	s.peakClients.Store(max(s.peakClients.Load(), online))
 	return map[string]string{
 		"$SYS/broker/version":                   "LeaseMQ " + s.version,
@@ -98,10 +100,10 @@ func (s *server) systemValues() map[string]string {
 		"$SYS/broker/clients/maximum":           fmt.Sprint(s.peakClients.Load()),
 		"$SYS/broker/connections/socket/count":  fmt.Sprint(s.connects.Load()),
 		"$SYS/broker/messages/received":         fmt.Sprint(s.packets.Load()),
-		"$SYS/broker/publish/messages/received": fmt.Sprint(s.received.Load()),
-		"$SYS/broker/publish/messages/sent":     fmt.Sprint(s.sent.Load()),
-		"$SYS/broker/publish/messages/dropped":  fmt.Sprint(s.dropped.Load() + s.tooLarge.Load()),
-		"$SYS/broker/bytes/received":            fmt.Sprint(traffic.BytesIn),
-		"$SYS/broker/bytes/sent":                fmt.Sprint(traffic.BytesOut),
+		"$SYS/broker/publish/messages/received": fmt.Sprint(s.traffic.Load(traffic.Received)),
+		"$SYS/broker/publish/messages/sent":     fmt.Sprint(s.traffic.Load(traffic.Delivered)),
+		"$SYS/broker/publish/messages/dropped":  fmt.Sprint(s.dropped.Load()),
+		"$SYS/broker/bytes/received":            fmt.Sprint(s.traffic.Load(traffic.BytesIn)),
+		"$SYS/broker/bytes/sent":                fmt.Sprint(s.traffic.Load(traffic.BytesOut)),
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
@@ -245,9 +246,12 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	}
 	if send {
 		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
-			c.server.sent.Add(1)
+			c.Traffic().Add(traffic.Delivered, 1)
+			if p.QoS == 0 {
+				c.Traffic().Add(traffic.Acknowledged, 1)
+			}
 		} else {
-			c.server.tooLarge.Add(1)
+			c.server.dropped.Add(1)
 			c.Client.CountDiscarded(discard.TooLarge, s.queue, 1)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -122,6 +123,9 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 			c.WarnFilter(match.CheckFilterSyntax(r.Filter))
 		}
 		codes[i] = requests[i].code
+		if wire.Failed(codes[i]) {
+			c.Traffic().Add(traffic.Errors, 1)
+		}
 		if c.version != wire.V5 {
 			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code
 		}
@@ -320,7 +324,10 @@ func (c *conn) declareMemory(prefix string, overflow settings.Overflow) (string,
 	config, queue := c.server.config, prefix+strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
 	_, err := c.Client.DeclareMemory(queue, settings.QueueConfig{
 		Kind: settings.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
-	}, c.Owner, func() { c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full")) })
+	}, c.Owner, func() {
+		c.Traffic().Add(traffic.SlowSubscribers, 1)
+		c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full"))
+	})
 	return queue, err
 }
 

@@ -95,7 +95,7 @@ func TestTakeoverOfStalledWebSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	connect(dialWebSocket(t, address), "a")
-	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 2; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); s.traffic.Sockets() > 2; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the replaced connection is still open")
 		}

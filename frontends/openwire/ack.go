@@ -67,7 +67,7 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 		c.respond(h, nil)
 		return
 	}
-	c.server.counters.settled(ack.AckType, len(batch))
+	c.countSettled(ack, len(batch))
 	c.beginCommit(0)
 	done := func(errs []error, err error) { c.endSettle(h, errs, err) }
 	if rejects {
@@ -82,6 +82,11 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	if err := c.SettleAsync(queue, batch, !h.ResponseRequired, done); err != nil {
 		done(nil, err)
 	}
+}
+
+// countSettled counts the n deliveries that ack settles.
+func (c *conn) countSettled(ack *wire.MessageAck, n int) {
+	c.Traffic().Settled(ack.AckType != wire.AckPoison && ack.AckType != wire.AckExpired, n)
 }
 
 // endSettle responds to an acknowledgement, given the core's results for each message and for the whole call.
@@ -163,7 +168,6 @@ func (c *conn) checkAckTimeout(now int64) {
 			k.activeAt = now
 		}
 		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
-			c.server.counters.ackTimeouts.Add(1)
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
 			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (openwire.ack_timeout)", k.destination, timeout))

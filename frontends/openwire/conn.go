@@ -291,8 +291,7 @@ func (c *conn) closeLocked(reason error) {
 	switch {
 	case errors.Is(reason, destination.ErrReplaced):
 		reason = nil
-	case errors.Is(reason, destination.ErrSlowConsumer):
-		c.server.counters.slow.Add(1)
+	case errors.Is(reason, destination.ErrSlowConsumer): // reported as it is
 	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted) && !push.ShardLost(reason):
 		reason = throw(classJMS, "the broker closed the connection: %v", reason)
 	}

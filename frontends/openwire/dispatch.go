@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -96,7 +97,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		k.endPullLocked()
 	}
 	if !k.subscription.Options.Browse {
-		s.counters.delivered.Add(int64(sent))
+		c.Traffic().Add(traffic.Delivered, sent)
 	}
 	return len(batch)
 }

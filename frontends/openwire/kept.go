@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -98,7 +99,7 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 	c, h, s := k.conn, ack.Header, core.Settlement{Action: core.SettleDelete}
 	var batch []core.Settlement
 	c.Lock()
-	k.takeLocked(ack)
+	prefetched := len(k.takeLocked(ack))
 	k.source.WakeLocked()
 	if ack.AckType == wire.AckPoison {
 		s = poisonSettlement(ack)
@@ -108,6 +109,7 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 		batch = k.takeKeptLocked(nil, from, to, s)
 	}
 	c.Unlock()
+	c.countSettled(ack, max(prefetched, len(batch))) // either list may have dropped the messages already
 	if lost := min(max(int(ack.MessageCount), 1), core.MaxInFlight) - len(batch); ack.AckType == wire.AckPoison && lost > 0 {
 		c.Client.CountDiscarded(discard.Rejected, k.destination.Name, int64(lost))
 	}
@@ -147,6 +149,9 @@ func (k *consumer) deleteKept(t *transaction) {
 		return true
 	})
 	k.conn.Unlock()
+	if t != nil {
+		k.conn.Traffic().Add(traffic.Acknowledged, len(batch))
+	}
 	if len(batch) > 0 {
 		k.conn.Account.Add(-len(batch) * keptBytes)
 		k.conn.Settle(k.subscription.Queue, batch)

@@ -4,9 +4,6 @@ import (
 	"context"
 	"net"
 	"sync"
-	"sync/atomic"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
@@ -18,7 +15,6 @@ type Plugin struct {
 	destination.Frontend
 	config Config
 	host   plugins.Host
-	server atomic.Pointer[server] // nil unless this node is the primary
 }
 
 // New returns the OpenWire frontend with its default configuration, in which it has no listener.
@@ -36,7 +32,7 @@ func (p *Plugin) Enabled() bool { return p.config.Listen != "" || p.config.TLSLi
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
+	return nil
 }
 
 // Listeners implements [plugins.Frontend]. There are no WebSocket listeners.
@@ -51,8 +47,6 @@ func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
 	s := newServer(p, b)
-	p.server.Store(s)
-	defer p.server.Store(nil)
 	defer s.WatchTemporaries(s.temporaries.record)()
 	var announcer sync.WaitGroup
 	defer announcer.Wait()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -67,10 +68,10 @@ func (c *conn) respondLocked(h wire.Header, err error) {
 		c.clean = true
 		c.StopLocked()
 	case h.ResponseRequired:
-		c.server.counters.exceptions.Add(1)
+		c.Traffic().Add(traffic.Errors, 1)
 		c.writeLocked(&wire.ExceptionResponse{CorrelationID: h.CommandID, Exception: c.exceptionOf(err)})
 	default:
-		c.server.counters.exceptions.Add(1)
+		c.Traffic().Add(traffic.Errors, 1)
 		c.errorAt = time.Now()
 		c.writeLocked(&wire.ConnectionError{ConnectionID: c.id, Exception: c.exceptionOf(err)})
 	}

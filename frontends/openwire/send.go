@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -144,6 +145,7 @@ func (c *conn) reserveMemory(bytes int) error {
 
 // send handles a message: it publishes the message or adds it to a transaction. See convert for skipped.
 func (c *conn) send(m *wire.Message, skipped error) {
+	c.Traffic().Add(traffic.Received, 1)
 	var windowAck *wire.ProducerAck
 	if _, ok := c.producers[localID{m.ProducerID.SessionID, m.ProducerID.Value}]; ok && !m.ResponseRequired {
 		windowAck = &wire.ProducerAck{ProducerID: m.ProducerID, Size: int32(windowOverhead + len(m.Content) + len(m.Properties))}
@@ -168,13 +170,9 @@ func (c *conn) send(m *wire.Message, skipped error) {
 	}()
 	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.Message.Body))*max(len(o.Targets), 1)
 	c.beginCommit(size)
-	done := func(duplicate bool, err error) {
-		if duplicate {
-			c.server.counters.duplicates.Add(1)
-		}
-		if err == nil {
-			c.server.counters.received.Add(1)
-		} else {
+	done := func(_ bool, err error) {
+		if err != nil {
+			c.Traffic().Add(traffic.Refused, 1)
 			err = fmt.Errorf("send to %.300s: %w", to, err)
 		}
 		c.Lock()

@@ -21,7 +21,6 @@ type server struct {
 	id          string // the broker ID that clients see
 	seed        maphash.Seed
 	readBuffers bufpool.Pool
-	counters    counters
 	temporaries temporaryLog
 
 	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from

@@ -132,15 +132,10 @@ func (c *conn) endTx(id int64, committed bool) {
 	t := c.txs[id]
 	delete(c.txs, id)
 	t.End()
-	if committed {
-		c.server.counters.commits.Add(1)
-	} else {
-		c.server.counters.rollbacks.Add(1)
-	}
 	for _, k := range t.consumers {
 		c.Lock()
 		if committed {
-			c.server.counters.acked.Add(int64(k.unacked.removeIf(func(d *delivery) bool { return d.tx == t })))
+			k.unacked.removeIf(func(d *delivery) bool { return d.tx == t })
 		} else {
 			k.unacked.reopen(t)
 		}

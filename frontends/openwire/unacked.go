@@ -71,8 +71,8 @@ func (l *unackedList) remove(from, to int) {
 	}
 }
 
-// removeIf removes the deliveries for which selected returns true, and returns their number.
-func (l *unackedList) removeIf(selected func(*delivery) bool) int {
+// removeIf removes the deliveries for which selected returns true.
+func (l *unackedList) removeIf(selected func(*delivery) bool) {
 	kept, credited := 0, 0
 	for i := range l.all {
 		if selected(&l.all[i]) {
@@ -84,10 +84,8 @@ func (l *unackedList) removeIf(selected func(*delivery) bool) int {
 		l.all[kept] = l.all[i]
 		kept++
 	}
-	removed := len(l.all) - kept
 	l.credited = credited
 	l.remove(kept, len(l.all))
-	return removed
 }
 
 // receiptsOf returns the receipts of the deliveries that were acknowledged in t.

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -165,6 +166,9 @@ func (s *Server) closeSocket(socket net.Conn) {
 // Context returns a context that is canceled when the connection is stopped or the server begins to shut down.
 func (c *Conn) Context() context.Context { return c.ctx }
 
+// Traffic returns the connection's counters, to which the Handler adds messages and errors.
+func (c *Conn) Traffic() *traffic.Counters { return c.accepted.Traffic() }
+
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
@@ -256,9 +260,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if err := c.Account.Reserve(c.ctx, 0); err != nil {
 		return 0, err
 	}
-	n, err := c.Socket.Read(p)
-	c.server.bytesIn.Add(int64(n))
-	return n, err
+	return c.Socket.Read(p)
 }
 
 // ReadBy reads from the client with the given deadline. The zero time means no deadline.

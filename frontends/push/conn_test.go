@@ -15,6 +15,7 @@ import (
 	"weak"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
@@ -77,8 +78,8 @@ func TestConnectionLimit(t *testing.T) {
 		if got, err := io.ReadAll(f.listener.Dial(t)); string(got) != "full" {
 			t.Errorf("client over the connection limit read %q, error %v; want the refusal text", got, err)
 		}
-		if got, want := f.Stats(), (Stats{Connections: 3, Refused: 1}); got != want {
-			t.Errorf("got %+v, want %+v", got, want)
+		if got := f.options.Host.Traffic.Sockets(); got != 3 {
+			t.Errorf("%d sockets are open, want 3", got)
 		}
 	})
 }
@@ -94,8 +95,8 @@ func TestSlowClientSurvivesButStalledClientIsClosed(t *testing.T) {
 			}
 		}
 		time.Sleep(f.options.stallTimeout + time.Second)
-		if got := f.Stats(); got.Stalled != 1 || got.Connections != 0 {
-			t.Errorf("stats after the stall timeout = %+v, want 1 stalled and 0 open connections", got)
+		if got := f.options.Host.Traffic; got.Load(traffic.Stalls) != 1 || got.Sockets() != 0 {
+			t.Errorf("%d stalls and %d open sockets after the stall timeout, want 1 and 0", got.Load(traffic.Stalls), got.Sockets())
 		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
@@ -547,8 +548,9 @@ func (k *Consumer) dropDeleted(unsent []core.Delivery) []core.Delivery {
 	})
 }
 
-// WarnAckTimeout logs that the connection is being closed because a consumer of the queue has exceeded its acknowledgement
+// WarnAckTimeout counts and logs that the connection is being closed because a consumer of the queue has exceeded its acknowledgement
 // timeout. The warning is rate-limited. The caller may hold the connection's lock.
 func (c *Conn) WarnAckTimeout(queue string, timeout time.Duration) {
+	c.Traffic().Add(traffic.AckTimeouts, 1)
 	c.server.ackTimeouts.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name, "queue", queue, "timeout", timeout)
 }

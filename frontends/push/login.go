@@ -81,7 +81,6 @@ func (c *Conn) readAhead() {
 	l := &c.login
 	for chunk := make([]byte, 512); !l.abandoned && len(l.input) < maxReadAhead; {
 		n, err := c.Socket.Read(chunk)
-		c.server.bytesIn.Add(int64(n))
 		l.input = append(l.input, chunk[:n]...)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -73,8 +72,6 @@ type Server struct {
 
 	refusedOrigins, foreignFilters, tooLarge, ackTimeouts *frontends.SampledLogger
 
-	bytesIn, bytesOut, stalled atomic.Int64
-
 	mu        sync.Mutex
 	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
 	listeners []*frontends.Listener
@@ -110,7 +107,9 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 		group.Go(func() error { s.watchAccess(ctx, o.Broker.Client(core.Principal{Broker: true})); return nil })
 	}
 	for name, ln := range listeners {
-		limits := frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal, Memory: o.Host.Memory, ConnBytes: connBytes}
+		limits := frontends.Limits{
+			Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal, Memory: o.Host.Memory, ConnBytes: connBytes, Traffic: o.Host.Traffic,
+		}
 		accept := s.acceptTCP
 		if strings.HasPrefix(name, o.Name+"_ws") {
 			accept, limits.ConnBytes = s.acceptWebSocket, webSocketBytes
@@ -170,31 +169,11 @@ func (s *Server) drain() {
 	s.handlers.Wait()
 }
 
-// Conns returns the connections that are open now. Unlike Stats, it leaves out those whose sockets only linger.
+// Conns returns the connections that are open now. It leaves out those whose sockets only linger.
 func (s *Server) Conns() []*Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.DeleteFunc(slices.Collect(maps.Values(s.conns)), func(c *Conn) bool { return c == nil })
-}
-
-// Stats holds a server's counters.
-type Stats struct {
-	Connections       int64 // currently open
-	Refused           int64 // connections refused because of the limit
-	Stalled           int64 // connections closed because the client stopped reading
-	BytesIn, BytesOut int64
-}
-
-// Stats returns the current counters.
-func (s *Server) Stats() Stats {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	stats := Stats{Connections: int64(len(s.conns)), Stalled: s.stalled.Load(), BytesIn: s.bytesIn.Load(), BytesOut: s.bytesOut.Load()}
-	for _, l := range s.listeners {
-		_, _, refused := l.Counts()
-		stats.Refused += int64(refused)
-	}
-	return stats
 }
 
 // LogError logs a failure of background work, unless it was caused by shutdown.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 	"weak"
+
+	"github.com/leasemq/broker/core/traffic"
 )
 
 // HighWater is the number of unsent bytes at which message deliveries pause.
@@ -147,7 +149,7 @@ func (w *writer) run() {
 		c.out.buf = nil
 		if err := c.flushLocked(*buf); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) && !c.out.aborted {
-				c.server.stalled.Add(1)
+				c.Traffic().Add(traffic.Stalls, 1)
 			}
 			c.out.buf, c.out.aborted = nil, true
 			c.StopLocked()
@@ -203,6 +205,5 @@ func (c *Conn) flushLocked(b []byte) error {
 		c.WakeLocked()
 	}
 	c.out.flushed += int64(len(b))
-	c.server.bytesOut.Add(int64(len(b)))
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
@@ -210,6 +211,8 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 		retry, err = r.post(ctx, sub, policy, d, p)
 		if len(d.Topic) > 0 {
 			sub.outbox.window.observe(err == nil)
+			r.host.Traffic.Add(traffic.Delivered, 1)
+			r.host.Traffic.Settled(err == nil, 1)
 		}
 		switch {
 		case err == nil:

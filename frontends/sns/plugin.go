@@ -90,7 +90,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 		return err
 	}
 	p.host, p.aws, p.dialer.ownAddrs = host, awswire.SharedEndpoint(host), host.Addrs
-	p.aws.SNS, p.roots = true, roots
+	p.aws.SNS, p.aws.SNSTraffic, p.roots = true, host.Traffic, roots
 	p.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "http_attempts_total",
 		Help: "Requests to the endpoints of HTTP and HTTPS subscriptions, by outcome: delivered, retried or failed.",

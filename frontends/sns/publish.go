@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 )
 
@@ -52,7 +53,16 @@ type entry struct {
 	failure  *failure
 }
 
-func publish(r *request) error {
+// countSent counts the n messages of a publish request that has ended with err.
+func (r *request) countSent(n int, err error) {
+	r.host.Traffic.Add(traffic.Received, n)
+	if err != nil {
+		r.host.Traffic.Add(traffic.Refused, n)
+	}
+}
+
+func publish(r *request) (err error) {
+	defer func() { r.countSent(1, err) }()
 	parameter := "TopicArn"
 	if _, ok := r.params[parameter]; !ok {
 		parameter = "TargetArn"
@@ -94,12 +104,14 @@ func (r *request) writeSent(e *entry) {
 }
 
 // publishBatch refuses the whole batch if one entry is invalid, as AWS does.
-func publishBatch(r *request) error {
+func publishBatch(r *request) (err error) {
+	items := r.list("PublishBatchRequestEntries.member.")
+	defer func() { r.countSent(len(items), err) }()
 	t, err := r.findTopic("TopicArn", access.Write)
 	if err != nil {
 		return err
 	}
-	s, items := t.settings.Load(), r.list("PublishBatchRequestEntries.member.")
+	s := t.settings.Load()
 	if err := checkBatch(items); err != nil {
 		return err
 	}
@@ -122,6 +134,8 @@ func publishBatch(r *request) error {
 	r.result.Open("Successful")
 	for _, e := range entries {
 		if e.failure != nil {
+			r.host.Traffic.Add(traffic.Refused, 1)
+			r.host.Traffic.Add(traffic.Errors, 1)
 			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", fmt.Sprint(e.failure.status < 500))
 			continue
 		}

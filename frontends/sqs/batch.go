@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -37,16 +38,22 @@ func (req *request) lenientName(name text) bool {
 
 func validEntryID(id text) bool { return len(id) <= 80 && awswire.ValidName(id.view()) }
 
+// succeeded returns the number of batch entries that have not failed.
+func (req *request) succeeded() (n int) {
+	for i := range req.results {
+		if req.results[i].failure == nil {
+			n++
+		}
+	}
+	return n
+}
+
 // writeBatch writes a batch response from req.results. The success callback adds the fields of a successful entry.
 func (req *request) writeBatch(action string, success func(r *result)) {
 	w := &req.response
 	w.open(action)
-	succeeded := 0
-	for i := range req.results {
-		if req.results[i].failure == nil {
-			succeeded++
-		}
-	}
+	succeeded := req.succeeded()
+	req.traffic.Add(traffic.Errors, len(req.results)-succeeded)
 	// Omit empty lists, as AWS does.
 	if succeeded > 0 {
 		element := action + "ResultEntry"

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 )
 
@@ -44,6 +45,7 @@ func receiveMessage(req *request) error {
 		return err
 	}
 	req.releaseIfUnsent(name)
+	req.traffic.Add(traffic.Delivered, len(req.deliveries))
 	req.growResponse()
 	if wanted&nameSequenceNumber != 0 && !req.receivedFromFIFO(name) {
 		wanted &^= nameSequenceNumber

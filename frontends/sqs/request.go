@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
@@ -22,6 +23,8 @@ import (
 
 // request holds the state and buffers of one HTTP request. Requests are pooled.
 type request struct {
+	traffic *traffic.Counters // of the connection, or of SNS
+
 	server *server
 	client *backend
 	ctx    context.Context // canceled when the server starts to shut down
@@ -85,7 +88,7 @@ func (req *request) reset() {
 		req.body = nil
 	}
 	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
-	req.reservation.Account = nil
+	req.reservation.Account, req.traffic = nil, nil
 	if cap(req.scratch) > maxPooledBufferBytes {
 		req.scratch = nil
 	}
@@ -105,11 +108,14 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
 	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
 	if c, ok := rc.Conn().(*conn); ok {
-		req.reservation.Account = c.Account()
+		req.reservation.Account, req.traffic = c.Account(), c.Traffic()
 	}
 	req.beginResponse()
 	start := time.Now()
 	name, code := req.serve()
+	if code != "" {
+		req.traffic.Add(traffic.Errors, 1)
+	}
 	if ctx.Err() != nil {
 		rc.SetConnectionClose() // the server is draining
 	}

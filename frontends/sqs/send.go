@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 )
 
@@ -28,7 +29,17 @@ const (
 	textQueueType = "The request include parameter that is not valid for this queue type."
 )
 
-func sendMessage(req *request) error {
+// countSent counts the n messages of a send request that has ended with err.
+func (req *request) countSent(n int, err error) {
+	req.traffic.Add(traffic.Received, n)
+	if err == nil {
+		n = len(req.results) - req.succeeded()
+	}
+	req.traffic.Add(traffic.Refused, n)
+}
+
+func sendMessage(req *request) (err error) {
+	defer func() { req.countSent(1, err) }()
 	q, err := req.sendQueue()
 	if err != nil {
 		return err
@@ -74,7 +85,8 @@ func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
 	}
 }
 
-func sendMessageBatch(req *request) error {
+func sendMessageBatch(req *request) (err error) {
+	defer func() { req.countSent(req.params.entryCount, err) }()
 	const action = "SendMessageBatch"
 	q, err := req.sendQueue()
 	if err != nil {

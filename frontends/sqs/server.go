@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
 
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/bufpool"
@@ -220,6 +221,9 @@ func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 		f = failTooLarge(faultTooLarge, "The request body is larger than %d bytes.", s.config.maxBodyBytes)
 	default:
 		f = fail(faultBadHTTP, "The request is not valid HTTP.")
+	}
+	if c, ok := rc.Conn().(*conn); ok {
+		c.Traffic().Add(traffic.Errors, 1)
 	}
 	req := s.requests.Get().(*request)
 	req.http = rc

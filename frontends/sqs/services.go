@@ -76,6 +76,7 @@ func (req *request) isPublicURL() bool {
 
 // callSNS passes the request to the SNS plugin, and returns the action's name for metrics.
 func (req *request) callSNS(public bool) (name string, err error) {
+	req.traffic = cmp.Or(req.server.endpoint.SNSTraffic, req.traffic)
 	req.response.xml, req.response.wrapped = true, false
 	switch {
 	case !req.http.IsPost() && !req.http.IsGet():

@@ -41,7 +41,7 @@ func (req *request) settleOne(name string, do core.SettleAction) error {
 		return err
 	}
 	req.settlements = append(req.settlements, s)
-	if req.errs, err = req.client.messages.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
+	if err := req.settle(queue); err != nil {
 		return err
 	}
 	if err := req.errs[0]; err != nil {
@@ -71,7 +71,7 @@ func (req *request) settleBatch(name string, do core.SettleAction) error {
 		}
 		req.results = append(req.results, r)
 	}
-	if req.errs, err = req.client.messages.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
+	if err := req.settle(queue); err != nil {
 		return err
 	}
 	for i := range req.results {
@@ -81,6 +81,19 @@ func (req *request) settleBatch(name string, do core.SettleAction) error {
 		}
 	}
 	req.writeBatch(name, func(*result) {})
+	return nil
+}
+
+// settle applies req.settlements, and puts their results in req.errs. A visibility timeout of 0 counts as a rejection.
+func (req *request) settle(queue string) (err error) {
+	if req.errs, err = req.client.messages.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
+		return err
+	}
+	for i := range req.settlements {
+		if s := &req.settlements[i]; req.errs[i] == nil && s.Delay == 0 {
+			req.traffic.Settled(s.Action == core.SettleDelete, 1)
+		}
+	}
 	return nil
 }
 

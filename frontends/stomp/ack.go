@@ -171,7 +171,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		c.sendReceipt(f) // nothing to settle: the message is already acknowledged, or the mode is ack:auto
 		return nil
 	}
-	c.server.counters.settled(action, len(batch))
+	c.Traffic().Settled(action == core.SettleDelete, len(batch))
 	c.settleFor(n, s.Queue, batch, f.Get("receipt") == "", settled)
 	return nil
 }

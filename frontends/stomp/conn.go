@@ -99,7 +99,6 @@ func (c *conn) Serve() error {
 			}
 			return err
 		}
-		c.server.counters.read(f.Command)
 		if !c.loggedIn {
 			if err := c.login(f); err != nil {
 				return err
@@ -174,7 +173,6 @@ func (c *conn) endFor(reason error) {
 	}
 	var f *fault
 	if slow, ok := errors.AsType[*dest.SlowConsumerError](reason); ok {
-		c.server.counters.slow.Add(1)
 		f = fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.", slow.Destination)
 	} else if errors.Is(reason, dest.ErrDeleted) {
 		f = fail("Queue was deleted", "An operator deleted the durable subscription.")

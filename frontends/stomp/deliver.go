@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -48,7 +49,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 		}
 	}
 	if !s.Options.Browse {
-		c.server.counters.messages.Add(int64(len(batch)))
+		c.Traffic().Add(traffic.Delivered, len(batch))
 	}
 	c.WriteLocked(b)
 	return len(batch)
@@ -114,7 +115,7 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 		})
 		s.unacked.compact()
 		if len(batch) > 0 {
-			c.server.counters.acked.Add(int64(len(batch)))
+			c.Traffic().Add(traffic.Acknowledged, len(batch))
 			c.autoPending -= len(batch)
 			written = append(written, queueSettlements{s.Queue, batch})
 		}
@@ -167,7 +168,6 @@ func (c *conn) checkAckTimeout(now int64) {
 		switch {
 		case d == nil || s.mode == ackAuto:
 		case s.ackTimeout > 0 && now-d.at > s.ackTimeout && !c.StoppedLocked():
-			c.server.counters.ackTimeouts.Add(1)
 			timeout := milliseconds(s.ackTimeout)
 			c.WarnAckTimeout(s.Queue, timeout)
 			c.endLocked(fail("Acknowledgement timeout", "A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strings"
 
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -14,7 +15,8 @@ func (c *conn) handle(f *frame.Frame) *fault {
 	}
 	switch f.Command {
 	case frame.Send:
-		return c.send(f)
+		c.Traffic().Add(traffic.Received, 1)
+		return c.countRefusal(c.send(f))
 	case frame.Ack, frame.Nack:
 		return c.acknowledge(f)
 	case frame.Subscribe:

@@ -77,7 +77,6 @@ func (c *conn) login(f *frame.Frame) error {
 	c.Lock()
 	defer c.Unlock()
 	c.version, c.loggedIn = version, true
-	c.server.counters.connected.Add(1)
 	// Send heart-beats more often than negotiated, so that they arrive in time despite network delays.
 	c.heartBeat.interval = ours * 6 / 10
 	b := frame.AppendCommand(c.BufferLocked(), frame.Connected)

@@ -5,8 +5,6 @@ import (
 	"net"
 	"sync/atomic"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins"
 )
@@ -31,7 +29,7 @@ func (p *Plugin) Config() any { return &p.config }
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
+	return nil
 }
 
 // Listeners implements [plugins.Frontend].

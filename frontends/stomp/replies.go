@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -69,7 +70,6 @@ func (c *conn) flushRepliesLocked() {
 			b := frame.AppendCommand(c.BufferLocked(), frame.Receipt)
 			c.WriteLocked(frame.AppendEnd(frame.AppendHeader(b, c.version, "receipt-id", r.receipt)))
 			c.replies.Responded(c.BufferedLocked() - before)
-			c.server.counters.receipts.Add(1)
 		}
 		if r.starts != nil {
 			r.starts.consumer.StartLocked()
@@ -91,7 +91,7 @@ func (c *conn) end(f *fault) {
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless
-		c.server.counters.faults.Add(1)
+		c.Traffic().Add(traffic.Errors, 1)
 		if f.tooLarge {
 			c.LogTooLarge(f)
 		}

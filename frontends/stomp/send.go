@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -50,8 +51,16 @@ func (c *conn) send(f *frame.Frame) *fault {
 		}
 	}
 	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * len(o.Targets)})
-	c.dest.Publish(&o.Outgoing, func(_ bool, err error) { c.completeReply(n, coreFault(err, label)) })
+	c.dest.Publish(&o.Outgoing, func(_ bool, err error) { c.completeReply(n, c.countRefusal(coreFault(err, label))) })
 	return nil
+}
+
+// countRefusal counts a SEND as refused unless bad is nil. It returns bad.
+func (c *conn) countRefusal(bad *fault) *fault {
+	if bad != nil {
+		c.Traffic().Add(traffic.Refused, 1)
+	}
+	return bad
 }
 
 // clearScratch drops the references to a SEND frame before the read buffer is reused.

@@ -12,9 +12,8 @@ import (
 // server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	*dest.Server
-	config   *Config
-	broker   plugins.Broker
-	counters counters
+	config *Config
+	broker plugins.Broker
 
 	readBuffers bufpool.Pool
 }

@@ -209,7 +209,6 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	c.Lock()
 	for _, m := range t.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {
-			c.server.counters.settled(m.action, 1)
 			m.sub.settleLocked(d)
 			m.sub.unacked.compact()
 		}

@@ -56,6 +56,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		metric.Counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
 	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
+	collectClients(ch, c.node.plugins.enabled, &c.node.conns)
 	c.node.dropped.Collect(ch)
 	if certs := c.node.files.certs; certs != nil {
 		metric.Gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())

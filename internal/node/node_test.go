@@ -255,10 +255,10 @@ func TestStandardPluginMetrics(t *testing.T) {
 		`broker_sqs_request_seconds_count{action="GetQueueUrl",code="`,
 		`broker_build_info{go="go1`,
 		`version="v1.2.3"`,
-		`broker_stomp_sessions 0`,
-		`broker_stomp_frames_total{command="SEND",direction="in"} 0`,
-		`broker_mqtt_sessions 0`,
-		`broker_mqtt_connects_total 0`,
+		`broker_client_connections{protocol="stomp"} 0`,
+		`broker_client_messages_received_total{protocol="stomp"} 0`,
+		`broker_client_connections{protocol="mqtt"} 0`,
+		`broker_client_messages_received_total{protocol="mqtt"} 0`,
 	} {
 		if !strings.Contains(body, want) {
 			t.Errorf("metrics lack %s", want)

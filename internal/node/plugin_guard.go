@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -21,6 +22,7 @@ type plugin struct {
 	name      string
 	log       *slog.Logger
 	listeners []plugins.Listener // the frontend's enabled listeners
+	traffic   traffic.Counters   // see plugins.Host.Traffic
 }
 
 // call runs one of the plugin's hooks. If the hook panics, the panic is logged with its stack and an error is returned.

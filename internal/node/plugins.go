@@ -130,6 +130,7 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 				s.statusRoutes[p.name] = append(s.statusRoutes[p.name], pattern)
 			}
 		}
+		host.Traffic = &p.traffic
 		host.Track = func(c plugins.Conn) (func(), error) { return conns.track(p, c) }
 		if err := p.run("Init", func() error { return p.impl.Init(host) }); err != nil {
 			return err

@@ -115,7 +115,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 			if relayed != nil && !l.ConfirmsPrimary {
 				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
 			}
-			byName[l.Name] = n.secure(l, ln)
+			byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{Traffic: &p.traffic}, n.log)
 			t.listeners = append(t.listeners, byName[l.Name])
 		}
 		if len(byName) == 0 {

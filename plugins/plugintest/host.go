@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -23,6 +24,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Audit:        audit.New(slog.DiscardHandler),
 		Version:      "test",
 		Metrics:      prometheus.NewRegistry(),
+		Traffic:      new(traffic.Counters),
 		Admin:        http.NewServeMux().Handle,
 		Auth:         plugins.Chain(chain),
 		AuthRequired: len(chain) > 0,

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -47,6 +48,7 @@ func (c *conn) serve(ctx context.Context) {
 		c.plugin.commands.Inc()
 		response, err := c.execute(ctx, strings.TrimSpace(string(line)))
 		if err != nil {
+			c.plugin.host.Traffic.Add(traffic.Errors, 1)
 			response = "ERR " + err.Error()
 		} else {
 			loginTimer.Stop()
@@ -100,8 +102,10 @@ func (c *conn) publish(ctx context.Context, queue, quoted string) (string, error
 		return "", errors.New("the body must be a quoted string")
 	}
 	m := core.Message{Body: []byte(body), Origin: core.OriginPlugin}
+	c.plugin.host.Traffic.Add(traffic.Received, 1)
 	published, err := c.client.Publish(ctx, queue, []core.Message{m}, nil)
 	if err != nil {
+		c.plugin.host.Traffic.Add(traffic.Refused, 1)
 		return "", err
 	}
 	return "OK " + published[0].ID.String(), nil
@@ -120,10 +124,14 @@ func (c *conn) receive(ctx context.Context, queue, timeout string) (string, erro
 		return "EMPTY", err
 	}
 	d := deliveries[0]
+	c.plugin.host.Traffic.Add(traffic.Delivered, 1)
 	return fmt.Sprintf("MSG %s %t %q", c.client.AppendHandle(nil, d.Receipt), d.Redelivered, d.Body), nil
 }
 
 func (c *conn) ack(ctx context.Context, queue, handle string) error {
 	errs, err := c.client.Settle(ctx, queue, []core.Settlement{{Handle: handle, Action: core.SettleDelete}}, nil)
-	return errors.Join(append(errs, err)...)
+	if err = errors.Join(append(errs, err)...); err == nil {
+		c.plugin.host.Traffic.Add(traffic.Acknowledged, 1)
+	}
+	return err
 }

@@ -60,7 +60,7 @@ async function send(method, endpoint, body, signal, wait) {
   if (date && Math.abs(date - Date.now()) > 2000) skew = date - Date.now();
   else if (date) skew = 0;
   const text = await response.text();
-  if (response.ok) return text ? JSON.parse(text, keepLargeIntegers) : null;
+  if (response.ok) return text ? JSON.parse(text) : null;
   throw responseError(response, text);
 }
 
@@ -84,7 +84,7 @@ export async function lines(endpoint, query, signal) {
       const parts = value.split('\n');
       parts[0] = rest + parts[0];
       rest = parts.pop();
-      for (const line of parts) yield JSON.parse(line, keepLargeIntegers);
+      for (const line of parts) yield JSON.parse(line);
     }
   }());
 }
@@ -100,8 +100,3 @@ function responseError(response, text) {
 }
 
 const withTimeout = (signal, wait) => AbortSignal.any([AbortSignal.timeout(wait), ...(signal ? [signal] : [])]);
-
-// keepLargeIntegers returns the text of an integer that a JavaScript number would round, such as a sequence number.
-function keepLargeIntegers(key, value, context) {
-  return Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source ?? value : value;
-}

@@ -146,7 +146,7 @@ function messageRow(queue, m, refresh) {
 // queue, and the buttons are left out.
 export function message(queue, m, refresh) {
   const properties = [
-    ['ID', m.id], ['Sequence', m.sequence || ''], ['Published', timestamp(m.enqueued_at)], ['Expires', timestamp(m.expires_at)],
+    ['ID', m.id], ['Sequence', m.sequence === '0' ? '' : m.sequence], ['Published', timestamp(m.enqueued_at)], ['Expires', timestamp(m.expires_at)],
     ['First received', timestamp(m.first_received)], ['Topic', m.topic], ['Group', m.group], ...stateProperties(m), ['Deduplication ID', m.dedup_id],
     ['Content type', m.content_type], ['Priority', m.priority === 4 ? '' : m.priority],
     ['Dead letter', m.dead_letter && [`${m.dead_letter.reason.replace('_', ' ')}, `, timestamp(m.dead_letter.at), ', from ', queueLink(m.dead_letter.source)]],
