@@ -107,7 +107,7 @@ func WithFrontends(names ...string) Option {
 // uses the ports in c. If c has no section for a plugin, that plugin uses its default settings.
 func FromConfig(c configs.Config) Option { return Edit(func(to *configs.Config) { *to = c }) }
 
-// Set sets a configuration key, like the --set flag: Set("mqtt.max_packet", "4MiB").
+// Set sets a configuration key, like the --set flag: Set("max_message_size", "4MiB").
 func Set(key, value string) Option {
 	return withEdit(func(c *configs.Config) error { return c.Set(key, value) })
 }

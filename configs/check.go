@@ -42,6 +42,7 @@ func (l *Loaded) Check(frontends []string) error {
 	for _, s := range c.sections {
 		k.add(s.validate())
 	}
+	k.protocols(c.Protocols)
 	k.queues(c)
 	k.quotas(c.Quotas)
 	k.admin(c.Admin)

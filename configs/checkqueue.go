@@ -74,6 +74,9 @@ func (k *checker) kind(key string, q Queue) {
 	if !isFIFO && q.DedupScope != "" {
 		k.fail(key+".dedup_scope", "only FIFO queues deduplicate")
 	}
+	if q.Overflow == "close" {
+		k.fail(key+".overflow", "close applies only to non-durable subscriptions and temporary queues: use reject or drop-oldest")
+	}
 	if isFIFO && q.DeliveryRecords == "async" {
 		k.fail(key+".delivery_records", "must be sync for a FIFO queue")
 	}

@@ -30,6 +30,8 @@ type Config struct {
 	Cluster   Cluster  `yaml:"cluster"`
 	Log       Log      `yaml:"log"`
 
+	Protocols `yaml:",inline"`
+
 	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count. 0: no limit."`
 	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
 	AllowedHosts             []string            `yaml:"allowed_hosts" doc:"Further host names, such as mq.example.org or *.example.org, under which browsers and other clients may reach HTTP listeners that have no authentication. IP addresses and local names are always allowed."`
@@ -164,6 +166,7 @@ func nodeDefaults() Config {
 		},
 		Log: Log{Level: "info", Format: "text"},
 
+		Protocols: DefaultProtocols(),
 		Listeners: map[string]Listener{},
 	}
 }

@@ -172,7 +172,7 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 		":5:20: unknown key queues.a.dead_letter.queu; did you mean dead_letter.queue?",
 		":6:5: unknown key queues.a.dead_letters; did you mean dead_letter?",
 		":7:11: queues.a.tags: expected a mapping of names to values",
-		`:8:15: queues.a.overflow: "rejekt" is not one of reject, drop-oldest; did you mean reject?`,
+		`:8:15: queues.a.overflow: "rejekt" is not one of reject, drop-oldest, close; did you mean reject?`,
 		":9:16: queues.a.retention: expected one value, not a list",
 		":10:6: queues.b is a section: expected keys below it",
 		"queues.c.tags.x: expected one value, not a list",

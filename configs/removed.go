@@ -15,7 +15,7 @@ type removedKey struct {
 
 // removedKeys lists the removed keys of the node and of the standard plugins. An entry also covers the keys below it.
 func removedKeys() []removedKey {
-	return []removedKey{
+	return append([]removedKey{
 		{"cluster.node", "use node.name"},
 		{"node.data", "use storage.dir"},
 		{"node.memory", "use storage.in_memory"},
@@ -27,7 +27,44 @@ func removedKeys() []removedKey {
 		{"cluster.mysql_file", "use cluster.database_url_file"},
 		{"drain.timeout", "delete it: shutdown always waits up to 4s for pending responses"},
 		{"storage.profile", "the store's caches follow node.memory_limit: set that to 4GiB or more for the largest ones"},
+	}, removedProtocolKeys()...)
+}
+
+// removedProtocolKeys lists the keys of single protocols that a shared key or a policy replaces.
+func removedProtocolKeys() []removedKey {
+	const (
+		buffers     = ` in a policy with match: ">" and apply_to: [non-durable, temporary]`
+		mqttBuffers = ` in a policy with match: "mqtt/#" and apply_to: [non-durable]`
+		sessions    = ` in a policy with match: "mqtt/#" and apply_to: [durable]`
+		groups      = `, and with match: "share/#" for shared subscriptions`
+	)
+	removed := []removedKey{
+		{"mqtt.max_packet", "use max_message_size"},
+		{"mqtt.queue_messages", "set max_messages" + mqttBuffers},
+		{"mqtt.queue_size", "set max_size" + mqttBuffers},
+		{"mqtt.session_messages", "set max_messages" + sessions + groups},
+		{"mqtt.session_size", "set max_size" + sessions + groups},
+		{"mqtt.session_overflow", "set overflow" + sessions},
+		{"mqtt.ws_origins", "use allowed_origins"},
+		{"stomp.ws_origins", "use allowed_origins"},
+		{"sqs.cors_origins", "use allowed_origins"},
+		{"sqs.limits", "use sqs.validation"},
+		{"openwire.max_inactivity", "use idle_timeout"},
+		{"amqp.max_inactivity", "use idle_timeout, with twice the value"},
 	}
+	for _, section := range []string{"stomp.", "openwire.", "amqp."} {
+		removed = append(removed, []removedKey{
+			{section + "max_body", "use max_message_size"},
+			{section + "auto_create", "use auto_create"},
+			{section + "ack_timeout", "use ack_timeout"},
+			{section + "sticky_groups", "use sticky_groups"},
+			{section + "populate_user_id", "use populate_user_id"},
+			{section + "topic_messages", "set max_messages" + buffers},
+			{section + "topic_size", "set max_size" + buffers},
+			{section + "slow_subscriber", "set overflow" + buffers},
+		}...)
+	}
+	return removed
 }
 
 // removedQueueKeys lists the removed keys of an entry under "queues" or "policies".

@@ -104,6 +104,15 @@ func checkSize(size int64, cfg *settings.QueueConfig) error {
 	return nil
 }
 
+// checkSizeSetting refuses a queue's size limit that the node's lower limit would override.
+func (e *Engine) checkSizeSetting(cfg *settings.QueueConfig) error {
+	if cfg.MaxMessageBytes > int64(e.bodyBytes) {
+		return fmt.Errorf("%w: a max_message_size of %d exceeds the node's limit of %d bytes, which follows its own max_message_size and memory limit",
+			ErrInvalidConfig, cfg.MaxMessageBytes, e.bodyBytes)
+	}
+	return nil
+}
+
 // refusesLocked reports whether the queue is too full for n more messages of the given total size. A queue with
 // settings.OverflowDropOldest always accepts them, and drops its oldest messages later.
 func (q *queue) refusesLocked(n, size int64) bool {
@@ -141,9 +150,9 @@ func (q *queue) checkSpaceLocked(size int64) error {
 // turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for sequencer.admit.
 func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
-	case l.size <= maxFreeBytes:
 	case l.body > e.bodyBytes:
-		return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d", ErrTooLarge, l.body, e.bodyBytes)
+		return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d (max_message_size)", ErrTooLarge, l.body, e.bodyBytes)
+	case l.size <= maxFreeBytes:
 	case l.size > e.commitBytes:
 		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, e.commitBytes>>20)
 	case !l.takeTurn():

@@ -46,13 +46,16 @@ func (c *Client) declareBound(ctx context.Context, name string, cfg settings.Que
 	if existing, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || existing.Name != "" {
 		return existing, false, err
 	}
+	if err := c.engine.checkSizeSetting(&cfg); err != nil {
+		return Queue{}, false, err
+	}
 	return c.engine.declare(ctx, c, name, cfg, bindings)
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
 // returns ErrQueueExists if the name is taken.
 //
-// The queue delivers in publish order and ignores delays and priorities. It holds 16 MiB by default. If cfg.Overflow is
+// The queue delivers in publish order and ignores delays and priorities. It holds 64 MiB by default. If cfg.Overflow is
 // settings.OverflowClose, the first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
@@ -60,6 +61,9 @@ type Host struct {
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
+	// Protocols holds the settings that all frontends share. For the size limit that is in effect, call
+	// [core.Client.MaxBodyBytes].
+	Protocols configs.Protocols
 	// AllowedHosts is the allowed_hosts setting. An HTTP frontend without authentication passes it to
 	// frontends.IsOwnName.
 	AllowedHosts []string

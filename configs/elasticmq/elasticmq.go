@@ -60,7 +60,6 @@ func (m *importer) run(environ []string) error {
 	for key, value := range map[string]string{
 		"frontends":       "sqs", // ElasticMQ serves only SQS, so do not open ports for other protocols
 		"sqs.region":      defaultRegion,
-		"sqs.limits":      "relaxed", // like ElasticMQ, skip AWS's 60-second cooldowns, such as between purges
 		"sqs.auto_create": "never",
 		"sqs.validation":  "elasticmq",
 	} {

@@ -213,8 +213,9 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("receive_wait", c.ReceiveWait, MaxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
 		return bad("max_message_size, max_messages and max_size must not be negative, got", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
-	case c.DeliveryRecords > DeliveryRecordsSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose ||
-		c.Overflow == OverflowClose && c.Kind != KindMemory:
+	case c.Overflow == OverflowClose && c.Kind != KindMemory:
+		return bad("overflow must be reject or drop-oldest for a stored queue, got", "close")
+	case c.DeliveryRecords > DeliveryRecordsSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose:
 		return bad("policy", []any{c.DeliveryRecords, c.DedupScope, c.Overflow})
 	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesLimit:
 		return within("dead_letter.max_receives", r.MaxReceives, maxReceivesLimit)

@@ -77,7 +77,7 @@ func testSecurity(t *testing.T, p javaProgram) {
 	}
 	config := fmt.Sprintf(`
 users: [{name: alice, password: secret}, {name: bob, password: secret}]
-openwire: {populate_user_id: true}
+populate_user_id: true
 quotas: {users: [{name: bob, connections: 1}]}
 tls: {cert_file: %q, key_file: %q}
 acl_file: %q

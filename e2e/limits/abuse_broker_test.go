@@ -170,7 +170,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	config["admin"].(object)["tokens"] = []object{{"name": "admin", "secret": abusePassword}}
 	// The attacker sends no keep-alives, and only AMQP does not let a client decline them. With an idle timeout, a slow
 	// attack would lose its old connections as fast as it opens new ones, and never reach a limit.
-	config["amqp"].(object)["max_inactivity"] = "0s"
+	config["idle_timeout"] = "0s"
 	queues := object{}
 	for _, name := range []string{"a-q", "a-checked", "b-q", "b-checked", "shared-a-q", "shared-a-empty", "shared-b-q", "shared-b-empty"} {
 		queues[name] = object{}

@@ -29,7 +29,7 @@ const (
 acl_file: %[1]q
 users: [{name: %[2]s, password: %[4]s}, {name: %[3]s, password: %[4]s}]
 sqs: {access_keys: [{id: %[2]s, secret: %[4]s}]}
-amqp: {max_inactivity: 0s} # the client sends no keep-alives
+idle_timeout: 0s # the AMQP client sends no keep-alives
 queues:
   %[5]s: {}
 `

@@ -46,7 +46,7 @@ func TestTemporaryQueuesShareConnectionBudget(t *testing.T) {
 	n := harness.StartNode(t, "--memory", "--memory-limit", "1GiB")
 	c, body := harness.DialSTOMP(t, n.STOMP), strings.Repeat("x", 1<<20)
 	var err error
-	for i := 0; i < 100 && err == nil; i++ {
+	for i := 0; i < 220 && err == nil; i++ { // the limit is 192 MiB
 		err = c.Do("SEND", body, "destination", fmt.Sprint("/temp-queue/t", i/15))
 	}
 	if evictions := memoryMetric(t, n, "evictions_total"); err == nil || evictions != 1 {

@@ -115,7 +115,7 @@ func importRules() []importRule {
 			[]string{"storage", "plugins/plugintest", "frontends/...", "cluster/..."},
 		},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
-		{"plugins", []string{"core/..."}, nil},
+		{"plugins", []string{"core/...", "configs"}, nil},
 		{
 			"internal/node",
 			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin", "internal/..."},

@@ -256,7 +256,7 @@ func (s *spec) receiveMaximumOfServer() {
 func (s *spec) packetTooLarge() {
 	c := s.connect(specConnect{})
 	limit := c.props.number(mqMaxPacket, 0)
-	if limit == 0 || limit > 8<<20 {
+	if limit == 0 || limit > 32<<20 {
 		s.Skipf("a maximum packet size of %d is not tested", limit)
 	}
 	c.send(string([]byte{mqPUBLISH << 4}), mqVar(limit+1))

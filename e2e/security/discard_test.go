@@ -54,8 +54,7 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 func TestSlowSubscriberLossIsCounted(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{name: "stomp", login: loginSTOMP})
-	f.start("--stomp-topic-messages", "4", "--stomp-max-body", "16MiB")
-	f.await("a warning about the buffer size", func() bool { return f.logged("stomp.topic_size") > 0 })
+	f.start("--set", "policies=[{match: b/x, apply_to: [non-durable], max_messages: 4}]")
 	slow, sender := f.as("bob").(stompClient), f.as("bob").(stompClient)
 	slow.Must(t, "SUBSCRIBE", "", "id", "s", "destination", "/topic/b.x", "ack", "client", "prefetch-count", "1")
 	for range 10 {

@@ -406,7 +406,7 @@ func TestValidationMessages(t *testing.T) {
 		`"visibility_timeout":"13h"`:          `queue configuration is not valid: visibility_timeout 13h0m0s is not between 0 and 12h0m0s`,
 		`"move_to":{}`:                        `bad request: move_to: expected a string`,
 		`"max_size":"x"`:                      `bad request: max_size: "x" is not a size such as 256KiB`,
-		`"overflow":"explode"`:                `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest`,
+		`"overflow":"explode"`:                `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest, close`,
 		`"dead_letter":{"max_receives":1001}`: `queue configuration is not valid: dead_letter.max_receives 1001 is not between 0 and 1000`,
 		`"dead_letter":{"queue":"dead"}`:      `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
 		`"redelivery":{"max_delay":"13h"}`:    `queue configuration is not valid: redelivery.max_delay 13h0m0s is not between 0 and 12h0m0s`,

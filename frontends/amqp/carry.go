@@ -29,7 +29,7 @@ func (c *conn) unpack(o *destination.Outgoing, to destination.Name, data []byte)
 	if err != nil {
 		return err
 	}
-	if limit := c.maxBodyBytes(); len(m.Body) > limit {
+	if limit := c.Client.MaxBodyBytes(); len(m.Body) > limit {
 		return fmt.Errorf("%w: the body has %d bytes; the limit is %d", core.ErrTooLarge, len(m.Body), limit)
 	}
 	return c.destinations.PrepareCarried(o, to, &m)

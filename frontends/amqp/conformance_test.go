@@ -34,8 +34,7 @@ func conformanceSuite() frontendtest.Suite {
 	return frontendtest.Suite{
 		New: func() frontendtest.Plugin {
 			p := amqp.New()
-			config := p.Config().(*amqp.Config)
-			config.Listen, config.MaxBody = ":0", maxBody
+			p.Config().(*amqp.Config).Listen = ":0"
 			return p
 		},
 		Dial: func(t testing.TB, address string) frontendtest.Peer {

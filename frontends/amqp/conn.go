@@ -335,14 +335,14 @@ func (c *conn) awaitCommits() {
 // checkAckTimeout closes the connection if a link holds messages and has settled none for too long. The time does not
 // count from each message's delivery, because a prefetched message can wait long in a healthy client.
 func (c *conn) checkAckTimeout(now int64) {
-	timeout := c.server.config.AckTimeout
+	timeout := c.server.host.Protocols.AckTimeout
 	c.Lock()
 	defer c.Unlock()
 	for k := range c.consumers {
 		if timeout > 0 && k.unacked > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
-			c.endLocked(fail(wire.ResourceLimitExceeded, "the receiver of %.200q settled no message for %v (amqp.ack_timeout)", k.address, timeout))
+			c.endLocked(fail(wire.ResourceLimitExceeded, "the receiver of %.200q settled no message for %v (ack_timeout)", k.address, timeout))
 		}
 	}
 }

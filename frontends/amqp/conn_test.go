@@ -222,8 +222,8 @@ func TestIdleTimeouts(t *testing.T) {
 func TestAckTimeoutCountsFromTheLatestOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		f := newFixture(t, func(f *fixture, c *amqp.Config) {
-			c.AckTimeout, c.MaxInactivity = time.Minute, 0
+		f := newFixture(t, func(f *fixture, _ *amqp.Config) {
+			f.host.Protocols.AckTimeout, f.host.Protocols.IdleTimeout = time.Minute, 0
 			f.host.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		})
 		c := connect(t, f.servePipes().Dial(t), amqptest.Options{})
@@ -245,7 +245,7 @@ func TestAckTimeoutCountsFromTheLatestOutcome(t *testing.T) {
 
 func TestConsumerHasNoAckTimeoutByDefault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, func(_ *fixture, c *amqp.Config) { c.MaxInactivity = 0 })
+		f := newFixture(t, func(f *fixture, _ *amqp.Config) { f.host.Protocols.IdleTimeout = 0 })
 		c := connect(t, f.servePipes().Dial(t), amqptest.Options{})
 		defer c.Close()
 		c.send("q", "a", "b")

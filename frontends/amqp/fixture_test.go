@@ -46,7 +46,9 @@ func newFixture(t testing.TB, tune ...func(*fixture, *amqp.Config)) *fixture {
 }
 
 func (f *fixture) newEngine() *core.Engine {
-	return frontendtest.NewEngine(f.t, frontendtest.WithPlugins(f.plugin), func(o *core.Options) { o.Access = f.acl.Load })
+	return frontendtest.NewEngine(f.t, frontendtest.WithPlugins(f.plugin), func(o *core.Options) {
+		o.Access, o.BodyBytes = f.acl.Load, f.host.Protocols.MaxMessageSize
+	})
 }
 
 func (f *fixture) serve(engine *core.Engine) *fixture {
@@ -81,7 +83,7 @@ func start(t *testing.T, tune ...func(*fixture, *amqp.Config)) *fixture {
 	return f.serve(f.newEngine())
 }
 
-func smallBodies(_ *fixture, c *amqp.Config) { c.MaxBody = 1 << 10 }
+func smallBodies(f *fixture, _ *amqp.Config) { f.host.Protocols.MaxMessageSize = 1 << 10 }
 
 func check(t testing.TB, err error) {
 	t.Helper()

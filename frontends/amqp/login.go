@@ -198,7 +198,7 @@ func (c *conn) writeOpenLocked(failed bool) {
 	c.state = stateOpen
 	c.writeLocked(0, &wire.Open{
 		ContainerID: c.server.id, MaxFrameSize: wire.Some(wire.MaxFrameBytes), ChannelMax: wire.Some(maxSessions - 1),
-		IdleTimeout: uint32(c.server.config.MaxInactivity.Milliseconds()),
+		IdleTimeout: uint32(c.server.host.Protocols.IdleTimeout.Milliseconds() / 2), // half, as section 2.4.5 recommends
 		Offered:     []string{"ANONYMOUS-RELAY", "DELAYED_DELIVERY", soleConnection}, Properties: wire.Map(properties...),
 	})
 }
@@ -222,8 +222,8 @@ func (c *conn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	var deadline time.Time
-	if timeout := c.server.config.MaxInactivity; timeout > 0 {
-		deadline = time.Now().Add(2 * timeout)
+	if timeout := c.server.host.Protocols.IdleTimeout; timeout > 0 {
+		deadline = time.Now().Add(timeout)
 	}
 	return c.ReadBy(p, deadline)
 }

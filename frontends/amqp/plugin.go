@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
@@ -19,11 +18,6 @@ type Config struct {
 	Listen         string `yaml:"listen" address:"plain" optin:":5672" doc:"Address of the TCP listener, as HOST:PORT or :PORT. If frontends names amqp and no address is set, the default is :5672."`
 	TLSListen      string `yaml:"tls_listen" address:"tls" doc:"Address of the TLS listener, usually :5671. Requires tls.cert_file. Empty disables it."`
 	MaxConnections int    `yaml:"max_connections" min:"1" max:"1000000" doc:"Maximum number of connections per listener."`
-
-	destination.Config `yaml:",inline"`
-
-	MaxBody       int64         `yaml:"max_body" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a message body."`
-	MaxInactivity time.Duration `yaml:"max_inactivity" min:"0s" max:"1h" doc:"Idle timeout that the broker announces. It closes a connection after twice this time without data. 0 disables the timeout."`
 }
 
 func (c *Config) listeners() push.Config {
@@ -40,9 +34,7 @@ type Plugin struct {
 
 // New returns the AMQP frontend with its default configuration, in which it has no listener.
 func New() *Plugin {
-	return &Plugin{config: Config{
-		MaxConnections: 10_000, Config: destination.DefaultConfig(100_000, 64<<20), MaxBody: 16 << 20, MaxInactivity: 30 * time.Second,
-	}}
+	return &Plugin{config: Config{MaxConnections: 10_000}}
 }
 
 // Name returns "amqp".
@@ -72,7 +64,6 @@ func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p
 // server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	*destination.Server
-	config  *Config
 	host    plugins.Host
 	broker  plugins.Broker
 	id      string // the broker's container ID
@@ -83,11 +74,11 @@ type server struct {
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
-	s := &server{config: &p.config, host: p.host, broker: b, id: "leasemq-" + core.NewMessageID().String()}
+	s := &server{host: p.host, broker: b, id: "leasemq-" + core.NewMessageID().String()}
 	s.oldClients = frontends.NewSampledLogger(p.Name(), "client uses another version of AMQP", p.host.Logger)
 	s.Server = destination.NewServer(destination.Options{
 		Options:  push.Options{Name: p.Name(), Host: p.host, Config: p.config.listeners(), Broker: b, NewHandler: s.newHandler},
-		Frontend: &p.Frontend, Settings: p.config.Config, Origin: core.OriginAMQP,
+		Frontend: &p.Frontend, Origin: core.OriginAMQP,
 		Sweep: func(h push.Handler, now int64) {
 			h.(*conn).checkAckTimeout(now)
 			h.(*conn).checkReplyLinks()

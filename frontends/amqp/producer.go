@@ -113,11 +113,8 @@ func (c *conn) targets(n destination.Name, options string) ([]destination.Target
 	return c.destinations.Targets(n)
 }
 
-// maxBodyBytes returns the size limit of a body, which is lower than Config.MaxBody on a node with little memory.
-func (c *conn) maxBodyBytes() int { return min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()) }
-
 // maxMessageBytes returns the size limit of an encoded message.
-func (c *conn) maxMessageBytes() int { return c.maxBodyBytes() + core.MaxAttributeBytes }
+func (c *conn) maxMessageBytes() int { return c.Client.MaxBodyBytes() + core.MaxAttributeBytes }
 
 // grantLocked tops up the link's credit once the client has used half of it.
 func (p *producer) grantLocked() {
@@ -210,8 +207,8 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 func (p *producer) append(part []byte) error {
 	c, size := p.conn, len(p.buffer)+len(part)
 	if limit := c.maxMessageBytes(); size > limit {
-		p.current.err = cmp.Or(p.current.err, fmt.Errorf("%w: the limits are %d bytes for the body (amqp.max_body) and %d for the other sections",
-			core.ErrTooLarge, c.maxBodyBytes(), core.MaxAttributeBytes))
+		p.current.err = cmp.Or(p.current.err, fmt.Errorf("%w: the limits are %d bytes for the body (max_message_size) and %d for the other sections",
+			core.ErrTooLarge, c.Client.MaxBodyBytes(), core.MaxAttributeBytes))
 	} else if size > cap(p.buffer) && p.current.err == nil {
 		grown := bufpool.Size(min(max(size, 2*cap(p.buffer)), limit))
 		total := c.unfinished - cap(p.buffer) + grown
@@ -327,12 +324,12 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	if label == message.CarriedLabel {
 		return c.unpack(o, to, s.Carried())
 	}
-	settings := convert.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.Client.SenderTime()}
+	settings := convert.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime()}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {
 		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user", claimed)
 	}
-	if len(claimed) > 0 || c.server.config.PopulateUserID {
+	if len(claimed) > 0 || c.server.host.Protocols.PopulateUserID {
 		settings.UserID = c.Client.Principal().Name
 	}
 	if o.Message, err = s.ToCore(settings); err != nil {

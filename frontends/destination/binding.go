@@ -68,7 +68,7 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) error {
 }
 
 // bindStored creates and binds a subscription's stored queue, if necessary. An ordinary queue is created only with
-// Config.AutoCreate.
+// auto_create.
 //
 // If a client reuses a durable subscription's name with a different topic, selector or noLocal option, the queue is
 // deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
@@ -77,7 +77,7 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if t.existing {
 		return c.client.ResumeBindings(ctx, t.queue)
 	}
-	if durable || c.server.options.Settings.AutoCreate {
+	if durable || c.server.autoCreates() {
 		created, err := c.declareBound(t, configure)
 		if err != nil {
 			return err
@@ -272,7 +272,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err err
 	}
 	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool { return visit(topic, m) && total < maxReplay })
 	if err == nil && readErr == nil {
-		readErr = c.visitExisting(t.filters[i], func(topic string, m *core.Stored) error { visit(topic, m); return err })
+		readErr = c.visitExisting(t.queue, t.filters[i], func(topic string, m *core.Stored) error { visit(topic, m); return err })
 	}
 	err = cmp.Or(err, readErr)
 	flush()

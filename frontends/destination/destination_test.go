@@ -77,7 +77,7 @@ func newNode(t *testing.T) *node {
 			Name: "jms", Host: host, Config: push.Config{MaxConnections: 100}, Broker: plugins.BrokerFor(n.stomp, n.engine),
 			NewHandler: func(c *push.Conn) push.Handler { return &client{conn: c, node: n, done: make(chan struct{})} },
 		},
-		Frontend: &n.frontend, Settings: destination.DefaultConfig(1000, 1<<20), Origin: core.OriginPlugin,
+		Frontend: &n.frontend, Origin: core.OriginPlugin,
 		Sweep: func(push.Handler, int64) {},
 	})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

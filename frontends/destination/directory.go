@@ -176,8 +176,19 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 
 // visitExisting visits the advisories with which a subscription to filter starts. As in ActiveMQ, they describe the
 // existing queues, topics or consumers. A filter that is not one of those advisory topics has none.
-func (c *Conn) visitExisting(filter string, visit func(topic string, m *core.Stored) error) error {
-	left := c.server.options.Settings.TopicMessages
+func (c *Conn) visitExisting(queue, filter string, visit func(topic string, m *core.Stored) error) error {
+	name, ok := strings.CutPrefix(filter, advisory.TopicPrefix)
+	if !ok {
+		return nil
+	}
+	q, err := c.client.Queue(c.conn.Context(), queue)
+	if err != nil {
+		return err
+	}
+	left := int64(core.DefaultMemoryMessages)
+	if q.Config.InheritedFrom("max_messages") != "" && q.Config.MaxMessages > 0 {
+		left = q.Config.MaxMessages
+	}
 	report := func(e event.Event) error {
 		p, ok := advisory.Existing(c.client, &e, filter)
 		if !ok || !c.client.MayRead(core.Target{Topic: p.Topic}) {
@@ -185,7 +196,7 @@ func (c *Conn) visitExisting(filter string, visit func(topic string, m *core.Sto
 		}
 		left--
 		if left < 0 {
-			return fmt.Errorf("%w: the existing destinations or consumers exceed %s.topic_messages", ErrLimit, c.server.options.Name)
+			return fmt.Errorf("%w: the existing destinations or consumers exceed the subscription's max_messages", ErrLimit)
 		}
 		var s core.Stored
 		m := &p.Messages[0]
@@ -194,8 +205,7 @@ func (c *Conn) visitExisting(filter string, visit func(topic string, m *core.Sto
 		}
 		return visit(p.Topic, &s)
 	}
-	switch name, ok := strings.CutPrefix(filter, advisory.TopicPrefix); {
-	case !ok:
+	switch {
 	case name == "Queue":
 		return c.visitQueues("", func(name string) error { return report(event.Event{Kind: event.QueueCreated, Queue: name}) })
 	case name == "Topic":

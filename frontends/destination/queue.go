@@ -165,9 +165,9 @@ func (c *Conn) ensureTarget(t Target, configure ConfigureFunc) error {
 }
 
 // CreateQueue creates an ordinary queue that was found missing. The configure function is optional. CreateQueue returns
-// core.ErrNoQueue if Config.AutoCreate is off or if the queue is internal.
+// core.ErrNoQueue if auto_create is "never" or if the queue is internal.
 func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
-	if !c.server.options.Settings.AutoCreate || c.client.ReservedQueue(name) {
+	if !c.server.autoCreates() || c.client.ReservedQueue(name) {
 		return core.ErrNoQueue
 	}
 	cfg, err := c.prepareQueue(name, false, configure)
@@ -286,13 +286,11 @@ func SetAttribute(cfg *settings.QueueConfig, name, value string) {
 }
 
 // DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the
-// settings that the client requested. If the queue overflows and Config.SlowSubscriber is "close", the connection ends
+// settings that the client requested. If the queue overflows and a policy sets overflow to "close", the connection ends
 // with a [*SlowConsumerError] that has the given label.
 func (c *Conn) DeclareMemory(name, label string, apply func(*settings.QueueConfig) error) error {
-	o := &c.server.options.Settings
-	cfg := settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: settings.OverflowDropOldest}
-	if o.SlowSubscriber == "close" {
-		cfg.Overflow = settings.OverflowClose
+	cfg := settings.QueueConfig{
+		Kind: settings.KindMemory, MaxMessages: core.DefaultMemoryMessages, MaxBytes: core.DefaultMemoryBytes, Overflow: settings.OverflowDropOldest,
 	}
 	if apply != nil {
 		if err := apply(&cfg); err != nil {

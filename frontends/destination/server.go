@@ -35,9 +35,8 @@ func (*Frontend) ReservedQueuePrefixes() []string { return []string{DurablePrefi
 type Options struct {
 	push.Options // Broker is required
 	Frontend     *Frontend
-	Settings     Config
 	Origin       core.Origin // origin of the bindings that the frontend's clients create
-	// Sweep enforces one connection's timeouts, such as Settings.AckTimeout. It is called once per second without the
+	// Sweep enforces one connection's timeouts, such as ack_timeout. It is called once per second without the
 	// connection's lock. The time is in Unix milliseconds.
 	Sweep func(h push.Handler, now int64)
 	// MaxTxMemory, if not 0, lets a test replace the node's limit on the memory of open transactions, in bytes. Only the
@@ -94,6 +93,9 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	sweeper.Go(func() { s.sweep(ctx) })
 	return s.Server.Serve(ctx, listeners)
 }
+
+// autoCreates reports whether a producer or consumer creates a missing queue.
+func (s *Server) autoCreates() bool { return s.options.Host.Protocols.AutoCreate != "never" }
 
 func (s *Server) register() {
 	s.shared.mu.Lock()

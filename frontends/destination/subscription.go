@@ -137,7 +137,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	}
 	if s.Type != NonDurableSubscription && !o.Browse && !o.Implicit {
 		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
-		if c.server.options.Settings.StickyGroups {
+		if c.server.options.Host.Protocols.StickyGroups {
 			s.Options.Sticky = c.client.NewStickyConsumer()
 		}
 	}

@@ -34,7 +34,7 @@ type Suite struct {
 	New func() Plugin
 	// Dial connects a client to the plugin's first listener.
 	Dial func(t testing.TB, address string) Peer
-	// MaxMessageBytes is the size above which the plugin rejects a message.
+	// MaxMessageBytes is the size above which a message must be rejected. The suite uses it as the node's max_message_size.
 	MaxMessageBytes int
 	// Shards, if set, starts a sharded broker whose engines all have the given options. The plugin then serves the entry
 	// engine, and the queues are on the shard of the owner engine.
@@ -74,6 +74,7 @@ func (s Suite) Run(t *testing.T) {
 	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, s.start(t)) })
 	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.startWithVisibility(t, time.Second)) })
 	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
+	t.Run("NodeSizeLimit", func(t *testing.T) { nodeSizeLimit(t, s) })
 	t.Run("QueueSizeLimit", func(t *testing.T) { queueSizeLimit(t, s.start(t)) })
 	t.Run("QueueDefaults", func(t *testing.T) { queueDefaults(t, s.start(t)) })
 	t.Run("Pause", func(t *testing.T) { pause(t, s.start(t)) })
@@ -117,6 +118,7 @@ func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixt
 func (r *fixture) startTerm() {
 	r.t.Helper()
 	tune := []func(*core.Options){WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) {
+		o.BodyBytes = int64(r.MaxMessageBytes)
 		o.ConfirmLease, o.ReservedQueuePrefixes = r.confirmLease, append(o.ReservedQueuePrefixes, foreignPrefix)
 	}}
 	var engine *core.Engine
@@ -250,6 +252,18 @@ func tooLarge(t *testing.T, r *fixture) {
 	p := r.dial()
 	r.send(p, "small")
 	r.receive(p, "small")
+}
+
+// nodeSizeLimit checks that a body of exactly max_message_size passes, and that a larger one does not.
+func nodeSizeLimit(t *testing.T, s Suite) {
+	s.MaxMessageBytes /= 16 // well below any limit of the protocol
+	r, body := s.start(t), bytes.Repeat([]byte("x"), s.MaxMessageBytes)
+	if err := r.dial().Send(queue, append(body, 'x')); err == nil {
+		t.Error("a body above max_message_size was accepted")
+	}
+	p := r.dial()
+	r.send(p, string(body))
+	r.receive(p, string(body))
 }
 
 // configure changes the settings of the suite's queue.

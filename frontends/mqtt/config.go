@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/push"
 )
 
@@ -16,35 +15,22 @@ import (
 type Config struct {
 	push.Config `yaml:",inline"`
 
-	MaxPacket      int64         `yaml:"max_packet" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a packet from a client. Advertised to MQTT 5 clients."`
 	ReceiveMaximum int           `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client."`
 	SessionExpiry  time.Duration `yaml:"session_expiry" min:"0s" max:"8784h" doc:"Maximum time that an offline session and its messages are kept. Persistent MQTT 3 sessions always use this value. 0 means no limit."`
 	MaxKeepAlive   time.Duration `yaml:"max_keep_alive" min:"0s" max:"65535s" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK. 0 accepts the client's value."`
 	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topics to hide from MQTT topic subscriptions, given as filters such as internal/#. A subscription that matches only hidden topics is refused."`
-	QueueMessages  int           `yaml:"queue_messages" min:"1" max:"1000000" doc:"Maximum number of messages queued in memory for a connection. On overflow, the oldest QoS 0 messages are dropped; for QoS 1 and 2, a client without a persistent session is disconnected."`
-	QueueSize      int64         `yaml:"queue_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages queued in memory for a connection. See mqtt.queue_messages."`
-
-	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session or a new shared subscription group."`
-	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session or a new shared subscription group."`
-	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full: reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
 }
 
 func defaultConfig() Config {
 	return Config{
-		Config:          push.Config{Listen: ":1883", WSListen: ":8083", MaxConnections: 100_000},
-		MaxPacket:       8 << 20,
-		ReceiveMaximum:  1000,
-		QueueMessages:   10_000,
-		QueueSize:       16 << 20,
-		SessionMessages: 1_000_000,
-		SessionSize:     1 << 30,
-		SessionOverflow: "drop-oldest",
+		Config:         push.Config{Listen: ":1883", WSListen: ":8083", MaxConnections: 100_000},
+		ReceiveMaximum: 1000,
 	}
 }
 
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error {
-	errs := []error{c.Check("mqtt")}
+	var errs []error
 	if c.SessionExpiry > 0 && c.SessionExpiry < time.Second {
 		errs = append(errs, fmt.Errorf("mqtt.session_expiry: %v is too short: use at least 1s, or 0 for no limit", c.SessionExpiry))
 	}
@@ -54,17 +40,6 @@ func (c *Config) Validate() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// sessionQueueConfig returns the default settings of a persistent session's queue.
-func (c *Config) sessionQueueConfig() settings.QueueConfig {
-	q := settings.DefaultQueueConfig(settings.KindStandard)
-	q.Retention = 0
-	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, settings.OverflowDropOldest
-	if c.SessionOverflow == "reject" {
-		q.Overflow = settings.OverflowReject
-	}
-	return q
 }
 
 // neverExpires is the expiry interval of a session that is kept indefinitely (MQTT 5, section 3.1.2.11.2).

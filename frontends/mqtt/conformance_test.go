@@ -23,11 +23,7 @@ func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
 func conformanceSuite() frontendtest.Suite {
 	return frontendtest.Suite{
 		MaxMessageBytes: 1 << 20,
-		New: func() frontendtest.Plugin {
-			p := New()
-			p.config.MaxPacket = 1<<20 + 27
-			return p
-		},
+		New:             func() frontendtest.Plugin { return New() },
 		Dial: func(t testing.TB, address string) frontendtest.Peer {
 			p := dialPeer(t, address)
 			must(t, p.connect("v=5 clean rm=1"))

@@ -19,6 +19,9 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
+// maxPacketOverhead is the room that a packet has beyond the largest body, for properties, the topic and framing.
+const maxPacketOverhead = core.MaxAttributeBytes + 128<<10
+
 // maxAliases is the number of topic aliases that each side of a connection may define.
 const maxAliases = 64
 
@@ -40,8 +43,9 @@ func (c *conn) connect(pk *wire.Packet) error {
 		return c.refuse(err)
 	}
 	config := c.server.config
+	maxPacket := c.server.sessions.client.MaxBodyBytes() + maxPacketOverhead
 	ack := wire.Connack{Properties: packets.Properties{
-		ReceiveMaximum: uint16(config.ReceiveMaximum), MaximumPacketSize: uint32(config.MaxPacket), TopicAliasMaximum: maxAliases,
+		ReceiveMaximum: uint16(config.ReceiveMaximum), MaximumPacketSize: uint32(maxPacket), TopicAliasMaximum: maxAliases,
 	}}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.MaxKeepAlive; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
@@ -63,7 +67,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	c.inbound.account = c.Account
 	c.replayer = replayer{session: c.session, subs: &c.subs, order: &c.order, account: c.Account, system: c.server.systemValues}
-	c.reader.Connected(c.version, int(config.MaxPacket))
+	c.reader.Connected(c.version, maxPacket)
 	c.server.connects.Add(1)
 	c.Lock()
 	c.loggedIn = true
@@ -97,7 +101,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if in.Will != nil && c.LoginAbandoned() {
 		return wire.Errorf(packets.ErrServerUnavailable, "the client disconnected during authentication")
 	}
-	if err := checkWill(in.Will); err != nil {
+	if err := checkWill(in.Will, c.server.sessions.client.MaxBodyBytes()); err != nil {
 		return err
 	}
 	if in.ClientID == "" {
@@ -181,13 +185,15 @@ func (c *conn) refuse(err error) error {
 }
 
 // checkWill rejects a will that could never be published.
-func checkWill(w *wire.Will) error {
+func checkWill(w *wire.Will, maxBodyBytes int) error {
 	switch {
 	case w == nil:
 	case reservedTopic(w.Topic):
 		return wire.Errorf(packets.ErrTopicNameInvalid, "will topic is reserved")
 	case match.CheckTopic(w.Topic) != nil:
 		return wire.Errorf(packets.ErrTopicNameInvalid, "will topic has too many levels")
+	case len(w.Payload) > maxBodyBytes:
+		return wire.Errorf(packets.ErrPacketTooLarge, "will exceeds the limit of %d bytes (max_message_size)", maxBodyBytes)
 	case len(w.Users) > maxWillUserProperties, len(w.ContentType) > core.MaxGroupBytes:
 		return wire.Errorf(packets.ErrQuotaExceeded, "will has too many user properties or too long a content type")
 	}
@@ -224,7 +230,7 @@ func (c *conn) resumeSubscriptions() error {
 		err = cmp.Or(err, c.preferReliable(state.Queue(c.session.key)))
 	}
 	if len(unfinished) > 0 {
-		c.order.beginCopying(0, c.replayer.room())
+		c.order.beginCopying(0, c.replayer.limits(ctx, state.Queue(c.session.key)).room())
 		c.order.expectCopies(sourceReliable, unknownCopies)
 		defer c.order.endCopying()
 	}

@@ -97,7 +97,7 @@ func TestMutatedStreams(t *testing.T) {
 
 // A large declared packet length must not cause a large allocation before the bytes arrive.
 func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
-	s := newPipeServer(t, func(p *Plugin) { p.config.MaxPacket = 16 << 20 })
+	s := newPipeServer(t)
 	version := byte(5)
 	hello, err := mqtttest.Encode("CONNECT v=5 id=a clean", &version)
 	if err != nil {

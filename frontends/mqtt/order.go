@@ -181,8 +181,9 @@ func (o *sendOrder) beginCopying(after core.Seq, room [2]push.Volume) {
 	o.conn.Lock()
 	defer o.conn.Unlock()
 	if o.hold == nil {
-		o.hold = &liveHold{after: after, room: room}
+		o.hold = &liveHold{after: after}
 	}
+	o.hold.room = room // a new subscription can bring the queues under another policy
 	o.hold.copiers++
 }
 

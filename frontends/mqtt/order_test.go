@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/internal/tier"
@@ -214,7 +215,11 @@ func TestPublisherOrderHoldsAcrossQoSLevels(t *testing.T) {
 func TestLiveMessagesAreNotLostIfTheyCannotWait(t *testing.T) {
 	t.Parallel()
 	const queue, topics, live = 400, 1000, 600
-	address, _ := listenAndServe(t, "mqtt", func(p *Plugin) { p.config.QueueMessages = queue })
+	plugin := newTestPlugin()
+	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(plugin))
+	engine.SetPolicies(sessionPolicies(t, configs.Queue{MaxMessages: new(int64(queue))}, configs.Queue{}))
+	addresses, _ := frontendtest.Serve(t, plugin, engine)
+	address := addresses["mqtt"]
 	p := dialText(t, address, "id=p clean")
 	p.publishAll(topics, func(i int) string { return publishText(fmt.Sprint("r/", i), 1, i) + " retain" })
 	for qos := range 2 {

@@ -4,18 +4,31 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
-// The configured session limits replace the limits that a session's queue was created with.
+// sessionPolicies returns policies that limit the memory buffers and the stored queues of all sessions.
+func sessionPolicies(t *testing.T, buffer, stored configs.Queue) settings.Policies {
+	t.Helper()
+	policies, err := queuesettings.CompilePolicies([]configs.Policy{
+		{Match: ">", ApplyTo: []string{"non-durable"}, Queue: buffer},
+		{Match: ">", ApplyTo: []string{"durable"}, Queue: stored},
+	}, nil)
+	must(t, err)
+	return policies
+}
+
+// A policy replaces the limits that a session's queue was created with.
 func TestConfiguredLimitsApplyToExistingSessions(t *testing.T) {
 	for setting, want := range map[string]error{"drop-oldest": nil, "reject": core.ErrQueueFull} {
 		p := New()
-		p.config.SessionMessages, p.config.SessionOverflow = 1, setting
 		e := frontendtest.NewEngine(t, func(o *core.Options) {
+			o.Policies = sessionPolicies(t, configs.Queue{}, configs.Queue{MaxMessages: new(int64(1)), Overflow: setting})
 			o.QueueDefaults, o.ReservedQueuePrefixes = p.QueueDefaults, p.ReservedQueuePrefixes()
 		})
 		client := plugins.BrokerFor(p, e).Client(core.Principal{Name: "ann"})

@@ -53,15 +53,6 @@ func TestLoginTimeoutIsReportedAsServerUnavailable(t *testing.T) {
 	equal(t, "CONNACK", fmt.Sprintf("%x", connack), "20020003")
 }
 
-func TestValidateRejectsURLAsOrigin(t *testing.T) {
-	c := defaultConfig()
-	must(t, c.Validate())
-	c.WSOrigins = []string{"https://example.org"}
-	if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), "mqtt.ws_origins: ") {
-		t.Errorf("got %v, want an error for mqtt.ws_origins", err)
-	}
-}
-
 func TestValidateRejectsMalformedDenyFilter(t *testing.T) {
 	c := defaultConfig()
 	c.DenySubscribe = []string{"a/#", "internal#"}

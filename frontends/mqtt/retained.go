@@ -240,7 +240,7 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope
 	r.passes++
 	if !p.running {
 		p.running = true
-		p.order.beginCopying(0, p.room())
+		p.order.beginCopying(0, p.limits(ctx, reliableQueue, qos0Queue).room())
 		p.worker.Go(func() {
 			defer p.order.endCopying()
 			p.run(ctx)
@@ -280,28 +280,34 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns three values:
-//   - batch: how many retained messages to copy at a time.
-//   - messages: how many messages a queue of the session can hold.
-//   - size: how many bytes such a queue can hold.
-//
-// A session has two queues. If their limits differ, the lower ones are returned.
-func (p *replayer) limits() (batch, messages, size int64) {
-	config := p.session.store.config
-	messages, size = int64(config.QueueMessages), config.QueueSize
-	if p.session.persistent {
-		messages, size = min(messages, config.SessionMessages), min(size, config.SessionSize)
+// replayLimits is how much of the capacity of each of a session's queues a replay can count on.
+type replayLimits struct{ messages, bytes int64 }
+
+// limits returns the lowest limits of the given queues, and at most the defaults of a memory queue. It skips a queue
+// that does not exist yet.
+func (p *replayer) limits(ctx context.Context, queues ...string) replayLimits {
+	l := replayLimits{core.DefaultMemoryMessages, core.DefaultMemoryBytes}
+	for _, name := range queues {
+		if name == "" {
+			continue
+		}
+		if q, err := p.session.client.Queue(ctx, name); err == nil {
+			l.messages = min(l.messages, cmp.Or(q.Config.MaxMessages, l.messages))
+			l.bytes = min(l.bytes, cmp.Or(q.Config.MaxBytes, l.bytes))
+		}
 	}
-	return max(1, min(replayBatchMessages, messages/4)), messages, size
+	return l
 }
+
+// batch returns how many retained messages to copy at a time.
+func (l replayLimits) batch() int64 { return max(1, min(replayBatchMessages, l.messages/4)) }
 
 // room returns how many live messages each of the session's queues may set aside during a replay. The rest of a queue's
 // capacity is needed for up to three batches of copies. Messages with QoS 1 or 2 stay in their queue while they are set
 // aside, so they must also leave room for those that follow.
-func (p *replayer) room() [2]push.Volume {
-	batch, messages, size := p.limits()
-	messages -= 3 * batch
-	return [2]push.Volume{sourceQoS0: {Messages: messages, Bytes: size / 2}, sourceReliable: {Messages: messages / 2, Bytes: size / 4}}
+func (l replayLimits) room() [2]push.Volume {
+	messages := l.messages - 3*l.batch()
+	return [2]push.Volume{sourceQoS0: {Messages: messages, Bytes: l.bytes / 2}, sourceReliable: {Messages: messages / 2, Bytes: l.bytes / 4}}
 }
 
 // runPass copies each retained message that matches the subscription into the session's queues.
@@ -317,7 +323,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		}
 	}
 	defer p.release(r)
-	batchSize, _, maxBytes := p.limits()
+	limits := p.limits(ctx, r.reliable.queue, r.qos0.queue)
 	readErr := p.session.client.RetainedAfter(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
@@ -333,7 +339,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		size := push.CopyBytes(m)
 		p.account.Add(size)
 		batch.messages, r.bytes = append(batch.messages, copyMessage(m, topic, marker)), r.bytes+int64(size)
-		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= batchSize || r.bytes >= min(replayBatchBytes, maxBytes/4) {
+		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
 			err = p.flush(ctx, r)
 		}
 		return err == nil
@@ -366,7 +372,7 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		}
 		// Stop on an error, or if the client has unsubscribed. No new messages may be queued after an UNSUBSCRIBE
 		// (MQTT-3.10.4-2).
-		err := p.waitForCapacity(ctx, kind, batch.queue)
+		err := p.waitForCapacity(ctx, kind, batch.queue, p.limits(ctx, r.reliable.queue, r.qos0.queue))
 		if err != nil || p.subs.find(r.sub.Filter) == nil {
 			return err
 		}
@@ -405,12 +411,11 @@ func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 }
 
 // waitForCapacity waits until a queue has few messages, apart from those that wait for the end of the replay.
-func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue string) error {
-	batchSize, maxMessages, maxBytes := p.limits()
+func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue string, limits replayLimits) error {
 	for ; ctx.Err() == nil; wait.For(ctx.Done(), replayPollInterval) {
 		st, err := p.session.client.Stats(ctx, queue)
 		aside := p.order.leasedAside(kind)
-		if err != nil || st.Messages-aside.Messages < min(2*batchSize, maxMessages) && st.Bytes-aside.Bytes < min(replayBacklogBytes, maxBytes/2) {
+		if err != nil || st.Messages-aside.Messages < min(2*limits.batch(), limits.messages) && st.Bytes-aside.Bytes < min(replayBacklogBytes, limits.bytes/2) {
 			return err
 		}
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
@@ -126,6 +127,9 @@ type testNode struct {
 	served       chan error
 	peers        map[string]*scriptPeer
 	vars         map[string]string
+
+	buffer, stored configs.Queue // see sessionPolicies
+	bodyBytes      int64
 }
 
 // gate wraps a core.Committer so that a script can pause commits.
@@ -188,8 +192,8 @@ func (w *testNode) start() {
 	}
 	w.gate.Committer = w.db
 	if w.engine, err = core.Open(core.Options{
-		QueueDefaults: w.plugin.QueueDefaults,
-		Store:         w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
+		QueueDefaults: w.plugin.QueueDefaults, Policies: sessionPolicies(w.t, w.buffer, w.stored), BodyBytes: w.bodyBytes,
+		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
 		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
 	}); err != nil {
 		w.t.Fatal(err)
@@ -295,6 +299,7 @@ func (w *testNode) line(line string) error {
 
 func (w *testNode) option(text string) error {
 	name, value, _ := strings.Cut(text, "=")
+	number, _ := strconv.ParseInt(value, 10, 64)
 	switch name {
 	case "users":
 		w.plugin.host = plugintest.NewHost(testHooks{})
@@ -307,13 +312,13 @@ func (w *testNode) option(text string) error {
 	case "receive":
 		w.plugin.config.ReceiveMaximum, _ = strconv.Atoi(value)
 	case "queue":
-		w.plugin.config.QueueMessages, _ = strconv.Atoi(value)
+		w.buffer.MaxMessages = &number
 	case "session":
-		w.plugin.config.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
+		w.stored.MaxMessages = &number
 	case "reject", "drop-oldest":
-		w.plugin.config.SessionOverflow = name
-	case "packet":
-		w.plugin.config.MaxPacket, _ = strconv.ParseInt(value, 10, 64)
+		w.stored.Overflow = name
+	case "body":
+		w.bodyBytes = number
 	case "deny":
 		w.plugin.config.DenySubscribe = append(w.plugin.config.DenySubscribe, value)
 	default:

@@ -265,7 +265,7 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
-	cfg := s.store.config.sessionQueueConfig()
+	cfg := sessionQueueConfig()
 	cfg.InOrder, cfg.Charge = true, settings.ChargeNone
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err

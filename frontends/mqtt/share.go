@@ -106,7 +106,7 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 
 // join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
 // group, so in that case join only checks that the queue exists.
-func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, maxPacket uint32, config *Config) error {
+func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, maxPacket uint32) error {
 	if !q.isGroup() {
 		_, err := user.Touch(ctx, q.name)
 		return err
@@ -114,7 +114,7 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
 	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
-	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, settings.OverflowDropOldest
+	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = defaultSessionMessages, defaultSessionBytes, settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err

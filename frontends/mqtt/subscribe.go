@@ -103,7 +103,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.Qos
 	}
 	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
-		c.order.beginCopying(c.Client.LastSeq(), c.replayer.room())
+		c.order.beginCopying(c.Client.LastSeq(), c.replayer.limits(c.Context(), c.reliableQueue, c.qos0Queue).room())
 		defer c.order.endCopying()
 	}
 	c.bindAll(requests)
@@ -321,10 +321,9 @@ func (c *conn) preferReliable(queue string) error {
 
 // declareMemory creates a uniquely named queue that is deleted when the connection closes.
 func (c *conn) declareMemory(prefix string, overflow settings.Overflow) (string, error) {
-	config, queue := c.server.config, prefix+strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
-	_, err := c.Client.DeclareMemory(queue, settings.QueueConfig{
-		Kind: settings.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
-	}, c.Owner, func() {
+	queue := prefix + strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: overflow}
+	_, err := c.Client.DeclareMemory(queue, cfg, c.Owner, func() {
 		c.Traffic().Add(traffic.SlowSubscribers, 1)
 		c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full"))
 	})
@@ -353,7 +352,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	}
 	var err error
 	if existing == nil {
-		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.encoder.maxPacket, c.server.config)
+		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.encoder.maxPacket)
 	}
 	if err == nil && sub.QoS == 2 && c.session.persistent {
 		err = c.session.declareQueue(c.Context())

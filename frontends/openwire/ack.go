@@ -157,7 +157,7 @@ func (k *consumer) mayBatchLocked() bool {
 // checkAckTimeout closes the connection if a consumer holds messages and has acknowledged none for too long. The time
 // does not count from each message's dispatch, because a prefetched message can wait long in a healthy client.
 func (c *conn) checkAckTimeout(now int64) {
-	timeout := c.server.config.AckTimeout
+	timeout := c.server.host.Protocols.AckTimeout
 	if timeout == 0 {
 		return
 	}
@@ -170,7 +170,7 @@ func (c *conn) checkAckTimeout(now int64) {
 		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
-			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (openwire.ack_timeout)", k.destination, timeout))
+			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (ack_timeout)", k.destination, timeout))
 		}
 	}
 }

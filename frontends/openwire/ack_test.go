@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -65,7 +65,7 @@ func TestConsumerMayWaitForAFullBatchOfAcknowledgements(t *testing.T) {
 		"durable":   {Destination: openwiretest.Topic("t"), PrefetchSize: 4, SubscriptionName: "s"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := start(t, func(c *openwire.Config) { c.AckTimeout = time.Millisecond })
+			f := start(t, func(c *configs.Config) { c.AckTimeout = time.Millisecond })
 			c := f.connectAs(wire.ConnectionInfo{ClientID: "app"})
 			c.subscribe(info)
 			c.send(info.Destination, "1")

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
@@ -35,14 +36,13 @@ type victim struct {
 func newVictim(t *testing.T, maxBody int64) *victim {
 	v := &victim{T: t, memory: budget.NewPool(1<<30, slog.New(slog.DiscardHandler))}
 	p := openwire.New()
-	config := p.Config().(*openwire.Config)
-	config.Listen, config.MaxBody = ":0", maxBody
+	p.Config().(*openwire.Config).Listen = ":0"
 	host := plugintest.NewHost()
 	host.Memory, host.Logger = v.memory, slog.New(slog.NewTextHandler(v, &slog.HandlerOptions{Level: slog.LevelError}))
 	if err := p.Init(host); err != nil {
 		t.Fatal(err)
 	}
-	addresses, _ := frontendtest.Serve(t, p, frontendtest.NewEngine(t, frontendtest.WithPlugins(p)))
+	addresses, _ := frontendtest.Serve(t, p, frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.BodyBytes = maxBody }))
 	v.address = addresses[p.Listeners()[0].Name]
 	return v
 }

@@ -18,8 +18,7 @@ func conformanceSuite() frontendtest.Suite {
 	return frontendtest.Suite{
 		New: func() frontendtest.Plugin {
 			p := openwire.New()
-			config := p.Config().(*openwire.Config)
-			config.Listen, config.MaxBody = ":0", maxBody
+			p.Config().(*openwire.Config).Listen = ":0"
 			return p
 		},
 		Dial:            dialConformancePeer,

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -159,7 +159,7 @@ func TestTopicSubscriptions(t *testing.T) {
 }
 
 func TestSilentConsumerIsDisconnected(t *testing.T) {
-	f, q := start(t, func(c *openwire.Config) { c.AckTimeout = time.Millisecond }), openwiretest.Queue("q")
+	f, q := start(t, func(c *configs.Config) { c.AckTimeout = time.Millisecond }), openwiretest.Queue("q")
 	c := f.connect()
 	c.send(q, "1")
 	c.consume(q, 1)

@@ -113,7 +113,9 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 		ConfigureBuffer: func(cfg *settings.QueueConfig) error {
 			// As in ActiveMQ, the limit excludes prefetched messages; see limitPrefetch.
 			if n := int64(pendingLimit); n > 0 && n <= cfg.MaxMessages {
-				cfg.MaxMessages, cfg.Overflow = n, settings.OverflowDropOldest
+				cfg.Defaults = new(*cfg) // a policy does not raise a limit that differs from the default
+				cfg.MaxMessages = n
+				cfg.SetExplicit("overflow")
 			}
 			return nil
 		},

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -22,10 +22,10 @@ func wantRefusal(t *testing.T, err error, class, text string) {
 }
 
 func TestOversizedMessageLeavesConnectionUsable(t *testing.T) {
-	f, q := start(t, func(c *openwire.Config) { c.MaxBody = 2000 }), openwiretest.Queue("q")
+	f, q := start(t, func(c *configs.Config) { c.MaxMessageSize = 2000 }), openwiretest.Queue("q")
 	c := f.connectAs(wire.ConnectionInfo{FaultTolerant: true})
 	large := strings.Repeat("x", 3<<20)
-	wantRefusal(t, c.Send(q, large), "javax.jms.MessageFormatException", "2000 bytes for the body (openwire.max_body)")
+	wantRefusal(t, c.Send(q, large), "javax.jms.MessageFormatException", "2000 bytes for the body (max_message_size)")
 	c.send(q, "small")
 
 	// A transaction's sends are asynchronous, so only the commit can report that one is missing.
@@ -39,7 +39,7 @@ func TestOversizedMessageLeavesConnectionUsable(t *testing.T) {
 	}
 	_, err := c.Receive(openwiretest.Timeout)
 	wantException(t, err, "javax.jms.MessageFormatException")
-	wantRefusal(t, c.Request(c.tx(1, wire.TxCommitOnePhase)), "javax.jms.TransactionRolledBackException", "openwire.max_body")
+	wantRefusal(t, c.Request(c.tx(1, wire.TxCommitOnePhase)), "javax.jms.TransactionRolledBackException", "max_message_size")
 	f.wantMessages("q", 1, 0)
 }
 

@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -25,17 +27,23 @@ type fixture struct {
 	acl     *atomic.Pointer[access.Policy] // holds nil to allow everything
 }
 
-func start(t *testing.T, tune ...func(*openwire.Config)) *fixture {
+func start(t *testing.T, tune ...func(*configs.Config)) *fixture {
 	t.Parallel()
 	p := openwire.New()
-	config := p.Config().(*openwire.Config)
-	config.Listen = ":0"
+	p.Config().(*openwire.Config).Listen = ":0"
+	config, host := configs.Default(), plugintest.NewHost()
 	for _, f := range tune {
-		f(config)
+		f(&config)
 	}
-	plugintest.Init(t, p)
+	host.Protocols = config.Protocols
+	policies, err := queuesettings.CompilePolicies(config.Policies, nil)
+	if err := errors.Join(err, p.Init(host)); err != nil {
+		t.Fatal(err)
+	}
 	acl := new(atomic.Pointer[access.Policy])
-	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.Access = acl.Load })
+	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) {
+		o.Access, o.BodyBytes, o.Policies = acl.Load, config.MaxMessageSize, policies
+	})
 	addresses, _ := frontendtest.Serve(t, p, engine)
 	return &fixture{t: t, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"], acl: acl}
 }

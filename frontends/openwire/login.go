@@ -34,9 +34,8 @@ func (c *conn) negotiate() error {
 	if !ok {
 		return fmt.Errorf("%w: the first command must be WireFormatInfo", wire.ErrMalformed)
 	}
-	config := c.server.config
 	// Offer no frame limit. Clients would apply it to deliveries, and a message from another protocol can be larger.
-	ours := wire.Offer(config.MaxInactivity, 0)
+	ours := wire.Offer(c.server.host.Protocols.IdleTimeout, 0)
 	ours.ProviderName, ours.ProviderVersion = "LeaseMQ", c.server.host.Version
 	format, err := wire.Negotiate(ours, theirs)
 	c.Lock()
@@ -100,7 +99,7 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	if err := c.BeginSessionAs(client, c.session); err != nil {
 		return err
 	}
-	c.reader.SetLimits(wire.Limits{FrameBytes: c.maxBodyBytes() + core.MaxAttributeBytes, SkipMessages: true})
+	c.reader.SetLimits(wire.Limits{FrameBytes: c.Client.MaxBodyBytes() + core.MaxAttributeBytes, SkipMessages: true})
 	c.loggedIn = true
 	c.Announce()
 	return nil

@@ -18,7 +18,7 @@ type Plugin struct {
 }
 
 // New returns the OpenWire frontend with its default configuration, in which it has no listener.
-func New() *Plugin { return &Plugin{config: defaultConfig()} }
+func New() *Plugin { return &Plugin{config: Config{MaxConnections: 10_000}} }
 
 // Name returns "openwire".
 func (*Plugin) Name() string { return "openwire" }

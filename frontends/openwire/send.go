@@ -86,16 +86,13 @@ func (c *conn) targets(d wire.Destination) ([]destination.Target, error) {
 	return targets, err
 }
 
-// maxBodyBytes returns the size limit of a body, which is lower than Config.MaxBody on a node with little memory.
-func (c *conn) maxBodyBytes() int { return min(int(c.server.config.MaxBody), c.Client.MaxBodyBytes()) }
-
 // convert returns the message to publish for m. The result points into m's byte slices. The caller must release
 // c.reserved when it no longer needs the result. If the reader has skipped the message, skipped is its error.
 func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, err error) {
 	switch {
 	case errors.Is(skipped, wire.ErrTooLarge):
-		return o, fmt.Errorf("%w: it has %d bytes; the limits are %d bytes for the body (openwire.max_body) and %d for the properties",
-			core.ErrTooLarge, c.reader.FrameBytes(), c.maxBodyBytes(), core.MaxAttributeBytes)
+		return o, fmt.Errorf("%w: it has %d bytes; the limits are %d bytes for the body (max_message_size) and %d for the properties",
+			core.ErrTooLarge, c.reader.FrameBytes(), c.Client.MaxBodyBytes(), core.MaxAttributeBytes)
 	case skipped != nil:
 		return o, skipped
 	case m.TransactionID.XA:
@@ -118,11 +115,11 @@ func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, 
 	if inTx { // the transaction outlives the read buffer
 		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
 	}
-	options := jms.Options{MaxBodyBytes: c.maxBodyBytes(), Now: c.Client.SenderTime(), Reserve: c.reserve}
+	options := jms.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime(), Reserve: c.reserve}
 	if m.Compressed {
 		options.TakeTurn = func() func() { return c.Account.TakeTurn(c.Context()) }
 	}
-	if c.server.config.PopulateUserID {
+	if c.server.host.Protocols.PopulateUserID {
 		options.UserID = c.Client.Principal().Name
 	}
 	o.Persistent = m.Persistent

@@ -15,7 +15,6 @@ import (
 // server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	*destination.Server
-	config      *Config
 	host        plugins.Host
 	broker      plugins.Broker
 	id          string // the broker ID that clients see
@@ -31,16 +30,15 @@ type server struct {
 }
 
 func newServer(p *Plugin, b plugins.Broker) *server {
-	c := &p.config
 	s := &server{
-		config: c, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
+		host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
 		seed:        maphash.MakeSeed(),
 		temporaries: temporaryLog{changed: make(chan struct{}, 1), live: map[destination.Name]*temporaryChange{}},
 	}
 	s.sequence.Store(b.Now() << 20)
 	s.Server = destination.NewServer(destination.Options{
-		Options:  push.Options{Name: p.Name(), Host: p.host, Config: c.listeners(), Broker: b, NewHandler: s.newHandler},
-		Frontend: &p.Frontend, Settings: c.Config, Origin: core.OriginOpenWire,
+		Options:  push.Options{Name: p.Name(), Host: p.host, Config: p.config.listeners(), Broker: b, NewHandler: s.newHandler},
+		Frontend: &p.Frontend, Origin: core.OriginOpenWire,
 		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
 	})
 	return s

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -30,7 +30,10 @@ func TestTopicPoisonIsDeadLettered(t *testing.T) {
 }
 
 func TestLazyTopicConsumerKeepsReceiving(t *testing.T) {
-	f := start(t, func(c *openwire.Config) { c.TopicSize, c.AckTimeout = 16<<10, time.Millisecond })
+	f := start(t, func(c *configs.Config) {
+		c.AckTimeout = time.Millisecond
+		c.Policies = []configs.Policy{{Match: "t", Queue: configs.Queue{MaxSize: new(int64(16 << 10))}}}
+	})
 	c, topic, text := f.connect(), openwiretest.Topic("t"), strings.Repeat("x", 1000)
 	c.consume(topic, 1000)
 	var last *wire.MessageDispatch
@@ -43,7 +46,10 @@ func TestLazyTopicConsumerKeepsReceiving(t *testing.T) {
 }
 
 func TestPendingMessageLimitDropsTheOldest(t *testing.T) {
-	f, topic := start(t), openwiretest.Topic("t")
+	f := start(t, func(c *configs.Config) { // the consumer's lower limit wins
+		c.Policies = []configs.Policy{{Match: "t", Queue: configs.Queue{MaxMessages: new(int64(50)), Overflow: "close"}}}
+	})
+	topic := openwiretest.Topic("t")
 	c := f.connect()
 	c.subscribe(wire.ConsumerInfo{Destination: topic, PrefetchSize: 1, MaximumPendingMessageLimit: 2})
 	c.send(topic, "1")

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -64,8 +63,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 	switch offered := r.Header.Values("Sec-WebSocket-Protocol"); {
 	case !o.allowsOrigin(r):
 		peer := r.Context().Value(connKey{}).(net.Conn).RemoteAddr()
-		s.refusedOrigins.Warn(peer, "origin", r.Header.Get("Origin"), "setting", o.Name+".ws_origins")
-		http.Error(w, "This origin is not allowed. Add it to "+o.Name+".ws_origins.", http.StatusForbidden)
+		s.refusedOrigins.Warn(peer, "origin", r.Header.Get("Origin"), "setting", "allowed_origins")
+		http.Error(w, "This origin is not allowed. Add it to allowed_origins.", http.StatusForbidden)
 	case len(offered) > 0 && !o.supportsAny(offered):
 		http.Error(w, "The supported subprotocols are "+strings.Join(o.Subprotocols, " and ")+".", http.StatusBadRequest)
 	case !s.addHandler():
@@ -101,7 +100,7 @@ func (o *Options) supportsAny(offered []string) bool {
 
 // allowsOrigin reports whether a request may open a WebSocket. One of these must be true:
 //   - There is no Origin header.
-//   - The origin matches a configured pattern. A pattern without a port matches any port.
+//   - The origin matches allowed_origins.
 //   - The origin has the same host as the Host header, on any port.
 //
 // An attacker's page can make its origin match the Host header by pointing its own domain at the broker (DNS
@@ -124,16 +123,7 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && trusted {
 		return true
 	}
-	for _, pattern := range o.Config.WSOrigins {
-		for _, host := range []string{u.Host, strings.TrimSuffix(u.Host, ":"+u.Port())} {
-			// Accept the host if it matches the pattern or is equal to it. The test for equality is needed for IPv6
-			// addresses, because path.Match treats their brackets as a character class.
-			if ok, _ := path.Match(strings.ToLower(pattern), strings.ToLower(host)); ok || strings.EqualFold(pattern, host) {
-				return true
-			}
-		}
-	}
-	return false
+	return o.Host.Protocols.AllowsOrigin(origin)
 }
 
 // webSocket adapts a WebSocket connection to net.Conn.

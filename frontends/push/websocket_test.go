@@ -192,10 +192,8 @@ func TestOriginPatterns(t *testing.T) {
 	var log strings.Builder
 	host := plugintest.NewHost()
 	host.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	s := NewServer(Options{
-		Name: "test", Host: host,
-		Config: Config{WSOrigins: []string{"localhost", "*.example.org", "app:3000", "[::1]"}},
-	})
+	host.Protocols.AllowedOrigins = []string{"http://localhost:*", "https://*.example.org:*", "http://app:3000", "http://[::1]:*"}
+	s := NewServer(Options{Name: "test", Host: host})
 	conn, _ := net.Pipe()
 	for origin, want := range map[string]bool{
 		"http://localhost:3000": true, "https://a.example.org:8443": true, "http://app:3000": true, "http://[::1]:3000": true,
@@ -208,7 +206,7 @@ func TestOriginPatterns(t *testing.T) {
 		r.Header.Set("Sec-WebSocket-Protocol", "unknown")
 		w := httptest.NewRecorder()
 		s.upgrade(w, r)
-		logged := strings.Contains(log.String(), "origin="+origin+" setting=test.ws_origins")
+		logged := strings.Contains(log.String(), "origin="+origin+" setting=allowed_origins")
 		if (w.Code != http.StatusForbidden) != want || logged == want {
 			t.Errorf("origin %s: status %d, refusal logged = %t; want allowed = %t, and a log entry only if refused", origin, w.Code, logged, want)
 		}

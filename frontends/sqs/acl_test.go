@@ -33,7 +33,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	url := "http://" + listen(t, newTestServer(t, e, Config{Limits: "relaxed"}))
+	url := "http://" + listen(t, newTestServer(t, e, Config{Validation: "relaxed"}))
 	roundTrip := func(method, path, action, queue string) string {
 		const all = `{"QueueUrl":%[1]q,"QueueName":%[1]q,"MessageBody":"x","ReceiptHandle":"x","VisibilityTimeout":1,"Label":"l",
 			"Entries":[{"Id":"1","MessageBody":"x","ReceiptHandle":"x","VisibilityTimeout":1}],"AWSAccountIds":["000000000000"],

@@ -57,6 +57,9 @@ func (req *request) addCarried(q *core.Queue, e *entry) (d digests, err error) {
 	if q.Config.Kind == settings.KindFIFO {
 		m.Group, m.DedupID = cmp.Or(m.Group, e.group.view()), m.Key
 	}
+	if err := req.checkBodySize(&m.Message); err != nil {
+		return d, err
+	}
 	if err := req.checkTopic(&q.Config.Forwarding, &m.Message); err != nil {
 		return d, err
 	}

@@ -97,7 +97,7 @@ func featureCases() []rawCase {
 			then: []string{`ReceiveMessage {"QueueUrl":"q"} => {}`, "advance 11s", `ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
-			name: "feature/handle of an earlier queue", config: Config{Limits: "relaxed"}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
+			name: "feature/handle of an earlier queue", config: Config{Validation: "relaxed"}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
 			code: "ReceiptHandleIsInvalid", text: `The receipt handle "[handle 1]" is not valid for this queue.`, then: []string{`ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{

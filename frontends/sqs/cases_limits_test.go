@@ -104,8 +104,8 @@ func limitCases() []rawCase {
 			name: "limit/sources of RedriveAllowPolicy/11", given: []string{makeQ}, action: "SetQueueAttributes", in: allow(11), code: codeParameter,
 			text: `Value {"redrivePermission":"byQueue","sourceQueueArns":[` + numbered(11, `"arn:aws:sqs:us-east-1:000000000000:s%d"`, ",") + `]} for parameter RedriveAllowPolicy is invalid. Reason: Amazon SQS can't create the redrive allow policy. The maximum number of source queue ARNs you can specify is 10.`,
 		},
-		rawCase{name: "limit/relaxed/purge at once", config: Config{Limits: "relaxed"}, given: []string{makeQ, `PurgeQueue {"QueueUrl":"q"}`}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true},
-		rawCase{name: "limit/relaxed/create at once", config: Config{Limits: "relaxed"}, given: []string{makeQ, `DeleteQueue {"QueueUrl":"q"}`}, action: "CreateQueue", in: `{"QueueName":"q"}`},
+		rawCase{name: "limit/relaxed/purge at once", config: Config{Validation: "relaxed"}, given: []string{makeQ, `PurgeQueue {"QueueUrl":"q"}`}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true},
+		rawCase{name: "limit/relaxed/create at once", config: Config{Validation: "relaxed"}, given: []string{makeQ, `DeleteQueue {"QueueUrl":"q"}`}, action: "CreateQueue", in: `{"QueueName":"q"}`},
 	)
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Config is the "sqs" configuration section.
@@ -17,15 +18,12 @@ type Config struct {
 	Region     string `yaml:"region" doc:"Region used in the ARNs of queues and SNS topics."`
 	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
 	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs and of the URLs in SNS messages, such as http://broker:9324. If empty, the scheme and host of each request are used."`
-	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With 'strict', clients must wait 60 seconds before they purge a queue again or recreate a deleted queue, as on AWS. With 'relaxed', there is no wait. Defaults to 'strict', or to 'relaxed' in development mode."`
-	Validation string `yaml:"validation" oneof:"aws|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'elasticmq', the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Importing an ElasticMQ file selects 'elasticmq'."`
-	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With 'messages', a send or a receive creates the queue. With 'always', a request for its URL, attributes or tags also creates it. Defaults to 'never', or to 'messages' in development mode."`
+	Validation string `yaml:"validation" oneof:"aws|relaxed|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'relaxed', clients need not wait 60 seconds to purge a queue again or recreate a deleted queue. With 'elasticmq', there is no wait either, and the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Defaults to 'aws', or to 'relaxed' in development mode. Importing an ElasticMQ file selects 'elasticmq'."`
+	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"Overrides auto_create for SQS, whose clients expect an error for a missing queue. If neither key is set, the default is 'never', or 'messages' in development mode."`
 
 	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. If empty, signatures are not checked and all clients are anonymous."`
 	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
 	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
-
-	CORSOrigins []string `yaml:"cors_origins" doc:"Origins of web pages that may call SQS from a browser, such as http://localhost:8000, or * for any origin. Without access keys, these pages have the same access as any other client."`
 
 	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"How MQTT payloads are encoded for SQS consumers. With 'auto', a payload is base64-encoded only if it is not valid SQS text. With 'base64', every payload is encoded."`
 
@@ -45,17 +43,20 @@ const (
 	maxRegionBytes    = 64
 )
 
-// resolve returns a copy of c with URLBase normalized and with defaults filled in for Limits and AutoCreate.
+// resolve returns a copy of c with URLBase normalized and with defaults filled in for Validation and AutoCreate.
 // Development mode has different defaults.
-func (c Config) resolve(dev bool) Config {
-	limits, create := "strict", "never"
-	if dev {
-		limits, create = "relaxed", "messages"
+func (c Config) resolve(host plugins.Host) Config {
+	validation, create := "aws", "never"
+	if host.Dev {
+		validation, create = "relaxed", "messages"
 	}
-	c.Limits, c.AutoCreate = cmp.Or(c.Limits, limits), cmp.Or(c.AutoCreate, create)
+	c.Validation, c.AutoCreate = cmp.Or(c.Validation, validation), cmp.Or(c.AutoCreate, host.Protocols.AutoCreate, create)
 	c.URLBase = strings.TrimRight(c.URLBase, "/")
 	return c
 }
+
+// hasCooldowns reports whether clients must wait after a purge or a deletion, as on AWS.
+func (c *Config) hasCooldowns() bool { return c.Validation == "aws" }
 
 // lenient reports whether to accept the requests that ElasticMQ accepts although AWS does not.
 func (c *Config) lenient() bool { return c.Validation == "elasticmq" }
@@ -73,10 +74,6 @@ func (c *Config) Validate() error {
 	check(validRegion(c.Region), "region", badRegion, c.Region)
 	check(c.SigningRegion == "" || validRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
 	check(c.URLBase == "" || validURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)
-	for _, origin := range c.CORSOrigins {
-		check(validOrigin(origin), "cors_origins",
-			"invalid origin %q: use * or SCHEME://HOST[:PORT], without a wildcard, a path or the default port", origin)
-	}
 
 	const keys = "access_keys"
 	check(len(c.AccessKeys) <= maxAccessKeys, keys, "%d access keys exceed the limit of %d", len(c.AccessKeys), maxAccessKeys)

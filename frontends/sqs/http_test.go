@@ -108,10 +108,10 @@ func readResponse(t testing.TB, br *bufio.Reader) (*http.Response, string) {
 }
 
 // inBubble runs f in a synctest bubble (fake time), against a server that listens on in-memory pipes.
-func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)) {
+func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn), edits ...func(*plugins.Host)) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
-		s := newTestServer(t, frontendtest.NewEngine(t), o)
+		s := newTestServer(t, frontendtest.NewEngine(t), o, edits...)
 		ln := frontendtest.NewPipeListener()
 		// This cleanup runs after the server has stopped. It waits for fasthttp's worker pool to exit, which checks for
 		// shutdown only every 10 s.

@@ -32,7 +32,7 @@ type Plugin struct {
 // New returns the SQS frontend with its default configuration.
 func New() *Plugin {
 	return &Plugin{config: Config{
-		Listen: ":9324", Region: "us-east-1", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto", Validation: "aws",
+		Listen: ":9324", Region: "us-east-1", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto",
 		maxBodyBytes: defaultMaxBodyBytes, maxConnections: defaultMaxConnections,
 	}}
 }
@@ -55,7 +55,7 @@ func (p *Plugin) Listeners() []plugins.Listener {
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	c, e := p.config.resolve(host.Dev), awswire.SharedEndpoint(host)
+	c, e := p.config.resolve(host), awswire.SharedEndpoint(host)
 	e.Region, e.Account, e.URLBase, e.Lenient = c.Region, c.Account, c.URLBase, c.lenient()
 	e.HasKey = p.hasKey
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{

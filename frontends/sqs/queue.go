@@ -101,7 +101,7 @@ func createQueue(req *request) error {
 	q, err := req.client.Queue(uncancelable(), name)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		if req.server.config.Limits == "strict" && req.server.deleted.active(name, req.server.broker.Now()) {
+		if req.server.config.hasCooldowns() && req.server.deleted.active(name, req.server.broker.Now()) {
 			return fail(faultQueueDeletedRecently, "You must wait 60 seconds after deleting a queue before you can create another with the same name.")
 		}
 		var created bool
@@ -289,7 +289,7 @@ func deleteQueue(req *request) error {
 		return err
 	}
 	req.server.purged.forget(name)
-	if req.server.config.Limits == "strict" {
+	if req.server.config.hasCooldowns() {
 		req.server.deleted.start(name, req.server.broker.Now())
 	}
 	req.response.void("DeleteQueue", req.id())
@@ -301,7 +301,7 @@ func purgeQueue(req *request) error {
 	if err != nil {
 		return err
 	}
-	if req.server.config.Limits == "strict" && !req.server.purged.start(q.Name, req.server.broker.Now()) {
+	if req.server.config.hasCooldowns() && !req.server.purged.start(q.Name, req.server.broker.Now()) {
 		return fail(faultPurgeInProgress, "Only one PurgeQueue operation on %s is allowed every 60 seconds.", q.Name)
 	}
 	if err := req.client.Purge(uncancelable(), q.Name); err != nil {

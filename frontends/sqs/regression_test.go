@@ -142,7 +142,7 @@ func TestLongPollsDoNotBlockOtherRequests(t *testing.T) {
 // are QueueDoesNotExist and ReceiptHandleIsInvalid.
 func TestQueueRecreationUnderLoad(t *testing.T) {
 	defer ranCases.note(t)
-	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{Limits: "relaxed"}))
+	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{Validation: "relaxed"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	allowed := func(what string, err error) {

@@ -69,7 +69,7 @@ func createSDK(t *testing.T, c *sdk.Client, name string, attributes map[string]s
 
 func TestSDKQueues(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Config{Limits: "relaxed"})
+	c := newSDK(t, Config{Validation: "relaxed"})
 	var urls []string
 	for i := range 5 {
 		urls = append(urls, *createSDK(t, c, fmt.Sprint("q", i), map[string]string{"DelaySeconds": "3"}))

@@ -259,11 +259,22 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		sum := sha256.Sum256(e.body) // the core would hash the decoded body
 		m.DedupID = hex.EncodeToString(sum[:])
 	}
+	if err := req.checkBodySize(&m); err != nil {
+		return d, err
+	}
 	if err := req.checkTopic(&q.Config.Forwarding, &m); err != nil {
 		return d, err
 	}
 	req.messages = append(req.messages, m)
 	return d, nil
+}
+
+// checkBodySize applies the node's max_message_size to one entry. The core would fail the whole batch.
+func (req *request) checkBodySize(m *core.Message) error {
+	if limit := req.client.MaxBodyBytes(); len(m.Body) > limit {
+		return failTooLarge(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
+	}
+	return nil
 }
 
 // checkTopic checks the topic to which a queue forwards m, if any. It can depend on the message's attributes. If Publish

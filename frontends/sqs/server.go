@@ -8,9 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
-	"net/url"
 	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -73,7 +71,7 @@ type server struct {
 
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
-		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency, endpoint: awswire.SharedEndpoint(p.host),
+		config: p.config.resolve(p.host), host: p.host, broker: b, latency: p.latency, endpoint: awswire.SharedEndpoint(p.host),
 		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
 		bodyDigests: newDigestCache(), tooLarge: frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
 	}
@@ -250,23 +248,11 @@ func refusal() []byte {
 		contentXML, len(w.b), retrySeconds, w.b)
 }
 
-// validOrigin reports whether s is "*" or a value that a browser could send in the Origin header.
-func validOrigin(s string) bool {
-	u, err := url.Parse(s)
-	if err != nil || u.Host == "" {
-		return s == "*"
-	}
-	defaultPort := u.Scheme == "http" && u.Port() == "80" || u.Scheme == "https" && u.Port() == "443"
-	return strings.EqualFold(s, u.Scheme+"://"+u.Host) && !strings.Contains(s, "*") && !defaultPort
-}
-
-// allowedOrigin returns the request's Origin header if sqs.cors_origins allows it, and nil otherwise.
+// allowedOrigin returns the request's Origin header if allowed_origins allows it, and nil otherwise.
 func (req *request) allowedOrigin() []byte {
-	for _, allowed := range req.server.config.CORSOrigins {
-		origin := req.http.Request.Header.Peek("Origin")
-		if len(origin) > 0 && (allowed == "*" || strings.EqualFold(allowed, text(origin).view())) {
-			return origin
-		}
+	origin := req.http.Request.Header.Peek("Origin")
+	if len(origin) > 0 && req.server.host.Protocols.AllowsOrigin(string(origin)) {
+		return origin
 	}
 	return nil
 }
@@ -274,7 +260,7 @@ func (req *request) allowedOrigin() []byte {
 // cors adds the CORS response headers if the request's origin is allowed. It returns true if the request was a CORS
 // preflight and needs no further handling. Preflight requests skip authentication, because browsers never sign them.
 func (req *request) cors() bool {
-	if len(req.server.config.CORSOrigins) == 0 {
+	if len(req.server.host.Protocols.AllowedOrigins) == 0 {
 		return false
 	}
 	in, out := &req.http.Request.Header, &req.http.Response.Header

@@ -61,7 +61,7 @@ func docDifferences() []docRow {
 	return []docRow{
 		differs("Counters are exact", "The Approximate… attributes are always current, so tests need not wait for them to converge.",
 			"setting/ApproximateNumberOfMessages", "setting/ApproximateNumberOfMessagesNotVisible", "setting/ApproximateNumberOfMessagesDelayed"),
-		differs("Queue changes are immediate", "Deletes and purges take effect before the response; on AWS a deletion can take 60 seconds. The 60-second waits between purges and before reusing a name do not survive a restart, and `sqs.limits: relaxed` disables them.",
+		differs("Queue changes are immediate", "Deletes and purges take effect before the response; on AWS a deletion can take 60 seconds. The 60-second waits between purges and before reusing a name do not survive a restart, and `sqs.validation: relaxed` disables them.",
 			"action/DeleteQueue", "feature/purge removes all messages", "limit/relaxed/*"),
 		differs("Policies are not enforced", "Policies, including AddPermission statements, are validated, stored and returned so that Terraform finds no drift, but have no effect. With access keys, a Deny statement is rejected with `InvalidAttributeValue`. Use [`acl_file`](permissions.md) for authorization; without it, all clients have full access.", "feature/policy is not enforced"),
 		differs("Encryption attributes have no effect", "KmsMasterKeyId and SqsManagedSseEnabled are stored and returned, and the latter defaults to true as on AWS. Data is not encrypted at rest: use disk encryption.", "feature/encryption is echoed", "setting/SqsManagedSseEnabled"),
@@ -79,7 +79,7 @@ func docDifferences() []docRow {
 		differs("A new DeduplicationScope applies at once", "AWS has been observed to use the old scope for a while. A retry with the same group and deduplication ID is a duplicate in either scope.", "setting/DeduplicationScope"),
 		differs("Number attributes keep their zeros", "AWS documents that it trims leading and trailing zeros. LeaseMQ returns `000123.4500` as it was sent.", "transcript parameters"),
 		differs("Rates are not limited", "AWS limits FIFO queues to 300 calls per second per action. FifoThroughputLimit is stored and returned but has no effect.", "setting/FifoThroughputLimit"),
-		differs("Cross-site requests are rejected", "Browsers may call the broker only from the origins in `sqs.cors_origins`, or with a presigned URL. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
+		differs("Cross-site requests are rejected", "Browsers may call the broker only from the origins in `allowed_origins`, or with a presigned URL. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
 		differs("Temporary failures return 503", "Low disk space, a full queue or a shutdown returns ServiceUnavailable with Retry-After, which SDKs retry. Consumers keep working where possible.", "error/disk full", "error/queue full", "error/node drains"),
 	}
 }

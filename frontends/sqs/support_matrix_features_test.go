@@ -238,7 +238,7 @@ func docSignatures() []docRow {
 		{"region of the signature", "part of the credential scope", "no", "any, or `sqs.signing_region`", []string{"TestSignatureSettings"}},
 		{"UNSIGNED-PAYLOAD", unknown, "no", "only over TLS", []string{"TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"}},
 		{"access control with IAM policies or a queue's Policy attribute", "enforced", "no", "**not enforced**: [`acl_file`](permissions.md) controls access", []string{"feature/policy is not enforced"}},
-		{"cross-site browser requests", unknown, unknown, "allowed from [`sqs.cors_origins`](sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
+		{"cross-site browser requests", unknown, unknown, "allowed from [`allowed_origins`](sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
 	}
 }
 

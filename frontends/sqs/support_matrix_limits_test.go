@@ -59,13 +59,13 @@ func docMessageLimits() []docRow {
 	}
 }
 
-// docRelaxed returns the rows of docs/sqs-reference.md that describe the sqs.limits setting. That setting decides
+// docRelaxed returns the rows of docs/sqs-reference.md that describe the sqs.validation setting. That setting decides
 // whether clients must wait 60 seconds before purging a queue again or recreating a deleted queue.
 func docRelaxed() []docRow {
 	return []docRow{
-		{"60 s between purges, `sqs.limits: strict`", "yes", "no", "", []string{"error/second purge in 60 s"}},
-		{"60 s from deletion to creation, `sqs.limits: strict`", "yes", "no", "", []string{"error/deleted within 60 s"}},
-		{"60 s waits after a purge or deletion, `sqs.limits: relaxed`", "not applicable", "no waits", "no waits", []string{"limit/relaxed/*"}},
+		{"60 s between purges, `sqs.validation: aws`", "yes", "no", "", []string{"error/second purge in 60 s"}},
+		{"60 s from deletion to creation, `sqs.validation: aws`", "yes", "no", "", []string{"error/deleted within 60 s"}},
+		{"60 s waits after a purge or deletion, `sqs.validation: relaxed`", "not applicable", "no waits", "no waits", []string{"limit/relaxed/*"}},
 	}
 }
 

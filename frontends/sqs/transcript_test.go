@@ -233,9 +233,9 @@ func keys(args []datadriven.CmdArg) (out []string) {
 func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
 	switch a.Key {
 	case "relaxed":
-		w.config.Limits = "relaxed"
+		w.config.Validation = "relaxed"
 	case "strict":
-		w.config.Limits = "strict"
+		w.config.Validation = "aws"
 	case "encode-payloads":
 		w.config.MQTTPayload = "base64"
 	case "auto-create":

@@ -17,11 +17,7 @@ func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
 func conformanceSuite() frontendtest.Suite {
 	const maxBody = 1 << 20
 	return frontendtest.Suite{
-		New: func() frontendtest.Plugin {
-			p := New()
-			p.config.MaxBody = maxBody
-			return p
-		},
+		New: func() frontendtest.Plugin { return New() },
 		Dial: func(t testing.TB, address string) frontendtest.Peer {
 			p, err := dialPeer(address)
 			if err != nil {

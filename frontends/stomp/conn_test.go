@@ -434,13 +434,3 @@ func TestInterceptorFailures(t *testing.T) {
 		}
 	}
 }
-
-func TestValidateChecksOrigins(t *testing.T) {
-	for origin, valid := range map[string]bool{"*.example.org": true, "localhost:8080": true, "https://example.org": false, "[": false} {
-		c := defaultConfig()
-		c.WSOrigins = []string{origin}
-		if err := c.Validate(); (err == nil) != valid || !valid && !strings.HasPrefix(err.Error(), "stomp.ws_origins: ") {
-			t.Errorf("Validate with origin %q returned %v, want valid=%v", origin, err, valid)
-		}
-	}
-}

@@ -65,7 +65,7 @@ func (c *conn) login(f *frame.Frame) error {
 		return err
 	}
 	c.reader.SetVersion(version)
-	c.reader.SetLimits(frameLimits(int(c.server.config.MaxBody)))
+	c.reader.SetLimits(frameLimits(client.MaxBodyBytes()))
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}

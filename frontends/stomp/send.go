@@ -130,7 +130,7 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 		}
 	}
 	c.attrs = message.RestoreBase64(c.attrs)
-	if c.server.config.PopulateUserID && c.user != "" {
+	if c.server.host.Protocols.PopulateUserID && c.user != "" {
 		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
 	}
 	o.Message.Attributes = c.attrs

@@ -243,7 +243,7 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	config := s.conn.server.config
-	s.maxBytes, s.ackTimeout = config.PrefetchSize, config.AckTimeout.Milliseconds()
+	s.maxBytes, s.ackTimeout = config.PrefetchSize, s.conn.server.host.Protocols.AckTimeout.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":

@@ -6,9 +6,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // subscribeTo connects and subscribes with the given header names and values.
@@ -27,7 +29,9 @@ func subscribeTo(address string, heads ...string) (*peer, error) {
 // While other subscribers come and go, durable subscriptions receive each message once and in order.
 // Non-durable subscriptions are removed with their connections.
 func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
-	address, client := listenAndServe(t, func(p *Plugin) { p.config.TopicMessages = 100 })
+	e := newEngine(t)
+	limitBuffers(t, e, configs.Queue{MaxMessages: new(int64(100))})
+	address, client := serveTCP(t, newPlugin(t), e), plugins.BrokerFor(New(), e).Client(core.Principal{})
 	const count, durable, churners = 300, 3, 4
 	var all sync.WaitGroup
 	for i := range durable {

@@ -21,10 +21,12 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -101,10 +103,12 @@ type fixture struct {
 }
 
 func (w *fixture) start(tune ...func(*Plugin)) {
+	var buffer configs.Queue
 	for _, a := range w.options {
-		tune = append(tune, func(p *Plugin) { setOption(w.t, p, a) })
+		tune = append(tune, func(p *Plugin) { setOption(w.t, p, &buffer, a) })
 	}
 	p := newPlugin(w.t, tune...)
+	limitBuffers(w.t, cmp.Or(w.home, w.engine), buffer)
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
 	go func() {
@@ -248,22 +252,33 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 	return ""
 }
 
-func setOption(t *testing.T, p *Plugin, a datadriven.CmdArg) {
+// limitBuffers installs a policy for all non-durable subscriptions and temporary queues.
+func limitBuffers(t *testing.T, e *core.Engine, limits configs.Queue) {
+	t.Helper()
+	policies, err := queuesettings.CompilePolicies([]configs.Policy{{Match: ">", ApplyTo: []string{"non-durable", "temporary"}, Queue: limits}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	e.SetPolicies(policies)
+}
+
+func setOption(t *testing.T, p *Plugin, buffer *configs.Queue, a datadriven.CmdArg) {
 	switch a.Key {
 	case "no-auto-create":
-		p.config.AutoCreate = false
+		p.host.Protocols.AutoCreate = "never"
 	case "ack-timeout":
-		p.config.AckTimeout, _ = time.ParseDuration(a.Vals[0])
+		p.host.Protocols.AckTimeout, _ = time.ParseDuration(a.Vals[0])
 	case "prefetch":
 		p.config.Prefetch, _ = strconv.Atoi(a.Vals[0])
 	case "topic-messages":
-		p.config.TopicMessages, _ = strconv.Atoi(a.Vals[0])
+		n, _ := strconv.ParseInt(a.Vals[0], 10, 64)
+		buffer.MaxMessages = &n
 	case "close-slow":
-		p.config.SlowSubscriber = "close"
+		buffer.Overflow = "close"
 	case "users":
 		p.host = plugintest.NewHost(passwordAuth{})
 	case "populate-user-id":
-		p.config.PopulateUserID = true
+		p.host.Protocols.PopulateUserID = true
 	case "nack-dead":
 		p.config.Nack = "dead-letter"
 	default:

@@ -140,7 +140,7 @@ func TestWebSocket(t *testing.T) {
 }
 
 func TestWebSocketChecksOriginOnAnyPath(t *testing.T) {
-	address := serveWebSocket(t, newPlugin(t, func(p *Plugin) { p.config.WSOrigins = []string{"*.example.org"} }))
+	address := serveWebSocket(t, newPlugin(t, func(p *Plugin) { p.host.Protocols.AllowedOrigins = []string{"https://*.example.org"} }))
 	for _, c := range []struct {
 		path, origin, host string
 		status             int

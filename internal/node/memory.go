@@ -23,12 +23,11 @@ import (
 )
 
 const (
-	fallbackMemoryLimit = 4 << 30   // applies if the system does not report its memory
-	programBytes        = 48 << 20  // resident part of the executable, which the Go runtime does not count
-	heapAlarmMargin     = 32 << 20  // the heap is full when it is this close to three quarters of the limit
-	minCommitBytes      = 20 << 20  // exceeds the largest message of any protocol
-	fullBodyLimit       = 512 << 20 // lowest memory limit that allows bodies of core.MaxBodyBytes
-	largeStoreLimit     = 4 << 30   // lowest node.memory_limit that selects storage.LargeProfile
+	fallbackMemoryLimit = 4 << 30  // applies if the system does not report its memory
+	programBytes        = 48 << 20 // resident part of the executable, which the Go runtime does not count
+	heapAlarmMargin     = 32 << 20 // the heap is full when it is this close to three quarters of the limit
+	minCommitBytes      = 20 << 20 // exceeds the largest message of any protocol
+	largeStoreLimit     = 4 << 30  // lowest node.memory_limit that selects storage.LargeProfile
 	heapCheckInterval   = time.Second
 	// heapAlarmChecks is how many checks in a row must find the heap full. The copies that commits and compactions make
 	// of large messages are freed sooner.
@@ -103,10 +102,6 @@ func (m *memory) fitEngine(o *core.Options) {
 	// Loading a queue can take groups and leases beyond their capacity, so they must not borrow all that is free.
 	o.GroupBytes, o.LeaseBytes, o.CopyBytes = m.limit/4, m.limit/8, m.limit/8
 	o.CommitBytes = max(minCommitBytes, m.limit/16)
-	// The store holds about a dozen copies of the largest messages at a time, in its log, tables and compactions.
-	if m.limit < fullBodyLimit {
-		o.BodyBytes = m.limit / 64
-	}
 }
 
 // start enforces the node's memory limit in the background until the returned function is called.

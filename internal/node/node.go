@@ -194,7 +194,8 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.init(plugins.Host{
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
+		Protocols: n.config.Protocols,
+		Logger:    n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients, Addrs: n.allAddrs,
 		NewQueue: func(name string, c *settings.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {

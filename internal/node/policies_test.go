@@ -137,8 +137,8 @@ func TestSQSSeesEffectiveSettings(t *testing.T) {
 
 func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	dir, frontends := t.TempDir(), broker.WithFrontends("stomp", "mqtt")
-	n := run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_overflow", "reject"), broker.Set("policies",
-		`[{match: ">", apply_to: [queues], max_messages: 1}, {match: t, apply_to: [durable], max_messages: 2}, {match: t, max_messages: 3}]`))
+	n := run(t, broker.Data(dir), frontends, broker.Set("policies",
+		`[{match: ">", apply_to: [queues], max_messages: 1}, {match: t, apply_to: [durable], max_messages: 2, overflow: reject}, {match: t, max_messages: 3}]`))
 	mqttAs(t, n, "ann", "dev", "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1).Close()
 	stomp := stompAs(t, n, "ann", "app").exchange(durableSubscribe, "RECEIPT")
 	wantSetting(t, n, "mqtt/dev", "max_messages", "2 policy t")
@@ -150,11 +150,11 @@ func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	stomp.Close()
 	noError(t, n.Close())
 
-	// Restart with a different value for mqtt.session_messages. The new limit must apply to the session's queue even
+	// Restart with a different policy. The change must apply to the session's queue even
 	// though the MQTT client does not reconnect.
-	n = run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_messages", "1000"), broker.Set("policies", "[{match: t, retention: 1h}]"))
+	n = run(t, broker.Data(dir), frontends, broker.Set("policies", "[{match: t, retention: 1h}]"))
 	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
-	wantSetting(t, n, "mqtt/dev", "max_messages", "1000 default")
+	wantSetting(t, n, "mqtt/dev", "max_messages", "1000000 default")
 	wantSetting(t, n, "mqtt/dev", "retention", "1h0m0s policy t")
 }
 

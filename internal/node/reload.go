@@ -141,7 +141,7 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 		return plan, err
 	}
 	c, setAttributes := loaded.Config.With(), n.plugins.policy().SetAttributes
-	if err := checkReloaded(c, n.plugins); err != nil {
+	if err := n.checkReloaded(c); err != nil {
 		return plan, loaded.Locate(err)
 	}
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
@@ -154,8 +154,10 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 	return plan, err
 }
 
-func checkReloaded(c configs.Config, s *pluginSet) error {
-	return errors.Join(c.Check(s.frontends), checkQueues(c, s.policy()), checkPolicies(c, s), checkReservedNames(c, s))
+func (n *Node) checkReloaded(c configs.Config) error {
+	s, running := n.plugins, n.config
+	running.Queues, running.Policies = c.Queues, c.Policies // the node's size limit changes only at a restart
+	return errors.Join(c.Check(s.frontends), checkQueues(c, s.policy()), checkPolicies(c, s), checkReservedNames(c, s), checkMessageSizes(running))
 }
 
 func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
@@ -164,7 +166,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
 		}
 	}
-	if err := checkReloaded(c, n.plugins); err != nil {
+	if err := n.checkReloaded(c); err != nil {
 		return result, err
 	}
 	defer n.accessChanged() // even a reload that partly fails may have removed credentials

@@ -52,6 +52,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Authenticates = n.files.identifiesUsers(n.plugins)
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
+	o.BodyBytes = maxBodyBytes(n.config)
 	if n.replica != nil {
 		o.LogBytes = n.config.Cluster.LogSize
 	}

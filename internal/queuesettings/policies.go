@@ -116,6 +116,10 @@ func (p *policy) checkScope() error {
 			if !p.appliesTo("queues", "standard") {
 				return fmt.Errorf("%s applies only to queues", key)
 			}
+		case "overflow":
+			if p.Overflow == "close" && !p.appliesTo("topics", "non-durable", "temporary") {
+				return errors.New("overflow: close applies only to non-durable subscriptions and temporary queues")
+			}
 		case "priority", "delay", "delivery_records", "dead_letter":
 			if !p.appliesTo("queues", "standard", "topics", "durable") {
 				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
@@ -211,6 +215,10 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 		}
 	}
 	c.Inherited = append(c.Inherited, supplied.Inherited...)
+	if c.Kind == settings.KindMemory {
+		s.capBuffer(&q, c, "max_messages", func(c *settings.QueueConfig) *int64 { return &c.MaxMessages })
+		s.capBuffer(&q, c, "max_size", func(c *settings.QueueConfig) *int64 { return &c.MaxBytes })
+	}
 	// Dead-lettering needs both a dead-letter queue and max_receives; max_receives alone would discard messages. If the
 	// policies supplied dead-letter settings but one of these two is still missing, undo their changes. Then apply the
 	// policies again, this time ignoring their dead-letter settings.
@@ -218,6 +226,22 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 		slices.ContainsFunc(c.Inherited, func(s settings.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
 		s.Apply(q, c)
+	}
+}
+
+// capBuffer lowers a limit of a memory queue to that of the first matching policy that sets it. A subscriber can
+// therefore ask for a smaller buffer than the operator allows, but not for a larger one.
+func (s *policySet) capBuffer(q *settings.PolicyTarget, c *settings.QueueConfig, key string, limit func(*settings.QueueConfig) *int64) {
+	for _, p := range s.list {
+		allowed := *limit(&p.values)
+		if allowed == 0 || !p.matches(q, c.Kind) {
+			continue
+		}
+		if allowed < *limit(c) {
+			*limit(c) = allowed
+			c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: key, Policy: p.Match})
+		}
+		return
 	}
 }
 
@@ -234,6 +258,8 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 		suits = stored && c.Kind != settings.KindFIFO
 	case "delay":
 		suits = stored
+	case "overflow":
+		suits = !stored || p.values.Overflow != settings.OverflowClose
 	case "shards":
 		suits = stored && !q.Internal
 	case "max_messages", "max_size":

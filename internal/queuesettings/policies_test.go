@@ -95,3 +95,18 @@ func BenchmarkApply(b *testing.B) {
 		policies.Apply(settings.PolicyTarget{Name: "app50.q12345"}, &c)
 	}
 }
+
+func TestSubscriberCanOnlyLowerItsBuffer(t *testing.T) {
+	policies, err := CompilePolicies([]configs.Policy{{Match: "t", Queue: configs.Queue{MaxMessages: new(int64(10))}}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for requested, want := range map[int64]int64{5: 5, 50: 10} {
+		c := settings.QueueConfig{Kind: settings.KindMemory, MaxMessages: requested}
+		c.SetExplicit("max_messages")
+		policies.Apply(settings.PolicyTarget{Name: "buffer", Internal: true, Filters: []string{"t"}}, &c)
+		if c.MaxMessages != want {
+			t.Errorf("a subscriber that asks for %d messages gets %d, want %d", requested, c.MaxMessages, want)
+		}
+	}
+}

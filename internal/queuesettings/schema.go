@@ -2,7 +2,6 @@ package queuesettings
 
 import (
 	"maps"
-	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/configs"
@@ -16,12 +15,7 @@ type Schema = map[string]any
 func ResponseSchema() Schema {
 	root := Schema{"type": "object", "description": "The settings in effect for a queue."}
 	for _, f := range queueFields() {
-		s := fieldSchema(f)
-		if f.Key == "overflow" {
-			s["enum"] = append(slices.Clone(f.OneOf), "close")
-			s["description"] = f.Doc + " Only memory queues use close."
-		}
-		addProperty(root, f.Key, s, nil)
+		addProperty(root, f.Key, fieldSchema(f), nil)
 	}
 	return root
 }

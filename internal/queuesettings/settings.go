@@ -47,10 +47,6 @@ type enum struct {
 //
 // The "fifo" and "priority" settings have no entry, because they share one field, c.Kind.
 func engineFields(c *settings.QueueConfig) map[string]any {
-	overflow := []string{"reject", "drop-oldest"}
-	if c.Kind == settings.KindMemory {
-		overflow = append(overflow, "close")
-	}
 	return map[string]any{
 		"visibility_timeout":       &c.VisibilityTimeout,
 		"delay":                    &c.Delay,
@@ -62,7 +58,7 @@ func engineFields(c *settings.QueueConfig) map[string]any {
 		"max_message_size":         &c.MaxMessageBytes,
 		"max_messages":             &c.MaxMessages,
 		"max_size":                 &c.MaxBytes,
-		"overflow":                 enum{(*uint8)(&c.Overflow), overflow},
+		"overflow":                 enum{(*uint8)(&c.Overflow), []string{"reject", "drop-oldest", "close"}},
 		"content_dedup":            &c.ContentDedup,
 		"dedup_scope":              enum{(*uint8)(&c.DedupScope), []string{"queue", "group"}},
 		"delivery_records":         enum{(*uint8)(&c.DeliveryRecords), []string{"async", "sync"}},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
@@ -23,6 +24,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Logger:       slog.New(slog.DiscardHandler),
 		Audit:        audit.New(slog.DiscardHandler),
 		Version:      "test",
+		Protocols:    configs.DefaultProtocols(),
 		Metrics:      prometheus.NewRegistry(),
 		Traffic:      new(traffic.Counters),
 		Admin:        http.NewServeMux().Handle,

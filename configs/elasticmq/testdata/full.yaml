@@ -8,7 +8,6 @@ sqs:
   region: us-west-2
   account: "000000000042"
   url_base: "https://queues.example.org:8443/mq"
-  limits: relaxed
   validation: elasticmq
   auto_create: always
 admin:

@@ -1,7 +1,6 @@
 frontends: [sqs]
 sqs:
   region: elasticmq
-  limits: relaxed
   validation: elasticmq
   auto_create: never
 queues:

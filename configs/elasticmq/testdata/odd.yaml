@@ -27,7 +27,6 @@
 frontends: [sqs]
 sqs:
   region: elasticmq
-  limits: relaxed
   validation: elasticmq
   auto_create: always
 queues:

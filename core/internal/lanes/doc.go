@@ -37,7 +37,7 @@ import "errors"
 const MaxInFlight = 120_000
 
 // DefaultMemoryMessages is the default limit on the messages in a memory queue.
-const DefaultMemoryMessages = 10_000
+const DefaultMemoryMessages = 100_000
 
 // Errors that package core returns to clients, and documents.
 var (

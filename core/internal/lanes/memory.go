@@ -16,7 +16,7 @@ import (
 const (
 	// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
 	// limit; see MemoryBuffer.Hold.
-	maxSessionBytes       = 48 << 20
+	maxSessionBytes       = 192 << 20
 	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
 )
 
@@ -91,7 +91,7 @@ func (m *MemoryBuffer) mustShrink(cfg *settings.QueueConfig, tail *Lane) bool {
 // MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
 func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte) {
 	m.account.Hold(rec, queuedBytes)
-	if total := m.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
+	if total := m.queued.Add(message.CountedBytes(rec)); total > maxSessionBytes && total/3 > cfg.MaxBytes {
 		m.account.Evict()
 	}
 }
@@ -105,12 +105,12 @@ func (m *MemoryBuffer) release(rec []byte) {
 }
 
 // Rejects reports whether the queue must reject n more messages because it is full. If the overflow policy is
-// settings.OverflowClose, a rejection also closes the queue.
+// settings.OverflowClose, a rejection also closes the queue, unless there is no subscriber to notify.
 func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState, n int, size int64) bool {
 	if cfg.Overflow == settings.OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
 	}
-	if cfg.Overflow == settings.OverflowClose && !m.closed {
+	if cfg.Overflow == settings.OverflowClose && !m.closed && m.onOverflow != nil {
 		m.closed = true
 		m.onOverflow()
 	}

@@ -80,10 +80,10 @@ public class Refusals extends Suite {
         Session session = session(), transacted = session(Session.SESSION_TRANSACTED);
         BytesMessage large = session.createBytesMessage();
         large.writeBytes(new byte[18 << 20]);
-        refused(session, "openwire.max_body", () -> send(session, queue, large));
+        refused(session, "max_message_size", () -> send(session, queue, large));
         send(transacted, queue, "rolled back");
         send(transacted, queue, large);
-        refused(session, "openwire.max_body", transacted::commit);
+        refused(session, "max_message_size", transacted::commit);
     }
 
     public void deletedQueueClosesOnlyItsConsumer() throws Exception {

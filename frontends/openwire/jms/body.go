@@ -50,7 +50,7 @@ func decodeBody(m *wire.Message, limit int, o Options) (body []byte, err error) 
 }
 
 func tooLarge(limit int) error {
-	return fmt.Errorf("%w: the uncompressed body exceeds %d bytes (openwire.max_body)", core.ErrTooLarge, limit)
+	return fmt.Errorf("%w: the uncompressed body exceeds %d bytes (max_message_size)", core.ErrTooLarge, limit)
 }
 
 // inflateContent decompresses the content of m. It stops as soon as the body must exceed limit.

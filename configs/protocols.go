@@ -1,0 +1,71 @@
+package configs
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Protocols holds the settings that several protocols share. Their keys are at the top level of the configuration.
+type Protocols struct {
+	MaxMessageSize int64         `yaml:"max_message_size" unit:"bytes" min:"1KiB" max:"16MiB" doc:"Maximum size of a message body, for all protocols, bridges and the REST API. SQS and SNS also keep the limits of AWS. With a memory limit below 512MiB, the maximum is 1/64 of that limit."`
+	AutoCreate     string        `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With 'messages', a producer or consumer creates it. With 'always', an SQS request for its URL, attributes or tags also does. Defaults to 'messages' for STOMP, OpenWire and AMQP; for SQS, see sqs.auto_create."`
+	AckTimeout     time.Duration `yaml:"ack_timeout" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client is disconnected if it leaves a message unacknowledged for this long (STOMP), or if one of its consumers holds messages and acknowledges none for this long (OpenWire and AMQP). 0 disables the timeout."`
+	IdleTimeout    time.Duration `yaml:"idle_timeout" min:"0s" max:"2h" doc:"Time without data after which an OpenWire or AMQP connection is closed. An OpenWire client can negotiate a shorter time or none. MQTT and STOMP clients choose their own keep-alive. 0 disables the timeout."`
+	StickyGroups   bool          `yaml:"sticky_groups" doc:"Assign each message group (JMSXGroupID) to one STOMP, OpenWire or AMQP consumer for that consumer's lifetime, as ActiveMQ does. If false, all consumers share each group, and groups are served round-robin."`
+	PopulateUserID bool          `yaml:"populate_user_id" doc:"Add the name of the authenticated sender to each STOMP, OpenWire and AMQP message, in the JMSXUserID header or property."`
+	AllowedOrigins []string      `yaml:"allowed_origins" doc:"Origins of web pages on other hosts that may use SQS, SNS and the WebSocket listeners, such as https://app.example.org, https://*.example.org, http://localhost:* or * for any origin. Without authentication, these pages have the same access as any other client."`
+}
+
+// DefaultProtocols returns the default values of the shared settings.
+func DefaultProtocols() Protocols {
+	return Protocols{MaxMessageSize: 16 << 20, IdleTimeout: time.Minute, StickyGroups: true}
+}
+
+// AllowsOrigin reports whether AllowedOrigins covers the value of a request's Origin header.
+func (p Protocols) AllowsOrigin(header string) bool {
+	got, valid := parseOrigin(header)
+	return header != "" && slices.ContainsFunc(p.AllowedOrigins, func(pattern string) bool {
+		allowed, ok := parseOrigin(pattern)
+		return pattern == "*" || ok && valid && allowed.covers(got)
+	})
+}
+
+// webOrigin is the origin of a web page (RFC 6454), in lowercase. In a pattern, the host may start with "*." and the
+// port may be "*". The scheme's default port is empty.
+type webOrigin struct{ scheme, host, port string }
+
+func parseOrigin(text string) (o webOrigin, ok bool) {
+	text, anyPort := strings.CutSuffix(strings.ToLower(text), ":*")
+	u, err := url.Parse(text)
+	if err != nil || text != u.Scheme+"://"+u.Host || anyPort && u.Port() != "" {
+		return o, false
+	}
+	o = webOrigin{u.Scheme, u.Hostname(), u.Port()}
+	if anyPort {
+		o.port = "*"
+	} else if o.scheme == "http" && o.port == "80" || o.scheme == "https" && o.port == "443" {
+		o.port = ""
+	}
+	domain := strings.TrimPrefix(o.host, "*.")
+	return o, domain != "" && !strings.Contains(domain, "*")
+}
+
+func (o webOrigin) covers(other webOrigin) bool {
+	suffix, wildcard := strings.CutPrefix(o.host, "*")
+	sameHost := o.host == other.host || wildcard && strings.HasSuffix(other.host, suffix)
+	return o.scheme == other.scheme && sameHost && (o.port == "*" || o.port == other.port)
+}
+
+func (k *checker) protocols(p Protocols) {
+	if p.IdleTimeout > 0 && p.IdleTimeout < time.Second {
+		k.fail("idle_timeout", "use at least 1s, or 0s for no timeout")
+	}
+	for _, pattern := range p.AllowedOrigins {
+		if _, ok := parseOrigin(pattern); !ok && pattern != "*" {
+			k.fail("allowed_origins", "invalid origin %q: use * or SCHEME://HOST[:PORT] without a path, "+
+				"such as https://app.example.org, https://*.example.org or http://localhost:*", pattern)
+		}
+	}
+}
