@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"reflect"
 	"regexp"
 	"strings"
@@ -19,6 +20,10 @@ const maxFileBytes = 1 << 20
 
 // elasticMQSyntax matches a line that is common in an ElasticMQ file and cannot be part of a YAML configuration.
 const elasticMQSyntax = `(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`
+
+// configDirPrefix starts a path that is relative to the configuration file. Other relative paths start from the working
+// directory, so that the output of [Write] means the same wherever it is saved.
+const configDirPrefix = "$CONFIG_DIR/"
 
 // file loads the YAML file at path.
 func (b *builder) file(path string) {
@@ -191,6 +196,9 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		d.failAt(n, "%s: expected one value, not a list", key)
 	default:
 		text, err := nodeText(n)
+		if rest, ok := strings.CutPrefix(text, configDirPrefix); ok && d.isFile {
+			text, err = filepath.Abs(filepath.Join(filepath.Dir(d.source), rest))
+		}
 		if err == nil {
 			if err = f.parse(v, text); err != nil && d.redact {
 				err = errors.New("invalid value")

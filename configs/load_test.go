@@ -160,6 +160,17 @@ func TestEmptyValuesKeepDefaults(t *testing.T) {
 	}
 }
 
+func TestPathsCanStartFromTheFile(t *testing.T) {
+	file := write(t, "broker.yaml", "storage: {dir: $CONFIG_DIR/data}\nacl_file: acl\nlisteners: {mqtt_tls: {client_ca_file: $CONFIG_DIR/ca.pem}}")
+	c := load(t, configs.Sources{File: file}).Config
+	dir := filepath.Dir(file)
+	got := []string{c.Storage.Dir, c.Listeners["mqtt_tls"].ClientCAFile, c.ACLFile}
+	want := []string{filepath.Join(dir, "data"), filepath.Join(dir, "ca.pem"), "acl"}
+	if !slices.Equal(got, want) {
+		t.Errorf("paths are %q, want %q", got, want)
+	}
+}
+
 func equal(a, b configs.Config) bool {
 	for _, f := range configs.Default(sections()...).Fields() {
 		if f.Text(a) != f.Text(b) {

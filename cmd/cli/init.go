@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"text/template"
 
@@ -21,125 +19,46 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-const initConfig = `# Other machines connect over TLS. The plain listeners stay on this address.
-listen: 127.0.0.1
-storage:
-  dir: {{path "data" | yaml}}
-tls:
-  cert_file: {{path "server.pem" | yaml}}
-  key_file: {{path "server-key.pem" | yaml}}
-users_file: {{path "users" | yaml}}
-acl_file: {{path "acl" | yaml}}
-
-admin:
-  tls_listen: 0.0.0.0:9335
-  # The roles are monitor (read-only, also for /metrics), operator and admin.
-  roles:
-    admin: [admin]
-{{- if .Plugins.sqs}}
-sqs:
-  tls_listen: 0.0.0.0:9334
-  access_keys:
-    - id: app
-      secret_file: {{path "sqs-secret" | yaml}}
-{{- end}}
-{{- if .Plugins.stomp}}
-stomp:
-  tls_listen: 0.0.0.0:61614
-{{- end}}
-{{- if .Plugins.mqtt}}
-mqtt:
-  tls_listen: 0.0.0.0:8883
-{{- end}}
-{{- if .Plugins.openwire}}
-openwire:
-  tls_listen: 0.0.0.0:61617
-{{- end}}
-{{- if .Plugins.amqp}}
-amqp:
-  tls_listen: 0.0.0.0:5671
-{{- end}}
-
-# Raise this limit if more clients share one address, for example behind NAT.
-max_connections_per_address: 5000
-# These limits apply to each user.
-quotas:
-  connections: 20000
-  queues: 1000
-  subscriptions: 1000000
-  retained_size: 256MiB
-`
-
-const initACL = `# Anything that this file does not allow is denied. The broker applies changes when you save it.
-user app
-queue all *
-topic all #
-topic readwrite $exchange/#
-topic write $temp/#
-
-# To let the links of another LeaseMQ broker connect, run "broker user add site" and uncomment these lines. The rule
-# "bridge" keeps messages unchanged. It lets the user claim any sender, so do not give it to applications.
-#user site
-#bridge
-#queue all *
-#topic all #
-#topic readwrite $exchange/#
-#topic write $temp/#
-`
-
-const initAdminEnv = `# The login for the broker command, the REST API and the console.
-export BROKER_ADMIN_USER=admin
-export BROKER_ADMIN_PASSWORD={{.AdminPassword}}
-export BROKER_ADMIN_CA={{path "ca.pem" | shell}}
-# The configuration, for commands that work on local files, such as "broker user".
-export BROKER_CONFIG={{path "broker.yaml" | shell}}
-`
-
-const initAppEnv = `# The login for STOMP, MQTT, OpenWire and AMQP clients.
-export APP_USER=app
-export APP_PASSWORD={{.AppPassword}}
-# The access key for SQS clients.
-export AWS_ACCESS_KEY_ID=app
-export AWS_SECRET_ACCESS_KEY={{.SQSSecret}}
-export AWS_DEFAULT_REGION=us-east-1
-`
-
-const initInstructions = `Created a configuration with new credentials. Start the broker:
-
-  broker serve --config {{path "broker.yaml" | shell}}
-
-Then manage it from another terminal, or at https://{{.Console}}/console/:
-
-  . {{path "admin.env" | shell}}
-  broker queue ls
-  broker user add NAME
-
-Applications need the credentials in {{path "app.env"}} and must trust {{path "ca.pem"}}.
-TLS ports: SQS 9334, STOMP 61614, MQTT 8883, OpenWire 61617, AMQP 5671, admin 9335.
-The certificate is valid for: {{.Hosts}}
-`
+// defaultInitDir is where "broker init" writes, and "broker cert renew" reads, if no directory is given.
+const defaultInitDir = "leasemq"
 
 func newInitCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "init DIR",
-		Short: "Write a production configuration with generated credentials",
-		Long: "Writes broker.yaml, users, an ACL, an SQS access key and a TLS certificate to DIR. Only the owner\n" +
-			"can read the files. If any of them already exists, nothing is changed.",
-		Example: "  broker init /etc/leasemq --host mq.example.org\n  broker serve --config /etc/leasemq/broker.yaml",
-		Args:    cobra.ExactArgs(1),
+		Use:   "init [DIR]",
+		Short: "Write a secured configuration for a broker or a cluster",
+		Long: "Writes broker.yaml, users, an ACL, an SQS access key, a CA and a TLS certificate to DIR, by default\n" +
+			"./" + defaultInitDir + ". Only the owner can read the files. If any of them already exists, nothing is changed.\n\n" +
+			"With --cluster, writes a directory for each of three nodes: the brokers a and b, and the witness c.\n" +
+			"Prints the commands that start them, and the ports to open.",
+		Example: "  broker init /etc/leasemq --host mq.example.org\n" +
+			"  broker init --cluster\n" +
+			"  broker init --cluster --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --host mq.example.org",
+		Args: cobra.MaximumNArgs(1),
 	}
-	hosts := cmd.Flags().StringSlice("host", nil, "DNS `NAME` or IP address to add to the certificate, besides this machine's own")
+	hosts := cmd.Flags().StringSlice("host", nil, "additional DNS `NAME` or IP address for the certificate, such as a load balancer's")
+	cluster := cmd.Flags().Bool("cluster", false, "configure a cluster of three nodes")
+	machines := cmd.Flags().StringSlice("nodes", nil, "DNS names or IP addresses of the cluster's three `HOSTS`, separated by commas (default: this machine)")
+	noWitness := cmd.Flags().Bool("no-witness", false, "make the cluster's third node a broker")
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
-		for _, host := range *hosts {
-			if !validCertificateHost(host) {
-				return failf(exitUsage, "invalid --host %q: use a DNS name or an IP address, without a port", host)
-			}
+		if err := checkHosts("--host", *hosts); err != nil {
+			return err
 		}
-		dir, err := filepath.Abs(args[0])
+		dir, err := initDir(args)
 		if err != nil {
 			return err
 		}
-		files, instructions, err := generateSetup(dir, withLocalHosts(*hosts), list)
+		var nodes []initNode
+		switch {
+		case *cluster && len(*machines) == 0 && strings.Contains(filepath.Base(dir), ","):
+			return failf(exitUsage, "%q looks like a list of hosts; put --nodes before it", filepath.Base(dir))
+		case *cluster:
+			if nodes, err = planCluster(*machines, !*noWitness); err != nil {
+				return err
+			}
+		case len(*machines) > 0 || *noWitness:
+			return failf(exitUsage, "--nodes and --no-witness require --cluster")
+		}
+		files, instructions, err := generateSetup(dir, certificateHosts(*hosts, nodes), nodes, list)
 		if err != nil {
 			return err
 		}
@@ -152,42 +71,108 @@ func newInitCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	return cmd
 }
 
-// generateSetup returns the files that "broker init" writes, as a map from names to contents. It also returns the
-// instructions to print for the user.
-func generateSetup(dir string, hosts []string, list []plugins.Plugin) (files map[string]string, instructions string, err error) {
-	compiled := map[string]bool{}
-	for _, p := range list {
-		compiled[p.Name()] = true
+// initDir returns the absolute path of the optional DIR argument.
+func initDir(args []string) (string, error) {
+	if len(args) == 0 {
+		return filepath.Abs(defaultInitDir)
 	}
-	if !compiled[passwd.New().Name()] {
+	return filepath.Abs(args[0])
+}
+
+// initProtocol describes the listeners of a frontend that "broker init" configures.
+type initProtocol struct {
+	Section, Title string
+	TLSPort        int
+	PlainPorts     map[string]int // the listeners that are open by default, by key
+}
+
+// initProtocols returns the protocols that are compiled into this binary.
+func initProtocols(list []plugins.Plugin) []initProtocol {
+	return slices.DeleteFunc([]initProtocol{
+		{"sqs", "SQS", 9334, map[string]int{"listen": 9324}},
+		{"stomp", "STOMP", 61614, map[string]int{"listen": 61613, "ws_listen": 15674}},
+		{"mqtt", "MQTT", 8883, map[string]int{"listen": 1883, "ws_listen": 8083}},
+		{"openwire", "OpenWire", 61617, nil},
+		{"amqp", "AMQP", 5671, nil},
+	}, func(p initProtocol) bool { return !hasPlugin(list, p.Section) })
+}
+
+func hasPlugin(list []plugins.Plugin, name string) bool {
+	return slices.ContainsFunc(list, func(p plugins.Plugin) bool { return p.Name() == name })
+}
+
+// initValues is the input of the templates.
+type initValues struct {
+	initNode         // the node that the file is about
+	Nodes            []initNode
+	Protocols        []initProtocol
+	CertificateHosts string
+
+	AdminPassword, AppPassword, SQSSecret string
+}
+
+// generateSetup returns the files that "broker init" writes, as a map from relative paths to contents. It also returns
+// the instructions to print for the user. Without nodes, it configures a standalone broker.
+func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.Plugin) (files map[string]string, instructions string, err error) {
+	if !hasPlugin(list, passwd.New().Name()) {
 		return nil, "", errors.New("this binary was built without the passwd plugin, which the generated configuration needs")
 	}
-	if files, err = generateCertificates(hosts); err != nil {
+	certs, err := generateCertificates(hosts)
+	if err != nil {
 		return nil, "", fmt.Errorf("generate the TLS certificate: %w", err)
 	}
-	passwords, secret := map[string]string{}, rand.Text()
+	passwords, users := map[string]string{}, ""
 	for _, user := range []string{"admin", "app"} {
 		password, line, err := passwd.Generate(user)
 		if err != nil {
 			return nil, "", err
 		}
 		passwords[user] = password
-		files["users"] += line + "\n"
+		users += line + "\n"
 	}
-	values := map[string]any{
-		"Plugins": compiled, "AdminPassword": passwords["admin"], "AppPassword": passwords["app"], "SQSSecret": secret,
-		"Hosts": strings.Join(hosts, ", "), "Console": net.JoinHostPort(hosts[0], "9335"),
+	values := initValues{
+		Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
+		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
 	}
 	funcs := template.FuncMap{
-		"path": func(name string) string { return filepath.Join(dir, name) }, "yaml": strconv.Quote, "shell": quoteForShell,
+		"path": func(names ...string) string { return quoteForShell(filepath.Join(dir, filepath.Join(names...))) },
 	}
-	render := func(text string) string {
+	render := func(text string, n initNode) string {
 		var b strings.Builder
+		values.initNode = n
 		err = errors.Join(err, template.Must(template.New("").Funcs(funcs).Parse(text)).Execute(&b, values))
 		return b.String()
 	}
-	files["broker.yaml"], files["acl"], files["sqs-secret"] = render(initConfig), initACL, secret+"\n"
-	files["admin.env"], files["app.env"], instructions = render(initAdminEnv), render(initAppEnv), render(initInstructions)
+
+	instructions = initClusterInstructions
+	if len(nodes) == 0 {
+		nodes, instructions = []initNode{{Host: hosts[0]}}, initInstructions
+	}
+	files = map[string]string{
+		caFile: certs.ca, caKeyFile: certs.caKey, serverFile: certs.server,
+		"admin.env": render(initAdminEnv, nodes[0]), "app.env": render(initAppEnv, nodes[0]),
+	}
+	clusterSecret := rand.Text() + rand.Text()
+	for _, n := range nodes {
+		add := func(name, text string) { files[filepath.Join(n.Name, name)] = text }
+		add("broker.yaml", render(initConfig, n))
+		add("users", users) // a witness authenticates administrators too
+		if n.Name != "" {
+			add("cluster-secret", clusterSecret+"\n")
+		}
+		if n.Witness {
+			continue
+		}
+		add("acl", initACL)
+		add("sqs-secret", values.SQSSecret+"\n")
+		add(caFile, certs.ca)
+		add(serverFile, certs.server)
+		add("server-key.pem", certs.serverKey)
+		if n.Name != "" {
+			add("admin.env", render(initNodeAdminEnv, n))
+		}
+	}
+	instructions = render(instructions, nodes[0])
 	return files, instructions, err
 }
 
@@ -203,19 +188,27 @@ func createFiles(dir string, files map[string]string) (err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+	var created []string
+	defer func() {
+		if err != nil {
+			for _, path := range slices.Backward(created) {
+				_ = os.Remove(path)
+			}
+		}
+	}()
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		path := filepath.Join(dir, name)
+		// If Mkdir fails, either the directory exists or OpenFile reports the problem.
+		if parent := filepath.Dir(path); os.Mkdir(parent, 0o700) == nil {
+			created = append(created, parent)
+		}
 		f, openErr := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if errors.Is(openErr, fs.ErrExist) {
 			return failf(exitConflict, "%s already exists; nothing was changed, so choose another directory", path)
 		} else if openErr != nil {
 			return openErr
 		}
-		defer func() {
-			if err != nil {
-				_ = os.Remove(path)
-			}
-		}()
+		created = append(created, path)
 		_, err = f.WriteString(files[name])
 		if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 			return err

@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"fmt"
 	"net"
 	"os"
 	"regexp"
@@ -14,46 +16,124 @@ import (
 	"time"
 )
 
-// certificateLifetime is the validity period of generated certificates. It is the longest period that Apple's TLS
-// clients accept for a certificate from a private CA.
-const certificateLifetime = 824 * 24 * time.Hour
+const (
+	// certificateLifetime is the longest validity that Apple's TLS clients accept for a certificate from a private CA.
+	certificateLifetime = 824 * 24 * time.Hour
+	// caLifetime is long, because replacing the CA means changing every client.
+	caLifetime = 20 * 365 * 24 * time.Hour
+	// certificateBackdating tolerates clients whose clocks are behind.
+	certificateBackdating = time.Hour
+)
+
+// The files that "broker init" writes and "broker cert renew" reads.
+const (
+	caFile     = "ca.pem"
+	caKeyFile  = "ca-key.pem"
+	serverFile = "server.pem"
+)
 
 func validCertificateHost(host string) bool {
-	return net.ParseIP(host) != nil || regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(host)
+	if ip := net.ParseIP(host); ip != nil {
+		return !ip.IsUnspecified()
+	}
+	return regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(host)
 }
 
-// withLocalHosts appends this machine's names and addresses to hosts. Lookup failures are ignored.
-func withLocalHosts(hosts []string) []string {
-	name, _ := os.Hostname()
-	local := []string{name, "localhost", "127.0.0.1", "::1"}
-	addrs, _ := net.InterfaceAddrs()
-	for _, a := range addrs {
-		if network, ok := a.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
-			local = append(local, network.IP.String())
+func checkHosts(flag string, hosts []string) error {
+	for _, host := range hosts {
+		if !validCertificateHost(host) {
+			return failf(exitUsage, "invalid %s %q: use a machine's DNS name or IP address, without a port", flag, host)
 		}
 	}
-	for _, host := range local {
-		if validCertificateHost(host) && !slices.Contains(hosts, host) {
-			hosts = append(hosts, host)
-		}
-	}
-	return hosts
+	return nil
 }
 
-// generateCertificates creates a CA certificate, and a server certificate with its key. It returns a map from file
-// names to contents.
-//
-// The CA's key is discarded, so the CA can never sign another certificate. A client that trusts the CA thus trusts only
-// this server.
-func generateCertificates(hosts []string) (map[string]string, error) {
-	start := time.Now().Add(-time.Hour) // tolerate clients whose clocks are behind
-	ca := &x509.Certificate{
+// certificateHosts appends the names and addresses of all brokers to hosts. A cluster has one certificate, because a
+// client that connects to a standby completes its handshake with the primary. Lookup failures are ignored.
+func certificateHosts(hosts []string, nodes []initNode) []string {
+	for _, n := range nodes {
+		if !n.Witness {
+			hosts = appendHosts(hosts, n.Host)
+		}
+	}
+	if len(nodes) == 0 || nodes[0].Local() {
+		name, _ := os.Hostname()
+		hosts = appendHosts(hosts, name)
+		addrs, _ := net.InterfaceAddrs()
+		for _, a := range addrs {
+			if network, ok := a.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+				hosts = appendHosts(hosts, network.IP.String())
+			}
+		}
+	}
+	return appendHosts(hosts, "localhost", "127.0.0.1", "::1")
+}
+
+// appendHosts appends the hosts that are valid and not yet listed.
+func appendHosts(list []string, hosts ...string) []string {
+	for _, host := range hosts {
+		if validCertificateHost(host) && !slices.Contains(list, host) {
+			list = append(list, host)
+		}
+	}
+	return list
+}
+
+// initCertificates holds a CA and a server certificate with their keys, in PEM format.
+type initCertificates struct{ ca, caKey, server, serverKey string }
+
+func generateCertificates(hosts []string) (initCertificates, error) {
+	caKey, caKeyPEM, err := generateKey()
+	if err != nil {
+		return initCertificates{}, err
+	}
+	start := time.Now().Add(-certificateBackdating)
+	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "LeaseMQ CA " + rand.Text()[:8]}, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
-		NotBefore: start, NotAfter: start.Add(certificateLifetime), BasicConstraintsValid: true,
+		NotBefore: start, NotAfter: start.Add(caLifetime), BasicConstraintsValid: true,
 	}
+	ca, err := certificateAuthority{template, caKey}.sign(template, caKey.Public())
+	if err != nil {
+		return initCertificates{}, err
+	}
+	key, keyPEM, err := generateKey()
+	if err != nil {
+		return initCertificates{}, err
+	}
+	server, err := certificateAuthority{ca, caKey}.issue(hosts, key.Public())
+	if err != nil {
+		return initCertificates{}, err
+	}
+	return initCertificates{ca: encodeCertificate(ca), caKey: caKeyPEM, server: encodeCertificate(server), serverKey: keyPEM}, nil
+}
+
+// generateKey returns a new private key and its PEM encoding.
+func generateKey() (crypto.Signer, string, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, "", err
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	return key, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), err
+}
+
+type certificateAuthority struct {
+	cert *x509.Certificate
+	key  crypto.PrivateKey
+}
+
+// issue returns a server certificate that expires no later than the CA.
+func (ca certificateAuthority) issue(hosts []string, key crypto.PublicKey) (*x509.Certificate, error) {
+	if time.Now().After(ca.cert.NotAfter) {
+		return nil, fmt.Errorf("the CA expired on %s; create another with 'broker init' in a new directory", ca.cert.NotAfter.Format(time.DateOnly))
+	}
+	start := time.Now().Add(-certificateBackdating)
 	server := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "LeaseMQ server"}, NotBefore: ca.NotBefore, NotAfter: ca.NotAfter,
+		Subject: pkix.Name{CommonName: "LeaseMQ server"}, NotBefore: start, NotAfter: start.Add(certificateLifetime),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	if server.NotAfter.After(ca.cert.NotAfter) {
+		server.NotAfter = ca.cert.NotAfter
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
@@ -62,38 +142,17 @@ func generateCertificates(hosts []string) (map[string]string, error) {
 			server.DNSNames = append(server.DNSNames, host)
 		}
 	}
-	ca, caKey, err := issueCertificate(ca, nil, nil)
-	if err != nil {
-		return nil, err
-	}
-	server, key, err := issueCertificate(server, ca, caKey)
-	if err != nil {
-		return nil, err
-	}
-	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
-	encode := func(kind string, der []byte) string {
-		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
-	}
-	return map[string]string{
-		"ca.pem":         encode("CERTIFICATE", ca.Raw),
-		"server.pem":     encode("CERTIFICATE", server.Raw),
-		"server-key.pem": encode("PRIVATE KEY", keyDER),
-	}, err
+	return ca.sign(server, key)
 }
 
-// issueCertificate creates a key and its certificate. If issuer is nil, the certificate is self-signed.
-func issueCertificate(template, issuer *x509.Certificate, issuerKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+func (ca certificateAuthority) sign(template *x509.Certificate, key crypto.PublicKey) (*x509.Certificate, error) {
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.cert, key, ca.key)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	if issuer == nil {
-		issuer, issuerKey = template, key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, issuer, &key.PublicKey, issuerKey)
-	if err != nil {
-		return nil, nil, err
-	}
-	cert, err := x509.ParseCertificate(der)
-	return cert, key, err
+	return x509.ParseCertificate(der)
+}
+
+func encodeCertificate(cert *x509.Certificate) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}))
 }

@@ -36,7 +36,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Server commands", newInitCommand(std, list),
+	group("Server commands", newInitCommand(std, list), newCertCommand(std),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
 		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))

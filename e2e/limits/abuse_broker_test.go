@@ -156,6 +156,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	var config object
 	text, err := os.ReadFile(filepath.Join(string(in), "broker.yaml"))
 	must(tb, err)
+	text = []byte(strings.ReplaceAll(string(text), "$CONFIG_DIR", string(in)))
 	must(tb, yaml.Unmarshal(text, &config))
 	if !o.quotas {
 		delete(config, "quotas")
