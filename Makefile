@@ -7,7 +7,7 @@ LDFLAGS     := -s -w -X github.com/leasemq/broker/cmd/cli.version=$(VERSION) -X 
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT     := mvdan.cc/gofumpt@v0.12.0
 # Paths that gofumpt checks.
-SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core e2e frontends internal plugins storage)
+SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core docs e2e frontends internal plugins storage)
 BENCH_TIME  ?= 10s
 
 # Every target uses the release flags (static, trimmed paths), so dependencies are compiled once. Only the
@@ -48,7 +48,7 @@ test-go integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/
 test: lint ## run the linters and the tests that need only Go
 	@$(MAKE) --no-print-directory -j 2 test-go test-race
 
-PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
+PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/... ./docs/examples/...
 test-go:
 	LEASEMQ_TIER=basic $(GO) test -count=1 -vet=off -p 4 -parallel 4 -timeout 15m $(PACKAGES) ./e2e/...
 

@@ -140,6 +140,7 @@ func importRules() []importRule {
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
+		{"docs/examples", []string{"."}, nil},
 		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},
 	}
 }
