@@ -155,6 +155,27 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
 }
 
+// DeleteIfEmpty is like Delete, but returns ErrNotEmpty if the queue has a message in any state, or may still get the
+// copy of an earlier publish to a topic. The check and the deletion are atomic. That is impossible for a memory queue, or
+// if any shard but the home shard is involved, and the error is then ErrInvalidArgument.
+func (c *Client) DeleteIfEmpty(ctx context.Context, name string) error {
+	if c.engine.shard != HomeShard {
+		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty", ErrInvalidArgument, HomeShard)
+	}
+	if r := c.router(); r != nil {
+		return r.DeleteIfEmpty(ctx, c, name)
+	}
+	var refusal error
+	err := c.engine.delete(ctx, c, name, func(q *queue) bool {
+		refusal = q.checkEmptyLocked()
+		return refusal == nil
+	})
+	if err == errInUse {
+		return refusal
+	}
+	return err
+}
+
 // DeleteUnused is like Delete, but returns false and keeps the queue if it has a subscriber, a long poll or a message in
 // flight. With several shards, all partitions must respond, and the check is not atomic with the deletion.
 func (c *Client) DeleteUnused(ctx context.Context, name string) (deleted bool, err error) {

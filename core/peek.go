@@ -57,6 +57,10 @@ type SearchOptions struct {
 	// Browse replaces Filter with one that matches every message, even an expired one. Only Limit and MaxPeekBytes then
 	// end the step.
 	Browse bool
+	// Reverse visits the messages from the newest arrival to the oldest, whatever their group, priority or delay. Before
+	// then replaces After. It cannot be combined with Count.
+	Reverse bool
+	Before  ReversePos
 }
 
 // SearchPage is the result of one step of a search.
@@ -70,6 +74,10 @@ type SearchPage struct {
 	Failures inspect.Failures // the matches by source and cause; set only with SearchOptions.Count
 	Next     PeekPos          // where the search continues
 	More     bool             // the end of the queue has not been reached
+
+	// These fields are for a reverse search.
+	Before    ReversePos // replaces Next
+	ReachedAt int64      // when the last message examined arrived, in Unix milliseconds
 }
 
 // Limits of a search. Work is measured in bytes of message data, each of which takes about a nanosecond.
@@ -105,6 +113,8 @@ type search struct {
 	// those that do not match are marked as gone. The task must find out which were deleted during the scan.
 	task *moveTask
 
+	newest []Ref // the messages that a reverse search examines next
+
 	qid       QID // the queue's incarnation when the batch was read
 	batch     []candidate
 	batchSize int
@@ -138,16 +148,32 @@ func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ Se
 	if o.Count {
 		s.page.Failures, s.batchSize = inspect.Failures{}, maxSearchBatch
 	}
+	read := s.read
+	if o.Reverse {
+		s.page.Next.Seq = o.Before.On(int(e.shard))
+		read = func() error { return s.readReverse(ctx) }
+	}
 	for s.page.More = true; err == nil && s.page.More && !s.full() && !s.exhausted(); {
 		if err = ctx.Err(); err == nil {
-			err = s.runBatch()
+			err = s.runBatch(read)
 		}
 		s.batchSize = min(2*s.batchSize, maxSearchBatch)
 	}
 	if err != nil {
 		return SearchPage{Next: o.After}, err
 	}
+	if o.Reverse {
+		s.page.Before = ReversePos{{Shard: uint16(e.shard), Seq: s.page.Next.Seq}}
+	}
 	return s.page, nil
+}
+
+// advance makes the search continue after the given message.
+func (s *search) advance(p Place, seq Seq) {
+	if !s.Reverse {
+		seq++
+	}
+	s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: seq}
 }
 
 // full reports whether the page has reached its limit of messages, bytes or failure groups.
@@ -157,12 +183,12 @@ func (s *search) full() bool {
 
 func (s *search) exhausted() bool { return !s.Browse && s.work >= maxSearchWork }
 
-func (s *search) runBatch() error {
+func (s *search) runBatch(read func() error) error {
 	if s.task != nil && !s.task.Filter.IsZero() {
 		defer s.engine.store.HoldCache()() // as Client.Search does
 	}
 	s.batch, s.headers = s.batch[:0], s.headers[:0]
-	if err := s.read(); err != nil || s.err != nil || len(s.batch) == 0 {
+	if err := read(); err != nil || s.err != nil || len(s.batch) == 0 {
 		return cmp.Or(err, s.err)
 	}
 	if err := s.engine.withQueue(s.name, s.annotateLocked); err != nil {
@@ -175,7 +201,8 @@ func (s *search) runBatch() error {
 		}
 		if s.full() {
 			s.page.Examined, s.page.More = c.examined, true
-			s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: c.Place, Seq: c.Seq + 1}
+			s.page.ReachedAt = ArrivedAt(&c.Stored)
+			s.advance(c.Place, c.Seq)
 			break
 		}
 	}
@@ -279,12 +306,13 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 		time.Sleep(searchPause)
 	}
 	s.page.Examined++
-	s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: seq + 1}
+	s.advance(p, seq)
 	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
 	var m Stored
 	ok := false
 	switch err := message.Decode(rec, &m); {
 	case err == nil:
+		s.page.ReachedAt = ArrivedAt(&m)
 		ok, s.err = s.matcher.Headers(&m)
 	case s.task != nil && s.task.Filter.IsZero(): // the task cannot take all messages, as it was asked to
 		s.err = fmt.Errorf("message %d: %w", seq, err)

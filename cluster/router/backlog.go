@@ -130,6 +130,7 @@ type searchResult struct {
 	Failures          []inspect.FailureGroup
 	Next              core.PeekPos
 	More              bool
+	ReachedAt         int64
 }
 
 // peeked is the form of core.Peeked that crosses a link.
@@ -151,6 +152,9 @@ func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, 
 	queue, shards, err := v.locate(ctx, c, name)
 	if err != nil {
 		return out, err
+	}
+	if o.Reverse {
+		return v.searchReverse(ctx, c, shards, searchCall{queue, o})
 	}
 	size := 0
 	for _, shard := range shards {
@@ -193,6 +197,7 @@ func (v backlogRouter) searchOn(ctx context.Context, c *core.Client, shard int, 
 	}
 	r, err := searchMethod.query(ctx, v.router, shard, c, in)
 	page := core.SearchPage{Examined: r.Examined, Matched: r.Matched, Damaged: r.Damaged, Failures: inspect.Failures{}, Next: r.Next, More: r.More}
+	page.ReachedAt = r.ReachedAt
 	for _, g := range r.Failures {
 		page.Failures.Add(g)
 	}
@@ -212,7 +217,7 @@ func serveSearch(ctx context.Context, s *inbound, c *core.Client, in searchCall)
 		return searchResult{}, err
 	}
 	page, err := c.Search(ctx, in.Queue.Name, in.Options)
-	out := searchResult{Examined: page.Examined, Matched: page.Matched, Damaged: page.Damaged, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More}
+	out := searchResult{Examined: page.Examined, Matched: page.Matched, Damaged: page.Damaged, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More, ReachedAt: page.ReachedAt}
 	for _, p := range page.Messages {
 		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Status, p.Place, p.Receipt, p.InFlight, p.Expired})
 	}

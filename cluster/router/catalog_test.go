@@ -299,3 +299,16 @@ func TestOwningShardAuthorizesTheForwardedUser(t *testing.T) {
 		t.Errorf("a member of the group got %d messages (error %v), want 1", len(got), err)
 	}
 }
+
+func TestDeleteIfEmptyIsRefusedOutsideTheHomeShard(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("spread", standard())
+	f.send(1, "spread", "kept")
+	f.wantError(f.Client(0).DeleteIfEmpty(t.Context(), "spread"), core.ErrInvalidArgument)
+	f.wantStored("spread", 0, 1)
+
+	f.declare("home", standard(0))
+	f.wantError(f.Client(1).DeleteIfEmpty(t.Context(), "home"), core.ErrInvalidArgument)
+	f.must(f.Client(0).DeleteIfEmpty(t.Context(), "home"))
+	f.wantError(f.trySend(1, "home", "", "late"), core.ErrNoQueue)
+}

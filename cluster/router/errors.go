@@ -81,6 +81,7 @@ func sentinels() []error {
 		52: message.ErrInvalidPath,
 		53: message.ErrInvalidCarried,
 		54: message.ErrEncoding,
+		55: core.ErrNotEmpty,
 	}
 }
 

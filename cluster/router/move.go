@@ -189,7 +189,7 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	if err := v.drop(slices.DeleteFunc(earlier, (*moveRecord).active)[:excess]); err != nil {
 		return task, nil, err
 	}
-	c.Audit(audit.Changed, "move.start", o.Source)
+	c.Audit(audit.Changed, "task.start", o.Source)
 	v.active[m.key()] = struct{}{}
 	return task, m, r.putRecord(context.WithoutCancel(ctx), m.key(), m)
 }
@@ -242,7 +242,7 @@ func (v *mover) CancelMove(ctx context.Context, c *core.Client, source string, i
 	case !running:
 		return 0, core.ErrNoMove
 	}
-	c.Audit(audit.Changed, "move.cancel", source)
+	c.Audit(audit.Changed, "task.cancel", source)
 	if stopped, err := v.advance(ctx, m.key()); err == nil && stopped != nil { // after an error, mover.run retries
 		m = stopped
 	}

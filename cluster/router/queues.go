@@ -191,6 +191,17 @@ func serveConfigure(ctx context.Context, s *inbound, c *core.Client, in configur
 	return configureResult{Queue: q}, err
 }
 
+// DeleteIfEmpty implements core.Router.
+func (v queueRouter) DeleteIfEmpty(ctx context.Context, c *core.Client, name string) error {
+	if err := v.router.Suspended(); err != nil {
+		return err
+	}
+	if err := c.Local().DeleteIfEmpty(ctx, name); err != nil {
+		return err
+	}
+	return v.router.catalog.confirm(ctx, name, nil)
+}
+
 // Delete implements core.Router.
 func (v queueRouter) Delete(ctx context.Context, c *core.Client, name string) error {
 	r := v.router

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 
 	"github.com/spf13/cobra"
@@ -30,14 +31,19 @@ func confirmDiscards(ctx context.Context, std streams, c *client, path string, b
 	if err != nil || estimate.Messages == 0 && !estimate.Partial {
 		return err
 	}
+	return confirm(std, announceDiscards(std.err, estimate))
+}
+
+// announceDiscards prints what each queue would lose, and returns a phrase for the total.
+func announceDiscards(w io.Writer, estimate admin.DiscardEstimate) string {
 	for _, loss := range estimate.Queues {
-		printEscaped(std.err, "%s: %s would discard about %s\n", loss.Queue, loss.Setting, messagesText(loss.Messages, false))
+		printEscaped(w, "%s: %s would discard about %s\n", loss.Queue, loss.Setting, messagesText(loss.Messages, false))
 	}
 	what := "discard about " + messagesText(estimate.Messages, false)
 	if estimate.Partial {
 		what += ", and possibly more that cannot be counted now"
 	}
-	return confirm(std, what)
+	return what
 }
 
 // announceBacklog returns a function that prints how many messages are lost with a queue or a session.

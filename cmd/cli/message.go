@@ -8,8 +8,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"os/signal"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -181,30 +184,46 @@ type receiver struct {
 	count  int           // exit after this many messages; 0 means no limit
 	wait   time.Duration // exit after this long without a message; 0 means no limit
 	keep   bool
+	batch  int      // most messages per receive
+	pipe   *os.File // the output, if it is a pipe
 
 	interrupted <-chan struct{}
 }
 
 func newReceiveCommand(std streams) *cobra.Command {
-	s := &receiver{err: std.err}
+	s := &receiver{err: std.err, batch: receiveBatch}
 	cmd := &cobra.Command{
 		Use:   "receive QUEUE",
 		Short: "Receive, print and delete messages",
-		Long: "Prints each body on its own line; -o json and -o yaml include the metadata. Runs until interrupted\n" +
-			"or until --count or --timeout is reached. With both, exits with 7 if too few messages arrived. During\n" +
-			"a failover, waits up to 30 seconds for the new primary." + stompHelp,
-		Example: "  broker receive orders --count 1\n  broker receive /queue/orders --admin stomp://localhost",
-		Args:    cobra.MatchAll(cobra.ExactArgs(1), noAddressArgument),
+		Long: "Waits for one message, prints its body on a line, and deletes it. Use --count or --all for more, and\n" +
+			"'broker queue peek' to delete nothing. -o json and -o yaml include the metadata. Exits with 7 if --timeout\n" +
+			"ends before --count is reached. On Linux, a message that is printed to a pipe is deleted only once the\n" +
+			"other program has read it. During a failover, waits up to 30 seconds for the new primary." + stompHelp,
+		Example: "  broker receive orders\n  broker receive orders --all --timeout 1s > orders.txt\n" +
+			"  broker receive /queue/orders --admin stomp://localhost",
+		Args: cobra.MatchAll(cobra.ExactArgs(1), noAddressArgument),
 	}
 	c := addClient(cmd)
 	s.out = addOutput(cmd, std.out, "table")
 	f := cmd.Flags()
-	f.IntVar(&s.count, "count", 0, "exit after this many messages")
+	f.IntVar(&s.count, "count", 1, "exit after this many messages")
+	all := f.Bool("all", false, "receive until interrupted, or until --timeout is reached")
 	addDuration(cmd, &s.wait, "timeout", "exit when no message has arrived for this long")
 	f.BoolVar(&s.keep, "keep", false, "release the messages on exit instead of deleting them; their receive counts increase")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if s.count < 0 || s.wait < 0 {
-			return failf(exitUsage, "--count and --timeout must not be negative")
+		switch {
+		case *all && f.Changed("count"):
+			return failf(exitUsage, "--all cannot be combined with --count")
+		case s.count < 1:
+			return failf(exitUsage, "--count must be positive, got %d; use --all to receive every message", s.count)
+		case s.wait < 0:
+			return failf(exitUsage, "--timeout must not be negative")
+		case *all:
+			s.count = 0
+		}
+		if s.pipe = asPipe(std.out); s.pipe != nil {
+			s.batch = 1                    // a message that is leased but never read would come closer to being dead-lettered
+			signal.Ignore(syscall.SIGPIPE) // the command must live to release its messages
 		}
 		if s.keep && s.count > maxKeep {
 			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
@@ -214,7 +233,7 @@ func newReceiveCommand(std streams) *cobra.Command {
 			if strings.HasPrefix(args[0], "/topic/") {
 				return failf(exitUsage, "%s", watchHint)
 			}
-			s.source = newSTOMPSource(c.base, args[0], s.count, s.keep)
+			s.source = newSTOMPSource(c.base, args[0], s.count, s.batch, s.keep)
 		}
 		err := s.run(cmd.Context())
 		if hasExitCode(err, exitNotFound) && strings.ContainsAny(args[0], "/+#*>") {
@@ -233,7 +252,7 @@ func (s *receiver) run(ctx context.Context) (err error) {
 	got := 0
 	last := time.Now()
 	for {
-		limit := receiveBatch
+		limit := s.batch
 		switch {
 		case s.count > 0:
 			limit = min(limit, s.count-got)
@@ -295,7 +314,12 @@ func (s *receiver) retry(operation func() error) error {
 func (s *receiver) deliver(ctx context.Context, messages []admin.Message) (err error) {
 	printed := 0
 	for ; printed < len(messages); printed++ {
-		if err = s.print(messages[printed]); err != nil {
+		err = s.print(messages[printed])
+		if err == nil && s.pipe != nil && !s.keep {
+			err = awaitRead(s.pipe, s.interrupted)
+		}
+		if err != nil {
+			err = fmt.Errorf("%w; unread messages stay in the queue", err)
 			break
 		}
 	}

@@ -141,6 +141,16 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
+// asPipe returns the file of a stream that is a pipe, and otherwise nil.
+func asPipe(stream any) *os.File {
+	if f, ok := stream.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
+			return f
+		}
+	}
+	return nil
+}
+
 // bytesText formats an approximate size, such as 1.5Mi.
 func bytesText(n int64) string {
 	const units = "KMGTPE"

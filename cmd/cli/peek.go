@@ -39,6 +39,7 @@ type search struct {
 	std      streams
 	client   *client
 	filter   *admin.MessageFilter
+	reverse  bool
 	after    string // the cursor
 	maxCount int    // 0 means no limit
 	pageSize int    // 0 if the requests count messages instead of returning them
@@ -76,6 +77,9 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query string)
 			query.Set("limit", strconv.Itoa(s.pageSize))
 		}
 		query.Set("after", s.after)
+		if s.reverse {
+			query.Set("reverse", "true")
+		}
 		got, err := fetch("?" + query.Encode())
 		if err != nil && !first && s.pageSize > 0 {
 			s.clearProgress()
@@ -163,6 +167,7 @@ func newQueuePeekCommand(std streams, c *client) *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	cmd.Flags().BoolVar(&s.reverse, "reverse", false, "show the newest message first")
 	cmd.Flags().IntVar(&s.maxCount, "count", 10, "maximum number of messages to show")
 	all := cmd.Flags().Bool("all", false, "show all messages")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -189,6 +194,7 @@ func newQueueSearchCommand(std streams, c *client) *cobra.Command {
 		Args:    cobra.RangeArgs(1, 2),
 	}
 	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	cmd.Flags().BoolVar(&s.reverse, "reverse", false, "show the newest message first")
 	cmd.Flags().IntVar(&s.maxCount, "count", 0, "stop after this many matches (default: no limit)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		switch {

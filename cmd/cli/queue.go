@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -271,9 +272,23 @@ func parsePairs(flag string, list []string) (map[string]string, error) {
 }
 
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
+	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(name), nil, nil)
 	})
+	cmd.Long = "--if-empty needs no confirmation. It keeps each queue that has a message, even one that is in flight or\n" +
+		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
+	ifEmpty := cmd.Flags().Bool("if-empty", false, "delete a queue only if it has no messages")
+	removeAll := cmd.RunE
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		if !*ifEmpty {
+			return removeAll(cmd, args)
+		}
+		for _, name := range args {
+			err = errors.Join(err, c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(name)+"?if_empty=true", nil, nil))
+		}
+		return err
+	})
+	return cmd
 }
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"net/http"
 	"strings"
 
@@ -21,7 +22,11 @@ func newReloadCommand(std streams) *cobra.Command {
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "table")
 	yes := addDiscardFlag(cmd)
+	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change and what would be discarded")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		if *dryRun {
+			return previewReload(cmd.Context(), std, c, out)
+		}
 		if !*yes {
 			if err := confirmDiscards(cmd.Context(), std, c, "/api/v1/reload", nil); err != nil {
 				return err
@@ -36,25 +41,54 @@ func newReloadCommand(std streams) *cobra.Command {
 		} else if len(res.Errors) == 0 {
 			printEscaped(std.err, "configuration reloaded\n")
 		}
-		for _, warning := range res.Warnings {
-			printEscaped(std.err, "warning: %s\n", warning)
-		}
-		if len(res.NeedRestart) > 0 {
-			printEscaped(std.err, "warning: these changes need a restart: %s\n", strings.Join(res.NeedRestart, ", "))
-		}
-		var t table
-		for _, key := range res.Changed {
-			t.add(key + ": changed")
-		}
-		for _, change := range res.QueueChanges {
-			t.add(change)
-		}
+		t := describeReload(std, res, "changed")
 		if err := out.show(res, t, res.Changed...); err != nil || len(res.Errors) == 0 {
 			return err
 		}
 		return failf(exitUsage, "only part of the configuration was applied: %s", strings.Join(res.Errors, "; "))
 	})
 	return cmd
+}
+
+// describeReload prints the warnings of a reload, and returns its changes. The verb follows each setting's key.
+func describeReload(std streams, res admin.Reloaded, verb string) table {
+	for _, warning := range res.Warnings {
+		printEscaped(std.err, "warning: %s\n", warning)
+	}
+	if len(res.NeedRestart) > 0 {
+		printEscaped(std.err, "warning: these changes need a restart: %s\n", strings.Join(res.NeedRestart, ", "))
+	}
+	var t table
+	for _, key := range res.Changed {
+		t.add(key + ": " + verb)
+	}
+	for _, change := range res.QueueChanges {
+		t.add(change)
+	}
+	return t
+}
+
+func previewReload(ctx context.Context, std streams, c *client, out *output) error {
+	var preview admin.ReloadPreview
+	if err := c.do(ctx, http.MethodPost, "/api/v1/reload/preview", nil, &preview); err != nil {
+		return err
+	}
+	res := preview.Result
+	t := describeReload(std, res, "would change")
+	if len(t.rows) == 0 {
+		t.add("no setting, queue or binding would change")
+	}
+	if err := out.show(preview, t, res.Changed...); err != nil {
+		return err
+	}
+	if out.format == "table" && (preview.Messages > 0 || preview.Partial) {
+		printEscaped(std.out, "the reload would %s\n", announceDiscards(std.out, preview.DiscardEstimate))
+	}
+	printEscaped(std.err, "dry run: nothing was changed\n")
+	if len(res.Errors) > 0 {
+		return failf(exitUsage, "only part of the configuration would be applied: %s", strings.Join(res.Errors, "; "))
+	}
+	return nil
 }
 
 // warnOverridden prints a warning for each setting in which a queue differs from the configuration file.

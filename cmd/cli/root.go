@@ -21,7 +21,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory                 # run a node without storing anything on disk
   broker queue create orders      # then, in another terminal
-  broker pub orders hello && broker receive orders --count 1`
+  broker pub orders hello && broker receive orders`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands
@@ -36,7 +36,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Server commands", newInitCommand(std, list), newCertCommand(std),
+	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
 		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
@@ -100,6 +100,9 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
 	if found == nil {
 		return err
+	}
+	if use := flagReplacement(cmd, found[1]); use != "" {
+		return fmt.Errorf("%w; use %s", err, use)
 	}
 	var names []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {

@@ -166,7 +166,7 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		method, out := http.MethodGet, admin.ShardConfirmation{}
-		path := fmt.Sprint(shardsPath, "/", shard, "/confirm")
+		path := fmt.Sprint(shardsPath, "/", shard, "/resume")
 		if *yes {
 			method, path = http.MethodPost, path+"?preview="+url.QueryEscape(*preview)
 		}

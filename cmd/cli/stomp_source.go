@@ -26,8 +26,8 @@ type stompSource struct {
 	batch    []*stomp.Message    // result of the latest receive
 }
 
-func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
-	s := &stompSource{address: address, destination: queueDestination(queue), prefetch: receiveBatch, remaining: count}
+func newSTOMPSource(address, queue string, count, batch int, keep bool) *stompSource {
+	s := &stompSource{address: address, destination: queueDestination(queue), prefetch: batch, remaining: count}
 	switch {
 	case keep:
 		s.prefetch = cmp.Or(count, maxKeep)

@@ -37,7 +37,7 @@ func TestSTOMPReceiveAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	var out strings.Builder
 	command("receive q --count 50 --timeout 10s --keep", &out, exitOK)
 	command("receive q --count 50 --timeout 10s", &out, exitOK)
-	command("receive q --timeout 1ms", &out, exitOK)
+	command("receive q --all --timeout 1ms", &out, exitOK)
 	if out.String() != bodies+bodies {
 		t.Errorf("got %q, want each body twice", &out)
 	}
@@ -92,7 +92,7 @@ func TestSTOMPReceiveReconnectsAndStopsOnInterrupt(t *testing.T) {
 	address := fakeSTOMP(t, frame.SUBSCRIBE, frame.COMMIT, frame.CONNECT)
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "m0", stop: stop}
-	code := run(ctx, []string{"receive", "q", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
+	code := run(ctx, []string{"receive", "q", "--all", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
 	if code != exitOK || out.text.String() != "m2\nm0\n" {
 		t.Errorf("exit code %d, output %q; want 0 and a message from each subscription", code, &out.text)
 	}

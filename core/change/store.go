@@ -1,5 +1,7 @@
 package change
 
+import "context"
+
 // Store is the read interface of storage. It is safe for concurrent use. These rules apply to all its methods:
 //   - A read may see changes that are not durable yet, so read only data that is known to be committed.
 //   - A slice passed to a callback is valid only during that call.
@@ -34,6 +36,10 @@ type LaneReader interface {
 	Lane(q QID, p Place) ([]byte, error)
 	// LaneEntries walks the entries stored by EditPutLaneEntry in order. It visits those with from <= key < to.
 	LaneEntries(q QID, from, to []byte, visit func(key, value []byte) bool) error
+	// Newest returns the n messages of queue q, including delayed ones, that have the highest sequence numbers below
+	// "before", highest first. It skips the messages of the default lane below tailFrom. It visits every lane and due time,
+	// but at most n messages of each.
+	Newest(ctx context.Context, q QID, tailFrom, before Seq, n int) ([]Ref, error)
 }
 
 // Bodies is the part of a Store that reads individual messages and shared bodies.

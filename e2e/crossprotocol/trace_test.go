@@ -116,7 +116,7 @@ func traceRoutes(n *harness.Node) map[string]func(t *testing.T, queue string) in
 		"redrive": func(t *testing.T, queue string) int {
 			create(t, queue+"-dlq")
 			count := deadLetterFromAll(t, n, queue, queue+"-dlq")
-			postREST(t, n, "queues/"+queue+"-dlq/moves", admin.MoveRequest{}, nil)
+			postREST(t, n, "queues/"+queue+"-dlq/tasks", admin.TaskRequest{}, nil)
 			return count
 		},
 	}

@@ -322,7 +322,7 @@ func parseCursor(s string) (core.PeekPos, error) {
 	if s == "" {
 		return core.PeekPos{}, nil
 	}
-	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response", errBadRequest)
+	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in the same order", errBadRequest)
 	b, err := base64.RawURLEncoding.DecodeString(s)
 	var shard uint16
 	if len(b) == cursorBytes+2 {

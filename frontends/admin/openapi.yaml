@@ -26,7 +26,7 @@ security:
 tags:
   - {name: queues, description: Queues and their settings.}
   - {name: messages, description: Messages in queues.}
-  - {name: moves, description: Background tasks that move messages between queues.}
+  - {name: tasks, description: Background tasks that move or delete messages.}
   - {name: topics, description: Topic bindings and retained messages.}
   - {name: clients, description: Client connections and persistent sessions.}
   - {name: login, description: Sessions of the web console.}
@@ -235,10 +235,18 @@ paths:
       x-required-role: operator
       summary: Delete a queue with its messages and bindings
       description: Deleting the internal queue of a persistent session also deletes the session.
+      parameters:
+        - name: if_empty
+          in: query
+          description: >-
+            Fail with queue_not_empty if the queue has a message in any state. The check and the deletion are atomic.
+            The status is 400 for an internal queue, or one with a partition outside shard 0.
+          schema: {type: boolean, default: false}
       responses:
         <<: *errors
         "204": {description: The queue was deleted.}
         "404": *notFound
+        "409": *conflict
   /api/v1/queues/{queue}/preview:
     parameters: [*queue]
     post:
@@ -326,7 +334,8 @@ paths:
       description: >-
         Peeking neither hides a message nor counts as a receive. A message must meet all conditions. One request
         examines a limited number of messages, so a page can be empty. The search is complete only when next is absent.
-      parameters: [*limit10, *after, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
+        With reverse, the newest message comes first, whatever its group, priority, delay or shard.
+      parameters: [*limit10, *after, *reverse, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
       responses:
         <<: *errors
         "200":
@@ -455,24 +464,24 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/SettleResponse"}}}
         "404": *notFound
         "413": *tooLarge
-  /api/v1/queues/{queue}/moves:
+  /api/v1/queues/{queue}/tasks:
     parameters: [*queue]
     get:
-      operationId: listMoves
-      tags: [moves]
+      operationId: listTasks
+      tags: [tasks]
       x-required-role: monitor
-      summary: List the recent move tasks of a queue
+      summary: List the recent tasks of a queue
       parameters:
         - {name: limit, in: query, description: Number of tasks., schema: {type: integer, minimum: 1, maximum: 10, default: 10}}
       responses:
         <<: *errors
         "200":
           description: The tasks, newest first.
-          content: {application/json: {schema: {$ref: "#/components/schemas/MoveList"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/TaskList"}}}
         "404": *notFound
     post:
-      operationId: startMove
-      tags: [moves]
+      operationId: startTask
+      tags: [tasks]
       x-required-role: operator
       summary: Start moving, redriving or deleting messages
       description: >-
@@ -482,32 +491,32 @@ paths:
         required: true
         content:
           application/json:
-            schema: {$ref: "#/components/schemas/MoveRequest"}
+            schema: {$ref: "#/components/schemas/TaskRequest"}
             example: {destination: archive, rate: 100}
       responses:
         <<: *errors
         "200":
           description: The result of a dry run.
-          content: {application/json: {schema: {$ref: "#/components/schemas/MovePreview"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/TaskPreview"}}}
         "201":
           description: The new task.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Move"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/Task"}}}
         "404": *notFound
         "409": *conflict
         "413": *tooLarge
         "429": *overLimit
-  /api/v1/queues/{queue}/moves/preview:
+  /api/v1/queues/{queue}/tasks/preview:
     parameters: [*queue]
     post:
-      operationId: previewMove
-      tags: [moves]
+      operationId: previewTask
+      tags: [tasks]
       x-required-role: operator
       summary: Estimate what the destinations of a move would discard
       requestBody:
         required: true
         content:
           application/json:
-            schema: {$ref: "#/components/schemas/MoveRequest"}
+            schema: {$ref: "#/components/schemas/TaskRequest"}
             example: {destination: orders}
       responses:
         <<: *errors
@@ -516,21 +525,21 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
         "404": *notFound
         "413": *tooLarge
-  /api/v1/queues/{queue}/moves/{move}:
+  /api/v1/queues/{queue}/tasks/{task}:
     parameters:
       - *queue
-      - {name: move, in: path, required: true, description: ID of the task., schema: {type: string}, example: 1f}
+      - {name: task, in: path, required: true, description: ID of the task., schema: {type: string}, example: 1f}
     delete:
-      operationId: cancelMove
-      tags: [moves]
+      operationId: cancelTask
+      tags: [tasks]
       x-required-role: operator
-      summary: Cancel a move task
+      summary: Cancel a task
       description: Messages that have been moved stay at the destination.
       responses:
         <<: *errors
         "200":
           description: The task was canceled.
-          content: {application/json: {schema: {$ref: "#/components/schemas/MoveCancelled"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/TaskProgress"}}}
         "404": *notFound
   /api/v1/topics/bindings:
     get:
@@ -839,12 +848,12 @@ paths:
       operationId: previewReload
       tags: [node]
       x-required-role: admin
-      summary: Estimate what a reload of this node would discard
+      summary: Preview what a reload of this node would change and discard
       responses:
         <<: *errors
         "200":
           description: The estimate. Nothing was changed.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/ReloadPreview"}}}
   /api/v1/backups:
     get:
       operationId: listBackups
@@ -1043,7 +1052,7 @@ paths:
         "204": {description: The shard is draining or retired.}
         "404": *notFound
         "409": *conflict
-  /api/v1/shards/{shard}/confirm:
+  /api/v1/shards/{shard}/resume:
     parameters:
       - {name: shard, in: path, required: true, description: Number of the shard., schema: {type: integer, minimum: 0, maximum: 65535}, example: 1}
     get:
@@ -1061,7 +1070,7 @@ paths:
         "404": *notFound
         "409": *conflict
     post:
-      operationId: confirmShard
+      operationId: resumeShard
       tags: [cluster]
       x-required-role: admin
       summary: Accept that a suspended shard has lost data, and use it again
@@ -1312,12 +1321,12 @@ components:
       content: *error
     NotFound:
       description: >-
-        A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_move,
+        A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task,
         no_move_target, no_backup and no_cluster.
       content: *error
     Conflict:
       description: >-
-        The current state does not allow the request. Codes include queue_exists, move_active, backup_exists,
+        The current state does not allow the request. Codes include queue_exists, task_active, backup_exists,
         cluster_state and no_store.
       content: *error
     TooLarge:
@@ -1328,7 +1337,7 @@ components:
       content: *error
     OverLimit:
       description: >-
-        A limit was reached. Codes include too_many_in_flight, too_many_moves, too_many_bindings and quota_exceeded.
+        A limit was reached. Codes include too_many_in_flight, too_many_tasks, too_many_bindings and quota_exceeded.
       content: *error
     Internal:
       description: The broker failed. The code is internal or corrupt.
@@ -1783,9 +1792,9 @@ components:
       description: The result of a settlement. Error codes include bad_receipt, receipt_expired and not_in_flight.
       properties:
         error: {$ref: "#/components/schemas/Error"}
-    MoveRequest:
+    TaskRequest:
       type: object
-      description: Options of a move task.
+      description: Options of a task.
       additionalProperties: false
       properties:
         destination:
@@ -1822,22 +1831,21 @@ components:
         newer_than: {type: string, pattern: *duration, nullable: true}
         source: {type: string, nullable: true}
         cause: {type: string, nullable: true}
-    MovePreview:
+    TaskPreview:
       type: object
       description: The result of a dry run.
       required: [matched]
       properties:
         matched: {type: integer, format: int64, description: Messages that the task would select now.}
         partial: {type: boolean, description: "The count stopped after 20 seconds, so more messages may match."}
-    Move:
+    Task:
       type: object
       description: A background task that moves messages between queues, or deletes them.
-      required: [id, source, state, started_at, to_move, moved]
+      required: [id, source, state, started_at, total, action, moved, deleted]
       properties:
         id: {type: string}
         source: {type: string}
         destination: {type: string, description: Absent if messages return to their source queues or are deleted.}
-        delete: {type: boolean, description: The task deletes messages.}
         filtered: {type: boolean, description: The task has a filter.}
         rate: {type: integer, description: Messages per second. Absent if unlimited.}
         state: {type: string, enum: [running, completed, cancelling, cancelled, failed]}
@@ -1846,24 +1854,28 @@ components:
           enum: [no_destination, no_origin, destination_full, unreadable, time_over, too_large]
           description: Why the task failed.
         started_at: {type: string, format: date-time}
-        to_move: {type: integer, format: int64, description: "Ready messages when the task started. With a filter, the matches found so far."}
-        moved: {type: integer, format: int64, description: Messages moved or deleted so far.}
+        total: {type: integer, format: int64, description: "Ready messages when the task started. With a filter, the matches found so far."}
+        action: {type: string, enum: [move, redrive, delete]}
+        moved: {type: integer, format: int64, description: Messages moved so far.}
+        deleted: {type: integer, format: int64, description: Messages deleted so far.}
         skipped: {type: integer, format: int64, description: Messages that have no source queue to return to.}
         examined: {type: integer, format: int64, description: Messages examined so far.}
         to_examine: {type: integer, format: int64, description: Messages in the source queue when the task started.}
         expired: {type: integer, format: int64, description: Messages that expired instead of being moved.}
-    MoveList:
+    TaskList:
       type: object
-      description: Recent move tasks.
-      required: [moves]
+      description: Recent tasks.
+      required: [tasks]
       properties:
-        moves: {type: array, items: {$ref: "#/components/schemas/Move"}}
-    MoveCancelled:
+        tasks: {type: array, items: {$ref: "#/components/schemas/Task"}}
+    TaskProgress:
       type: object
-      description: The result of canceling a move task.
-      required: [moved]
+      description: The result of canceling a task.
+      required: [action, moved, deleted]
       properties:
-        moved: {type: integer, format: int64, description: Messages moved before the cancellation.}
+        action: {type: string, enum: [move, redrive, delete]}
+        moved: {type: integer, format: int64, description: Messages moved so far.}
+        deleted: {type: integer, format: int64, description: Messages deleted so far.}
     BindRequest:
       type: object
       description: A binding to create.
@@ -2126,6 +2138,15 @@ components:
         messages: {type: integer, format: int64}
         queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
         partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
+    ReloadPreview:
+      type: object
+      description: How many stored messages a reload would discard, and the result that it would have.
+      required: [messages, queues, result]
+      properties:
+        messages: {type: integer, format: int64}
+        queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
+        partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
+        result: {$ref: "#/components/schemas/Reloaded"}
     Loss:
       type: object
       description: What one queue would lose.
@@ -2306,7 +2327,7 @@ components:
       required: [effects]
       properties:
         effects: {type: array, items: {type: string}, description: Empty if the shard is not suspended.}
-        preview: {type: string, description: Identifies the effects. Pass it to confirmShard.}
+        preview: {type: string, description: Identifies the effects. Pass it to resumeShard.}
     ShardBacklog:
       type: object
       description: The message counts of one queue on one shard.

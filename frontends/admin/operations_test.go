@@ -50,8 +50,8 @@ func TestNullIsNotAMessage(t *testing.T) {
 
 func TestValidatorDetectsViolations(t *testing.T) {
 	tier.NoRace(t)
-	const moves = "/api/v1/queues/q/moves"
-	const move = `{"id":"1","source":"q","state":"running","started_at":"2026-01-01T00:00:00Z","to_move":1,"moved":0`
+	const moves = "/api/v1/queues/q/tasks"
+	const move = `{"id":"1","source":"q","state":"running","started_at":"2026-01-01T00:00:00Z","total":1,"action":"move","deleted":0,"moved":0`
 	for _, c := range []struct {
 		path, request  string
 		status         int
@@ -80,7 +80,7 @@ func TestValidatorDetectsViolations(t *testing.T) {
 		}
 		server.Close()
 		valid := c.want == ""
-		if err := v.Err(); valid != (err == nil) || !strings.Contains(fmt.Sprint(err), c.want) || valid == slices.Contains(v.Untested(), "startMove") {
+		if err := v.Err(); valid != (err == nil) || !strings.Contains(fmt.Sprint(err), c.want) || valid == slices.Contains(v.Untested(), "startTask") {
 			t.Errorf("%+v: got the violation %v, want %q and a tested operation only without a violation", c, err, c.want)
 		}
 	}
@@ -204,8 +204,8 @@ func TestPreviewsChangeNothingAndMessagesShowTheirExpiry(t *testing.T) {
 		want       int64
 	}{
 		{"queues/q", `{"max_messages":1,"overflow":"drop-oldest"}`, 1},
-		{"queues/q/moves", `{"destination":"small"}`, 1},
-		{"queues/q/moves", `{"destination":"small","filter":{"text":"a"}}`, 0},
+		{"queues/q/tasks", `{"destination":"small"}`, 1},
+		{"queues/q/tasks", `{"destination":"small","filter":{"text":"a"}}`, 0},
 		{"reload", "", 0},
 	} {
 		var got admin.DiscardEstimate

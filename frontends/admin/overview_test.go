@@ -108,7 +108,7 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 // response must succeed, because a JSON encoding error would crash the process.
 func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n := start(t)
-	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/moves", "/api/v1/%ff"} {
+	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/tasks", "/api/v1/%ff"} {
 		for _, method := range []string{"GET", "DELETE", "PATCH", "POST"} {
 			if status, body := n.call(method, path, "{}"); status < 400 || status > 499 || !strings.HasPrefix(body, `{"error":{"code":"`) {
 				t.Errorf("%s %s = %d %s, want a 4xx status with a JSON error", method, path, status, body)

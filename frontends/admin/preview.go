@@ -82,26 +82,37 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	return own, others, partial || resharded && !q.Placement.HomeOnly(), nil
 }
 
-// ReloadPlan holds the parts of a configuration that can discard messages.
+// ReloadPreview says what a reload would discard and change.
+type ReloadPreview struct {
+	DiscardEstimate
+	Result Reloaded `json:"result"`
+}
+
+// ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
 type ReloadPlan struct {
+	Result   Reloaded
 	Policies settings.Policies
 	Queues   map[string]*queuesettings.Declaration
 }
 
-// previewReload estimates what reloading this node would discard. A standby's reload discards nothing.
-func (s *Server) previewReload(w http.ResponseWriter, r *http.Request) {
+// previewReload describes what reloading this node would do. A standby's reload discards nothing.
+func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
 	callerOf(r).dryRun = true
-	if s.backend.Load() == nil || s.options.PlanReload == nil {
-		s.respond(w, r, http.StatusOK, DiscardEstimate{}, checkNoBody(r))
-		return
+	if err := checkNoBody(r); err != nil || s.options.PlanReload == nil {
+		return http.StatusOK, ReloadPreview{}, err
 	}
-	s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) {
-		plan, err := s.options.PlanReload(r.Context())
-		if err != nil {
-			return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
-		}
-		return http.StatusOK, a.previewPlan(r, plan), nil
-	}).ServeHTTP(w, r)
+	plan, err := s.options.PlanReload(r.Context())
+	if err != nil {
+		return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
+	}
+	preview := ReloadPreview{Result: plan.Result}
+	if s.backend.Load() == nil {
+		return http.StatusOK, preview, nil
+	}
+	return s.call(func(a *backend, r *http.Request, _ []byte) (int, any, error) {
+		preview.DiscardEstimate = a.previewPlan(r, plan)
+		return http.StatusOK, preview, nil
+	}, r, nil)
 }
 
 // previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
@@ -131,7 +142,7 @@ func (a *backend) previewPlan(r *http.Request, plan ReloadPlan) DiscardEstimate 
 // of its messages together would overflow a destination.
 func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	callerOf(r).dryRun = true
-	var req MoveRequest
+	var req TaskRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -149,7 +160,7 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	for _, name := range names {
 		q, err := a.client.Queue(ctx, name)
 		if err != nil || !q.Config.DropsOldest() || o.Destination == "" && cmp.Or(o.Filter.Source, name) != name {
-			continue // startMove reports a missing destination
+			continue // startTask reports a missing destination
 		}
 		st, err := a.client.Stats(ctx, name)
 		if err != nil {
@@ -162,13 +173,13 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		if excess(source.Stats.Messages).Messages == 0 {
 			continue
 		}
-		moved, part := MovePreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
+		moved, part := TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
 		if o.Destination == "" {
 			part.Filter.Source, part.Filter.IDs = name, nil
-			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewMove fails for the ID of another source's message
+			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewTask fails for the ID of another source's message
 		}
 		if !part.Filter.IsZero() {
-			if moved, err = a.previewMove(ctx, &part, true); err != nil {
+			if moved, err = a.previewTask(ctx, &part, true); err != nil {
 				return 0, nil, err
 			}
 		}

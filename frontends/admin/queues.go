@@ -137,7 +137,16 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg settings.QueueConfig
 // deleteQueue deletes that whole session or subscription.
 func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	name := r.PathValue("queue")
-	if a.client.ReservedQueue(name) {
+	switch ifEmpty, err := queryFlag(r, "if_empty"); {
+	case err != nil:
+		return 0, nil, err
+	case r.URL.Query().Has("if_empty") && r.URL.Query().Get("if_empty") == "":
+		return 0, nil, fmt.Errorf("%w: if_empty needs the value true or false", errBadRequest)
+	case ifEmpty && a.client.ReservedQueue(name):
+		return 0, nil, fmt.Errorf("%w: %s is an internal queue, which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
+	case ifEmpty:
+		return http.StatusNoContent, nil, a.client.DeleteIfEmpty(r.Context(), name)
+	case a.client.ReservedQueue(name):
 		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
 			return http.StatusNoContent, nil, err
 		}

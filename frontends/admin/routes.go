@@ -113,10 +113,10 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/queues/{queue}/failures", roleMonitor, "queue.failures", noBody(s.listFailures)},
 		{"POST /api/v1/queues/{queue}/receive", roleOperator, "queue.receive", withBody((*backend).receive)},
 		{"POST /api/v1/queues/{queue}/settle", roleOperator, "queue.settle", withBody((*backend).settle)},
-		{"GET /api/v1/queues/{queue}/moves", roleMonitor, "move.list", noBody((*backend).listMoves)},
-		{"POST /api/v1/queues/{queue}/moves", roleOperator, "move.start", withBody((*backend).startMove)},
-		{"POST /api/v1/queues/{queue}/moves/preview", roleOperator, "move.start", withBody((*backend).previewOverflow)},
-		{"DELETE /api/v1/queues/{queue}/moves/{move}", roleOperator, "move.cancel", noBody((*backend).cancelMove)},
+		{"GET /api/v1/queues/{queue}/tasks", roleMonitor, "task.list", noBody((*backend).listTasks)},
+		{"POST /api/v1/queues/{queue}/tasks", roleOperator, "task.start", withBody((*backend).startTask)},
+		{"POST /api/v1/queues/{queue}/tasks/preview", roleOperator, "task.start", withBody((*backend).previewOverflow)},
+		{"DELETE /api/v1/queues/{queue}/tasks/{task}", roleOperator, "task.cancel", noBody((*backend).cancelTask)},
 		{"GET /api/v1/topics/bindings", roleMonitor, "binding.list", noBody((*backend).listBindings)},
 		{"POST /api/v1/topics/bindings", roleOperator, "binding.create", withBody((*backend).bind)},
 		{"DELETE /api/v1/topics/bindings", roleOperator, "binding.delete", noBody((*backend).unbind)},
@@ -127,8 +127,8 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/shards", roleMonitor, "shard.list", noBody((*backend).listShards)},
 		{"POST /api/v1/shards", roleAdmin, "shard.add", s.atHome(withBody((*backend).addShard))},
 		{"POST /api/v1/shards/{shard}/drain", roleAdmin, "shard.drain", s.atHome(noBody((*backend).drainShard))},
-		{"GET /api/v1/shards/{shard}/confirm", roleMonitor, "shard.preview", noBody((*backend).confirmShard)},
-		{"POST /api/v1/shards/{shard}/confirm", roleAdmin, "shard.confirm", noBody((*backend).confirmShard)},
+		{"GET /api/v1/shards/{shard}/resume", roleMonitor, "shard.preview", noBody((*backend).resumeShard)},
+		{"POST /api/v1/shards/{shard}/resume", roleAdmin, "shard.resume", noBody((*backend).resumeShard)},
 	}
 }
 
@@ -141,7 +141,7 @@ func (s *Server) nodeRoutes() []route {
 		{"DELETE /api/v1/login", roleMonitor, "logout", s.local(s.logOut)},
 		{"GET /api/v1/node", roleMonitor, "node.get", s.local(s.node)},
 		{"POST /api/v1/reload", roleAdmin, "config.reload", s.local(s.reload)},
-		{"POST /api/v1/reload/preview", roleAdmin, "config.reload", http.HandlerFunc(s.previewReload)},
+		{"POST /api/v1/reload/preview", roleAdmin, "config.reload", s.local(s.previewReload)},
 		{"GET /api/v1/openapi.json", roleNone, "openapi", s.document("application/json", OpenAPI)},
 		{"GET /api/v1/openapi.yaml", roleNone, "openapi", s.document("application/yaml", openAPIYAML)},
 		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},
@@ -173,15 +173,19 @@ func (s *Server) newMux(routes []route) http.Handler {
 // queryParameters lists the query parameters of the API route with the given action.
 func queryParameters(action string) []string {
 	switch action {
-	case "overview", "move.list":
+	case "overview", "task.list":
 		return []string{"limit"}
-	case "shard.confirm":
+	case "shard.resume":
 		return []string{"preview"}
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":
 		return []string{"limit", "after", "search", "sort", "reverse", "prefix", "internal"}
-	case "queue.peek", "queue.export":
+	case "queue.delete":
+		return []string{"if_empty"}
+	case "queue.peek":
+		return append(filterParameters(), "limit", "after", "reverse")
+	case "queue.export":
 		return append(filterParameters(), "limit", "after")
 	case "queue.failures":
 		return []string{"after"}
@@ -221,7 +225,7 @@ func (rt route) queryParameters() []string {
 }
 
 // rejectUnusedQuery wraps each route's handler so that a request with an unsupported query parameter fails. Ignoring
-// the parameter would be unsafe. For example, a client might add the unsupported "?if-empty=true" to a DELETE, and lose
+// the parameter would be unsafe. For example, a client might add the misspelled "?if-empty=true" to a DELETE, and lose
 // a queue that still has messages.
 func (s *Server) rejectUnusedQuery(routes []route) []route {
 	for i, rt := range routes {

@@ -102,7 +102,15 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 	if o.Limit, err = queryInt(r, "limit", defaultLimit, maxLimit); err != nil {
 		return page, "", err
 	}
-	if o.After, err = parseCursor(r.URL.Query().Get("after")); err != nil {
+	if o.Reverse, err = queryFlag(r, "reverse"); err != nil {
+		return page, "", err
+	}
+	if cursor := r.URL.Query().Get("after"); o.Reverse {
+		o.Before, err = parseReverseCursor(cursor)
+	} else {
+		o.After, err = parseCursor(cursor)
+	}
+	if err != nil {
 		return page, "", err
 	}
 	f, err := parseFilter(r.URL.Query())
@@ -119,7 +127,35 @@ func nextCursor(page *core.SearchPage) string {
 	if !page.More {
 		return ""
 	}
-	return formatCursor(page.Next)
+	if page.Before == nil {
+		return formatCursor(page.Next)
+	}
+	var parts []string
+	for _, p := range page.Before {
+		parts = append(parts, formatCursor(p))
+	}
+	return reversePrefix + strings.Join(parts, ".")
+}
+
+// reversePrefix starts the cursor of a reverse search. The cursors of the partitions follow, separated by dots.
+const reversePrefix = "r."
+
+func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
+	if s == "" {
+		return nil, nil
+	}
+	parts, ok := strings.CutPrefix(s, reversePrefix)
+	if !ok {
+		return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in reverse order", errBadRequest)
+	}
+	for part := range strings.FieldsFuncSeq(parts, func(r rune) bool { return r == '.' }) {
+		p, err := parseCursor(part)
+		if err != nil {
+			return nil, err
+		}
+		pos = append(pos, p)
+	}
+	return pos, nil
 }
 
 func (a *backend) peek(r *http.Request) (int, any, error) {

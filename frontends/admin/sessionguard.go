@@ -32,9 +32,9 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 		return err
 	}
 	switch action {
-	case "queue.update", "queue.pause", "queue.resume", "move.cancel":
+	case "queue.update", "queue.pause", "queue.resume", "task.cancel":
 		return nil // these lose nothing; see also checkInternalSettings
-	case "queue.purge", "move.start":
+	case "queue.purge", "task.start":
 		if q.Config.Kind != settings.KindMemory {
 			return nil
 		}

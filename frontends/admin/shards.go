@@ -122,8 +122,8 @@ func (a *backend) drainShard(r *http.Request) (int, any, error) {
 	return a.changeShard(r, r.PathValue("shard"), Shards.Drain)
 }
 
-// confirmShard only describes the confirmation unless the method is POST.
-func (a *backend) confirmShard(r *http.Request) (int, any, error) {
+// resumeShard only describes the confirmation unless the method is POST.
+func (a *backend) resumeShard(r *http.Request) (int, any, error) {
 	var out ShardConfirmation
 	_, _, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
 		out, err = s.Confirm(ctx, shard, r.Method == http.MethodPost, r.URL.Query().Get("preview"))

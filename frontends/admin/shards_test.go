@@ -134,7 +134,7 @@ func TestSuspendedShardReportsPartialCountsUntilItIsConfirmed(t *testing.T) {
 		var q admin.Queue
 		var out admin.ShardConfirmation
 		n.want(200, "GET", "/api/v1/queues/q", "", &q)
-		n.want(200, step.method, "/api/v1/shards/1/confirm"+query, "", &out)
+		n.want(200, step.method, "/api/v1/shards/1/resume"+query, "", &out)
 		query = "?preview=" + out.Preview
 		if q.Stats.Partial != step.suspended || (len(out.Effects) > 0) != step.suspended {
 			t.Errorf("%+v: got partial = %v and the effects %q", step, q.Stats.Partial, out.Effects)

@@ -55,8 +55,8 @@ type declaredQueues struct {
 	applying sync.Mutex
 }
 
-// set replaces the declarations with those of c, which must be valid. It reports whether they have changed.
-func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) (edited bool) {
+// newDeclarations returns the declarations of c, which must be valid.
+func newDeclarations(c configs.Config, policy plugins.QueuePolicy) *declarations {
 	next := &declarations{groups: targetsFirst(c.Queues), byName: map[string]*queuesettings.Declaration{}, bindings: c.Topics.Bindings}
 	var entries []string
 	for _, q := range c.Queues {
@@ -68,6 +68,12 @@ func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) (edit
 	}
 	slices.Sort(entries)
 	next.version = declaredVersion{fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, entries))), time.Now().UnixMilli()}
+	return next
+}
+
+// set replaces the declarations with those of c, which must be valid. It reports whether they have changed.
+func (d *declaredQueues) set(c configs.Config, policy plugins.QueuePolicy) (edited bool) {
+	next := newDeclarations(c, policy)
 	if old := d.current.Load(); old != nil && old.version.Digest == next.version.Digest {
 		return false
 	}
@@ -203,17 +209,7 @@ func (p *provisioner) run(ctx context.Context) error {
 			return err
 		}
 	}
-	selectors := map[[2]string]string{} // of the existing bindings, by queue and filter
-	listed := map[string]bool{}
-	for _, b := range p.declared.bindings {
-		if !listed[b.Queue] {
-			listed[b.Queue] = true
-			existing, _ := p.client.Bindings(ctx, b.Queue, "", core.MaxQueueBindings) // Bind fails for the same reason
-			for _, e := range existing {
-				selectors[[2]string{b.Queue, e.Filter}] = e.Options.Selector
-			}
-		}
-	}
+	selectors := p.declared.existingSelectors(ctx, p.client)
 	return concurrently(len(p.declared.bindings), func(i int) error {
 		b := p.declared.bindings[i]
 		old, exists := selectors[[2]string{b.Queue, b.Filter}]
@@ -229,6 +225,22 @@ func (p *provisioner) run(ctx context.Context) error {
 		}
 		return p.report(err, subject, "filter", b.Filter, "queue", b.Queue)
 	})
+}
+
+// existingSelectors returns the selectors of the bindings that the queues of the declared bindings have, by queue and filter.
+func (d *declarations) existingSelectors(ctx context.Context, client *core.Client) map[[2]string]string {
+	selectors := map[[2]string]string{}
+	listed := map[string]bool{}
+	for _, b := range d.bindings {
+		if !listed[b.Queue] {
+			listed[b.Queue] = true
+			existing, _ := client.Bindings(ctx, b.Queue, "", core.MaxQueueBindings) // Bind fails for the same reason
+			for _, e := range existing {
+				selectors[[2]string{b.Queue, e.Filter}] = e.Options.Selector
+			}
+		}
+	}
+	return selectors
 }
 
 // isRefusal reports whether err depends on the broker's state. For example, a client may have changed the

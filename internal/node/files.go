@@ -92,6 +92,16 @@ func (f *files) reloadCertificates() error {
 	return f.certs.reload()
 }
 
+// check returns the errors that reloading the TLS and ACL files would have, given the configuration at startup.
+func (f *files) check(c configs.Config) (err error) {
+	if f.certs != nil {
+		_, err = openListenerCertificates(c)
+	}
+	trial := files{aclPath: f.aclPath}
+	trial.acl.Store(f.acl.Load())
+	return errors.Join(err, trial.loadACL())
+}
+
 func (f *files) loadACL() error {
 	if f.aclPath == "" {
 		return nil

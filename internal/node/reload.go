@@ -17,7 +17,6 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/filewatch"
 	"github.com/leasemq/broker/internal/printable"
-	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -81,14 +80,37 @@ func isTLSFile(f configs.File) bool {
 // connections that were authenticated with the old secret would stay open.
 func isClusterFile(f configs.File) bool { return strings.HasPrefix(f.Setting.Key, "cluster.") }
 
-// reportRestart records and returns the keys of the changed settings and files that need a restart.
-func (r *reloadState) reportRestart() (keys []string, changed bool) {
-	keys = slices.Clone(r.needRestart)
+// merge returns the settings that are in effect after a reload of c in which the given sections failed. It also returns
+// the keys that change, and those that need a restart.
+func (r *reloadState) merge(c configs.Config, failed map[string]bool) (applied configs.Config, changed, needRestart []string) {
+	applied = r.applied.With()
+	for _, f := range applied.Fields() {
+		switch differs := f.Differs(applied, c); {
+		case !r.reloadable[f.Key] && differs:
+			needRestart = append(needRestart, f.Key)
+		case r.reloadable[f.Key] && !failed[f.Section]:
+			applied.Adopt(f, c)
+			if differs {
+				changed = append(changed, f.Key)
+			}
+		}
+	}
+	return applied, changed, needRestart
+}
+
+// withClusterFiles adds to keys the settings whose files have changed and need a restart.
+func (r *reloadState) withClusterFiles(keys []string) []string {
 	for _, f := range r.files {
 		if isClusterFile(f) && r.sums[f.Path] != r.startSums[f.Path] && !slices.Contains(keys, f.Setting.Key) {
 			keys = append(keys, f.Setting.Key)
 		}
 	}
+	return keys
+}
+
+// reportRestart records and returns the keys of the changed settings and files that need a restart.
+func (r *reloadState) reportRestart() (keys []string, changed bool) {
+	keys = r.withClusterFiles(slices.Clone(r.needRestart))
 	text := ""
 	if keys != nil {
 		text = "restart to apply " + strings.Join(keys, ", ")
@@ -134,26 +156,6 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Re
 	return result, err
 }
 
-// PlanReload returns the policies and declarations that ReloadFrom would apply. It changes nothing.
-func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.ReloadPlan, err error) {
-	loaded, err := load()
-	if err != nil {
-		return plan, err
-	}
-	c, setAttributes := loaded.Config.With(), n.plugins.policy().SetAttributes
-	if err := n.checkReloaded(c); err != nil {
-		return plan, loaded.Locate(err)
-	}
-	if t := n.queues.term.Load(); t != nil && t.provisions() {
-		plan.Queues = map[string]*queuesettings.Declaration{}
-		for _, q := range c.Queues {
-			plan.Queues[q.Name], _ = queuesettings.Declare(q, setAttributes) // checkQueues has reported any error
-		}
-	}
-	plan.Policies, err = queuesettings.CompilePolicies(c.Policies, setAttributes)
-	return plan, err
-}
-
 func (n *Node) checkReloaded(c configs.Config) error {
 	s, running := n.plugins, n.config
 	running.Queues, running.Policies = c.Queues, c.Policies // the node's size limit changes only at a restart
@@ -175,19 +177,8 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	err = errors.Join(n.files.reloadCertificates(), n.files.loadACL(), err)
 
 	r := &n.reloads
-	applied := r.applied.With()
-	r.needRestart = nil
-	for _, f := range applied.Fields() {
-		switch differs := f.Differs(applied, c); {
-		case !r.reloadable[f.Key] && differs:
-			r.needRestart = append(r.needRestart, f.Key)
-		case r.reloadable[f.Key] && !failed[f.Section]:
-			applied.Adopt(f, c)
-			if differs {
-				result.Changed = append(result.Changed, f.Key)
-			}
-		}
-	}
+	var applied configs.Config
+	applied, result.Changed, r.needRestart = r.merge(c, failed)
 	r.setApplied(applied)
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
@@ -197,13 +188,21 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
 		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
 		result.Warnings = n.queues.problems.list()
-	} else if len(c.Queues) > 0 && !n.config.Cluster.Witness {
-		result.Warnings = []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
+	} else {
+		result.Warnings = n.provisionedElsewhere(c)
 	}
 	if err = errors.Join(err, queuesErr); err != nil {
 		result.Errors = strings.Split(err.Error(), "\n")
 	}
 	return result, err
+}
+
+// provisionedElsewhere returns the warnings for a reload of a node that does not apply the declared queues.
+func (n *Node) provisionedElsewhere(c configs.Config) []string {
+	if len(c.Queues) == 0 || n.config.Cluster.Witness {
+		return nil
+	}
+	return []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
 }
 
 // accessChanged applies the current users, ACL, roles and tokens to the clients that are already connected.

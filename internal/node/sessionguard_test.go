@@ -90,7 +90,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 		{"POST", "queues/NAME/purge", "", []string{session, shared}},
 		{"POST", "queues/NAME/receive", `{}`, []string{shared}},
 		{"POST", "queues/NAME/settle", `{"settlements":[{"receipt":"x","action":"delete"}]}`, []string{shared}},
-		{"POST", "queues/NAME/moves", `{"destination":"orders"}`, []string{session, shared}},
+		{"POST", "queues/NAME/tasks", `{"destination":"orders"}`, []string{session, shared}},
 	} {
 		for queue, kind := range advice {
 			path, body := strings.Replace(op.path, "NAME", url.QueryEscape(queue), 1), strings.Replace(op.body, "NAME", queue, 1)
@@ -113,7 +113,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	// Every subscription still works.
 	for queue, kind := range advice {
 		if kind != memory {
-			awaitAdmin(t, n, admin.QueuePath(queue, "moves"), 200, `"state":"completed"`)
+			awaitAdmin(t, n, admin.QueuePath(queue, "tasks"), 200, `"state":"completed"`)
 		}
 	}
 	publishToAll(t, n, raw, jms, "after")

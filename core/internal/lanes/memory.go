@@ -177,6 +177,22 @@ func (m *MemoryBuffer) Clear(tail *Lane) {
 	}
 }
 
+// PeekStart returns the position from which Peek visits the newest n messages in w that have seq <= last. It returns 0
+// if there are fewer.
+func (m *MemoryBuffer) PeekStart(w *window, last change.Seq, n int) change.Seq {
+	waiting := w.Buf[w.Head:]
+	end, _ := slices.BinarySearchFunc(waiting, last+1, func(e entry, s change.Seq) int { return cmp.Compare(e.Seq, s) })
+	for _, e := range slices.Backward(waiting[:end]) {
+		if e.Record != nil {
+			n--
+		}
+		if n == 0 {
+			return e.Seq
+		}
+	}
+	return 0
+}
+
 // Peek visits the messages of a memory queue that have seq >= from, in order. These are the leased messages, and the
 // messages in w with seq <= last, which have never been received.
 func (m *MemoryBuffer) Peek(w *window, from, last change.Seq, visit func(s change.Seq, rec []byte) bool) {

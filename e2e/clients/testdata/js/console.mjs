@@ -155,9 +155,9 @@ async function checkSelection() {
     await button("x2").waitFor({ state: "detached" });
     assert.deepEqual(await bodies("parked.fifo"), left);
   }
-  await page.goto(`${url}/console/#/queues/steps.fifo/moves`);
-  await page.getByRole("cell", { name: "none (deletion)" }).waitFor();
-  if (screenshots) await accessible("the moves of a selection");
+  await page.goto(`${url}/console/#/queues/steps.fifo/tasks`);
+  await page.getByRole("cell", { name: "delete", exact: true }).waitFor();
+  if (screenshots) await accessible("the tasks of a selection");
 }
 
 // checkCluster uses the console of a standby, and removes the broker that holds no log replica.
@@ -428,7 +428,7 @@ async function checkAllPages() {
   await page.getByRole("dialog").getByText("broker queue redrive").waitFor();
   await submit("Start", "move");
   await page.getByRole("cell", { name: "completed" }).waitFor();
-  await accessible("the moves");
+  await accessible("the tasks");
   await page.goBack();
   await heading("Dead letters");
   step("dead letter redriven");

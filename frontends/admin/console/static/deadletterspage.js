@@ -2,7 +2,7 @@
 
 import { get, path, queryString } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { moveDialog } from './movestab.js';
+import { moveDialog } from './taskstab.js';
 import { button, code, empty, link, problem, queueHash, queueLink } from './components.js';
 import { age, atLeast, cli, count, plural } from './format.js';
 

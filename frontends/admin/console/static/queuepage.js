@@ -6,7 +6,7 @@ import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
 import { findingsPanel } from './explain.js';
 import { messagesTab } from './messagestab.js';
-import { movesTab, moveDialog } from './movestab.js';
+import { tasksTab, moveDialog } from './taskstab.js';
 import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
@@ -24,7 +24,7 @@ const parts = [
   { at: 'settings', name: 'Settings', open: settingsTab },
   { at: 'consumers', name: 'Consumers', open: consumersTab, charts: consumerCharts },
   { at: 'bindings', name: 'Bindings', open: (name, app, _, query) => bindingsTab(name, query, app) },
-  { at: 'moves', name: 'Moves', open: movesTab, charts: messageCharts },
+  { at: 'tasks', name: 'Tasks', open: tasksTab, charts: messageCharts },
   { at: 'connect', name: 'Connect', open: connectTab },
 ];
 

@@ -6,7 +6,7 @@ import { el, setText } from './dom.js';
 import { button, dialog, field, link, notice, queueHash, reason, text } from './components.js';
 import { filterFlags } from './filter.js';
 import { cli, plural } from './format.js';
-import { active, failures } from './movestab.js';
+import { active, failures, taken } from './taskstab.js';
 
 const longestWait = 3000; // milliseconds for which a dialog waits for its task
 const messages = (n) => plural(n, 'message');
@@ -30,11 +30,11 @@ export function messageActions(queue, m, refresh) {
 
 // act opens the dialog of an action. It shows the result of a dry run, which also finds a missing message early.
 function act(verb, queue, filter, refresh) {
-  const moves = path('queues', queue, 'moves');
+  const tasks = path('queues', queue, 'tasks');
   const to = verb === 'Move' && text({ required: true });
   const counted = el('strong', { role: 'status' }, 'Counting the messages…');
   // A filter selects the same messages for every action, and only a deletion needs no destination.
-  const preview = request('POST', moves, { filter, delete: true, dry_run: true });
+  const preview = request('POST', tasks, { filter, delete: true, dry_run: true });
   preview.then(({ matched, partial }) => setText(counted, `${partial ? 'At least ' : ''}${messages(matched)} will be ${actions[verb].done}.`),
     (err) => setText(counted, reason(err)));
   dialog({
@@ -46,17 +46,17 @@ function act(verb, queue, filter, refresh) {
       if (!matched && !partial) throw new Error('No message matches.');
       // The count keeps the task from taking more messages than the dialog has announced.
       const body = { filter, ...(!partial && { count: matched }), delete: verb === 'Delete', ...(to && { destination: to.value }) };
-      if (!body.delete) await confirmDiscards(moves, body);
-      let task = await request('POST', moves, body);
+      if (!body.delete) await confirmDiscards(tasks, body);
+      let task = await request('POST', tasks, body);
       for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
         await new Promise((resolve) => { setTimeout(resolve, 50); });
-        task = (await get(moves)).moves.find(({ id }) => id === task.id) ?? task;
+        task = (await get(tasks)).tasks.find(({ id }) => id === task.id) ?? task;
       }
       refresh();
-      const done = `${messages(task.moved)} ${actions[verb].done}`;
+      const done = `${messages(taken(task))} ${actions[verb].done}`;
       if (task.failure) throw new Error(`${done}, and then the task failed: ${failures[task.failure]}.`);
       if (task.skipped) throw new Error(`${done}. ${messages(task.skipped)} stayed for lack of a source queue; use Move instead.`);
-      notice(active(task) ? [`${done} so far. `, link(queueHash(queue, 'moves'), 'Follow or cancel the task')] : `${done}.`);
+      notice(active(task) ? [`${done} so far. `, link(queueHash(queue, 'tasks'), 'Follow or cancel the task')] : `${done}.`);
     },
   });
 }

@@ -47,7 +47,7 @@ const add = (shard, refresh) => dialog({
 });
 
 async function confirm(shard, refresh) {
-  const route = path('shards', shard, 'confirm');
+  const route = path('shards', shard, 'resume');
   const { effects, preview = '', error } = await get(route).catch((e) => ({ error: e.message }));
   const about = error ?? `${effects.join('; ')}. This cannot be undone.`;
   dialog({

@@ -19,26 +19,26 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	n.create("from", "")
 	n.create("to", "")
 	n.want(200, "POST", admin.QueuePath("from", "messages"), `{"messages":[{"body":"a"},{"body":"b"},{"body":"c"}]}`, nil)
-	moves := admin.QueuePath("from", "moves")
-	var list admin.MoveList
+	moves := admin.QueuePath("from", "tasks")
+	var list admin.TaskList
 	n.want(200, "GET", moves, "", &list)
-	if len(list.Moves) != 0 {
-		t.Errorf("initial moves = %+v, want none", list.Moves)
+	if len(list.Tasks) != 0 {
+		t.Errorf("initial moves = %+v, want none", list.Tasks)
 	}
-	var started admin.Move
+	var started admin.Task
 	n.want(201, "POST", moves, `{"destination":"to","rate":1}`, &started)
-	if started.ID == "" || started.Source != "from" || started.Destination != "to" || started.Rate != 1 || started.State != "running" || started.ToMove != 3 || started.StartedAt.IsZero() {
+	if started.ID == "" || started.Source != "from" || started.Destination != "to" || started.Rate != 1 || started.State != "running" || started.Total != 3 || started.StartedAt.IsZero() {
 		t.Errorf("started move task = %+v, want a running task for 3 messages that matches the request", started)
 	}
-	n.wantError(409, "move_active", "POST", moves, `{"destination":"to"}`)
-	var cancelled admin.MoveCancelled
+	n.wantError(409, "task_active", "POST", moves, `{"destination":"to"}`)
+	var cancelled admin.TaskProgress
 	n.want(200, "DELETE", moves+"/"+started.ID, "", &cancelled)
 	if cancelled.Moved > 1 {
 		t.Errorf("moved %d messages before cancellation, want at most 1 at a rate of 1 per second", cancelled.Moved)
 	}
 	n.want(200, "GET", moves+"?limit=1", "", &list)
-	if len(list.Moves) != 1 || list.Moves[0].ID != started.ID || list.Moves[0].State != "cancelled" && list.Moves[0].State != "cancelling" {
-		t.Errorf("move tasks = %+v, want only the canceled task", list.Moves)
+	if len(list.Tasks) != 1 || list.Tasks[0].ID != started.ID || list.Tasks[0].State != "cancelled" && list.Tasks[0].State != "cancelling" {
+		t.Errorf("move tasks = %+v, want only the canceled task", list.Tasks)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
 	if _, err := client.Settle(t.Context(), "jobs", poison, nil); err != nil {
 		t.Fatal(err)
 	}
-	n.want(201, "POST", admin.QueuePath("fallback", "moves"), `{}`, nil)
+	n.want(201, "POST", admin.QueuePath("fallback", "tasks"), `{}`, nil)
 	if got, err = client.Receive(t.Context(), "jobs", core.ReceiveOptions{Wait: 20 * time.Second}, nil); err != nil || len(got) != 1 {
 		t.Errorf("received %d messages after the redrive, error %v; want one", len(got), err)
 	}
@@ -65,15 +65,15 @@ func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
 func TestInvalidMoveRequests(t *testing.T) {
 	n := start(t)
 	n.create("from", "")
-	moves := admin.QueuePath("from", "moves")
+	moves := admin.QueuePath("from", "tasks")
 	for _, c := range []struct {
 		status             int
 		code, method, path string
 		body               string
 	}{
-		{404, "no_queue", "POST", admin.QueuePath("none", "moves"), `{}`},
-		{404, "no_queue", "GET", admin.QueuePath("none", "moves"), ""},
-		{404, "no_queue", "DELETE", admin.QueuePath("none", "moves", "1"), ""},
+		{404, "no_queue", "POST", admin.QueuePath("none", "tasks"), `{}`},
+		{404, "no_queue", "GET", admin.QueuePath("none", "tasks"), ""},
+		{404, "no_queue", "DELETE", admin.QueuePath("none", "tasks", "1"), ""},
 		{400, "invalid_argument", "POST", moves, `{}`}, // a destination is required, because the source is not a dead-letter queue
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
@@ -96,8 +96,8 @@ func TestInvalidMoveRequests(t *testing.T) {
 		{404, "no_message", "POST", moves, `{"delete":true,"filter":{"id":["00000000-0000-4000-8000-000000000000"]}}`},
 		{404, "no_move_target", "POST", moves, `{"destination":"none","dry_run":true}`},
 		{400, "bad_request", "GET", moves + "?limit=11", ""},
-		{404, "no_move", "DELETE", moves + "/1", ""},
-		{404, "no_move", "DELETE", moves + "/nothing", ""},
+		{404, "no_task", "DELETE", moves + "/1", ""},
+		{404, "no_task", "DELETE", moves + "/nothing", ""},
 		{404, "no_route", "PUT", moves, `{}`},
 	} {
 		n.wantError(c.status, c.code, c.method, c.path, c.body)
@@ -113,20 +113,20 @@ func TestDeletionIsAuditedButItsDryRunIsNot(t *testing.T) {
 	n := start(t, func(o *admin.Options) { o.Audit = audit.New(slog.NewTextHandler(file, nil)) })
 	n.create("q", "")
 	n.want(200, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
-	moves := admin.QueuePath("q", "moves")
-	var preview admin.MovePreview
+	moves := admin.QueuePath("q", "tasks")
+	var preview admin.TaskPreview
 	n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview)
 	if preview.Matched != 2 {
 		t.Errorf("the dry run returned %+v, want 2 matches", preview)
 	}
-	var task admin.Move
+	var task admin.Task
 	n.want(201, "POST", moves, `{"delete":true,"filter":{"text":"secret"}}`, &task)
-	if !task.Delete || !task.Filtered || task.ToExamine != 3 {
+	if task.Action != "delete" || !task.Filtered || task.ToExamine != 3 {
 		t.Errorf("got %+v, want a filtered deletion that examines 3 messages", task)
 	}
 	n.want(200, "GET", moves, "", nil) // the audit log entry follows the response
 	log, err := os.ReadFile(file.Name())
-	if err != nil || strings.Count(string(log), "message.delete") != 1 || !strings.Contains(string(log), "secret") || strings.Contains(string(log), "move.start") {
+	if err != nil || strings.Count(string(log), "message.delete") != 1 || !strings.Contains(string(log), "secret") || strings.Contains(string(log), "task.start") {
 		t.Errorf("audit log (error %v):\n%swant one deletion with its filter", err, log)
 	}
 }

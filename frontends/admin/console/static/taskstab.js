@@ -1,4 +1,4 @@
-// The Moves tab lists tasks that move messages to another queue, redrive them to their source queues or delete them.
+// The Tasks tab lists tasks that move messages to another queue, redrive them to their source queues or delete them.
 
 import { request, get, path } from './api.js';
 import { confirmDiscards } from './discards.js';
@@ -6,52 +6,53 @@ import { el, set, sync } from './dom.js';
 import { button, choice, dialog, empty, field, notice, problem, queueHash, queueLink, row, table, text } from './components.js';
 import { age, cli, count } from './format.js';
 
-const columns = ['Started', 'Destination', 'State', 'Progress', '#Moved', ''];
+const columns = ['Started', 'Action', 'State', 'Progress', '#Messages', ''];
 export const active = (task) => task.state === 'running' || task.state === 'cancelling';
+export const taken = (task) => task.moved + task.deleted;
 export const failures = {
   no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue',
   too_large: 'a message is too large for the destination queue',
   destination_full: 'the destination queue is full', unreadable: 'a message cannot be read', time_over: 'timed out after 36 hours',
 };
 
-export function movesTab(name, app) {
-  const list = table('Moves', columns);
-  const none = empty('No move tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain needs-operator'));
+export function tasksTab(name, app) {
+  const list = table('Tasks', columns);
+  const none = empty('No tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain needs-operator'));
   const failed = problem();
   return {
-    node: el('section', {}, el('h2', { class: 'hidden' }, 'Moves'), failed.node, list.node, none),
+    node: el('section', {}, el('h2', { class: 'hidden' }, 'Tasks'), failed.node, list.node, none),
     async poll(signal) {
-      const { moves } = await get(path('queues', name, 'moves'), {}, signal);
-      list.node.hidden = !moves.length;
+      const { tasks } = await get(path('queues', name, 'tasks'), {}, signal);
+      list.node.hidden = !tasks.length;
       none.hidden = !list.node.hidden;
-      sync(list.body, moves, (m) => m.id, (m) => moveRow(name, m, app, failed));
+      sync(list.body, tasks, (m) => m.id, (m) => taskRow(name, m, app, failed));
     },
   };
 }
 
-function moveRow(queue, m, app, failed) {
+function taskRow(queue, m, app, failed) {
   const bar = el('progress', { 'aria-label': 'Progress' });
   const cancel = button('Cancel', async () => {
     cancel.disabled = true;
     try {
-      const { moved } = await request('DELETE', path('queues', queue, 'moves', m.id));
-      notice(`Move canceled; ${count(moved)} messages were moved. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
+      const progress = await request('DELETE', path('queues', queue, 'tasks', m.id));
+      notice(`Task canceled; ${count(taken(progress))} messages were ${m.action === 'delete' ? 'deleted' : 'moved'}. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
       app.refresh();
     } catch (err) {
       cancel.disabled = false;
       failed.setText(err);
     }
   }, 'needs-operator');
-  const r = row(['', m.destination ? queueLink(m.destination) : m.delete ? 'none (deletion)' : 'source queues', '', bar, '', cancel], columns);
+  const r = row(['', m.destination ? el('span', {}, 'move to ', queueLink(m.destination)) : m.action, '', bar, '', cancel], columns);
   return { node: r.node, update(next) {
     r.setText(0, `${age(next.started_at)} ago`);
     const done = next.state === 'completed';
     r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : next.skipped ? `${next.state}; skipped ${count(next.skipped)} without a source queue` : next.state);
     // The number of matches of a filter is known only at the end.
-    const [value, max] = next.filtered ? [next.examined ?? 0, next.to_examine ?? 0] : [next.moved, next.to_move];
+    const [value, max] = next.filtered ? [next.examined ?? 0, next.to_examine ?? 0] : [taken(next), next.total];
     set(bar, 'max', Math.max(max, value, 1));
     set(bar, 'value', done ? Math.max(max, value, 1) : value);
-    r.setText(4, next.filtered && next.state !== 'completed' ? count(next.moved) : `${count(next.moved)} of ${count(Math.max(next.to_move, next.moved))}`);
+    r.setText(4, next.filtered && next.state !== 'completed' ? count(taken(next)) : `${count(taken(next))} of ${count(Math.max(next.total, taken(next)))}`);
     cancel.hidden = next.state !== 'running';
   } };
 }
@@ -75,9 +76,9 @@ export function moveDialog(name, back = false) {
     },
     async run() {
       const task = { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
-      await confirmDiscards(path('queues', name, 'moves'), task);
-      await request('POST', path('queues', name, 'moves'), task);
-      location.hash = queueHash(name, 'moves');
+      await confirmDiscards(path('queues', name, 'tasks'), task);
+      await request('POST', path('queues', name, 'tasks'), task);
+      location.hash = queueHash(name, 'tasks');
     },
   });
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -17,24 +18,24 @@ import (
 
 // Intervals for --wait.
 const (
-	maxMovePoll        = 200 * time.Millisecond // longest time between polls of the task
-	moveReportInterval = 10 * time.Second       // between progress reports
+	maxTaskPoll        = 200 * time.Millisecond // longest time between polls of the task
+	taskReportInterval = 10 * time.Second       // between progress reports
 )
 
-// mover starts the tasks of the "redrive", "move" and "rm-message" commands.
-type mover struct {
+// taskStarter starts the tasks of the "redrive", "move" and "rm-message" commands.
+type taskStarter struct {
 	c      *client
 	out    *output
 	std    streams
-	req    admin.MoveRequest
+	req    admin.TaskRequest
 	filter *admin.MessageFilter
 	wait   bool
 	yes    bool
 }
 
-// addMover adds the flags that those commands share.
-func addMover(cmd *cobra.Command, std streams, c *client) *mover {
-	m := &mover{c: c, out: addOutput(cmd, std.out, "table"), std: std, filter: addFilter(cmd)}
+// addTaskStarter adds the flags that those commands share.
+func addTaskStarter(cmd *cobra.Command, std streams, c *client) *taskStarter {
+	m := &taskStarter{c: c, out: addOutput(cmd, std.out, "table"), std: std, filter: addFilter(cmd)}
 	cmd.Flags().IntVar(&m.req.Rate, "rate", 0, "messages per second, up to 500; 0: no limit")
 	cmd.Flags().Int64Var(&m.req.Count, "count", 0, "take at most this many messages")
 	cmd.Flags().BoolVar(&m.req.DryRun, "dry-run", false, "only count the messages")
@@ -44,7 +45,7 @@ func addMover(cmd *cobra.Command, std streams, c *client) *mover {
 }
 
 // checkFlags rejects a flag that is empty or zero, as from an unset shell variable. It would widen the selection.
-func (m *mover) checkFlags(cmd *cobra.Command) error {
+func (m *taskStarter) checkFlags(cmd *cobra.Command) error {
 	f := m.filter
 	for name, empty := range map[string]bool{
 		"id": len(f.IDs) == 0, "text": f.Text == "", "selector": strings.TrimSpace(f.Selector) == "", "state": len(f.States) == 0,
@@ -58,17 +59,17 @@ func (m *mover) checkFlags(cmd *cobra.Command) error {
 	return nil
 }
 
-func (m *mover) run(cmd *cobra.Command, source string) error {
+func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	if err := m.checkFlags(cmd); err != nil {
 		return err
 	}
 	if !m.filter.IsZero() {
 		m.req.Filter, m.wait = m.filter, m.wait || !cmd.Flags().Changed("wait")
 	}
-	ctx, path := cmd.Context(), admin.QueuePath(source, "moves")
+	ctx, path := cmd.Context(), admin.QueuePath(source, "tasks")
 	// A script needs no --yes for a move, unless the destination would drop messages.
 	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
-		var preview admin.MovePreview
+		var preview admin.TaskPreview
 		dryRun := m.req
 		dryRun.DryRun = true
 		if err := m.c.do(ctx, http.MethodPost, path, dryRun, &preview); err != nil {
@@ -96,32 +97,32 @@ func (m *mover) run(cmd *cobra.Command, source string) error {
 			return err
 		}
 	}
-	var move admin.Move
-	if err := m.c.do(ctx, http.MethodPost, path, m.req, &move); err != nil {
+	var task admin.Task
+	if err := m.c.do(ctx, http.MethodPost, path, m.req, &task); err != nil {
 		return err
 	}
-	reportAt := time.Now().Add(moveReportInterval)
-	for poll := time.Millisecond; m.wait && isActive(move); poll = min(2*poll, maxMovePoll) {
+	reportAt := time.Now().Add(taskReportInterval)
+	for poll := time.Millisecond; m.wait && isActive(task); poll = min(2*poll, maxTaskPoll) {
 		if time.Now().After(reportAt) {
-			reportAt = time.Now().Add(moveReportInterval)
-			printEscaped(m.std.err, "the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n", move.Moved, source)
+			reportAt = time.Now().Add(taskReportInterval)
+			printEscaped(m.std.err, "the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n", taken(task), source)
 		}
 		wait.For(ctx.Done(), poll)
-		moves, err := listMoves(ctx, m.c, source)
+		tasks, err := listTasks(ctx, m.c, source)
 		if err != nil {
 			return fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
 		}
-		i := slices.IndexFunc(moves, func(other admin.Move) bool { return other.ID == move.ID })
+		i := slices.IndexFunc(tasks, func(other admin.Task) bool { return other.ID == task.ID })
 		if i < 0 {
-			return failf(exitNotFound, "the move task no longer exists")
+			return failf(exitNotFound, "the task no longer exists")
 		}
-		move = moves[i]
+		task = tasks[i]
 	}
-	return cmp.Or(showMoves(m.out, move), m.outcome(move))
+	return cmp.Or(showTasks(m.out, task), m.outcome(task))
 }
 
 // describe says what the task would do.
-func (m *mover) describe(source string, preview admin.MovePreview) string {
+func (m *taskStarter) describe(source string, preview admin.TaskPreview) string {
 	n := messagesText(preview.Matched, preview.Partial)
 	switch {
 	case m.req.Delete:
@@ -133,40 +134,41 @@ func (m *mover) describe(source string, preview admin.MovePreview) string {
 }
 
 // outcome returns an error if a finished task has failed, or has left messages that the user selected.
-func (m *mover) outcome(move admin.Move) error {
+func (m *taskStarter) outcome(task admin.Task) error {
 	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. Use --to to choose a queue"
 	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
 	switch {
-	case move.State == "failed":
-		return failf(exitError, "the move task failed: %s; the remaining messages are still in %s", move.Failure, move.Source)
-	case move.State != "completed":
-	case move.Skipped > 0 && move.Filtered:
-		return failf(exitError, skipped, move.Skipped)
-	case move.Skipped > 0:
-		printEscaped(m.std.err, skipped+"\n", move.Skipped)
-	case move.Moved < min(ids, cmp.Or(m.req.Count, ids)):
-		return failf(exitNotFound, "only %d of the %d messages were still in %s", move.Moved, ids, move.Source)
+	case task.State == "failed":
+		return failf(exitError, "the task failed: %s; the remaining messages are still in %s", task.Failure, task.Source)
+	case task.State != "completed":
+	case task.Skipped > 0 && task.Filtered:
+		return failf(exitError, skipped, task.Skipped)
+	case task.Skipped > 0:
+		printEscaped(m.std.err, skipped+"\n", task.Skipped)
+	case taken(task) < min(ids, cmp.Or(m.req.Count, ids)):
+		return failf(exitNotFound, "only %d of the %d messages were still in %s", taken(task), ids, task.Source)
 	}
 	return nil
 }
 
-func isActive(m admin.Move) bool { return m.State == "running" || m.State == "cancelling" }
+// taken returns the number of messages that a task has moved or deleted.
+func taken(t admin.Task) int64 { return t.Moved + t.Deleted }
 
-func listMoves(ctx context.Context, c *client, source string) ([]admin.Move, error) {
-	list := admin.MoveList{Moves: []admin.Move{}}
-	err := c.do(ctx, http.MethodGet, admin.QueuePath(source, "moves"), nil, &list)
-	return list.Moves, err
+func isActive(m admin.Task) bool { return m.State == "running" || m.State == "cancelling" }
+
+func listTasks(ctx context.Context, c *client, source string) ([]admin.Task, error) {
+	list := admin.TaskList{Tasks: []admin.Task{}}
+	err := c.do(ctx, http.MethodGet, admin.QueuePath(source, "tasks"), nil, &list)
+	return list.Tasks, err
 }
 
-// showMoves prints move tasks.
-func showMoves(out *output, moves ...admin.Move) error {
-	t := table{header: []string{"ID", "SOURCE", "DESTINATION", "STATE", "MOVED", "RATE", "STARTED"}}
+// showTasks prints tasks.
+func showTasks(out *output, tasks ...admin.Task) error {
+	t := table{header: []string{"ID", "ACTION", "QUEUE", "DESTINATION", "STATE", "MESSAGES", "RATE", "STARTED"}}
 	var ids []string
-	for _, m := range moves {
-		to, rate, state := m.Destination, "-", m.State
-		if m.Delete {
-			to = "(deleted)"
-		} else if to == "" {
+	for _, m := range tasks {
+		to, rate, state := dash(m.Destination), "-", m.State
+		if m.Action == "redrive" {
 			to = "(original queues)"
 		}
 		if m.Filtered && isActive(m) {
@@ -178,14 +180,14 @@ func showMoves(out *output, moves ...admin.Move) error {
 		if m.Failure != "" {
 			state += ": " + m.Failure
 		}
-		moved := fmt.Sprint(m.Moved)
+		done := fmt.Sprint(taken(m))
 		if !m.Filtered || m.State == "completed" { // with a filter, the total is known only at the end
-			moved += fmt.Sprint("/", m.ToMove)
+			done += fmt.Sprint("/", m.Total)
 		}
 		ids = append(ids, m.ID)
-		t.add(m.ID, m.Source, to, state, moved, rate, age(m.StartedAt)+" ago")
+		t.add(m.ID, m.Action, m.Source, to, state, done, rate, age(m.StartedAt)+" ago")
 	}
-	return out.show(moves, t, ids...)
+	return out.show(tasks, t, ids...)
 }
 
 // selectionHelp describes the filter flags of the commands that move messages.
@@ -200,7 +202,7 @@ func newQueueRedriveCommand(std streams, c *client) *cobra.Command {
 			"given by --to. Messages without a source queue are left in place.\n" + selectionHelp,
 		Args: cobra.ExactArgs(1),
 	}
-	m := addMover(cmd, std, c)
+	m := addTaskStarter(cmd, std, c)
 	cmd.Flags().StringVar(&m.req.Destination, "to", "", "`QUEUE` to move the messages to")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error { return m.run(cmd, args[0]) })
 	return cmd
@@ -213,7 +215,7 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 		Long:  selectionHelp,
 		Args:  cobra.ExactArgs(2),
 	}
-	m := addMover(cmd, std, c)
+	m := addTaskStarter(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		m.req.Destination = args[1]
 		if args[1] == "" {
@@ -232,7 +234,7 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 			"and takes the same filter. An ID that matches no message is an error.",
 		Args: cobra.MinimumNArgs(1),
 	}
-	m := addMover(cmd, std, c)
+	m := addTaskStarter(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		m.req.Delete, m.filter.IDs = true, append(m.filter.IDs, args[1:]...)
 		if m.filter.IsZero() {
@@ -257,22 +259,49 @@ func newTaskCommand(std streams) *cobra.Command {
 }
 
 func newTaskListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls QUEUE", Short: "List a queue's recent move tasks, newest first", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{
+		Use:   "ls [QUEUE]",
+		Short: "List the recent tasks of one queue or of all queues, newest first",
+		Long:  "Without QUEUE, the command makes one request for each queue, and omits internal queues.",
+		Args:  cobra.MaximumNArgs(1),
+	}
 	out := addOutput(cmd, std.out, "table")
-	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		moves, err := listMoves(cmd.Context(), c, args[0])
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		var tasks []admin.Task
+		if len(args) == 1 {
+			tasks, err = listTasks(cmd.Context(), c, args[0])
+		} else {
+			tasks, err = listAllTasks(cmd.Context(), c)
+		}
 		if err != nil {
 			return err
 		}
-		return showMoves(out, moves...)
+		return showTasks(out, tasks...)
 	})
 	return cmd
+}
+
+func listAllTasks(ctx context.Context, c *client) (all []admin.Task, _ error) {
+	queues, err := fetchList(ctx, c, "/api/v1/queues", url.Values{}, &listFlags{},
+		func(p *admin.QueueList) ([]admin.Queue, string) { return p.Queues, p.Next }, func(q admin.Queue) string { return q.Name })
+	if err != nil {
+		return nil, err
+	}
+	for _, q := range queues {
+		tasks, err := listTasks(ctx, c, q.Name)
+		if err != nil && !hasExitCode(err, exitNotFound) { // the queue may have just been deleted
+			return nil, err
+		}
+		all = append(all, tasks...)
+	}
+	slices.SortStableFunc(all, func(a, b admin.Task) int { return b.StartedAt.Compare(a.StartedAt) })
+	return all, nil
 }
 
 func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cancel QUEUE [ID]",
-		Short: "Cancel a move task; messages already moved are not moved back",
+		Short: "Cancel a task; what it has moved or deleted is not restored",
 		Args:  cobra.RangeArgs(1, 2),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -280,21 +309,28 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 2 {
 			id = args[1]
 		} else {
-			moves, err := listMoves(cmd.Context(), c, args[0])
+			tasks, err := listTasks(cmd.Context(), c, args[0])
 			if err != nil {
 				return err
 			}
-			i := slices.IndexFunc(moves, isActive)
+			i := slices.IndexFunc(tasks, isActive)
 			if i < 0 {
-				return failf(exitNotFound, "no move task is running for %s", args[0])
+				return failf(exitNotFound, "no task is running for %s", args[0])
 			}
-			id = moves[i].ID
+			if slices.ContainsFunc(tasks[i+1:], isActive) {
+				return failf(exitUsage, "several tasks are running; add an ID from 'broker task ls %s'", args[0])
+			}
+			id = tasks[i].ID
 		}
-		var res admin.MoveCancelled
-		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "moves", id), nil, &res); err != nil {
+		var res admin.TaskProgress
+		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "tasks", id), nil, &res); err != nil {
 			return err
 		}
-		printEscaped(std.err, "cancelled; messages already moved: %d\n", res.Moved)
+		if res.Action == "delete" {
+			printEscaped(std.err, "cancelled; messages already deleted: %d\n", res.Deleted)
+		} else {
+			printEscaped(std.err, "cancelled; messages already moved: %d\n", res.Moved)
+		}
 		return nil
 	})
 	return cmd

@@ -23,13 +23,13 @@ import (
 // maxPreviewTime limits the count of a dry run, so that the response arrives before a relay or client gives up.
 const maxPreviewTime = 20 * time.Second
 
-func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
-	var req MoveRequest
+func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
+	var req TaskRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
 	o := req.options(r.PathValue("queue"))
-	auditMove(r, &req)
+	auditTask(r, &req)
 	var err error
 	switch {
 	case req.Rate < 0 || req.Rate > core.MaxMoveRate:
@@ -48,7 +48,7 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
-		if preview, err := a.previewMove(r.Context(), &o, req.DryRun); err != nil || req.DryRun {
+		if preview, err := a.previewTask(r.Context(), &o, req.DryRun); err != nil || req.DryRun {
 			return http.StatusOK, preview, err
 		}
 	}
@@ -56,10 +56,10 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	return http.StatusCreated, apiMove(&t), nil
+	return http.StatusCreated, apiTask(&t), nil
 }
 
-func (req *MoveRequest) options(source string) core.MoveOptions {
+func (req *TaskRequest) options(source string) core.MoveOptions {
 	o := core.MoveOptions{
 		Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
 	}
@@ -71,7 +71,7 @@ func (req *MoveRequest) options(source string) core.MoveOptions {
 
 // checkSelection refuses a request whose body has an empty condition, such as the "id": [] of a script whose search
 // found nothing. Ignoring the condition would widen the selection.
-func checkSelection(body []byte, req *MoveRequest) error {
+func checkSelection(body []byte, req *TaskRequest) error {
 	var given, effective map[string]any
 	encoded, _ := json.Marshal(req) // omits the empty members
 	if err := cmp.Or(json.Unmarshal(body, &given), json.Unmarshal(encoded, &effective)); err != nil {
@@ -93,8 +93,8 @@ func checkSelection(body []byte, req *MoveRequest) error {
 	return nil
 }
 
-// auditMove describes the request for the audit log.
-func auditMove(r *http.Request, req *MoveRequest) {
+// auditTask describes the request for the audit log.
+func auditTask(r *http.Request, req *TaskRequest) {
 	c := callerOf(r)
 	c.dryRun = req.DryRun
 	if req.Delete {
@@ -109,9 +109,9 @@ func auditMove(r *http.Request, req *MoveRequest) {
 	}
 }
 
-// previewMove counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
+// previewTask counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
 // Unless countAll is set, it stops once it has found every ID.
-func (a *backend) previewMove(ctx context.Context, o *core.MoveOptions, countAll bool) (preview MovePreview, _ error) {
+func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll bool) (preview TaskPreview, _ error) {
 	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
 	if o.Filter.IsZero() {
 		q, err := a.client.Queue(ctx, o.Source)
@@ -164,7 +164,7 @@ func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	return err
 }
 
-func (a *backend) listMoves(r *http.Request) (int, any, error) {
+func (a *backend) listTasks(r *http.Request) (int, any, error) {
 	limit, err := queryInt(r, "limit", core.MoveTasksKept, core.MoveTasksKept)
 	if err != nil {
 		return 0, nil, err
@@ -173,15 +173,15 @@ func (a *backend) listMoves(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	list := MoveList{Moves: make([]Move, len(tasks))}
+	list := TaskList{Tasks: make([]Task, len(tasks))}
 	for i := range tasks {
-		list.Moves[i] = apiMove(&tasks[i])
+		list.Tasks[i] = apiTask(&tasks[i])
 	}
 	return http.StatusOK, list, nil
 }
 
-func (a *backend) cancelMove(r *http.Request) (int, any, error) {
-	id, err := strconv.ParseUint(r.PathValue("move"), 16, 64)
+func (a *backend) cancelTask(r *http.Request) (int, any, error) {
+	id, err := strconv.ParseUint(r.PathValue("task"), 16, 64)
 	if err != nil {
 		return 0, nil, core.ErrNoMove
 	}
@@ -189,26 +189,42 @@ func (a *backend) cancelMove(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	return http.StatusOK, MoveCancelled{Moved: moved}, nil
+	tasks, err := a.client.MoveTasks(r.Context(), r.PathValue("queue"), math.MaxInt32)
+	for _, t := range tasks {
+		if t.ID == core.Seq(id) {
+			t.Moved = moved
+			return http.StatusOK, taskProgress(&t), nil
+		}
+	}
+	return http.StatusOK, TaskProgress{Action: "move", Moved: moved}, err // too old to be listed
 }
 
-func apiMove(t *core.MoveTask) Move {
-	return Move{
-		ID:          strconv.FormatUint(uint64(t.ID), 16),
-		Source:      t.Source,
-		Destination: t.Destination,
-		Delete:      t.Delete,
-		Filtered:    !t.Filter.IsZero(),
-		Rate:        t.Rate,
-		State:       enumName(t.State, moveStateNames()),
-		Failure:     enumName(t.Failure, moveFailureNames()),
-		StartedAt:   fromMillis(t.StartedAt),
-		ToMove:      t.ToMove,
-		Moved:       t.Moved,
-		Expired:     t.Expired,
-		Skipped:     t.Skipped,
-		Examined:    t.Examined,
-		ToExamine:   t.ToExamine,
+func taskProgress(t *core.MoveTask) TaskProgress {
+	switch {
+	case t.Delete:
+		return TaskProgress{Action: "delete", Deleted: t.Moved}
+	case t.Destination == "":
+		return TaskProgress{Action: "redrive", Moved: t.Moved}
+	}
+	return TaskProgress{Action: "move", Moved: t.Moved}
+}
+
+func apiTask(t *core.MoveTask) Task {
+	return Task{
+		TaskProgress: taskProgress(t),
+		ID:           strconv.FormatUint(uint64(t.ID), 16),
+		Source:       t.Source,
+		Destination:  t.Destination,
+		Filtered:     !t.Filter.IsZero(),
+		Rate:         t.Rate,
+		State:        enumName(t.State, moveStateNames()),
+		Failure:      enumName(t.Failure, moveFailureNames()),
+		StartedAt:    fromMillis(t.StartedAt),
+		Total:        t.ToMove,
+		Expired:      t.Expired,
+		Skipped:      t.Skipped,
+		Examined:     t.Examined,
+		ToExamine:    t.ToExamine,
 	}
 }
 

@@ -1,0 +1,254 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
+)
+
+// Values of brokerStatus.Health.
+const (
+	healthOK          = "ok"
+	healthDegraded    = "degraded"
+	healthUnavailable = "unavailable" // the node reaches no primary
+)
+
+const (
+	maxStatusRows = 5  // of problems and of warnings, so that the table fits on a screen
+	fullPercent   = 90 // disk usage that causes a warning
+)
+
+// brokerStatus is the output of "broker status". A part that does not apply or could not be read is nil.
+type brokerStatus struct {
+	Version   string            `json:"version"`
+	Node      string            `json:"node,omitempty"`
+	Role      string            `json:"role"`
+	Health    string            `json:"health"`
+	Listeners map[string]string `json:"listeners"`
+	Cluster   *status.Cluster   `json:"cluster,omitzero"`
+	Shards    []admin.Shard     `json:"shards,omitempty"`
+	Totals    *statusTotals     `json:"totals,omitzero"`
+	Resources *admin.Resources  `json:"resources,omitzero"` // of the primary
+	Problems  []string          `json:"problems"`
+	Warnings  []string          `json:"warnings"` // these do not affect Health
+}
+
+// statusTotals holds the counts of all shards.
+type statusTotals struct {
+	Queues         int   `json:"queues"`
+	InternalQueues int   `json:"internal_queues"`
+	Messages       int64 `json:"messages"`
+	DeadLetters    int64 `json:"dead_letters"`
+	Partial        bool  `json:"partial,omitzero"`
+}
+
+func newStatusCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show a summary of a running broker and its problems",
+		Long: "--admin may point to any node. Connections, disk and memory are those of that node's primary. Exits with 0\n" +
+			"if the broker is healthy, even with warnings, with 1 if it has a problem, with 4 if the node cannot be\n" +
+			"reached, and with 8 if there is no primary. Requires the monitor role.",
+		Args: cobra.NoArgs,
+	}
+	c, out := addClient(cmd), addOutput(cmd, std.out, "table")
+	timeout := cmd.Flags().Duration("timeout", 20*time.Second, "how long to wait for the responses")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
+		defer cancel()
+		s, err := readStatus(ctx, c)
+		if errors.Is(err, context.DeadlineExceeded) {
+			return failf(exitCannotConnect, "no response from %s within %v", c.redacted(), *timeout)
+		}
+		if err = cmp.Or(err, cmd.Context().Err()); err != nil {
+			return err
+		}
+		if err := out.show(s, s.table(), s.Health); err != nil || s.Health == healthOK {
+			return err
+		}
+		if s.Health == healthUnavailable {
+			return failf(exitNotPrimary, "no primary is reachable")
+		}
+		return failf(exitError, "the broker is degraded")
+	})
+	return cmd
+}
+
+// readStatus fails only if the node itself does not respond. Any other failure becomes a problem in the result.
+func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
+	var node admin.Node
+	if err := c.do(ctx, http.MethodGet, "/api/v1/node", nil, &node); err != nil {
+		return nil, err
+	}
+	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Unapplied}
+	s.check("not ready", c.checkHealth(ctx, "/readyz"))
+	if cluster, err := clusterStatus(ctx, c); hasExitCode(err, exitNotFound) {
+		s.Role = "standalone"
+	} else if s.check("cannot read the cluster's status", err) {
+		s.Role, s.Cluster, s.Problems = cluster.Role, &cluster, append(s.Problems, cluster.Problems...)
+	}
+	if s.Cluster != nil && s.Cluster.Primary == "" {
+		s.Health = healthUnavailable
+	} else if s.check("cannot reach the primary", s.readResources(ctx, c)) {
+		s.check("cannot list the shards", s.readShards(ctx, c))
+		s.check("cannot count the messages", s.readTotals(ctx, c))
+	}
+	if len(s.Problems) > 0 {
+		s.Health = cmp.Or(s.Health, healthDegraded)
+	}
+	s.Health = cmp.Or(s.Health, healthOK)
+	return s, nil
+}
+
+// check records err as a problem, and reports whether it is nil.
+func (s *brokerStatus) check(what string, err error) bool {
+	if hasExitCode(err, exitNotPrimary) {
+		s.Health = healthUnavailable
+	}
+	if err != nil {
+		s.Problems = append(s.Problems, what+": "+strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	return err == nil
+}
+
+func (s *brokerStatus) readResources(ctx context.Context, c *client) error {
+	var r admin.Resources
+	if err := c.do(ctx, http.MethodGet, "/api/v1/resources", nil, &r); err != nil {
+		return err
+	}
+	s.Resources = &r
+	if r.Memory.Alarm {
+		s.Problems = append(s.Problems, "memory is low, so producers are refused")
+	}
+	switch d := r.Disk; {
+	case d == nil:
+	case d.Full:
+		s.Problems = append(s.Problems, "the disk or the store is full, so producers are refused")
+	case d.LimitBytes > 0 && d.StoreBytes > d.LimitBytes/100*fullPercent:
+		s.Warnings = append(s.Warnings, fmt.Sprintf("the store uses more than %d%% of storage.max_size", fullPercent))
+	case d.TotalBytes-d.FreeBytes > d.TotalBytes/100*fullPercent:
+		s.Warnings = append(s.Warnings, fmt.Sprintf("the disk is more than %d%% full", fullPercent))
+	}
+	return nil
+}
+
+func (s *brokerStatus) readShards(ctx context.Context, c *client) error {
+	if s.Cluster == nil {
+		return nil
+	}
+	var list admin.ShardList
+	err := c.do(ctx, http.MethodGet, shardsPath, nil, &list)
+	s.Shards = list.Shards
+	for _, problem := range list.Problems {
+		if !slices.Contains(s.Problems, strings.TrimPrefix(problem, fmt.Sprintf("shard %d: ", s.Cluster.Shard))) {
+			s.Problems = append(s.Problems, problem)
+		}
+	}
+	return err
+}
+
+func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
+	var o admin.Overview
+	if err := c.do(ctx, http.MethodGet, "/api/v1/overview?limit=1", nil, &o); err != nil {
+		return err
+	}
+	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}
+	for _, q := range o.DeadLetters {
+		s.Totals.DeadLetters += q.Stats.Messages
+	}
+	if o.Partial {
+		s.Problems = append(s.Problems, "the totals are "+partialCounts)
+	}
+	s.Warnings = slices.Compact(slices.Sorted(slices.Values(append(s.Warnings, o.Unapplied...))))
+	return nil
+}
+
+func (s *brokerStatus) table() (t table) {
+	t.add("version", s.Version)
+	if s.Node != "" {
+		t.add("node", s.Node)
+	}
+	t.add("role", s.Role)
+	t.add("health", s.Health)
+	var listeners, nodes, shards []string
+	for _, name := range sortedKeys(s.Listeners) {
+		listeners = append(listeners, name+" "+s.Listeners[name])
+	}
+	addWrapped(&t, "listeners", listeners)
+	owner := ""
+	if c := s.Cluster; c != nil {
+		owner = " on " + c.Primary
+		t.add("cluster", fmt.Sprintf("primary %s, epoch %d; node failures tolerated: %d", dash(c.Primary), c.Epoch, c.FailuresTolerated))
+		for _, n := range c.Nodes {
+			if !n.Reachable {
+				n.Role = "unreachable"
+			}
+			nodes = append(nodes, n.Node+" "+n.Role)
+		}
+	}
+	addWrapped(&t, "nodes", nodes)
+	for _, shard := range s.Shards {
+		if shard.Suspended {
+			shard.State = "suspended"
+		} else if !shard.Reachable && shard.State != admin.ShardRetired {
+			shard.State = "unreachable"
+		}
+		shards = append(shards, fmt.Sprint(shard.Shard, " ", shard.State))
+	}
+	addWrapped(&t, "shards", shards)
+	if all := s.Totals; all != nil {
+		t.add("queues", fmt.Sprintf("%d, and %d internal", all.Queues, all.InternalQueues))
+		t.add("messages", fmt.Sprintf("%d (%d in dead-letter queues)", all.Messages, all.DeadLetters))
+	}
+	if r := s.Resources; r != nil {
+		t.add("connections"+owner, strings.TrimSpace(fmt.Sprint(r.Connections.Total, " ", clientsText(r.Connections.ByProtocol))))
+		t.add("disk"+owner, diskText(r.Disk))
+		t.add("memory"+owner, usageText(r.Memory.ResidentBytes, r.Memory.LimitBytes))
+	}
+	addFirst(&t, "problem", s.Problems)
+	addFirst(&t, "warning", s.Warnings)
+	return t
+}
+
+func diskText(d *admin.DiskUsage) string {
+	if d == nil {
+		return "none; messages are kept in memory and lost on exit"
+	}
+	return fmt.Sprintf("store %s; free %s", usageText(d.StoreBytes, d.LimitBytes), usageText(d.FreeBytes, d.TotalBytes))
+}
+
+// usageText formats a size with its limit, unless that is 0.
+func usageText(used, limit int64) string {
+	if limit == 0 {
+		return bytesText(used)
+	}
+	return bytesText(used) + " of " + bytesText(limit)
+}
+
+// addWrapped adds a list with three items per row.
+func addWrapped(t *table, title string, items []string) {
+	for row := range slices.Chunk(items, 3) {
+		t.add(title, strings.Join(row, ", "))
+		title = ""
+	}
+}
+
+// addFirst adds a row for each of the first maxStatusRows items.
+func addFirst(t *table, title string, items []string) {
+	for _, item := range items[:min(len(items), maxStatusRows)] {
+		t.add(title, item)
+	}
+	if rest := len(items) - maxStatusRows; rest > 0 {
+		t.add("", fmt.Sprintf("and %d more; use -o yaml to see all", rest))
+	}
+}
