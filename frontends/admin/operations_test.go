@@ -208,7 +208,7 @@ func TestPreviewsChangeNothingAndMessagesShowTheirExpiry(t *testing.T) {
 		{"queues/q/tasks", `{"destination":"small","filter":{"text":"a"}}`, 0},
 		{"reload", "", 0},
 	} {
-		var got admin.DiscardEstimate
+		var got admin.ReloadPreview // includes the fields of the other previews
 		n.want(200, "POST", "/api/v1/"+c.path+"/preview", c.body, &got)
 		if got.Messages != c.want {
 			t.Errorf("%+v: got %+v", c, got)
