@@ -54,11 +54,11 @@ policies:
     apply_to: [queues]
     prefetch: 1000
 
-  - match: ">"
+  - match: "#"
     apply_to: [durable]
     prefetch: 200
 
-  - match: ">"
+  - match: "#"
     apply_to: [non-durable]
     max_messages: 256
     overflow: drop-oldest

@@ -1,10 +1,12 @@
 package configs
 
 import (
+	"errors"
+	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 )
 
@@ -12,14 +14,13 @@ import (
 const (
 	MaxQueues           = 10_000
 	maxQueueNameBytes   = 256
-	minRetention        = time.Second
 	maxTags             = 50
 	maxTagKey           = 128 // maximum length of a tag name, in characters
 	maxTagValue         = 256 // maximum length of a tag value, in characters
 	maxSuggestionQueues = 100 // with more queues than this, errors omit spelling suggestions
 )
 
-// queues validates the declared queues, auto_create_queue and the bindings.
+// queues validates the declared queues, the policies and the bindings.
 func (k *checker) queues(c Config) {
 	if len(c.Queues) > MaxQueues {
 		k.fail("queues", "%d queues exceed the limit of %d", len(c.Queues), MaxQueues)
@@ -32,21 +33,13 @@ func (k *checker) queues(c Config) {
 		}
 		byName[q.Name] = q
 	}
+	inheritable := slices.ContainsFunc(c.Policies, func(p Policy) bool { return p.DeadLetter.Queue != "" })
 	for _, q := range c.Queues {
 		key := "queues." + q.Name
 		k.kind(key, q)
 		k.queue(c, key, q)
-		k.deadLetter(key, q)
+		k.deadLetter(key, q, inheritable)
 		k.forwarding(key, q, byName)
-	}
-	if q := c.AutoCreateQueue; q != nil {
-		const key = "auto_create_queue"
-		if q.FIFO != nil || q.Priority != nil {
-			k.fail(key, "fifo and priority cannot be set here; a queue is FIFO if its name ends in %s", fifoSuffix)
-		}
-		k.queue(c, key, *q)
-		k.deadLetter(key, *q)
-		k.forwarding(key, *q, byName)
 	}
 	k.policies(c, byName)
 	k.cycles(c.Queues, byName)
@@ -71,7 +64,7 @@ func (k *checker) kind(key string, q Queue) {
 	if !isFIFO && q.ContentDedup != nil && *q.ContentDedup {
 		k.fail(key+".content_dedup", "only FIFO queues deduplicate")
 	}
-	if !isFIFO && q.DedupScope != "" {
+	if !isFIFO && q.DedupScope == "group" {
 		k.fail(key+".dedup_scope", "only FIFO queues deduplicate")
 	}
 	if q.Overflow == "close" {
@@ -82,50 +75,95 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's shards, retention period, redelivery multiplier and SQS tags. Their rules are too complex for the
-// "min" and "max" struct tags that limit the other settings.
+// queue validates q's shards, redelivery multiplier and tags. Their rules are too complex for the "min" and "max"
+// struct tags that limit the other settings.
 func (k *checker) queue(c Config, key string, q Queue) {
 	k.shards(c, key, q)
-	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
-		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
-	}
-	if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {
-		k.fail(key+".redelivery.multiplier", "%v cannot shorten the delay: use 1 or more", *m)
-	}
-	if len(q.Tags) > maxTags {
-		k.fail(key+".tags", "%d tags exceed the limit of %d", len(q.Tags), maxTags)
-	}
-	for _, name := range slices.Sorted(maps.Keys(q.Tags)) {
-		value := q.Tags[name]
-		if n := utf8.RuneCountInString(name); n == 0 || n > maxTagKey || !utf8.ValidString(name) {
-			k.fail(key+".tags", "the name %q must have 1-%d characters", name, maxTagKey)
+	if m := q.Redelivery.Multiplier; m != nil {
+		if err := checkMultiplier(*m); err != nil {
+			k.fail(key+".redelivery.multiplier", "%w", err)
 		}
-		if utf8.RuneCountInString(value) > maxTagValue || !utf8.ValidString(value) {
-			k.fail(key+".tags", "the value of %s is longer than %d characters", name, maxTagValue)
-		}
+	}
+	if err := checkTags(q.Tags); err != nil {
+		k.fail(key+".tags", "%w", err)
 	}
 }
 
-// deadLetter validates the dead-letter settings of q.
-func (k *checker) deadLetter(key string, q Queue) {
+// CheckQueueSetting applies the range of the configuration file to a value from another source. The field must come
+// from [QueueFields], and the value must have its type.
+func CheckQueueSetting(f Field, value any) error {
+	if err := f.checkBounds(reflect.ValueOf(value)); err != nil {
+		return err
+	}
+	switch f.Key {
+	case "redelivery.multiplier":
+		return checkMultiplier(value.(float64))
+	case "tags":
+		return checkTags(value.(map[string]string))
+	}
+	return nil
+}
+
+func checkMultiplier(m float64) error {
+	if m > 0 && m < 1 {
+		return fmt.Errorf("%v cannot shorten the delay: use 1 or more", m)
+	}
+	return nil
+}
+
+func checkTags(tags map[string]string) error {
+	if len(tags) > maxTags {
+		return fmt.Errorf("%d tags exceed the limit of %d", len(tags), maxTags)
+	}
+	for _, name := range slices.Sorted(maps.Keys(tags)) {
+		if n := utf8.RuneCountInString(name); n == 0 || n > maxTagKey || !utf8.ValidString(name) {
+			return fmt.Errorf("the name %.200q must have 1-%d characters", name, maxTagKey)
+		}
+		if value := tags[name]; utf8.RuneCountInString(value) > maxTagValue || !utf8.ValidString(value) {
+			return fmt.Errorf("the value of %s is longer than %d characters", name, maxTagValue)
+		}
+	}
+	return nil
+}
+
+// deadLetter validates the dead-letter settings of q. If inheritable is set, a policy may supply the dead-letter queue.
+// The node then checks that one does, because only it can match the policies.
+func (k *checker) deadLetter(key string, q Queue, inheritable bool) {
 	d := q.DeadLetter
 	key += ".dead_letter"
-	switch {
-	case d.Queue == "" && d.MaxReceives != nil:
-		k.fail(key+".max_receives", "requires dead_letter.queue")
-	case d.Queue == "" && d.Expired != nil:
-		k.fail(key+".expired", "requires dead_letter.queue")
-	case d.Queue == "" && d.PersistentOnly != nil:
-		k.fail(key+".persistent_only", "requires dead_letter.queue")
-	case d.Queue == "":
-		return
-	case d.Queue == q.Name || d.Queue == queuePlaceholder:
-		k.fail(key+".queue", "a queue cannot be its own dead-letter queue")
-	case len(d.Queue) > maxQueueNameBytes || strings.ContainsAny(strings.ReplaceAll(d.Queue, queuePlaceholder, ""), "{}"):
-		k.fail(key+".queue", "invalid name %q: use at most %d bytes and no placeholder other than %s", d.Queue, maxQueueNameBytes, queuePlaceholder)
-	case d.MaxReceives == nil:
+	if d.Queue == "" {
+		if setting := d.NeedsQueue(); setting != "" && !inheritable {
+			k.fail(key+"."+setting, "requires dead_letter.queue")
+		}
+	} else if err := CheckDeadLetterName(d.Queue, q.Name); err != nil {
+		k.fail(key+".queue", "%w", err)
+	} else if d.MaxReceives == nil || *d.MaxReceives == 0 {
 		k.fail(key, "needs max_receives, the number of receives before a message moves to %s", d.Queue)
 	}
+}
+
+// NeedsQueue names a setting of d that depends on a dead-letter queue, or returns "" if there is none.
+func (d DeadLetter) NeedsQueue() string {
+	switch {
+	case d.MaxReceives != nil && *d.MaxReceives != 0:
+		return "max_receives"
+	case d.Expired != nil && *d.Expired:
+		return "expired"
+	case d.PersistentOnly != nil && *d.PersistentOnly:
+		return "persistent_only"
+	}
+	return ""
+}
+
+// CheckDeadLetterName validates the setting dead_letter.queue of the queue named source.
+func CheckDeadLetterName(name, source string) error {
+	switch {
+	case name == source || name == queuePlaceholder:
+		return errors.New("a queue cannot be its own dead-letter queue")
+	case len(name) > maxQueueNameBytes || strings.ContainsAny(strings.ReplaceAll(name, queuePlaceholder, ""), "{}"):
+		return fmt.Errorf("invalid name %.300q: use at most %d bytes and no placeholder other than %s", name, maxQueueNameBytes, queuePlaceholder)
+	}
+	return nil
 }
 
 // known records an error if the configuration does not declare the named queue.
@@ -140,18 +178,18 @@ func (k *checker) known(key, name string, byName map[string]Queue) {
 	k.fail(key, "%s is not declared in queues%s", name, near)
 }
 
-// forwarding checks that every queue named in copy_to or move_to is declared in the configuration. The core makes the
+// forwarding checks that every queue named in copy_to or forward_to is declared in the configuration. The core makes the
 // other checks on forwarding rules.
 func (k *checker) forwarding(key string, q Queue, byName map[string]Queue) {
 	for _, to := range q.CopyTo {
 		k.known(key+".copy_to", to, byName)
 	}
-	if q.MoveTo != "" {
-		k.known(key+".move_to", q.MoveTo, byName)
+	if q.ForwardTo != "" {
+		k.known(key+".forward_to", q.ForwardTo, byName)
 	}
 }
 
-// cycles reports copy_to and move_to rules that form a loop. It uses a depth-first search.
+// cycles reports copy_to and forward_to rules that form a loop. It uses a depth-first search.
 func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 	const visiting, done = 1, 2
 	state := make(map[string]int, len(byName))
@@ -165,7 +203,7 @@ func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 			case to == name:
 				// Skip a queue that forwards to itself; the core reports that error.
 			case state[to] == visiting:
-				k.fail("queues."+name, "copy_to or move_to forms a cycle through %s", to)
+				k.fail("queues."+name, "copy_to or forward_to forms a cycle through %s", to)
 			default:
 				follow(to)
 			}
@@ -179,10 +217,10 @@ func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 	}
 }
 
-// targets returns the queues named by copy_to and move_to.
+// targets returns the queues named by copy_to and forward_to.
 func (q Queue) targets() []string {
-	if q.MoveTo == "" {
+	if q.ForwardTo == "" {
 		return q.CopyTo
 	}
-	return append(slices.Clone(q.CopyTo), q.MoveTo)
+	return append(slices.Clone(q.CopyTo), q.ForwardTo)
 }

@@ -32,15 +32,14 @@ type Config struct {
 
 	Protocols `yaml:",inline"`
 
-	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count. 0: no limit."`
-	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
+	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" zero:"unlimited" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count."`
+	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" zero:"unlimited" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener."`
 	AllowedHosts             []string            `yaml:"allowed_hosts" doc:"Further host names, such as mq.example.org or *.example.org, under which browsers and other clients may reach HTTP listeners that have no authentication. IP addresses and local names are always allowed."`
 	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
 
-	Queues          []Queue  `yaml:"queues" reload:"true" doc:"Queues to create or update at startup and on reload. Maps each queue name to its settings."`
-	AutoCreateQueue *Queue   `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
-	Policies        []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
-	Topics          Topics   `yaml:"topics"`
+	Queues   []Queue  `yaml:"queues" reload:"true" doc:"Queues to create or update at startup and on reload. Maps each queue name to its settings."`
+	Policies []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
+	Topics   Topics   `yaml:"topics"`
 
 	sections  []section
 	fields    []Field // cached list of all settings, built by Config.With; read-only
@@ -82,7 +81,7 @@ type Storage struct {
 	InMemory     bool          `yaml:"in_memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. storage.dir is not used."`
 	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. With 'commit', writes are acknowledged after fsync; with 'interval' or 'never', they are acknowledged without waiting for fsync."`
 	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
-	MaxSize      int64         `yaml:"max_size" min:"0" max:"1024TiB" unit:"bytes" doc:"Size of the stored data at which publishes are rejected until consumers free space. 0: only free disk space limits the store."`
+	MaxSize      int64         `yaml:"max_size" min:"0" max:"1024TiB" unit:"bytes" zero:"unlimited" doc:"Size of the stored data at which publishes are rejected until consumers free space. Free disk space always limits the store."`
 }
 
 // TLS names the certificate files that all TLS listeners use. The files are reloaded when they change.

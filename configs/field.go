@@ -32,17 +32,18 @@ const (
 
 // Field describes one configuration key.
 type Field struct {
-	Key     string   // such as "storage.sync"
-	Section string   // name of the plugin that declares the key; empty for the node's own keys
-	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
-	Flag    string   // flag name without the leading dashes; empty if there is no flag
-	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "shards", "object" or "queues"
-	OneOf   []string // allowed values; the default is always allowed; empty allows any value
-	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
-	OptIn   string   // address to use if the "frontends" setting names the plugin and no address is set; usually empty
-	Reload  bool     // whether a change takes effect on SIGHUP
-	Doc     string
-	Default string // default value, in environment variable syntax
+	Key       string   // such as "storage.sync"
+	Section   string   // name of the plugin that declares the key; empty for the node's own keys
+	Env       string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
+	Flag      string   // flag name without the leading dashes; empty if there is no flag
+	Kind      string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "shards", "object" or "queues"
+	OneOf     []string // allowed values; the default is always allowed; empty allows any value
+	Address   string   // "plain" or "tls" if the value is a listener address; otherwise empty
+	OptIn     string   // address to use if the "frontends" setting names the plugin and no address is set; usually empty
+	Reload    bool     // whether a change takes effect on SIGHUP
+	Unlimited bool     // whether the value is a limit that 0 turns off, which is written "unlimited"; the tag is zero:"unlimited"
+	Doc       string
+	Default   string // default value, in environment variable syntax
 
 	typ   reflect.Type // Go type of the value, with any pointer removed
 	index []int        // locates the field in its struct; see reflect.Value.FieldByIndex
@@ -235,7 +236,7 @@ func (d *describer) value(t reflect.Type, tag reflect.StructTag) (Field, error) 
 
 // parseConstraints reads the tags that restrict a value.
 func (f *Field) parseConstraints(tag reflect.StructTag) error {
-	for _, name := range []string{"unit", "address", "min", "max", "oneof"} {
+	for _, name := range []string{"unit", "address", "min", "max", "zero", "oneof"} {
 		var err error
 		isNumeric := slices.Contains([]string{kindInteger, kindNumber, kindDuration, kindSize}, f.Kind)
 		switch text := tag.Get(name); {
@@ -250,6 +251,8 @@ func (f *Field) parseConstraints(tag reflect.StructTag) error {
 		case name == "max" && isNumeric:
 			f.max = reflect.New(f.typ).Elem()
 			err = f.parse(f.max, text)
+		case name == "zero" && text == unlimited && isNumeric:
+			f.Unlimited = true
 		case name == "oneof" && f.isScalar() && !f.secret:
 			f.OneOf = strings.Split(text, "|")
 		default:

@@ -14,7 +14,7 @@ type Listener struct {
 	AllowAnonymous           *bool          `yaml:"allow_anonymous" doc:"Admit clients that present no credentials, even if other listeners require a login. The ACL and the quotas apply to them, and wrong credentials are still refused. Not available for admin listeners."`
 	ClientCAFile             string         `yaml:"client_ca_file" doc:"PEM file of the CAs that sign this listener's client certificates. Defaults to tls.client_ca_file."`
 	ClientCert               string         `yaml:"client_cert" oneof:"none|optional|required" doc:"Whether clients must present a certificate. Defaults to 'required' if the listener has a client CA, and to 'none' otherwise."`
-	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Overrides the top-level max_connections_per_address. 0: no limit."`
+	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" zero:"unlimited" doc:"Overrides the top-level max_connections_per_address."`
 	TrustedProxies           []netip.Prefix `yaml:"trusted_proxies" doc:"Networks of load balancers, such as 10.0.0.0/24 or 10.0.0.7/32. Connections from them must start with a PROXY protocol header (version 1 or 2), which supplies the client's address."`
 }
 

@@ -58,6 +58,9 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 	if s.Import != nil {
 		b.errs = append(b.errs, s.Import(b.out))
 	}
+	// Imported policies stand for another broker's defaults. Other sources take precedence, but do not remove them.
+	imported := b.out.Config.Policies
+	b.out.Config.Policies = nil
 	if s.File != "" {
 		b.file(s.File)
 	}
@@ -70,6 +73,7 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 			b.set(f.Key, v, "flag --"+f.Flag)
 		}
 	}
+	b.out.Config.Policies = append(b.out.Config.Policies, imported...)
 	b.readSecretFiles()
 	b.errs = append(b.errs, b.out.Config.ApplyOptIn(false))
 	return b.out, errors.Join(b.errs...)

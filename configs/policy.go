@@ -2,8 +2,8 @@ package configs
 
 // Policy supplies settings to the queues and topic subscriptions that match a pattern.
 type Policy struct {
-	Match   string   `yaml:"match" required:"true" doc:"Pattern for queue names and topics, such as orders.*.eu or orders.>. A * matches one level, and a final > matches all remaining levels. In a pattern such as orders-*, where it is part of a level, * matches any text."`
-	ApplyTo []string `yaml:"apply_to" oneof:"queues|standard|topics|durable|non-durable|temporary" doc:"Restricts the policy to some of: queues, standard (queues that are not FIFO), topics (all topic subscriptions), durable or non-durable (subscriptions), temporary (queues). Empty: all of them."`
+	Match   string   `yaml:"match" required:"true" doc:"A name, a pattern for queues such as orders.*.eu, orders.> or orders-*, or a topic filter such as sensors/+/up or sensors/#. A lone > or # matches everything."`
+	ApplyTo []string `yaml:"apply_to" oneof:"queues|standard|auto-created|topics|durable|non-durable|temporary" doc:"Restricts the policy to some of: queues, standard (queues that are not FIFO), auto-created (queues that were created on first use), topics (all topic subscriptions), durable or non-durable (subscriptions), temporary (queues). Empty: all of them."`
 	Queue   `yaml:",inline"`
 }
 

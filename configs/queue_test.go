@@ -33,7 +33,7 @@ const everything = `queues:
     delivery_records: sync
     retention_from: arrival
     copy_to: [dead.fifo, plain]
-    move_to: other
+    forward_to: other
     publish_topic: a/{b}
     shards: [0]
     dead_letter:
@@ -56,11 +56,9 @@ const everything = `queues:
   dead.fifo:
   plain: {}
   other: {}
-auto_create_queue:
-  delay: 1s
 `
 
-func everyKey() ([]configs.Queue, *configs.Queue) {
+func everyKey() []configs.Queue {
 	return []configs.Queue{
 		{
 			Name: "jobs.fifo", FIFO: new(true), Priority: new(false),
@@ -68,7 +66,7 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
 			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", DeliveryRecords: "sync", RetentionFrom: "arrival",
-			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}", Shards: &configs.ShardSet{List: []int{0}},
+			CopyTo: []string{"dead.fifo", "plain"}, ForwardTo: "other", PublishTopic: "a/{b}", Shards: &configs.ShardSet{List: []int{0}},
 			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
 			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute), AfterTimeout: new(true)},
 			Tags:       map[string]string{"team": "shop", "a b": "007", "empty": ""},
@@ -78,17 +76,14 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 		{Name: "dead.fifo"},
 		{Name: "plain"},
 		{Name: "other"},
-	}, &configs.Queue{Delay: new(time.Second)}
+	}
 }
 
 func TestQueuesAreReadFromAFile(t *testing.T) {
 	l := load(t, configs.Sources{File: write(t, "broker.yaml", everything)})
-	queues, template := everyKey()
+	queues := everyKey()
 	if diff := cmp.Diff(queues, l.Config.Queues); diff != "" {
 		t.Errorf("queues (-want +got):\n%s", diff)
-	}
-	if diff := cmp.Diff(template, l.Config.AutoCreateQueue); diff != "" {
-		t.Errorf("auto_create_queue (-want +got):\n%s", diff)
 	}
 	if err := l.Config.Check(frontends); err != nil {
 		t.Errorf("Check: %v", err)
@@ -127,16 +122,13 @@ func TestLaterSourcesReplaceQueuesByName(t *testing.T) {
 	l := load(t, configs.Sources{
 		File:    write(t, "broker.yaml", "queues:\n  a: {delay: 1s, retention: 1h}\n  b: {delay: 1s}\n"),
 		Environ: []string{"BROKER_QUEUES={a: {delay: 2s}, c: }"},
-		Set:     []string{"queues={c: {delay: 3s}}", "auto_create_queue={delay: 4s}"},
+		Set:     []string{"queues={c: {delay: 3s}}"},
 	})
 	want := []configs.Queue{
 		{Name: "a", Delay: new(2 * time.Second)}, {Name: "b", Delay: new(time.Second)}, {Name: "c", Delay: new(3 * time.Second)},
 	}
 	if diff := cmp.Diff(want, l.Config.Queues); diff != "" {
 		t.Errorf("queues (-want +got):\n%s", diff)
-	}
-	if got := l.Config.AutoCreateQueue; got == nil || got.Delay == nil || *got.Delay != 4*time.Second {
-		t.Errorf("auto_create_queue = %+v, want a delay of 4s", got)
 	}
 	if got := l.Origin("queues"); got != "--set" {
 		t.Errorf("origin of queues = %q, want --set", got)
@@ -179,9 +171,9 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 		`queues.c.max_message_size: "5 parsecs" is not a size such as 256KiB`,
 		`queues.c.max_messages: "many" is not a whole number`,
 		`queues.c.redelivery.multiplier: "x" is not a number`,
-		":12:20: auto_create_queue is a section",
+		":12:1: auto_create_queue was removed; move its settings to the last entry of policies",
 		"environment BROKER_QUEUES:1:1: queues: expected a mapping of names to values",
-		"environment BROKER_AUTO_CREATE_QUEUE:1:2: unknown key auto_create_queue.dealy; did you mean delay?",
+		"environment BROKER_AUTO_CREATE_QUEUE: auto_create_queue was removed",
 		`--set:1:12: queues.a.fifo: "perhaps" is not true or false`,
 	} {
 		if !strings.Contains(err.Error(), want) {
@@ -203,7 +195,7 @@ func TestCheckQueues(t *testing.T) {
 		"unlimited retention":  {"a: {retention: 0s}", ""},
 		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, delivery_records: sync}", ""},
 		"no target":            {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
-		"forwarding cycle":     {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
+		"forwarding cycle":     {"a: {copy_to: [b]}\n  b: {forward_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or forward_to forms a cycle through a"},
 		"created on demand":    {"a: {dead_letter: {queue: dead, max_receives: 1}}", ""},
 		"one per queue":        {"a.fifo: {dead_letter: {queue: 'DLQ.{queue}', max_receives: 1}}", ""},
 		"bad placeholder":      {"a: {dead_letter: {queue: 'DLQ.{name}', max_receives: 1}}", "no placeholder other than {queue}"},
@@ -218,16 +210,16 @@ func TestCheckQueues(t *testing.T) {
 		"fifo without name":    {"a: {fifo: true}", "queues.a.fifo: the name of a FIFO queue must end in .fifo"},
 		"fifo and priority":    {"a.fifo: {priority: true}", "cannot have priorities"},
 		"dedup":                {"a: {content_dedup: true}", "only FIFO queues deduplicate"},
-		"scope":                {"a: {dedup_scope: queue}", "only FIFO queues deduplicate"},
+		"scope":                {"a: {dedup_scope: group}", "only FIFO queues deduplicate"},
 		"delivery_records":     {"a.fifo: {delivery_records: async}", "must be sync"},
 		"name":                 {`"50%d off": {fifo: true}`, "queues.50%d off.fifo: the name"},
 		"long name":            {strings.Repeat("x", 257) + ": {}", "invalid name"},
 		"visibility":           {"a: {visibility_timeout: 13h}", "queues.a.visibility_timeout: 13h is not between 0s and 12h"},
-		"delay":                {"a: {delay: 16m}", "queues.a.delay"},
-		"wait":                 {"a: {receive_wait: 21s}", "queues.a.receive_wait"},
+		"delay":                {"a: {delay: 366d}", "queues.a.delay"},
+		"wait":                 {"a: {receive_wait: 61m}", "queues.a.receive_wait"},
 		"negative":             {"a: {delay: -1s}", "queues.a.delay"},
-		"retention":            {"a: {retention: 999ms}", "queues.a.retention: 999ms is neither"},
-		"size":                 {"a: {max_message_size: 2MiB}", "queues.a.max_message_size: 2MiB is not between 1KiB and 1MiB"},
+		"retention":            {"a: {retention: 1ns}", "queues.a.retention: 1ns is not at least 1ms, or unlimited"},
+		"size":                 {"a: {max_message_size: 2MiB}", ""},
 		"multiplier":           {"a: {redelivery: {multiplier: NaN}}", "queues.a.redelivery.multiplier: NaN"},
 		"tag":                  {`a: {tags: {"": x}}`, "queues.a.tags: the name"},
 		"tag value":            {"a: {tags: {x: " + strings.Repeat("y", 257) + "}}", "queues.a.tags: the value of x"},
@@ -247,28 +239,24 @@ func TestCheckQueues(t *testing.T) {
 		edit func(*configs.Config)
 		want string
 	}{
-		"listed twice":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "listed twice"},
-		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 queues"},
-		"invalid enum":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
-		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
-		"template": {func(c *configs.Config) {
-			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "{x}", MaxReceives: new(1)}}
-		}, "auto_create_queue.dead_letter.queue: invalid name"},
+		"listed twice": {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "listed twice"},
+		"too many":     {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 queues"},
+		"invalid enum": {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 	} {
 		t.Run(name, func(t *testing.T) { wantCheckError(t, c.edit, c.want) })
 	}
 }
 
 func TestQueueErrorsIncludeOrigin(t *testing.T) {
-	yaml := write(t, "broker.yaml", "queues:\n  a:\n    delay: 1h\n  b:\n    dead_letter: {queue: a}\n")
-	conf := write(t, "x.conf", "queues {\n  c { delay = 1 hour }\n}")
+	yaml := write(t, "broker.yaml", "queues:\n  a:\n    delay: 366d\n  b:\n    dead_letter: {queue: a}\n")
+	conf := write(t, "x.conf", "queues {\n  c { delay = 366 days}\n}")
 	l := load(t, configs.Sources{Import: elasticmq.Importer(conf, nil), File: yaml, Set: []string{"queues={d: {fifo: true}}"}})
 	err := l.Check(frontends)
 	if err == nil {
 		t.Fatal("Check accepted invalid queues")
 	}
 	for _, want := range []string{
-		yaml + ":3: queues.a.delay: 1h is not between 0s and 15m",
+		yaml + ":3: queues.a.delay: 366d is not between 0s and 365d",
 		yaml + ":4: queues.b.dead_letter: needs max_receives",
 		"import " + conf + ":2: queues.c.delay",
 		"--set: queues.d.fifo: the name of a FIFO queue must end in .fifo",
@@ -318,6 +306,6 @@ func TestShardsSetting(t *testing.T) {
 		_ = wantLoadError(t, file(value), want)
 	}
 	wantCheckError(t, func(c *configs.Config) {
-		c.AutoCreateQueue = &configs.Queue{Shards: &configs.ShardSet{List: []int{0, 2}}}
+		c.Queues = []configs.Queue{{Name: "a", Shards: &configs.ShardSet{List: []int{0, 2}}}}
 	}, "a standalone broker has no shard 2")
 }

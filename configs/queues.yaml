@@ -7,7 +7,7 @@ queues:
     dead_letter: { queue: orders-dead, max_receives: 5 }
     tags: { team: shop }
   orders-dead:
-    retention: 0s        # unlimited
+    retention: unlimited
   invoices.fifo:
     content_dedup: true
     dead_letter: { queue: invoices-dead.fifo, max_receives: 3 }
@@ -31,7 +31,7 @@ sns:
       subscriptions:
         - { queue: orders, raw: true, filter_policy: '{"kind": ["order"]}' }
 # Settings for queues that are created on first use.
-auto_create_queue:
-  visibility_timeout: 5m
+policies:
+  - { match: ">", apply_to: [auto-created], visibility_timeout: 5m }
 sqs:
   auto_create: messages

@@ -25,6 +25,7 @@ func removedKeys() []removedKey {
 		{"cluster.postgres_file", "use cluster.database_url_file"},
 		{"cluster.mysql", "use cluster.database_url"},
 		{"cluster.mysql_file", "use cluster.database_url_file"},
+		{"auto_create_queue", `move its settings to the last entry of policies: {match: ">", apply_to: [auto-created], ...}; add durable to apply_to for stored subscriptions`},
 		{"drain.timeout", "delete it: shutdown always waits up to 4s for pending responses"},
 		{"storage.profile", "the store's caches follow node.memory_limit: set that to 4GiB or more for the largest ones"},
 	}, removedProtocolKeys()...)
@@ -72,6 +73,16 @@ func removedQueueKeys() []removedKey {
 	return []removedKey{
 		{"move_to", "use forward_to"},
 	}
+}
+
+// CheckRemovedQueueSetting returns an error that names the replacement if key is a queue setting that was removed.
+func CheckRemovedQueueSetting(key string) error {
+	for _, r := range removedQueueKeys() {
+		if key == r.key {
+			return fmt.Errorf("%s was removed; %s", r.key, r.advice)
+		}
+	}
+	return nil
 }
 
 // removedKeyError returns the error for an unknown key that was removed, and nil for any other unknown key. The parent
@@ -122,6 +133,11 @@ func removedVariableError(name string, fields []Field) error {
 // CheckRemovedFlag returns an error that names the replacement if an unknown flag, given without its dashes, belongs to
 // a key that was removed.
 func (c Config) CheckRemovedFlag(name string) error {
+	for _, r := range removedQueueKeys() {
+		if f, ok := r.replacement(QueueFields()); ok && name == flagName(r.key) {
+			return fmt.Errorf("flag --%s was removed; use --%s", name, flagName(f.Key))
+		}
+	}
 	for _, r := range removedKeys() {
 		if name != flagName(r.key) {
 			continue

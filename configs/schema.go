@@ -99,10 +99,20 @@ func (f Field) schema() schema {
 			s = objectSchema(f.fields)
 		}
 	}
+	if f.Unlimited {
+		pattern := "^" + unlimited + "$"
+		if withUnit, ok := s["pattern"].(string); ok {
+			pattern += "|" + withUnit
+		}
+		s["type"], s["pattern"] = []string{"string", "integer", "null"}, pattern
+	}
 	for keyword, bound := range map[string]reflect.Value{"minimum": f.min, "maximum": f.max} {
 		if bound.IsValid() && f.Kind != kindDuration {
 			s[keyword] = f.export(bound)
 		}
+	}
+	if f.Unlimited {
+		s["minimum"] = 0
 	}
 	if help := f.Help(); help != "" {
 		s["description"] = help

@@ -28,6 +28,7 @@ import (
 //	oneof:"a|b"            values allowed besides the default
 //	unit:"bytes"           an integer that accepts sizes such as 4MiB
 //	min:"1KiB" max:"1MiB"  inclusive bounds of a number, size or duration
+//	zero:"unlimited"       a limit that 0 turns off; it accepts and shows "unlimited"
 //	required:"true"        the zero value is an error
 //	address:"plain"        a listener address; "tls" if the listener needs the node's certificate
 //	optin:":61616"         default of an empty address, used only if "frontends" names the plugin and it has no address

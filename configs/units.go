@@ -9,6 +9,9 @@ import (
 
 const day = 24 * time.Hour
 
+// unlimited is the text form of a limit that is turned off; see Field.Unlimited.
+const unlimited = "unlimited"
+
 // ParseDuration extends [time.ParseDuration] with a leading number of days, as in 4d or 1d12h.
 func ParseDuration(s string) (time.Duration, error) {
 	count, rest, ok := strings.Cut(s, "d")

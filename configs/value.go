@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -117,6 +118,8 @@ func (f Field) exportScalar(v reflect.Value) any {
 	switch {
 	case f.secret:
 		return Secret(v.String()).String()
+	case f.Unlimited && v.IsZero():
+		return unlimited
 	case isTextType(f.typ):
 		p := reflect.New(f.typ)
 		p.Elem().Set(v)
@@ -162,6 +165,10 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 	if err != nil {
 		return err
 	}
+	if f.Unlimited && text == unlimited {
+		v.SetZero()
+		return nil
+	}
 	var parsed any
 	var expected string
 	switch f.Kind {
@@ -188,6 +195,9 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 		expected = "a size such as 256KiB"
 		parsed, err = ParseSize(text)
 	}
+	if f.Unlimited {
+		expected += ", or " + unlimited
+	}
 	if err != nil {
 		return fmt.Errorf("%q is not %s", text, expected)
 	}
@@ -206,6 +216,9 @@ func (f Field) checkOneOf(text string) error {
 }
 
 func (f Field) checkBounds(v reflect.Value) error {
+	if f.Unlimited && v.IsZero() {
+		return nil
+	}
 	if f.min.IsValid() && !lessOrEqual(f.min, v) || f.max.IsValid() && !lessOrEqual(v, f.max) {
 		return fmt.Errorf("%s is not %s", f.Readable(f.text(v)), f.bounds())
 	}
@@ -219,6 +232,10 @@ func lessOrEqual(a, b reflect.Value) bool {
 
 // bounds describes the allowed range, or returns "" if the value is unbounded.
 func (f Field) bounds() string {
+	if f.Unlimited {
+		f.Unlimited = false // so that a bound of 0 is shown as a number
+		return cmp.Or(f.bounds(), "a limit") + ", or " + unlimited
+	}
 	switch low, high := f.Readable(f.text(f.min)), f.Readable(f.text(f.max)); {
 	case low != "" && high != "":
 		return "between " + low + " and " + high

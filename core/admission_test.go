@@ -20,7 +20,7 @@ func TestEveryPublishObeysTheQueueSizeLimit(t *testing.T) {
 	c, ctx := n.as("ann"), t.Context()
 	_, _, err := c.Declare(ctx, "small", settings.QueueConfig{MaxMessageBytes: 10})
 	n.ok(err)
-	_, _, err = n.as("operator").Declare(ctx, "forwards", settings.QueueConfig{Forwarding: settings.Forwarding{MoveTo: "small"}})
+	_, _, err = n.as("operator").Declare(ctx, "forwards", settings.QueueConfig{Forwarding: settings.Forwarding{ForwardTo: "small"}})
 	n.ok(err)
 	paths := map[string]func(queue string, m core.Message) error{
 		"Publish": func(queue string, m core.Message) error {
@@ -92,7 +92,7 @@ func TestZeroValuesSelectTheDefaults(t *testing.T) {
 		}
 	}
 
-	// ApplyVirtualDefaults and Host.NewQueue call SaveDefaults, which must not turn an unset timeout into a chosen one.
+	// ApplyVirtualDefaults calls SaveDefaults, which must not turn an unset timeout into a chosen one.
 	var unset settings.QueueConfig
 	unset.SaveDefaults()
 	if q, _, err := c.Declare(ctx, "unset", unset); err != nil || q.Config.VisibilityTimeout != 30*time.Second {

@@ -33,10 +33,10 @@ func TestEverySourceMeetsEveryLimit(t *testing.T) {
 	}
 	// The sources ignore refusals, because the test counts what arrives.
 	sources := map[string]func(*aclNode, []core.Message){
-		"publish": func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "target", msgs...) },
-		"topic":   func(n *aclNode, msgs []core.Message) { _ = n.publish("operator", "t", msgs...) },
-		"copy_to": func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "copier", msgs...) },
-		"move_to": func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "relay", msgs...) },
+		"publish":    func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "target", msgs...) },
+		"topic":      func(n *aclNode, msgs []core.Message) { _ = n.publish("operator", "t", msgs...) },
+		"copy_to":    func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "copier", msgs...) },
+		"forward_to": func(n *aclNode, msgs []core.Message) { _ = n.send("operator", "relay", msgs...) },
 		"transaction": func(n *aclNode, msgs []core.Message) {
 			tx := n.as("operator").Begin()
 			for _, m := range msgs {
@@ -69,7 +69,7 @@ func TestEverySourceMeetsEveryLimit(t *testing.T) {
 					n.ok(n.declare("operator", "target", limit.cfg, core.Binding{Filter: "t"}))
 					n.ok(n.declare("operator", "source", settings.QueueConfig{ExpiredToDLQ: true, Redelivery: settings.Redelivery{DeadLetterQueue: "target", MaxReceives: 1}}))
 					n.ok(n.declare("operator", "copier", settings.QueueConfig{Forwarding: settings.Forwarding{CopyTo: []string{"target"}}}))
-					n.ok(n.declare("operator", "relay", settings.QueueConfig{Forwarding: settings.Forwarding{MoveTo: "target"}}))
+					n.ok(n.declare("operator", "relay", settings.QueueConfig{Forwarding: settings.Forwarding{ForwardTo: "target"}}))
 					sent, arrived := int64(0), int64(0)
 					for sent == arrived && sent < total {
 						msgs := make([]core.Message, 100)

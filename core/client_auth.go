@@ -286,7 +286,10 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	// fail or slow. There are two such cases:
 	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.
 	//   - Its queue is FIFO. It stores a deduplication entry for each copy, and a message group for each topic.
-	if err == nil && cfg.Charge == settings.ChargeSubscription && (cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO) {
+	//
+	// So does raising a limit that the operator has set in a policy.
+	if err == nil && cfg.Charge == settings.ChargeSubscription &&
+		(cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO || c.engine.resolver.raisesLimits(name, cfg, bindings)) {
 		err = c.AuthorizeQueue(access.Manage, name)
 	}
 	for i := range bindings {

@@ -236,7 +236,7 @@ func TestOperationOnManyQueuesSurvivesEvictions(t *testing.T) {
 					}
 					// A message to q reaches the relay on two paths, and must be published once.
 					reconfigure(t, n, "q", func(c *settings.QueueConfig) { c.Forwarding.CopyTo = []string{"relay", "detour"} })
-					reconfigure(t, n, "detour", func(c *settings.QueueConfig) { c.Forwarding.MoveTo = "relay" })
+					reconfigure(t, n, "detour", func(c *settings.QueueConfig) { c.Forwarding.ForwardTo = "relay" })
 					reconfigure(t, n, "relay", func(c *settings.QueueConfig) { c.Forwarding.PublishTopic = toTopic.Topic })
 					core.Trim(n.engine)
 					declareAll(t, n, append([]string{"q", "relay"}, queues[:loaded]...)...)

@@ -79,7 +79,7 @@ func TestIdleExpiryDeletesOnlyEmptyUnusedQueues(t *testing.T) {
 		ctx := n.t.Context()
 		n.engine.SetPolicies(idlePolicy(time.Hour))
 		n.declare(settings.QueueConfig{}, "attached", "full", "inspected", "permanent", "polled")
-		n.declare(settings.QueueConfig{IdleExpiry: time.Hour, Forwarding: settings.Forwarding{MoveTo: "permanent"}}, "router")
+		n.declare(settings.QueueConfig{IdleExpiry: time.Hour, Forwarding: settings.Forwarding{ForwardTo: "permanent"}}, "router")
 		n.send("full")
 		subscriber := n.attach("attached", core.AttachOptions{})
 		n.expectAfter(59*time.Minute, "attached", "full", "inspected", "permanent", "polled", "router")

@@ -71,7 +71,7 @@ func fanQueues() map[string][]string {
 // fanRoutes returns the routes of the test's forwarding queues, by queue name. These queues store no messages.
 func fanRoutes() map[string]settings.Forwarding {
 	return map[string]settings.Forwarding{
-		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},
+		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, ForwardTo: "some"},
 	}
 }
 

@@ -228,7 +228,7 @@ func TestContentDeduplicationAppliesOnlyToTheAddressedQueue(t *testing.T) {
 	withService(t, func(n *serviceNode) {
 		cfg := settings.QueueConfig{Kind: settings.KindFIFO, ContentDedup: true}
 		n.declare(cfg, "bound.fifo", "subscribed.fifo", "copied.fifo", "moved.fifo")
-		n.declare(settings.QueueConfig{Forwarding: settings.Forwarding{CopyTo: []string{"copied.fifo"}, MoveTo: "moved.fifo"}}, "source")
+		n.declare(settings.QueueConfig{Forwarding: settings.Forwarding{CopyTo: []string{"copied.fifo"}, ForwardTo: "moved.fifo"}}, "source")
 		n.ok(n.as("").Bind(n.t.Context(), core.Binding{Filter: serviceTopic, Queue: "bound.fifo"}))
 		n.add("", tagged("subscribed.fifo", "", ""))
 		bodies := []string{"open", "closed", "open"}

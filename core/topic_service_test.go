@@ -573,7 +573,7 @@ func TestDuplicateIsNotAcknowledgedBeforeItsOriginalIsDurable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withService(t, func(n *serviceNode) {
 				n.makeFIFO()
-				n.declare(settings.QueueConfig{Forwarding: settings.Forwarding{MoveTo: "q.fifo"}}, "source")
+				n.declare(settings.QueueConfig{Forwarding: settings.Forwarding{ForwardTo: "q.fifo"}}, "source")
 				n.gate.hold()
 				results := make(chan error, 2)
 				for range 2 {

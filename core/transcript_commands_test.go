@@ -97,8 +97,8 @@ func (c *call) configure(cfg *settings.QueueConfig) {
 	if v, ok := c.take("copy-to"); ok {
 		cfg.Forwarding.CopyTo = strings.FieldsFunc(v, func(r rune) bool { return r == ',' })
 	}
-	if v, ok := c.take("move-to"); ok {
-		cfg.Forwarding.MoveTo = v
+	if v, ok := c.take("forward-to"); ok {
+		cfg.Forwarding.ForwardTo = v
 	}
 	if v, ok := c.take("topic"); ok {
 		cfg.Forwarding.PublishTopic = v

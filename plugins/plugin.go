@@ -84,9 +84,6 @@ type Host struct {
 	// Memory limits the total memory that connections hold. A frontend should pass it to frontends.NewListener,
 	// which opens one [budget.Account] for each connection.
 	Memory *budget.Pool
-	// NewQueue applies the auto_create_queue settings to a queue configuration. Call it before automatically creating a
-	// queue that a client uses for the first time.
-	NewQueue func(name string, c *settings.QueueConfig)
 	// Shared is the same for all plugins of the node. Use it through [Share].
 	Shared *Shared
 }

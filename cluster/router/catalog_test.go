@@ -65,7 +65,7 @@ func TestSettingsThatCannotWorkAcrossShardsAreRefused(t *testing.T) {
 		"dead letters on another shard":  withDeadLetters(standard(0), "remote"),
 		"FIFO dead letters, other list":  withDeadLetters(fifo(0, 1), "all.fifo"),
 		"copy to fewer shards":           edit(standard(), func(c *settings.QueueConfig) { c.Forwarding.CopyTo = []string{"all", "home"} }),
-		"move to a partitioned FIFO":     edit(standard(), func(c *settings.QueueConfig) { c.Forwarding.MoveTo = "all.fifo" }),
+		"move to a partitioned FIFO":     edit(standard(), func(c *settings.QueueConfig) { c.Forwarding.ForwardTo = "all.fifo" }),
 		"topic off the home shard":       edit(standard(), func(c *settings.QueueConfig) { c.Forwarding.PublishTopic = "t" }),
 		"idle expiry off the home shard": edit(standard(1), func(c *settings.QueueConfig) { c.IdleExpiry = time.Hour }),
 	} {
@@ -131,7 +131,7 @@ func TestTargetsAreCreatedBeforeTheirSources(t *testing.T) {
 	f := newFixture(t, 1)
 	for name, target := range map[string]string{"a": "b", "b": "c", "c": ""} {
 		cfg := standard()
-		cfg.Forwarding.MoveTo = target
+		cfg.Forwarding.ForwardTo = target
 		f.declare(name, cfg)
 	}
 	f.Start(1)

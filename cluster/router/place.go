@@ -169,7 +169,7 @@ func checkSettings(q, before *core.Queue) error {
 // targets returns the queues to which a queue passes messages: its dead-letter queue and its forwarding targets.
 func targets(q *core.Queue) []string {
 	cfg := &q.Config
-	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Forwarding.MoveTo}, cfg.Forwarding.CopyTo...)
+	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Forwarding.ForwardTo}, cfg.Forwarding.CopyTo...)
 	return slices.DeleteFunc(all, func(name string) bool { return name == "" || name == q.Name })
 }
 

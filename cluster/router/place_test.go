@@ -11,7 +11,7 @@ import (
 )
 
 func movingTo(cfg settings.QueueConfig, queue string) settings.QueueConfig {
-	cfg.Forwarding.MoveTo = queue
+	cfg.Forwarding.ForwardTo = queue
 	return cfg
 }
 

@@ -135,11 +135,11 @@ func showQueue(std streams, out *output, q admin.Queue) error {
 	t.add("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
 	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired", q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
 	for _, f := range configs.QueueFields() {
-		if entries, ok := q.Settings[f.Key].(map[string]string); ok {
+		if entries, ok := q.Effective[f.Key].(map[string]string); ok {
 			for _, name := range sortedKeys(entries) {
 				t.add(f.Key, name+"="+entries[name], q.Origins[f.Key])
 			}
-		} else if text := f.Format(q.Settings[f.Key]); text != "" {
+		} else if text := f.Format(q.Effective[f.Key]); text != "" {
 			t.add(f.Key, text, q.Origins[f.Key])
 		}
 	}
@@ -148,7 +148,7 @@ func showQueue(std streams, out *output, q admin.Queue) error {
 
 // retentionText says how long a queue keeps a message that has no TTL.
 func retentionText(q admin.Queue) string {
-	if d, _ := q.Settings["retention"].(time.Duration); d > 0 {
+	if d, _ := q.Effective["retention"].(time.Duration); d > 0 {
 		return configs.DurationText(d)
 	}
 	return "unlimited"
@@ -197,7 +197,8 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "name")
 	settings := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if (settings["dead_letter.queue"] == nil) != (settings["dead_letter.max_receives"] == nil) {
+		target, _ := settings["dead_letter.queue"].(string)
+		if limit, _ := settings["dead_letter.max_receives"].(int); (target == "") != (limit == 0) {
 			return failf(exitUsage, "--dead-letter-queue and --dead-letter-max-receives must be used together")
 		}
 		var q admin.Queue
@@ -237,11 +238,11 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 			return failf(exitUsage, "nothing to set; see --help")
 		}
 		var q admin.Queue
-		if settings["dead_letter.max_receives"] != nil && settings["dead_letter.queue"] == nil {
+		if limit, _ := settings["dead_letter.max_receives"].(int); limit != 0 && settings["dead_letter.queue"] == nil {
 			if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
 				return err
 			}
-			if q.Settings["dead_letter.queue"] == "" {
+			if q.Effective["dead_letter.queue"] == nil {
 				return failf(exitConflict, "%s has no dead-letter queue, so --dead-letter-max-receives requires --dead-letter-queue", args[0])
 			}
 		}

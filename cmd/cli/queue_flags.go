@@ -22,7 +22,7 @@ func addQueueFlags(cmd *cobra.Command) queuesettings.Settings {
 	}
 	for _, f := range configs.QueueFields() {
 		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)
-		flag := cmd.Flags().VarPF(queueFlag{f, settings}, name, "", f.Doc+hints[f.Kind])
+		flag := cmd.Flags().VarPF(queueFlag{f, settings}, name, "", f.Help()+hints[f.Kind])
 		if f.Kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}

@@ -371,8 +371,8 @@ func (m *importer) autoCreate(v *hocon.Value) {
 	})
 	if enabled {
 		m.put("sqs.auto_create", "always", v)
-		m.out.Config.AutoCreateQueue = &q
-		m.out.SetOrigin("auto_create_queue", "import "+m.path)
+		m.out.Config.Policies = []configs.Policy{{Match: ">", ApplyTo: []string{"auto-created"}, Queue: q}}
+		m.out.SetOrigin("policies", "import "+m.path)
 	}
 }
 
@@ -421,7 +421,7 @@ func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
 				q.CopyTo = []string{v.Text()}
 			}
 		case "moveTo":
-			q.MoveTo = m.text(v)
+			q.ForwardTo = m.text(v)
 		case "tags":
 			m.each(v, key, func(name string, v *hocon.Value) bool {
 				if v.Kind() != hocon.Text {
@@ -506,7 +506,8 @@ func (m *importer) finishQueues() {
 		m.out.SetOrigin("queues", "import "+m.path)
 		m.out.SetOrigin("queues."+q.Name, origin(source))
 	}
-	if q := m.out.Config.AutoCreateQueue; q != nil {
+	for i := range m.out.Config.Policies {
+		q := &m.out.Config.Policies[i].Queue
 		m.finishDeadLetters(q, declared, "auto-create-queues.template", m.template)
 		m.finishForwarding(q, declared, "auto-create-queues.template", m.template)
 	}
@@ -530,14 +531,14 @@ func (m *importer) finishForwarding(q *configs.Queue, declared map[string]bool, 
 		}
 		return to
 	}
-	q.MoveTo = usable("moveTo", q.MoveTo)
+	q.ForwardTo = usable("moveTo", q.ForwardTo)
 	if len(q.CopyTo) == 0 {
 		return
 	}
 	switch to := usable("copyTo", q.CopyTo[0]); to {
 	case "":
 		q.CopyTo = nil
-	case q.MoveTo:
+	case q.ForwardTo:
 		m.warn(source, "%s.copyTo: %s is also the moveTo target and receives each message only once", key, to)
 		q.CopyTo = nil
 	default:

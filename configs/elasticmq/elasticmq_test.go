@@ -116,9 +116,10 @@ func TestOtherSourcesWinOverAnImport(t *testing.T) {
 func TestContentDeduplicationOfAutoCreatedQueues(t *testing.T) {
 	for template, want := range map[string]bool{"": false, "template {}": false, "template.contentBasedDeduplication = true": true} {
 		file := write(t, "x.conf", "auto-create-queues { enabled = true\n"+template+"}")
-		q := load(t, configs.Sources{Import: elasticmq.Importer(file, nil)}).Config.AutoCreateQueue
-		if q == nil || q.ContentDedup == nil || *q.ContentDedup != want {
-			t.Errorf("%q: auto_create_queue = %+v, want content_dedup: %v", template, q, want)
+		// Policies from another source must not replace the template.
+		policies := load(t, configs.Sources{Import: elasticmq.Importer(file, nil), Set: []string{"policies=[{match: a}]"}}).Config.Policies
+		if len(policies) != 2 || policies[1].ContentDedup == nil || *policies[1].ContentDedup != want {
+			t.Errorf("%q: policies = %+v, want a second one with content_dedup: %v", template, policies, want)
 		}
 	}
 }

@@ -23,7 +23,7 @@ const (
 //
 // A rule is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
 // through that queue. It is also skipped while the client that set it lacks the permissions to do so. If the skipped
-// rule is MoveTo or PublishTopic, the message stays in this queue.
+// rule is ForwardTo or PublishTopic, the message stays in this queue.
 //
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
@@ -32,8 +32,9 @@ type Forwarding struct {
 	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
 	// fails if a destination is full and uses OverflowReject.
 	CopyTo []string `json:"copy_to,omitzero"`
-	// MoveTo redirects each message to the named queue. The publish fails if the destination is full.
-	MoveTo string `json:"move_to,omitzero"`
+	// ForwardTo redirects each message to the named queue. The publish fails if the destination is full. The JSON
+	// name is persisted.
+	ForwardTo string `json:"move_to,omitzero"`
 	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
 	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
 	// ErrForward. See also AttributeQoS and [Forwarding.SenderChoosesTopic].
@@ -42,7 +43,7 @@ type Forwarding struct {
 
 // Empty reports whether there are no rules.
 func (f *Forwarding) Empty() bool {
-	return len(f.CopyTo) == 0 && f.MoveTo == "" && f.PublishTopic == ""
+	return len(f.CopyTo) == 0 && f.ForwardTo == "" && f.PublishTopic == ""
 }
 
 // A Destination is a queue or a topic filter to which a queue passes messages. Exactly one field is set.
@@ -54,7 +55,7 @@ type Destination struct {
 // Destinations lists the targets of the named queue's forwarding rules, and its dead-letter queue. Placeholders are
 // expanded, or replaced with wildcards in a topic.
 func (c *QueueConfig) Destinations(name string) (all []Destination) {
-	for _, to := range append(slices.Clip(c.Forwarding.CopyTo), c.Forwarding.MoveTo, DeadLetterName(c.Redelivery.DeadLetterQueue, name)) {
+	for _, to := range append(slices.Clip(c.Forwarding.CopyTo), c.Forwarding.ForwardTo, DeadLetterName(c.Redelivery.DeadLetterQueue, name)) {
 		if to != "" {
 			all = append(all, Destination{Queue: to})
 		}
@@ -211,14 +212,14 @@ func (f *Forwarding) Check(name string) error {
 		return nil
 	case len(f.CopyTo) > MaxCopyTo:
 		return bad("too many copy destinations: %d, the maximum is %d", len(f.CopyTo), MaxCopyTo)
-	case f.MoveTo != "" && f.PublishTopic != "":
+	case f.ForwardTo != "" && f.PublishTopic != "":
 		return bad("messages are moved to a queue or published to a topic, not both")
 	case len(f.PublishTopic) > MaxPublishTopicBytes:
 		return bad("the topic is %d bytes long, the maximum is %d", len(f.PublishTopic), MaxPublishTopicBytes)
 	}
 	targets := slices.Clone(f.CopyTo)
-	if f.MoveTo != "" {
-		targets = append(targets, f.MoveTo)
+	if f.ForwardTo != "" {
+		targets = append(targets, f.ForwardTo)
 	}
 	for i, to := range targets {
 		switch {

@@ -3,7 +3,7 @@ package settings
 import "slices"
 
 // Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
-// configuration file, such as "dead_letter.queue".
+// configuration file, such as "dead_letter.queue". Explicit is persisted, and lists "forward_to" as "move_to".
 //
 // Policies never override an explicit setting. Every setting listed in Explicit is explicit. In a stored queue, so is
 // any other setting that differs from its default. In a memory queue, only the listed settings are explicit.

@@ -137,6 +137,8 @@ type QueueConfig struct {
 	// ForDeadLetters marks a queue that the broker created to hold dead letters. Such a queue inherits no dead-letter
 	// settings from policies.
 	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
+	// AutoCreated marks a queue that was created on first use, so that policies can select such queues.
+	AutoCreated bool `json:"auto_created,omitzero"`
 	// PausedAt is when an operator paused delivery, in Unix milliseconds, or 0. Receives find no messages in a paused
 	// queue, and all other operations work as usual. It has no setting key, so files and policies cannot change it.
 	PausedAt int64 `json:"paused_at,omitzero"`
@@ -352,5 +354,6 @@ func ImplicitQueueConfig(name string, subscription bool) QueueConfig {
 		c.Overflow = OverflowDropOldest
 	}
 	c.SaveDefaults()
+	c.AutoCreated = true
 	return c
 }

@@ -112,7 +112,7 @@ func TestTopicLinkGetsTheFirstPublishOfAShardedCluster(t *testing.T) {
 	conformanceOnly(t)
 	remote := newSite(t).start(`{queues: {events: {}}, topics: {bindings: [{filter: events, queue: events}]}}`)
 	c := harness.StartShards(t, 2, "--config", configFile(t, `
-auto_create_queue: {shards: [0, 1]}
+policies: [{match: ">", apply_to: [auto-created], shards: [0, 1]}]
 bridge:
   site: eu
   remotes: [{name: us, urls: [%q], links: [{name: l, direction: out, topic: events}]}]

@@ -69,8 +69,7 @@ func TestSubscriberQueuesBlockTopicsOnlyByChoice(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{})
 	f.node = harness.StartNode(t, "--memory", "--config", f.write("limits.yaml", `
-auto_create_queue: {max_size: 1MiB}
-policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_messages: 1}]`))
+policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_messages: 1, max_size: 1MiB}]`))
 	c := harness.DialSTOMP(t, f.node.STOMP)
 	overfill := func(topic string, headers ...string) error {
 		c.Must(t, "SUBSCRIBE", "", append(headers, "id", "1")...)

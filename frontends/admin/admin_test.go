@@ -340,11 +340,11 @@ func TestSettingsRoundTrip(t *testing.T) {
 		`"dead_letter":{"queue":"dead.fifo","max_receives":4,"expired":true},"redelivery":{"delay":"1s","multiplier":2,"max_delay":"1m"},` +
 		`"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
 	n.create("q.fifo", settings)
-	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"persistent_only":false,"queue":"dead.fifo"},` +
-		`"dedup_scope":"group","delay":"8s","delivery_records":"sync","fifo":true,"idle_expiry":"0s","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
-		`"move_to":"","overflow":"drop-oldest","prefetch":0,"priority":false,"publish_topic":"","receive_wait":"3s",` +
-		`"redelivery":{"after_timeout":false,"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","retention_from":"arrival",` +
-		`"shards":[],"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"},"visibility_timeout":"7s"}`
+	want := `"settings":{"content_dedup":true,"dead_letter":{"expired":true,"max_receives":4,"queue":"dead.fifo"},` +
+		`"dedup_scope":"group","delay":"8s","delivery_records":"sync","fifo":true,"max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
+		`"overflow":"drop-oldest","receive_wait":"3s",` +
+		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h",` +
+		`"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"},"visibility_timeout":"7s"}`
 	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
@@ -375,7 +375,7 @@ func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n.wantError(404, "no_queue", "PATCH", admin.QueuePath("none"), `{}`)
 }
 
-func TestDeadLetterQueueMustExist(t *testing.T) {
+func TestDeadLetterQueueNeedNotExist(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")
 	n.create("dead.fifo", "")
@@ -383,8 +383,10 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	policy := func(name string) string {
 		return fmt.Sprintf(`"dead_letter":{"queue":%q,"max_receives":2}`, name)
 	}
-	n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("none")+`}}`)
-	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("none")+`}`)
+	n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("q")+`}}`)
+	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("{name}")+`}`)
+	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("$scheduled/x")+`}`)
+	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("none")+`}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead.fifo")+`}`, nil)
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
@@ -393,7 +395,11 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{"dead_letter":{"queue":""}}`, nil)
+	var q admin.Queue
+	n.want(200, "PATCH", admin.QueuePath("plain"), `{"dead_letter":{"queue":""}}`, &q)
+	if got := q.Effective["dead_letter.max_receives"]; got != 0 {
+		t.Errorf("max_receives = %v without a dead-letter queue, which would discard messages", got)
+	}
 }
 
 func TestValidationMessages(t *testing.T) {
@@ -403,13 +409,14 @@ func TestValidationMessages(t *testing.T) {
 		`"visibility_timeot":"30s"`:           `bad request: unknown queue setting "visibility_timeot"`,
 		`"visibility_timeout":"soon"`:         `bad request: visibility_timeout: "soon" is not a duration such as 100ms or 2s`,
 		`"visibility_timeout":30`:             `bad request: visibility_timeout: "30" is not a duration such as 100ms or 2s`,
-		`"visibility_timeout":"13h"`:          `queue configuration is not valid: visibility_timeout 13h0m0s is not between 0 and 12h0m0s`,
-		`"move_to":{}`:                        `bad request: move_to: expected a string`,
-		`"max_size":"x"`:                      `bad request: max_size: "x" is not a size such as 256KiB`,
+		`"visibility_timeout":"13h"`:          `queue configuration is not valid: visibility_timeout: 13h is not between 0s and 12h`,
+		`"forward_to":{}`:                     `bad request: forward_to: expected a string`,
+		`"max_size":"x"`:                      `bad request: max_size: "x" is not a size such as 256KiB, or unlimited`,
+		`"move_to":"x"`:                       `bad request: move_to was removed; use forward_to`,
 		`"overflow":"explode"`:                `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest, close`,
-		`"dead_letter":{"max_receives":1001}`: `queue configuration is not valid: dead_letter.max_receives 1001 is not between 0 and 1000`,
+		`"dead_letter":{"max_receives":1001}`: `queue configuration is not valid: dead_letter.max_receives: 1001 is not between 1 and 1000, or unlimited`,
 		`"dead_letter":{"queue":"dead"}`:      `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
-		`"redelivery":{"max_delay":"13h"}`:    `queue configuration is not valid: redelivery.max_delay 13h0m0s is not between 0 and 12h0m0s`,
+		`"redelivery":{"max_delay":"13h"}`:    `queue configuration is not valid: redelivery.max_delay: 13h is not between 0s and 12h, or unlimited`,
 	} {
 		var e admin.ErrorResponse
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":{`+settings+`}}`, &e)
@@ -435,7 +442,7 @@ func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 
 func TestFIFOByName(t *testing.T) {
 	n := start(t)
-	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Settings["delivery_records"] != "sync" {
+	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Effective["delivery_records"] != "sync" {
 		t.Errorf("settings are %+v, want a FIFO queue", q.Settings)
 	}
 	n.wantError(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)

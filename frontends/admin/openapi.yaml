@@ -1377,7 +1377,7 @@ components:
     Queue:
       type: object
       description: The settings and statistics of a queue.
-      required: [name, kind, consumers, stats, settings]
+      required: [name, kind, consumers, stats, settings, effective_settings]
       properties:
         name: {type: string, example: orders}
         kind: {type: string, enum: [standard, fifo, priority, memory]}
@@ -1386,7 +1386,12 @@ components:
         paused_at: {type: string, format: date-time, description: When delivery was paused. Absent unless the queue is paused.}
         consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
         stats: {$ref: "#/components/schemas/Stats"}
-        settings: {$ref: "#/components/schemas/QueueSettings"}
+        settings:
+          description: The values that were set on the queue itself. Writing them back changes nothing.
+          allOf: [{$ref: "#/components/schemas/QueueSettings"}]
+        effective_settings:
+          description: The values in effect, including those of policies and the defaults.
+          allOf: [{$ref: "#/components/schemas/QueueSettings"}]
         origins:
           type: object
           additionalProperties: {type: string}
@@ -1433,7 +1438,7 @@ components:
     CreateQueueRequest:
       type: object
       description: >-
-        A queue to create. The response of getQueue is a valid request, because its other fields are ignored.
+        A queue to create. The response of getQueue is a valid request, and creates a queue with the same settings and defaults.
       additionalProperties: false
       required: [name]
       properties:
@@ -1449,9 +1454,11 @@ components:
         paused_at: {type: string, format: date-time, nullable: true, description: Ignored.}
         consumers: {type: integer, nullable: true, description: Ignored.}
         stats: {type: object, nullable: true, description: Ignored.}
-        origins: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
+        effective_settings: {type: object, nullable: true, description: The values whose origin is default become the defaults of the new queue.}
+        origins: {type: object, additionalProperties: {type: string}, nullable: true, description: See effective_settings.}
         overridden: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
         placement: {type: object, nullable: true, description: Ignored.}
+        dead_letter_sources: {type: array, items: {type: string}, nullable: true, description: Ignored.}
     Stats:
       type: object
       description: >-

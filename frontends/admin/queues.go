@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/queuesettings"
@@ -22,7 +23,7 @@ import (
 const maxListedSources = 100
 
 // createRequest is the body of POST /api/v1/queues. It embeds Queue, so that a client can take the response of a GET
-// for one queue and post it to create a queue. All fields except the name and the settings are ignored.
+// for one queue and post it to create a queue. The copy also gets that queue's defaults, such as the retention of SQS.
 type createRequest struct {
 	Queue
 	Settings jsontext.Value `json:"settings"`
@@ -38,19 +39,12 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	cfg, err := requested.NewConfig(req.Name, a.setAttributes)
+	cfg, err := requested.NewConfigWithDefaults(req.Name, req.Effective.Defaults(req.Origins), a.setAttributes)
 	if err == nil {
-		err = checkKind(cfg)
+		err = cmp.Or(checkKind(cfg), a.checkDeadLetterQueue(req.Name, cfg))
 	}
 	if err != nil {
 		return 0, nil, err
-	}
-	// Validate the dead-letter queue only for a new queue. Declaring an existing queue again must succeed even if its
-	// dead-letter queue has been deleted.
-	if _, err := a.client.Queue(r.Context(), req.Name); errors.Is(err, core.ErrNoQueue) {
-		if err := a.checkDeadLetterQueue(r, cfg); err != nil {
-			return 0, nil, err
-		}
 	}
 	q, created, err := a.client.Declare(r.Context(), req.Name, cfg)
 	if err != nil {
@@ -95,10 +89,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Validate the new dead-letter queue before calling Configure. The check cannot run in Configure's callback, which
-	// holds this queue's lock and must not look up another queue.
-	//
-	// To learn the dead-letter queue's name, apply the requested changes to a copy of the configuration.
+	// Some checks depend on what changes, so first apply the request to a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err
@@ -109,7 +100,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	if cfg.Redelivery.DeadLetterQueue != q.Config.Redelivery.DeadLetterQueue {
-		if err := a.checkDeadLetterQueue(r, cfg); err != nil {
+		if err := a.checkDeadLetterQueue(name, cfg); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -120,17 +111,19 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, queue, err
 }
 
-// checkDeadLetterQueue checks that the dead-letter queue named in cfg exists.
-func (a *backend) checkDeadLetterQueue(r *http.Request, cfg settings.QueueConfig) error {
-	name := cfg.Redelivery.DeadLetterQueue
-	if name == "" || strings.Contains(name, settings.QueuePlaceholder) {
+// checkDeadLetterQueue checks that the engine can create the dead-letter queue of the named queue when it is needed.
+func (a *backend) checkDeadLetterQueue(name string, cfg settings.QueueConfig) error {
+	target := cfg.Redelivery.DeadLetterQueue
+	if target == "" {
 		return nil
 	}
-	_, err := a.client.Queue(r.Context(), name)
-	if errors.Is(err, core.ErrNoQueue) {
-		return fmt.Errorf("%w: queue %s does not exist; create it first", core.ErrDeadLetterQueue, name)
+	if err := configs.CheckDeadLetterName(target, name); err != nil {
+		return fmt.Errorf("%w: %w", core.ErrDeadLetterQueue, err)
 	}
-	return err
+	if a.client.ReservedQueue(settings.DeadLetterName(target, name)) {
+		return fmt.Errorf("%w: the name %s is reserved for internal queues", core.ErrDeadLetterQueue, target)
+	}
+	return nil
 }
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
@@ -174,7 +167,8 @@ func apiQueue(q core.Queue) Queue {
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
 		PausedAt:   fromMillis(q.Config.PausedAt),
-		Settings:   queuesettings.Of(q.Config),
+		Settings:   queuesettings.Own(q.Config),
+		Effective:  queuesettings.Effective(q.Config),
 		Origins:    queuesettings.Origins(q.Config),
 	}
 	if !q.Placement.HomeOnly() {

@@ -41,7 +41,10 @@ type Queue struct {
 	PausedAt   time.Time `json:"paused_at,omitzero"` // read-only: when delivery was paused; zero unless it is
 	Consumers  int       `json:"consumers"`          // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
-	Settings   Settings  `json:"settings"`
+	// Settings holds the values that were set on the queue itself. Writing them back changes nothing.
+	Settings Settings `json:"settings"`
+	// Effective also holds the values of policies and the defaults. It is read-only.
+	Effective Settings `json:"effective_settings"`
 	// Origins shows where each setting's value comes from: "file", "explicit", "default" or "policy PATTERN". It is
 	// read-only.
 	Origins map[string]string `json:"origins,omitempty"`
@@ -102,8 +105,8 @@ type Stats struct {
 	Expired      uint64 `json:"expired"`
 }
 
-// Settings holds a queue's configuration, keyed by setting names such as "dead_letter.queue". A response includes every
-// setting. A request includes only the settings to change.
+// Settings holds a queue's configuration, keyed by setting names such as "dead_letter.queue". A request includes only
+// the settings to change.
 type Settings = queuesettings.Settings
 
 // QueueList is a page of queues.

@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"cmp"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -232,7 +231,6 @@ func (c *Conn) declare(name string, cfg settings.QueueConfig, bindings ...core.B
 func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (settings.QueueConfig, error) {
 	cfg := settings.ImplicitQueueConfig(name, bound)
 	c.client.ApplyVirtualDefaults(name, &cfg)
-	c.server.options.Host.NewQueue(name, &cfg)
 	if configure == nil {
 		configure = func(string, *settings.QueueConfig) error { return nil }
 	}
@@ -248,14 +246,12 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (s
 	return cfg, err
 }
 
-// configureDurable applies the client's settings to a new durable subscription's queue. Raising a limit of
-// auto_create_queue needs the Manage permission.
+// configureDurable applies the client's settings to a new durable subscription's queue.
 //
 // Any user who may read a topic can create a durable subscription to it. The user's share of the store keeps a
 // subscription without limits from filling the disk.
 func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
-	messages, bytes := cfg.MaxMessages, cfg.MaxBytes
-	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = settings.ChargeSubscription, settings.OverflowDropOldest, 0
+	cfg.Charge, cfg.Overflow = settings.ChargeSubscription, settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if err := configure(name, cfg); err != nil {
 		return err
@@ -264,16 +260,7 @@ func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *setti
 		SetAttribute(cfg, ownerAttribute, c.user)
 	}
 	SetAttribute(cfg, frontendAttribute, c.server.options.Name)
-	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
-	if (messages == 0 || cfg.MaxMessages <= messages) && (bytes == 0 || cfg.MaxBytes <= bytes) {
-		return nil
-	}
-	if _, err := c.client.Queue(c.conn.Context(), name); !isNoQueue(err) {
-		// The queue already exists, or the lookup failed. An existing queue keeps its limits, so the client needs no
-		// permission to change them.
-		return err
-	}
-	return c.client.AuthorizeQueue(access.Manage, name)
+	return nil
 }
 
 // SetAttribute sets a queue attribute. It copies cfg.Attributes first, because other configurations may share the map.

@@ -196,7 +196,7 @@ func TestRefusedAsynchronousSendDoesNotStopLaterSends(t *testing.T) {
 func TestFailoverClientStoresNothingAfterAnUnavailableSend(t *testing.T) {
 	f, shards := startOnShard(t)
 	// Shard 2 refuses the sends to this queue as unavailable, because its forwarding target is on shard 0.
-	f.declare("misrouted", settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}, Forwarding: settings.Forwarding{MoveTo: "home.fifo"}})
+	f.declare("misrouted", settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}, Forwarding: settings.Forwarding{ForwardTo: "home.fifo"}})
 	f.declare("home.fifo", settings.DefaultQueueConfig(settings.KindFIFO))
 	shards.Fill("q", []int{2})
 	c := f.connectAs(wire.ConnectionInfo{FaultTolerant: true})

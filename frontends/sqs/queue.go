@@ -84,7 +84,7 @@ func (req *request) autoCreate(name string) (core.Queue, error) {
 		cfg.SaveDefaults()
 	}
 	req.client.ApplyVirtualDefaults(name, &cfg)
-	req.server.host.NewQueue(name, &cfg)
+	cfg.AutoCreated = true
 	q, _, err := req.client.Declare(uncancelable(), name, cfg)
 	return q, err
 }
@@ -380,6 +380,7 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
+	req.dropUnchanged(&q)
 	// Validate the attributes on a copy of the configuration before changing the queue. Validating a RedrivePolicy
 	// requires a lookup of the dead-letter queue. The callback passed to req.configure cannot look up another queue,
 	// because it runs with this queue's lock held.
@@ -588,8 +589,18 @@ func tagQueue(req *request) error {
 		return missing("Tags")
 	}
 	return req.configure("TagQueue", q.Name, func(cfg *settings.QueueConfig) error {
+		adoptTags(cfg, &q.Config)
 		return req.addTags(cfg, q.Name)
 	})
+}
+
+// adoptTags copies the tags that a queue inherits from a policy to its own configuration, so that changing one tag
+// keeps the others.
+func adoptTags(own, effective *settings.QueueConfig) {
+	if effective.InheritedFrom("tags") != "" && !slices.Contains(own.Explicit, "tags") {
+		own.Tags = maps.Clone(effective.Tags)
+		own.SetExplicit("tags")
+	}
 }
 
 func untagQueue(req *request) error {
@@ -606,6 +617,7 @@ func untagQueue(req *request) error {
 		}
 	}
 	return req.configure("UntagQueue", q.Name, func(cfg *settings.QueueConfig) error {
+		adoptTags(cfg, &q.Config)
 		for _, key := range req.params.tagKeys {
 			delete(cfg.Tags, key.view())
 		}

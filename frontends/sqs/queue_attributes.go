@@ -172,6 +172,39 @@ func unknownAttribute(name string) error {
 	return fail(faultInvalidAttributeName, "Unknown Attribute %s.", name)
 }
 
+// dropUnchanged removes the request's attributes that have the value that GetQueueAttributes reports for q. Setting them
+// would hide them from policies, round them to seconds, or fail for a value outside the range of SQS.
+func (req *request) dropUnchanged(q *core.Queue) {
+	changed := map[string]bool{}
+	for _, a := range req.params.attributes {
+		name := a.name.view()
+		value, ok := req.server.attribute(q, nil, name)
+		// These are validated in any case: a read-only attribute, and a dead-letter queue that must exist.
+		validate := name == attrARN || name == attrCreated || name == attrModified || name == attrRedrive && !q.Config.Redelivery.OnDemand()
+		if !ok || validate || value != a.value.view() {
+			changed[attributeGroup(name)] = true
+		}
+	}
+	kept := req.params.attributes[:0]
+	for _, a := range req.params.attributes {
+		if changed[attributeGroup(a.name.view())] {
+			kept = append(kept, a)
+		}
+	}
+	req.params.attributes = kept
+}
+
+// attributeGroup returns the same name for attributes that reconcile checks together.
+func attributeGroup(name string) string {
+	switch name {
+	case attrKMSReuse, attrManagedEncryption:
+		return attrKMSKey
+	case attrThroughput:
+		return attrDedupScope
+	}
+	return name
+}
+
 // applyAttributes applies the request's attributes to cfg. Unlike setAttributes, it also checks that the queue may use
 // the dead-letter queue that a new RedrivePolicy names.
 func (req *request) applyAttributes(cfg *settings.QueueConfig, name string, create bool) error {

@@ -276,7 +276,7 @@ func (p *provisioner) attempt(ctx context.Context, q configs.Queue) error {
 	if !isRefusal(err) {
 		return p.report(err, "queue "+q.Name)
 	}
-	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "move_to", "publish_topic") // the second attempt reports errors
+	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "forward_to", "publish_topic") // the second attempt reports errors
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refused = append(p.refused, q)

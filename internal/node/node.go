@@ -20,9 +20,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/quota"
-	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -197,14 +195,6 @@ func (n *Node) openPlugins() error {
 		Protocols: n.config.Protocols,
 		Logger:    n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients, Addrs: n.allAddrs,
-		NewQueue: func(name string, c *settings.QueueConfig) {
-			if template := n.config.AutoCreateQueue; template != nil {
-				settings := queuesettings.Declared(template.Instantiate(name))
-				// Apply cannot fail here, because checkQueues validated the auto_create_queue settings at startup.
-				_ = settings.Apply(c, n.plugins.policy().SetAttributes)
-				c.SaveDefaults()
-			}
-		},
 	}, &n.conns)
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -21,7 +22,22 @@ type destinationPolicies struct {
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
-	_, err := queuesettings.CompilePolicies(c.Policies, s.policy().SetAttributes)
+	policies, err := queuesettings.CompilePolicies(c.Policies, s.policy().SetAttributes)
+	if err != nil || policies == nil || len(policies.DeadLetterQueues()) == 0 {
+		return err
+	}
+	// A declared queue may leave the name of its dead-letter queue to a policy.
+	for _, q := range c.Queues {
+		setting := q.DeadLetter.NeedsQueue()
+		if setting == "" || q.DeadLetter.Queue != "" {
+			continue
+		}
+		cfg, _ := queuesettings.Declared(q).NewConfig(q.Name, nil) // checkQueues reports any error
+		policies.Apply(settings.PolicyTarget{Name: q.Name}, &cfg)
+		if target := cfg.Redelivery.DeadLetterQueue; target == "" || target == q.Name {
+			err = errors.Join(err, fmt.Errorf("queues.%s.dead_letter.%s: requires dead_letter.queue, here or in a policy", q.Name, setting))
+		}
+	}
 	return err
 }
 

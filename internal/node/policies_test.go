@@ -37,15 +37,14 @@ func reloadPolicies(t *testing.T, n *broker.Node, policies string) error {
 func wantSetting(t *testing.T, n *broker.Node, queue, key, want string) {
 	t.Helper()
 	q := getAdmin[admin.Queue](t, n, "queues/"+url.PathEscape(queue))
-	if got := fmt.Sprintf("%v %s", q.Settings[key], q.Origins[key]); got != want {
+	if got := fmt.Sprintf("%v %s", q.Effective[key], q.Origins[key]); got != want {
 		t.Errorf("setting %s of queue %s has the value and origin %q, want %q", key, queue, got, want)
 	}
 }
 
 func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 	dir := t.TempDir()
-	n := run(t, broker.Data(dir), broker.WithFrontends("stomp"), broker.Set("queues", "{orders.eu: {delay: 0s}}"),
-		broker.Set("auto_create_queue", "{max_messages: 9}"))
+	n := run(t, broker.Data(dir), broker.WithFrontends("stomp"), broker.Set("queues", "{orders.eu: {delay: 0s}}"))
 	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders.us\nx-message-ttl:60000\nreceipt:r\n\n\x00", "RECEIPT").Close()
 	noError(t, reloadPolicies(t, n, `[{match: "orders.*", delay: 1s}, {match: ">", delay: 2s, retention: 1h, max_messages: 1, priority: true}]`))
 	wantError(t, reloadPolicies(t, n, `[{match: "a.>.b"}]`), "policies[0].match")
@@ -62,11 +61,12 @@ func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 	noError(t, n.Client().Purge(t.Context(), "orders.us"))
 	noError(t, n.Close())
 
-	n = run(t, broker.Data(dir), broker.Set("policies", `[{match: ">", delay: 3s}]`))
+	n = run(t, broker.Data(dir), broker.Set("policies", `[{match: ">", delay: 3s}, {match: ">", apply_to: [auto-created], max_messages: 9}]`))
 	wantSetting(t, n, "orders.eu", "delay", "0s explicit")
 	wantSetting(t, n, "orders.us", "delay", "3s policy >")
 	wantSetting(t, n, "orders.us", "retention", "0s default")
-	wantSetting(t, n, "orders.us", "max_messages", "9 default")
+	wantSetting(t, n, "orders.us", "max_messages", "9 policy >")
+	wantSetting(t, n, "new", "max_messages", "0 default")
 	wantSetting(t, n, "new", "priority", "true policy >")
 }
 
@@ -120,6 +120,13 @@ func TestOnlySQSQueuesHaveADefaultRetention(t *testing.T) {
 	wantSetting(t, n, "declared", "retention_from", "arrival default")
 	noError(t, reloadPolicies(t, n, `[{match: ">", retention: 1h}]`))
 	wantSetting(t, n, "declared", "retention", "1h0m0s policy >")
+}
+
+func TestTagQueueKeepsInheritedTags(t *testing.T) {
+	n := run(t, broker.Set("queues", "{q: {}}"), broker.Set("policies", "[{match: q, tags: {a: b}}]"))
+	_, err := sqsClient(n).TagQueue(t.Context(), &sqs.TagQueueInput{QueueUrl: new("http://localhost/000000000000/q"), Tags: map[string]string{"c": "d"}})
+	noError(t, err)
+	wantSetting(t, n, "q", "tags", "map[a:b c:d] explicit")
 }
 
 func TestSQSSeesEffectiveSettings(t *testing.T) {
@@ -200,7 +207,7 @@ func TestQueueMadeFIFOByPolicyGetsFIFODeadLetterQueue(t *testing.T) {
 func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	for _, policy := range []string{
-		"delay: 1s", "match: a*.>", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
+		"delay: 1s", "match: a*.>", "match: a.#", "match: a, delay: 366d", "match: a, copy_to: [missing]",
 		"match: a, dead_letter: {queue: d}", "match: a, apply_to: [topics], fifo: true",
 		"match: /queue/a", "match: 'topic://a'", "match: ^a.*", "match: 'a,b'", "match: a, apply_to: [temporary], delivery_records: sync",
 		"match: a, apply_to: [topics], content_dedup: true", "match: a, dead_letter: {queue: /queue/d, max_receives: 1}",
@@ -216,7 +223,6 @@ func TestReservedNameIsReportedWithFileAndLine(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	for _, setting := range []string{
 		"queues: {mqtt/x: {}}", "queues: {$scheduled/topics: {}}", "queues: {q: {publish_topic: $SYS/brokers/x}}",
-		"auto_create_queue: {dead_letter: {queue: mqtt/x, max_receives: 1}}",
 		"policies: [{match: a, dead_letter: {queue: mqtt/x, max_receives: 1}}]",
 	} {
 		noError(t, os.WriteFile(file, []byte("advisory: {enabled: true}\n"+setting), 0o600))
@@ -232,7 +238,7 @@ func TestReservedNameIsReportedWithFileAndLine(t *testing.T) {
 func TestConfiguredDenyStatementIsRejected(t *testing.T) {
 	const deny = `sqs_attributes: {Policy: '{"Statement":{"Effect":"Deny","Principal":"*","Action":"sqs:*"}}'}`
 	for key, value := range map[string]string{
-		"queues": "{q: {" + deny + "}}", "auto_create_queue": "{" + deny + "}", "policies": "[{match: q, " + deny + "}]",
+		"queues": "{q: {" + deny + "}}", "policies": "[{match: q, " + deny + "}]",
 	} {
 		wantError(t, startError(t, broker.Set(key, value)), "Deny statements are not enforced")
 	}
@@ -338,7 +344,9 @@ func TestForeignWildcardsAreRefused(t *testing.T) {
 		{"mqtt.deny_subscribe", "shop.>", "as in shop/#"},
 		{"jsonschema.rules", `[{topic: "shop.>", schema_file: f}]`, "as in shop/#"},
 		{"jsonschema.rules", `[{queue: "shop.>", schema_file: f}]`, "as in shop.*"},
-		{"policies", `[{match: "shop/eu.#"}]`, "> instead of #"},
+		{"policies", `[{match: "shop/eu.#"}]`, "as in shop/eu/#"},
+		{"policies", `[{match: "shop/*/v1.2/>"}]`, `write "shop/+/v1.2/#"`},
+		{"policies", `[{match: "shop.>", apply_to: [durable]}]`, `write "shop/#"`},
 		{"acl_file", acl, "as in secret.*"},
 	} {
 		n, err := broker.Run(t.Context(), broker.WithFrontends("mqtt"), broker.Set("queues", "{q: {}}"), broker.Set(c[0], c[1]))

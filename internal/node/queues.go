@@ -32,7 +32,7 @@ func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
 		}
 		var ready, later []configs.Queue
 		for _, q := range queues {
-			targets := append([]string{settings.DeadLetterName(q.DeadLetter.Queue, q.Name), q.MoveTo}, q.CopyTo...)
+			targets := append([]string{settings.DeadLetterName(q.DeadLetter.Queue, q.Name), q.ForwardTo}, q.CopyTo...)
 			if slices.ContainsFunc(targets, func(name string) bool { return missing[name] }) {
 				later = append(later, q)
 			} else {
@@ -87,18 +87,6 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 			errs = append(errs, fmt.Errorf("queues.%s.dead_letter.queue: not allowed by the policy of queue %s", q.Name, q.DeadLetter.Queue))
 		}
 	}
-	if q := c.AutoCreateQueue; q != nil {
-		template := *q
-		template.FIFO, template.Priority = nil, nil
-		template.Name = "template.fifo" // validate the template as a FIFO queue, which accepts every setting
-		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, policy.SetAttributes)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
-		}
-		if err := cfg.Forwarding.Check(template.Name); err != nil {
-			errs = append(errs, fmt.Errorf("auto_create_queue: %w", err))
-		}
-	}
 	for _, b := range c.Topics.Bindings {
 		if err := match.CheckFilterSyntax(b.Filter); b.Filter != "" && err != nil {
 			errs = append(errs, fmt.Errorf("topics.bindings: %w", err))
@@ -129,9 +117,6 @@ func checkReservedNames(c configs.Config, s *pluginSet) (err error) {
 	for _, q := range c.Queues {
 		check("queues."+q.Name, q.Name, queues)
 		checkTargets("queues."+q.Name, q, queues)
-	}
-	if q := c.AutoCreateQueue; q != nil {
-		checkTargets("auto_create_queue", *q, queues)
 	}
 	for i, p := range c.Policies {
 		checkTargets(fmt.Sprintf("policies[%d]", i), p.Queue, append([]string{"/queue/", "/topic/"}, queues...))

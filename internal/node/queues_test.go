@@ -165,7 +165,7 @@ func TestDeclaredSettingsApplyAtStartup(t *testing.T) {
 	node = run(t, withQueues(dir, &third, queue, configs.Queue{Name: "dead"})...)
 	for _, want := range []string{
 		"priority value=false declared=true", "delay old=1s new=5s", `dead_letter.queue old="not set" new=dead`,
-		"dead_letter.max_receives old=0 new=3", `tags old="{k: v, team: shop}" new="{k: w, team: shop}"`,
+		"dead_letter.max_receives old=unlimited new=3", `tags old="{k: v, team: shop}" new="{k: w, team: shop}"`,
 	} {
 		if len(third.lines("queue=a setting="+want)) != 1 {
 			t.Errorf("the log lacks %q: %s", want, &third)
@@ -202,14 +202,14 @@ func TestInvalidQueuesFailStartup(t *testing.T) {
 	}
 }
 
-func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
+func TestAutoCreatedQueueUsesItsPolicy(t *testing.T) {
 	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{{Name: "dead"}}
-		c.AutoCreateQueue = &configs.Queue{
+		c.Policies = []configs.Policy{{Match: ">", ApplyTo: []string{"auto-created"}, Queue: configs.Queue{
 			VisibilityTimeout: new(5 * time.Minute), ContentDedup: new(false), DedupScope: "group",
 			DeadLetter: configs.DeadLetter{Queue: "dead", MaxReceives: new(2)},
 			Tags:       map[string]string{"env": "dev"},
-		}
+		}}}
 	}))
 	client := sqsClient(node)
 	for _, name := range []string{"new", "new.fifo"} {
@@ -222,6 +222,7 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 			want.DedupScope = settings.DedupGroup
 		}
 		want.Redelivery = settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 2}
+		want.AutoCreated = true
 		want.VisibilityTimeout, want.Tags = 5*time.Minute, map[string]string{"env": "dev"}
 		if diff := cmp.Diff(want, config(t, node, name)); diff != "" {
 			t.Errorf("settings of queue %s differ (-want +got):\n%s", name, diff)
@@ -239,7 +240,7 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 
 func TestDeclaredQueuesAreCreatedAfterTheirTargets(t *testing.T) {
 	queues := []configs.Queue{
-		{Name: "a", MoveTo: "b"}, {Name: "b", CopyTo: []string{"c"}}, {Name: "c"}, {Name: "d", MoveTo: "e"}, {Name: "e"},
+		{Name: "a", ForwardTo: "b"}, {Name: "b", CopyTo: []string{"c"}}, {Name: "c"}, {Name: "d", ForwardTo: "e"}, {Name: "e"},
 	}
 	queues[2].DeadLetter = configs.DeadLetter{Queue: "d", MaxReceives: new(1)}
 	node := run(t, withQueues(t.TempDir(), new(logs), queues...)...)

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/aws/aws-sdk-go-v2/service/sqs"
-
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
@@ -36,11 +34,10 @@ func source(name, deadLetter string) configs.Queue {
 }
 
 // RedriveAllowPolicy restricts which queues may use a dead-letter queue. Although the policy is an SQS attribute, it
-// also applies to the admin API, the in-process client and automatic queue creation.
+// also applies to the admin API and the in-process client.
 func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
-	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
+	node := run(t, broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{dlqAllowing("none"), dlqAllowing("some", "in"), {Name: "plain"}}
-		c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "some", MaxReceives: new(2)}}
 	}))
 	rest := func(method, path, body string, want int) {
 		t.Helper()
@@ -75,10 +72,6 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	}
 	if got := config(t, node, "plain").Redelivery.DeadLetterQueue; got != "" {
 		t.Errorf("a rejected update still set the dead-letter queue to %q", got)
-	}
-	_, err := sqsClient(node).GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: new("fresh")})
-	if got := errorCode(err); got != "InvalidParameterValue" {
-		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
 	// Tightening a dead-letter queue's RedriveAllowPolicy must not block updates to its existing source queues. Here,
 	// queue "in" already uses the dead-letter queue "some". Change the policy of "some" to deny all sources, then check

@@ -83,7 +83,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	}{
 		{"DELETE", "topics/bindings?filter=t&queue=NAME", "", nil},
 		{"POST", "topics/bindings", `{"filter":"u","queue":"NAME"}`, nil},
-		{"PATCH", "queues/NAME", `{"move_to":"orders"}`, nil},
+		{"PATCH", "queues/NAME", `{"forward_to":"orders"}`, nil},
 		{"PATCH", "queues/NAME", `{"delay":"1m"}`, nil},
 		{"PATCH", "queues/NAME", `{"idle_expiry":"1m"}`, nil},
 		{"PATCH", "queues/NAME", `{"max_messages":5}`, []string{session, shared}},

@@ -1,9 +1,11 @@
 package queuesettings
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -28,6 +30,10 @@ func (s Settings) MarshalJSON() ([]byte, error) {
 		switch f.Kind {
 		case "duration", "size":
 			value = f.Format(value)
+		case "integer":
+			if f.Unlimited && reflect.ValueOf(value).IsZero() {
+				value = f.Format(value)
+			}
 		case "shards":
 			value = value.(configs.ShardSet).Value()
 		}
@@ -66,16 +72,26 @@ func ParseRequest(b []byte) (Settings, error) {
 		delete(rest, UnsetKey)
 	}
 	if len(rest) > 0 {
-		return nil, fmt.Errorf("unknown queue setting %.100q", slices.Min(slices.Collect(maps.Keys(rest))))
+		key := slices.Min(slices.Collect(maps.Keys(rest)))
+		return nil, cmp.Or(configs.CheckRemovedQueueSetting(key), fmt.Errorf("unknown queue setting %.100q", key))
 	}
-	return s, s.checkEffective()
+	// A limit that outlived its dead-letter queue would discard messages.
+	unsetKeys, _ := s[UnsetKey].([]string)
+	if limit := "dead_letter.max_receives"; s["dead_letter.queue"] == "" && s[limit] == nil && !slices.Contains(unsetKeys, limit) {
+		s[limit] = 0
+	}
+	return s, s.check()
 }
 
-// checkEffective returns an error if s has a value that would have no effect, such as a redelivery multiplier below 1.
-// It also rejects a setting that is both set and listed under UnsetKey.
-func (s Settings) checkEffective() error {
-	if m, _ := s["redelivery.multiplier"].(float64); m > 0 && m < 1 {
-		return invalid("redelivery.multiplier %v cannot shorten the delay: use 1 or more", m)
+// check rejects a value that the configuration file would reject, and a setting that is both set and listed under
+// UnsetKey.
+func (s Settings) check() error {
+	for _, f := range queueFields() {
+		if value, ok := s[f.Key]; ok {
+			if err := configs.CheckQueueSetting(f, value); err != nil {
+				return invalid("%s: %v", f.Key, err)
+			}
+		}
 	}
 	unsetKeys, _ := s[UnsetKey].([]string)
 	for _, key := range unsetKeys {

@@ -1,10 +1,12 @@
 package queuesettings
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -47,10 +49,21 @@ func (f field) in(c *settings.QueueConfig) reflect.Value {
 	return reflect.ValueOf(c).Elem().FieldByIndex(f.index)
 }
 
+// storedKey returns the name under which settings.Provenance.Explicit, which is persisted, lists a setting.
+func storedKey(key string) string {
+	if key == "forward_to" {
+		return "move_to"
+	}
+	return key
+}
+
+// attributeKey returns the name under which settings.Provenance.Inherited lists one SQS attribute.
+func attributeKey(name string) string { return "sqs_attributes." + name }
+
 // isExplicit reports whether the queue has its own value for the setting, which policies must not override. See
 // [settings.Provenance] for the rule.
 func (f field) isExplicit(c, defaults *settings.QueueConfig) bool {
-	if slices.Contains(c.Explicit, f.key) {
+	if slices.Contains(c.Explicit, storedKey(f.key)) {
 		return true
 	}
 	if f.key == "shards" {
@@ -99,15 +112,59 @@ func Origins(c settings.QueueConfig) map[string]string {
 	return origins
 }
 
+// Own returns the settings that were set on the queue itself. Applying them to the queue changes nothing, and leaves
+// the other settings to policies and defaults.
+func Own(c settings.QueueConfig) Settings {
+	s, origins := Of(c), Origins(c)
+	maps.DeleteFunc(s, func(key string, _ any) bool { return origins[key] != "explicit" })
+	if c.InheritedFrom("sqs_attributes") != "" {
+		own := maps.Clone(c.Attributes)
+		maps.DeleteFunc(own, func(name, _ string) bool { return c.InheritedFrom(attributeKey(name)) != "" })
+		if len(own) > 0 {
+			s["sqs_attributes"] = own
+		}
+	}
+	return s
+}
+
+// Effective returns the settings that are in effect, whatever their origin. It omits those that have no value.
+func Effective(c settings.QueueConfig) Settings {
+	s := Of(c)
+	maps.DeleteFunc(s, func(key string, value any) bool {
+		switch value := value.(type) {
+		case string:
+			return value == ""
+		case []string:
+			return len(value) == 0
+		case map[string]string:
+			return len(value) == 0
+		}
+		return key == "prefetch" && c.PrefetchLimit() == 0 || key == "shards" && c.Shards.IsZero()
+	})
+	return s
+}
+
+// Defaults returns those of a queue's effective settings that are defaults, except the ones that follow from its kind.
+func (s Settings) Defaults(origins map[string]string) Settings {
+	defaults := maps.Clone(s)
+	maps.DeleteFunc(defaults, func(key string, _ any) bool {
+		return origins[key] != "default" || key == "fifo" || key == "priority" || key == "delivery_records"
+	})
+	return defaults
+}
+
 // unset restores the default of a setting, or of every setting in a section such as "dead_letter".
 func unset(c *settings.QueueConfig, key string) error {
+	if err := configs.CheckRemovedQueueSetting(key); err != nil {
+		return invalid("%v", err)
+	}
 	fields := slices.DeleteFunc(locateFields(), func(f field) bool { return !strings.HasPrefix(f.key+".", key+".") })
 	if len(fields) == 0 {
 		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages", key)
 	}
 	for _, f := range fields {
 		f.in(c).Set(f.in(defaultsOf(c)))
-		c.Explicit = slices.DeleteFunc(slices.Clone(c.Explicit), func(k string) bool { return k == f.key })
+		c.Explicit = slices.DeleteFunc(slices.Clone(c.Explicit), func(k string) bool { return k == storedKey(f.key) })
 	}
 	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -26,7 +25,7 @@ type policySet struct {
 // policy is a compiled configs.Policy.
 type policy struct {
 	configs.Policy
-	pattern match.Pattern
+	pattern matcher
 	fields  []field              // the settings that the policy sets, except fifo and priority
 	values  settings.QueueConfig // the policy's value for each setting in policy.fields
 }
@@ -45,7 +44,7 @@ func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (sett
 		}
 	}
 	for i, declared := range list {
-		pattern, err := match.ParsePattern(declared.Match)
+		pattern, err := parseMatch(declared)
 		if declared.Match != "" { // package configs reports a missing pattern
 			check(i, ".match", err)
 		}
@@ -109,11 +108,11 @@ func (p *policy) checkScope() error {
 	for _, key := range slices.Sorted(maps.Keys(Declared(p.Queue))) {
 		switch section, _, _ := strings.Cut(key, "."); section {
 		case "fifo", "content_dedup", "dedup_scope":
-			if !p.appliesTo("queues") {
+			if !p.appliesTo("queues", "auto-created") {
 				return fmt.Errorf("%s applies only to queues; list \"queues\" in apply_to", key)
 			}
-		case "copy_to", "move_to", "publish_topic", "shards":
-			if !p.appliesTo("queues", "standard") {
+		case "copy_to", "forward_to", "publish_topic", "shards":
+			if !p.appliesTo("queues", "standard", "auto-created") {
 				return fmt.Errorf("%s applies only to queues", key)
 			}
 		case "overflow":
@@ -121,7 +120,7 @@ func (p *policy) checkScope() error {
 				return errors.New("overflow: close applies only to non-durable subscriptions and temporary queues")
 			}
 		case "priority", "delay", "delivery_records", "dead_letter":
-			if !p.appliesTo("queues", "standard", "topics", "durable") {
+			if !p.appliesTo("queues", "standard", "auto-created", "topics", "durable") {
 				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
 			}
 		}
@@ -136,11 +135,11 @@ func (s *policySet) checkDeadLetter(p *policy) error {
 	}
 	hasQueue, hasLimit := false, false
 	for _, other := range s.list {
-		if other.pattern.Overlaps(p.pattern) {
-			hasQueue, hasLimit = hasQueue || other.DeadLetter.Queue != "", hasLimit || other.DeadLetter.MaxReceives != nil
+		if other.pattern.Overlaps(p.pattern.Pattern) {
+			hasQueue, hasLimit = hasQueue || other.DeadLetter.Queue != "", hasLimit || other.values.Redelivery.MaxReceives > 0
 		}
 	}
-	if p.DeadLetter.Queue != "" && !hasLimit || p.DeadLetter.MaxReceives != nil && !hasQueue {
+	if p.DeadLetter.Queue != "" && !hasLimit || p.values.Redelivery.MaxReceives > 0 && !hasQueue {
 		return errors.New("set both queue and max_receives, here or in another policy for the same destinations")
 	}
 	return nil
@@ -150,18 +149,15 @@ func (p *policy) appliesTo(scopes ...string) bool {
 	return len(p.ApplyTo) == 0 || slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
 }
 
-func (p *policy) matches(q *settings.PolicyTarget, kind settings.QueueKind) bool {
+func (p *policy) matches(q *settings.PolicyTarget, c *settings.QueueConfig) bool {
 	if !q.Internal {
-		return p.pattern.MatchesName(q.Name) && (p.appliesTo("queues") || kind != settings.KindFIFO && p.appliesTo("standard"))
+		return p.pattern.matchesQueue(q.Name) &&
+			(p.appliesTo("queues") || c.Kind != settings.KindFIFO && p.appliesTo("standard") || c.AutoCreated && p.appliesTo("auto-created"))
 	}
-	// Internal queues have names such as mqtt/laptop, which a general pattern such as "*" would match by accident. Only
-	// two kinds of pattern may therefore match an internal queue by name. The first is the pattern ">". The second is a
-	// pattern that contains a slash and does not start with "*".
-	byName := p.Match == ">" || p.Match[0] != '*' && strings.Contains(p.Match, "/") && p.pattern.MatchesName(q.Name)
 	switch {
-	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
+	case !p.pattern.matchesInternal(q.Name) && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
 		return false
-	case kind != settings.KindMemory:
+	case c.Kind != settings.KindMemory:
 		return p.appliesTo("topics", "durable")
 	case len(q.Filters) > 0:
 		return p.appliesTo("topics", "non-durable")
@@ -181,7 +177,7 @@ func (s *policySet) ChooseKind(q settings.PolicyTarget, c *settings.QueueConfig)
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
 	for _, p := range s.candidates(&q) {
 		switch {
-		case c.Kind != settings.KindStandard || !p.matches(&q, c.Kind):
+		case c.Kind != settings.KindStandard || !p.matches(&q, c):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
 			c.Kind, c.KindPolicy, c.DeliveryRecords = settings.KindFIFO, p.Match, settings.DeliveryRecordsSync
 			if c.Defaults != nil {
@@ -205,7 +201,7 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 	}
 	supplied := settings.Provenance{Inherited: make([]settings.InheritedSetting, 0, 16)} // preallocated on the stack to avoid a heap allocation
 	for _, p := range s.candidates(&q) {
-		if !p.matches(&q, c.Kind) {
+		if !p.matches(&q, c) {
 			continue
 		}
 		for _, f := range p.fields {
@@ -234,7 +230,7 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 func (s *policySet) capBuffer(q *settings.PolicyTarget, c *settings.QueueConfig, key string, limit func(*settings.QueueConfig) *int64) {
 	for _, p := range s.list {
 		allowed := *limit(&p.values)
-		if allowed == 0 || !p.matches(q, c.Kind) {
+		if allowed == 0 || !p.matches(q, c) {
 			continue
 		}
 		if allowed < *limit(c) {
@@ -265,7 +261,7 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 	case "max_messages", "max_size":
 		// A value of zero means no limit. A memory queue must have a limit, so zero applies only to stored queues.
 		suits = stored || !value.IsZero()
-	case "copy_to", "move_to", "publish_topic":
+	case "copy_to", "forward_to", "publish_topic":
 		before := c.Forwarding
 		f.in(c).Set(value)
 		c.Forwarding.CopyTo = slices.DeleteFunc(slices.Clone(c.Forwarding.CopyTo), func(to string) bool { return to == q.Name })
@@ -276,6 +272,11 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 	case "sqs_attributes": // frontends keep their own data in this map, so merge instead of replacing it
 		merged := maps.Collect(maps.All(p.values.Attributes))
 		maps.Copy(merged, c.Attributes)
+		for _, name := range slices.Sorted(maps.Keys(merged)) {
+			if _, own := c.Attributes[name]; !own {
+				c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: attributeKey(name), Policy: p.Match})
+			}
+		}
 		if suits = len(merged) > len(c.Attributes); suits {
 			c.Attributes = merged
 		}

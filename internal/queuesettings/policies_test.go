@@ -34,7 +34,7 @@ func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 
 func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 	var list []configs.Policy
-	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/*", "a/>", ">", "a.*.c", "ab.>", "/>", "/a/*", "a//>", "a/", "a.>", "a.b.c", "a*", "a.b*", "a/x*", "*c"} {
+	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/+", "a/#", ">", "a.*.c", "ab.>", "/#", "/a/+", "a//#", "a/", "a.>", "a.b.c", "a*", "a.b*", "a/x*", "*c"} {
 		list = append(list, configs.Policy{Match: pattern})
 	}
 	policies, err := CompilePolicies(list, nil)
@@ -46,7 +46,7 @@ func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 		q := &settings.PolicyTarget{Name: name}
 		matching := func(list []*policy) (patterns []string) {
 			for _, p := range list {
-				if p.matches(q, settings.KindStandard) {
+				if p.matches(q, new(settings.QueueConfig)) {
 					patterns = append(patterns, p.Match)
 				}
 			}
@@ -108,5 +108,51 @@ func TestSubscriberCanOnlyLowerItsBuffer(t *testing.T) {
 		if c.MaxMessages != want {
 			t.Errorf("a subscriber that asks for %d messages gets %d, want %d", requested, c.MaxMessages, want)
 		}
+	}
+}
+
+func TestTopicFiltersInPolicies(t *testing.T) {
+	targets := []settings.PolicyTarget{
+		{Name: "a"},
+		{Name: "a.b"},
+		{Name: "a/b"},
+		{Name: "mqtt/one", Internal: true, Filters: []string{"a/b"}},
+		{Name: "dsub/all", Internal: true, Filters: []string{"a/#"}},
+		{Name: "dsub/top", Internal: true, Filters: []string{"a"}},
+	}
+	for pattern, want := range map[string]string{
+		"#":      "[a a.b a/b mqtt/one dsub/all dsub/top]",
+		"a/#":    "[a/b mqtt/one dsub/all dsub/top]",
+		"+/+":    "[a/b mqtt/one]",
+		"+":      "[dsub/top]",
+		"mqtt/+": "[mqtt/one]",
+		"a.*":    "[a.b mqtt/one]",
+	} {
+		policies, err := CompilePolicies([]configs.Policy{{Match: pattern, Queue: configs.Queue{Retention: new(time.Hour)}}}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, target := range targets {
+			c := settings.UnlimitedQueueConfig(settings.KindStandard)
+			policies.Apply(target, &c)
+			if c.Retention == time.Hour {
+				got = append(got, target.Name)
+			}
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("%s matches %v, want %s", pattern, got, want)
+		}
+	}
+}
+
+func TestStoredNameOfForwardTo(t *testing.T) {
+	c := settings.UnlimitedQueueConfig(settings.KindStandard)
+	c.Explicit = []string{"move_to"}
+	if got := Origins(c)["forward_to"]; got != "explicit" {
+		t.Errorf("origin = %s, want explicit", got)
+	}
+	if err := unset(&c, "forward_to"); err != nil || len(c.Explicit) > 0 {
+		t.Errorf("unset = %v, and left %q", err, c.Explicit)
 	}
 }

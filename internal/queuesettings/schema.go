@@ -11,9 +11,9 @@ import (
 // Schema is an OpenAPI 3.0 schema object.
 type Schema = map[string]any
 
-// ResponseSchema describes the JSON encoding of the settings that [Of] returns.
+// ResponseSchema describes the JSON encoding of [Settings].
 func ResponseSchema() Schema {
-	root := Schema{"type": "object", "description": "The settings in effect for a queue."}
+	root := Schema{"type": "object", "description": "Queue settings. Those without a value are omitted."}
 	for _, f := range queueFields() {
 		addProperty(root, f.Key, fieldSchema(f), nil)
 	}
@@ -41,12 +41,11 @@ func RequestSchema() Schema {
 		}
 		if f.Kind == "size" {
 			delete(s, "type")
-			delete(s, "nullable")
-			s["oneOf"] = []Schema{{"type": "string", "nullable": true}, {"type": "integer", "format": "int64", "minimum": 0}}
+			s["oneOf"] = []Schema{{"type": "string"}, {"type": "integer", "format": "int64", "minimum": 0}}
 		}
-		if f.Kind == "shards" {
+		if alternatives, ok := s["oneOf"].([]Schema); ok {
 			delete(s, "nullable")
-			s["oneOf"].([]Schema)[0]["nullable"] = true
+			alternatives[0]["nullable"] = true
 		}
 		add(f.Key, s)
 	}
@@ -77,12 +76,18 @@ func addProperty(root Schema, key string, s, sectionKeywords Schema) {
 }
 
 func fieldSchema(f configs.Field) Schema {
-	s := Schema{"type": "string", "description": apiHelp(f)}
+	s := Schema{"type": "string", "description": f.Help()}
 	switch f.Kind {
 	case "bool":
 		s["type"] = "boolean"
 	case "integer":
-		s["type"], s["format"], s["minimum"] = "integer", "int64", 0
+		number := Schema{"type": "integer", "format": "int64", "minimum": 0}
+		if f.Unlimited {
+			delete(s, "type")
+			s["oneOf"] = []Schema{number, {"type": "string", "enum": []string{"unlimited"}}}
+		} else {
+			maps.Copy(s, number)
+		}
 	case "number":
 		s["type"], s["format"], s["minimum"] = "number", "double", 0
 	case "list":
@@ -98,30 +103,10 @@ func fieldSchema(f configs.Field) Schema {
 	case "duration":
 		s["example"] = "10s"
 	case "size":
-		s["description"], s["example"] = apiHelp(f)+" The unit is bytes, unless the value has a suffix such as KiB.", "1MiB"
+		s["description"], s["example"] = f.Help()+" The unit is bytes, unless the value has a suffix such as KiB.", "1MiB"
 	}
 	if len(f.OneOf) > 0 {
 		s["enum"] = f.OneOf
 	}
 	return s
-}
-
-// apiHelp returns a setting's help text with the range that the REST API allows. For some settings, that range is wider
-// than the range in the configuration file.
-func apiHelp(f configs.Field) string {
-	switch f.Key {
-	case "delay":
-		return f.Doc + " Must be between 0s and 365d."
-	case "receive_wait":
-		return f.Doc + " Must be between 0s and 1h."
-	case "retention":
-		return "How long a message is kept once it is due, or 0s for unlimited (the default, unless SQS creates the queue)."
-	case "idle_expiry", "max_messages", "max_size":
-		return f.Doc
-	case "max_message_size":
-		return f.Doc + " With 0, only the protocol's limit applies."
-	case "dead_letter.max_receives":
-		return f.Doc + " Must be between 1 and 1000, or 0 if there is no dead-letter queue."
-	}
-	return f.Help()
 }

@@ -63,7 +63,7 @@ func engineFields(c *settings.QueueConfig) map[string]any {
 		"dedup_scope":              enum{(*uint8)(&c.DedupScope), []string{"queue", "group"}},
 		"delivery_records":         enum{(*uint8)(&c.DeliveryRecords), []string{"async", "sync"}},
 		"copy_to":                  &c.Forwarding.CopyTo,
-		"move_to":                  &c.Forwarding.MoveTo,
+		"forward_to":               &c.Forwarding.ForwardTo,
 		"publish_topic":            &c.Forwarding.PublishTopic,
 		"shards":                   (*configs.ShardSet)(&c.Shards),
 		"dead_letter.queue":        &c.Redelivery.DeadLetterQueue,
@@ -110,6 +110,11 @@ func Of(c settings.QueueConfig) Settings {
 // NewConfig returns the configuration of a new queue: the defaults for its kind, overridden by s. The name
 // must end in .fifo if and only if the queue is FIFO, because SQS clients rely on that suffix.
 func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (settings.QueueConfig, error) {
+	return s.NewConfigWithDefaults(name, nil, setAttributes)
+}
+
+// NewConfigWithDefaults is like NewConfig, but first replaces some of the defaults. Policies can override those values.
+func (s Settings) NewConfigWithDefaults(name string, defaults Settings, setAttributes AttributeSetter) (settings.QueueConfig, error) {
 	c := settings.UnlimitedQueueConfig(settings.KindStandard)
 	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
 	case !isFIFO && s["fifo"] == true:
@@ -123,6 +128,10 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (setting
 	case s["priority"] == true:
 		c = settings.UnlimitedQueueConfig(settings.KindPriority)
 	}
+	if err := defaults.Apply(&c, setAttributes); err != nil {
+		return c, err
+	}
+	c.SaveDefaults()
 	err := s.Apply(&c, setAttributes)
 	return c, err
 }
@@ -143,7 +152,7 @@ func (s Settings) Apply(c *settings.QueueConfig, setAttributes AttributeSetter) 
 		if key == UnsetKey {
 			continue
 		}
-		c.SetExplicit(key)
+		c.SetExplicit(storedKey(key))
 		switch field := fields[key].(type) {
 		case nil: // the key is "fifo" or "priority"; these have no entry in engineFields
 			if s[key] != Of(old)[key] {

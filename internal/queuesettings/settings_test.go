@@ -14,7 +14,7 @@ import (
 // TestEverySettingIsMapped fails if configs.Queue or settings.QueueConfig has a setting that the other lacks.
 func TestEverySettingIsMapped(t *testing.T) {
 	samples := map[string]string{
-		"bool": "true", "integer": "3", "number": "1.5", "duration": `"7d"`, "size": `"4GiB"`,
+		"bool": "true", "integer": "3", "number": "1.5", "duration": `"7m"`, "size": `"4GiB"`,
 		"string": `"x"`, "list": `["x"]`, "map": `{"a.b":"c"}`, "shards": "[2,0]",
 	}
 	want := Settings{}
@@ -42,6 +42,7 @@ func TestEverySettingIsMapped(t *testing.T) {
 		t.Errorf("round trip: error %v, settings (-want +got):\n%s", err, diff)
 	}
 	c.Redelivery.ClientTarget = "x"                      // set by frontends
+	c.AutoCreated = true                                 // set by frontends
 	c.ForDeadLetters, c.PausedAt = true, 1               // set by the engine
 	c.DiscardIdle, c.OrphanExpiry, c.Charge = true, 1, 1 // set by frontends
 	for _, part := range []any{c, c.Redelivery, c.Forwarding} {

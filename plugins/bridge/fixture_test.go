@@ -18,6 +18,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
@@ -26,6 +27,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -527,4 +529,11 @@ func (x *proxy) cut() {
 	for _, c := range x.conns {
 		c.Close()
 	}
+}
+
+// governAutoCreated gives the site a policy for the queues that are created on first use.
+func (s *site) governAutoCreated(q configs.Queue) {
+	policies, err := queuesettings.CompilePolicies([]configs.Policy{{Match: ">", ApplyTo: []string{"auto-created"}, Queue: q}}, nil)
+	check(s.t, err)
+	s.engine.SetPolicies(policies)
 }

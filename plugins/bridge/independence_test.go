@@ -17,6 +17,7 @@ import (
 
 	"github.com/eclipse/paho.golang/packets"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
@@ -577,9 +578,7 @@ func TestQueueOfATopicLinkIgnoresDefaultsThatWouldDivertItsMessages(t *testing.T
 	t.Parallel()
 	p := newPair(t, route{"amqp", "out", true})
 	p.source.declare("audit")
-	p.source.host.NewQueue = func(_ string, c *settings.QueueConfig) {
-		c.Delay, c.Forwarding.CopyTo = settings.MaxDelay, []string{"audit"}
-	}
+	p.source.governAutoCreated(configs.Queue{Delay: new(settings.MaxDelay), CopyTo: []string{"audit"}})
 	p.start()
 	p.source.send(p.from, texts("m")...)
 	p.target.expect("q", "m")

@@ -190,21 +190,12 @@ func (l *link) prepareOrNote(ctx context.Context) {
 	}
 }
 
-// queueConfig returns the defaults of a queue that the link creates. A topic link's queue has no size limit, unless
-// auto_create_queue chooses to drop messages: by default, an outage must neither discard messages nor make publishes fail.
-// Nor does it take the defaults that would delay, copy or reorder its messages.
+// queueConfig returns the defaults of a queue that the link creates. The link's own queues do not count as created on
+// first use, because a policy for such queues could discard, delay, copy or reorder their messages.
 func (l *link) queueConfig(name string) settings.QueueConfig {
 	cfg := settings.ImplicitQueueConfig(name, false)
-	if cfg.ForDeadLetters = name == deadLetterQueue; !cfg.ForDeadLetters {
-		l.host.NewQueue(name, &cfg)
-	}
-	if name == l.topicQueue() || name == l.parkingQueue() {
-		if cfg.Overflow != settings.OverflowDropOldest {
-			cfg.MaxMessages, cfg.MaxBytes = 0, 0
-		}
-		cfg.MaxMessageBytes, cfg.Delay, cfg.Forwarding, cfg.Shards = 0, 0, settings.Forwarding{}, settings.ShardSet{}
-		cfg.SaveDefaults()
-	}
+	cfg.ForDeadLetters = name == deadLetterQueue
+	cfg.AutoCreated = !cfg.ForDeadLetters && name != l.topicQueue() && name != l.parkingQueue()
 	return cfg
 }
 

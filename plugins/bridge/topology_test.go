@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -208,7 +209,7 @@ func TestConsumerAtTheSourceComesFirst(t *testing.T) {
 
 func TestTopicLinkNeitherFailsPublishesNorDropsMessages(t *testing.T) {
 	s := newSite(t, "a")
-	s.host.NewQueue = func(_ string, c *settings.QueueConfig) { c.MaxMessages, c.Overflow = 1, settings.OverflowReject }
+	s.governAutoCreated(configs.Queue{MaxMessages: new(int64(1)), Overflow: "reject"})
 	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "events/#"}))
 	s.awaitBindings(1)
 	for _, m := range texts("old", "new") {

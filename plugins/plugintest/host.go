@@ -12,7 +12,6 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
-	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/plugins"
 )
@@ -33,7 +32,6 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
-		NewQueue:     func(string, *settings.QueueConfig) {},
 		Addrs:        func() map[string]string { return nil },
 		Shared:       new(plugins.Shared),
 	}

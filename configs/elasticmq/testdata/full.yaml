@@ -20,7 +20,7 @@ queues:
     delay: 5s
     receive_wait: 0s
     copy_to: [audit-queue]
-    move_to: redirect-queue
+    forward_to: redirect-queue
     dead_letter:
       queue: queue1-dead-letters
       max_receives: 3
@@ -42,14 +42,4 @@ queues:
     delay: 1m
     tags:
       owner: me
-auto_create_queue:
-  visibility_timeout: 45s
-  delay: 0s
-  receive_wait: 20s
-  content_dedup: true
-  copy_to: [audit-queue]
-  dead_letter:
-    queue: queue1-dead-letters
-    max_receives: 4
-  tags:
-    env: dev
+policies: [{match: ">", apply_to: [auto-created], visibility_timeout: 45s, delay: 0s, receive_wait: 20s, content_dedup: true, copy_to: [audit-queue], dead_letter: {queue: queue1-dead-letters, max_receives: 4}, tags: {env: dev}}]

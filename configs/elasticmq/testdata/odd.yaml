@@ -47,8 +47,4 @@ queues:
       queue: gone
       max_receives: 3
   none: {}
-auto_create_queue:
-  content_dedup: false
-  dead_letter:
-    queue: none
-    max_receives: 1
+policies: [{match: ">", apply_to: [auto-created], content_dedup: false, dead_letter: {queue: none, max_receives: 1}}]

@@ -111,12 +111,12 @@ async function checkDiscards() {
   await page.goto(`${url}/console/#/queues/bounded/settings`);
   await page.getByText("Retention is unlimited.").waitFor();
   await page.getByLabel("Max messages", { exact: true }).fill("1");
-  for (const [choice, outcome, limit] of [["Cancel", "Nothing was changed", 0], ["Discard messages", "Saved the settings", 1]]) {
+  for (const [choice, outcome, limit] of [["Cancel", "Nothing was changed", "unlimited"], ["Discard messages", "Saved the settings", 1]]) {
     await button("Save").click();
     await page.getByText("Discard about 2 messages?").waitFor();
     await submit(choice, "discard");
     await page.getByText(outcome).waitFor();
-    assert.equal((await api("queues/bounded")).settings.max_messages, limit);
+    assert.equal((await api("queues/bounded")).effective_settings.max_messages, limit);
   }
   assert.ok((await fetch(`${url}/api/v1/queues/bounded/purge`, { method: "POST" })).ok);
 }

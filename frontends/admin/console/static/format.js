@@ -41,7 +41,7 @@ export const atLeast = (stats, text) => (stats.partial ? `≥ ${text}` : text);
 
 // deadLetterQueue returns the name of a queue's dead-letter queue, or '' if there is none. It expands "{queue}" in the
 // setting like core.DeadLetterName, but does not shorten names that exceed the length limit.
-export function deadLetterQueue({ name, settings: { dead_letter: { queue: configured } } }) {
+export function deadLetterQueue({ name, effective_settings: { dead_letter: { queue: configured = '' } } }) {
   if (!configured.includes('{queue}')) return configured;
   const base = (queue) => queue.replace(/\.fifo$/, '');
   return base(configured).split('{queue}').join(base(name).replaceAll('/', '.')) + name.slice(base(name).length);

@@ -44,7 +44,7 @@ export function queuePage(name, at = '', query, app) {
   async function poll(signal) {
     const q = await get(path('queues', name), {}, signal);
     queue.now = q;
-    const { stats, settings } = q;
+    const { stats, effective_settings: settings } = q;
     sync(metrics, [
       [q.paused_at ? 'Paused' : 'Ready', count(stats.ready)], ...(stats.blocked ? [['Waiting for their group', count(stats.blocked)]] : []),
       ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
@@ -58,7 +58,7 @@ export function queuePage(name, at = '', query, app) {
     if (about.key !== key) {
       about.key = key;
       fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '. '],
-        settings.retention === '0s' ? 'Retention is unlimited.' : `Messages expire after ${settings.retention}.`);
+        settings.retention === 'unlimited' ? 'Retention is unlimited.' : `Messages expire after ${settings.retention}.`);
     }
     await Promise.all([charts.length > 0 && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
   }

@@ -32,11 +32,11 @@ function queueRow(q) {
   const dead = el('span');
   const held = el('small', { class: 'origin' });
   const r = row([[queueLink(q.name), held], ...columns.slice(2).map(() => ''), dead], columns);
-  return { node: r.node, update({ kind, stats, settings, placement, consumers = 0, paused_at: pausedAt }) {
+  return { node: r.node, update({ kind, stats, effective_settings: settings, placement, consumers = 0, paused_at: pausedAt }) {
     setText(held, [pausedAt && 'paused', stats.blocked && `${count(stats.blocked)} waiting for their group`].filter(Boolean).join(', '));
     const counts = [count(stats.messages), count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
     [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), rate(stats.in_rate), rate(stats.out_rate), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
-    const name = deadLetterQueue({ name: q.name, settings });
+    const name = deadLetterQueue({ name: q.name, effective_settings: settings });
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };
 }
@@ -54,7 +54,7 @@ function create(suggested) {
     title: 'Add a new queue', label: 'Add queue',
     fields: [
       field('Name', name, 'FIFO queue names must end in .fifo.'), field('Kind', kind),
-      field('Dead-letter queue', dead, 'Optional. An existing queue for messages that exceed the receive limit.'),
+      field('Dead-letter queue', dead, 'Optional. Takes the messages that exceed the receive limit, and is created on demand.'),
       receives,
     ],
     command() {
