@@ -78,7 +78,7 @@ func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
 
 func TestExportedNames(t *testing.T) {
 	var stable, other []string
-	api := newGoAPI(t, os.DirFS("../.."))
+	api := moduleAPI(t)
 	eachSource(t, func(folder string, f *ast.File) {
 		if f.Name.Name == "main" || strings.Contains("/"+folder+"/", "/internal/") {
 			return
@@ -86,7 +86,7 @@ func TestExportedNames(t *testing.T) {
 		for _, line := range exportedNames(f) {
 			name, member, _ := strings.Cut(strings.Fields(line)[0], ".")
 			list := &other
-			if api.stable(symbol{folder, name, member}) {
+			if api.promised[symbol{folder, name, member}] {
 				list = &stable
 			}
 			*list = append(*list, path.Join("broker", folder)+" "+line)

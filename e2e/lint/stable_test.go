@@ -18,7 +18,7 @@ import (
 	"testing/fstest"
 )
 
-// stablePackages returns the packages that docs/compatibility.md declares stable.
+// stablePackages returns the packages whose names become stable if a guide uses them.
 func stablePackages() []string {
 	return []string{
 		".", "cmd/cli", "configs", "configs/elasticmq",
@@ -45,19 +45,82 @@ type goAPI struct {
 	symbols    map[token.Pos]symbol      // by the position of the declaration
 	marks      map[symbol]string         // "Stable:", "Unstable:" or empty
 	signatures map[symbol][]ast.Node
+	companions map[symbol][]symbol // an interface's methods, and the other constants of a constant's block
+	aliases    map[symbol]ast.Node
+	promised   map[symbol]bool // the stable names
 }
 
 func newGoAPI(t *testing.T, fsys fs.FS) *goAPI {
 	return &goAPI{
 		t: t, fsys: fsys, tokens: token.NewFileSet(), info: types.Info{Uses: map[*ast.Ident]types.Object{}},
 		packages: map[string]*types.Package{}, symbols: map[token.Pos]symbol{}, marks: map[symbol]string{},
-		signatures: map[symbol][]ast.Node{},
+		signatures: map[symbol][]ast.Node{}, companions: map[symbol][]symbol{},
+		aliases: map[symbol]ast.Node{}, promised: map[symbol]bool{},
 	}
 }
 
-// stable applies the rules of docs/compatibility.md: a name follows its mark, or else its package. The members of a
-// marked type are stable only if they say so.
-func (a *goAPI) stable(s symbol) bool {
+// moduleAPI applies the rules of docs/compatibility.md to this module.
+func moduleAPI(t *testing.T) *goAPI {
+	a := newGoAPI(t, os.DirFS("../.."))
+	eachSource(t, func(folder string, _ *ast.File) { a.load(folder) })
+	for s, mark := range a.marks {
+		if s.folder == "." || mark == "Stable:" {
+			a.promise(s)
+		}
+	}
+	for _, example := range a.examples() {
+		for _, f := range a.resolve(example) {
+			a.promise(a.uses(f)...)
+		}
+	}
+	a.promiseMentioned(readText(t, "../../docs/embedding.md") + readText(t, "../../docs/plugins.md"))
+	return a
+}
+
+// promise makes the eligible symbols stable, together with the names that a caller needs in order to use them.
+func (a *goAPI) promise(symbols ...symbol) {
+	for _, s := range symbols {
+		if a.promised[s] || !a.eligible(s) {
+			continue
+		}
+		a.promised[s] = true
+		a.promise(symbol{s.folder, s.name, ""})
+		a.promise(a.companions[s]...)
+		a.promise(a.uses(a.aliases[s])...)
+		for _, n := range a.signatures[s] {
+			a.promise(a.uses(n)...)
+		}
+	}
+}
+
+// promiseMentioned promises the names in a guide's code blocks and code spans. These are not complete programs, so it
+// matches text: "package.Name", or a word in an excerpt from that package. Any word can name a member of a stable type.
+func (a *goAPI) promiseMentioned(guide string) {
+	words := map[string]bool{}
+	selector, clause := regexp.MustCompile(`\w+(\.\w+)*`), regexp.MustCompile(`(?m)^package \w+`)
+	for _, code := range regexp.MustCompile("(?s)```.*?```|`.*?`").FindAllString(guide, -1) {
+		excerptOf := strings.TrimPrefix(clause.FindString(code), "package ")
+		for _, names := range selector.FindAllString(code, -1) {
+			qualifier := excerptOf
+			for name := range strings.SplitSeq(names, ".") {
+				words[name], words[qualifier+"."+name] = true, true
+				qualifier = name
+			}
+		}
+	}
+	for before := -1; before != len(a.promised); {
+		before = len(a.promised)
+		for _, s := range a.symbols {
+			if s.member == "" && words[path.Base(s.folder)+"."+s.name] || words[s.member] && a.promised[symbol{s.folder, s.name, ""}] {
+				a.promise(s)
+			}
+		}
+	}
+}
+
+// eligible reports whether a name may be stable. A name follows its mark, or else its package. The members of a marked
+// type are eligible only if they say so.
+func (a *goAPI) eligible(s symbol) bool {
 	a.load(s.folder)
 	if mark := a.marks[s]; mark != "" {
 		return mark == "Stable:"
@@ -127,6 +190,7 @@ func (a *goAPI) declareFile(folder string, f *ast.File) {
 			}
 		case *ast.GenDecl:
 			var typ ast.Expr // a constant without a value repeats the type of the previous one
+			var constants []symbol
 			for _, spec := range d.Specs {
 				switch spec := spec.(type) {
 				case *ast.ValueSpec:
@@ -137,10 +201,16 @@ func (a *goAPI) declareFile(folder string, f *ast.File) {
 						s := symbol{folder, name.Name, ""}
 						a.declare(s, name, spec.Doc, typ)
 						a.marks[s] = cmp.Or(a.marks[s], stabilityMark(d.Doc))
+						if d.Tok == token.CONST && name.IsExported() {
+							constants = append(constants, s)
+						}
 					}
 				case *ast.TypeSpec:
 					a.declareType(symbol{folder, spec.Name.Name, ""}, spec, cmp.Or(spec.Doc, d.Doc))
 				}
+			}
+			for _, s := range constants {
+				a.companions[s] = constants
 			}
 		}
 	}
@@ -155,6 +225,7 @@ func (a *goAPI) declareType(s symbol, spec *ast.TypeSpec, doc *ast.CommentGroup)
 	case *ast.InterfaceType:
 		members = typ.Methods.List
 	case *ast.SelectorExpr: // a name for another package's type, whose members follow that package
+		a.aliases[s] = typ
 	default:
 		signature = append(signature, typ)
 	}
@@ -163,7 +234,11 @@ func (a *goAPI) declareType(s symbol, spec *ast.TypeSpec, doc *ast.CommentGroup)
 			signature = append(signature, m.Type)
 		}
 		for _, name := range m.Names {
-			a.declare(symbol{s.folder, s.name, name.Name}, name, m.Doc, m.Type)
+			member := symbol{s.folder, s.name, name.Name}
+			a.declare(member, name, m.Doc, m.Type)
+			if _, ok := spec.Type.(*ast.InterfaceType); ok {
+				a.companions[s] = append(a.companions[s], member)
+			}
 		}
 	}
 	if stabilityMark(doc) != "" {
@@ -184,16 +259,26 @@ var markPattern = regexp.MustCompile(`(?m)^(Stable|Unstable):`)
 
 func stabilityMark(doc *ast.CommentGroup) string { return markPattern.FindString(doc.Text()) }
 
-// unstableUses returns a finding for each unstable name that n refers to.
-func (a *goAPI) unstableUses(user string, n ast.Node) (findings []string) {
+// uses returns the module's exported names that n refers to.
+func (a *goAPI) uses(n ast.Node) (symbols []symbol) {
 	if n == nil {
 		return nil
 	}
 	for n := range ast.Preorder(n) {
 		if id, ok := n.(*ast.Ident); ok && a.info.Uses[id] != nil {
-			if s, ours := a.symbols[a.info.Uses[id].Pos()]; ours && !a.stable(s) {
-				findings = append(findings, fmt.Sprintf("%s uses %s, which is unstable", user, s))
+			if s, ours := a.symbols[a.info.Uses[id].Pos()]; ours {
+				symbols = append(symbols, s)
 			}
+		}
+	}
+	return symbols
+}
+
+// unstableUses returns a finding for each name in n that cannot be stable.
+func (a *goAPI) unstableUses(user string, n ast.Node) (findings []string) {
+	for _, s := range a.uses(n) {
+		if !a.eligible(s) {
+			findings = append(findings, fmt.Sprintf("%s uses %s, which is unstable", user, s))
 		}
 	}
 	return findings
@@ -202,7 +287,7 @@ func (a *goAPI) unstableUses(user string, n ast.Node) (findings []string) {
 // checkSignatures reports the unstable types in the stable signatures of the loaded packages.
 func (a *goAPI) checkSignatures() (findings []string) {
 	for s, signature := range a.signatures {
-		if a.stable(s) {
+		if a.promised[s] {
 			for _, n := range signature {
 				findings = append(findings, a.unstableUses(s.String(), n)...)
 			}
@@ -212,30 +297,32 @@ func (a *goAPI) checkSignatures() (findings []string) {
 	return slices.Compact(findings)
 }
 
-// checkExample reports the unstable names that the files of one package use, including fields and methods.
-func (a *goAPI) checkExample(sources map[string]string) (findings []string) {
-	var files []*ast.File
+// resolve parses the files of one package and resolves their names.
+func (a *goAPI) resolve(sources map[string]string) (files []*ast.File) {
 	for name, source := range sources {
 		files = append(files, a.parse(name, source))
 	}
 	config := types.Config{Importer: a, Error: func(error) {}}
 	_, _ = config.Check("example", a.tokens, files, &a.info) // other tests compile the examples
-	for _, f := range files {
+	return files
+}
+
+// checkExample reports the unstable names that the files of one package use, including fields and methods.
+func (a *goAPI) checkExample(sources map[string]string) (findings []string) {
+	for _, f := range a.resolve(sources) {
 		findings = append(findings, a.unstableUses(a.tokens.File(f.Pos()).Name(), f)...)
 	}
 	return findings
 }
 
 func TestStableSignaturesNameStableTypes(t *testing.T) {
-	a := newGoAPI(t, os.DirFS("../.."))
-	eachSource(t, func(folder string, _ *ast.File) { a.load(folder) })
-	for _, finding := range a.checkSignatures() {
+	for _, finding := range moduleAPI(t).checkSignatures() {
 		t.Error(finding)
 	}
 }
 
-func TestExamplesUseStableNames(t *testing.T) {
-	a := newGoAPI(t, os.DirFS("../.."))
+// examples returns the sources of each example program.
+func (a *goAPI) examples() []map[string]string {
 	examples := []map[string]string{a.read("example_test.go"), a.read("plugins/example_test.go"), a.read("e2e/testdata/linefrontend/*.go")}
 	program := regexp.MustCompile("(?s)```go\n(package \\w+\\s+import .*?)```")
 	for _, pattern := range []string{"*.md", "docs/*.md"} {
@@ -245,7 +332,12 @@ func TestExamplesUseStableNames(t *testing.T) {
 			}
 		}
 	}
-	for _, example := range examples {
+	return examples
+}
+
+func TestExamplesUseStableNames(t *testing.T) {
+	a := newGoAPI(t, os.DirFS("../.."))
+	for _, example := range a.examples() {
 		for _, finding := range a.checkExample(example) {
 			t.Error(finding)
 		}
@@ -277,6 +369,24 @@ func sampleAPI(t *testing.T, declaration string) *goAPI {
 	return a
 }
 
+func TestOnlyNamesThatGuidesNeedAreStable(t *testing.T) {
+	a := sampleAPI(t, `func Open(Hook) Result
+		func Unused()
+		type Hook interface{ Call() }
+		type Result struct{ Shown, Hidden int }
+		type Other struct{ Shown int }
+		const ( First = iota; Second )`)
+	a.promiseMentioned("core.Unused is not `time.Unused`. `core.Open` sets `Shown` to `core.First`. `core.Router` is marked.")
+	var got []string
+	for s := range a.promised {
+		got = append(got, strings.TrimPrefix(s.String(), "broker/core."))
+	}
+	slices.Sort(got)
+	if want := strings.Fields("First Hook Hook.Call Open Result Result.Shown Second"); !slices.Equal(got, want) {
+		t.Errorf("stable names are %q, want %q", got, want)
+	}
+}
+
 func TestUnstableTypesInSignaturesAreDetected(t *testing.T) {
 	for declaration, want := range map[string]int{
 		"func F(Limit, Engine) budget.Pool":     0,
@@ -291,7 +401,9 @@ func TestUnstableTypesInSignaturesAreDetected(t *testing.T) {
 		"var V Router":                          1,
 		"// Stable: x\nfunc (Engine) F(Router)": 1,
 	} {
-		if got := sampleAPI(t, declaration).checkSignatures(); len(got) != want {
+		a := sampleAPI(t, declaration)
+		a.promiseMentioned("`core.Client core.Engine core.F core.T core.V`")
+		if got := a.checkSignatures(); len(got) != want {
 			t.Errorf("%s: findings are %q, want %d", declaration, got, want)
 		}
 	}
