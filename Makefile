@@ -30,6 +30,10 @@ build: ## build bin/broker: static, no C compiler needed
 release: build ## build archives, deb and rpm packages and checksums into dist/
 	.ci/release
 
+.PHONY: docs
+docs: ## build the documentation site into bin/docs (needs npm)
+	.ci/docs
+
 .PHONY: run
 run: build ## build, then run a broker on ./data (add flags with ARGS='--memory')
 	./bin/broker serve $(ARGS)
@@ -69,7 +73,7 @@ deps: ## list and install what "make integration" needs (Debian, Ubuntu): databa
 	.ci/deps
 
 .PHONY: integration integration-go integration-race
-integration: deps build ## install other clients, databases and a browser, and run the tests that need them, root or more time
+integration: deps build docs ## install other clients, databases and a browser, and run the tests that need them, root or more time
 	@$(MAKE) --no-print-directory -j 2 integration-go integration-race
 
 integration-go:

@@ -1,0 +1,100 @@
+// Indexes the sections of all pages, and ranks them for a query.
+import MiniSearch from "minisearch/index.js";
+import { stemmer } from "stemmer/index.js";
+
+const stopWords = new Set(
+  `a am an and any are as at be by can could did do does for from has have how i if in into is it its me must my need of on or
+  our s should so t that the their there this to was we what when where which who why will with would you your`.split(/\s+/),
+);
+
+// Each word is indexed as the first one of its group.
+const synonyms = new Map(
+  [
+    ["large", "big", "largest", "biggest"],
+    ["max", "maximum"],
+    ["keep", "kept"],
+    ["lose", "lost", "loss"],
+    ["certificate", "cert"],
+    ["configuration", "config"],
+    ["authentication", "auth"],
+    ["tls", "ssl"],
+    ["kubernetes", "k8s"],
+    ["postgresql", "postgres"],
+  ].flatMap((group) => group.map((word) => [stemmer(word), stemmer(group[0])])),
+);
+
+// These pages are for contributors, or list tests. They rank below the guides.
+const background = /^(adr\/|source\/|(architecture|testing|mqtt-conformance)\.)/;
+
+export const wordPattern = /([\p{L}\p{N}]+)/gu;
+
+// tokenize returns the words of a text. It also returns each compound name as a whole, so that max_message_size,
+// --max-message-size and queues.jobs.max_message_size match each other better than they match the three words.
+function tokenize(text) {
+  const compounds = text.match(/\b[a-z0-9]+([_-][a-z0-9]+)+/gi) ?? [];
+  const keys = text.match(/\b\w+(\.\w+)+/g) ?? [];
+  return [...(text.match(wordPattern) ?? []), ...compounds.map((name) => name.replaceAll("-", "_")), ...keys];
+}
+
+const knownTerms = new Map();
+
+// toTerm returns the form in which a word is indexed, or null for a stop word.
+export function toTerm(word) {
+  if (!knownTerms.has(word)) {
+    const stem = stemmer(word);
+    knownTerms.set(word, stopWords.has(word.toLowerCase()) ? null : (synonyms.get(stem) ?? stem));
+  }
+  return knownTerms.get(word);
+}
+
+const textOf = (element) => element.textContent.replace(/\s+/g, " ").trim();
+
+// splitPage returns a page's sections. A passage is a paragraph, a code block, a list item or a table row.
+// A label is bold text, or the first cell of a row, which is where a reference defines a key or a metric.
+function splitPage({ url, title, html }) {
+  const sections = [{ url, page: "", heading: title, passages: [], labels: [] }];
+  for (const block of new DOMParser().parseFromString(html, "text/html").body.children) {
+    if (block.matches("h2, h3, h4")) {
+      sections.push({ url: `${url}#${block.id}`, page: title, heading: textOf(block), passages: [], labels: [] });
+    } else if (!block.matches("h1, .mermaid")) {
+      const passages = block.matches("table, ul, ol") ? block.querySelectorAll("tr, :scope > li") : [block];
+      sections.at(-1).passages.push(...Array.from(passages, textOf));
+      sections.at(-1).labels.push(...Array.from(block.querySelectorAll("strong, td:first-child"), textOf));
+    }
+  }
+  return sections;
+}
+
+// bestPassage returns the first passage that contains the most terms.
+function bestPassage(passages, terms) {
+  const counts = passages.map((passage) => {
+    const present = new Set(tokenize(passage).map(toTerm));
+    return terms.filter((term) => present.has(term)).length;
+  });
+  return passages[counts.indexOf(Math.max(...counts))] ?? "";
+}
+
+// createSearch returns a function that finds the best sections for a query.
+export function createSearch(pages) {
+  const sections = pages.flatMap(splitPage);
+  const index = new MiniSearch({ fields: ["heading", "page", "labels", "passages"], tokenize, processTerm: toTerm });
+  index.addAll(sections.map((section, id) => ({ id, ...section })));
+
+  // Only a word that no page contains is completed or corrected.
+  const isUnknown = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length === 0;
+  const options = {
+    boost: { heading: 3, page: 0.7, labels: 0.5 },
+    boostDocument(id) {
+      const { url, page } = sections[id];
+      const isIntroduction = page === "";
+      return (background.test(url) ? 0.4 : 1) * (isIntroduction ? 1.3 : 1);
+    },
+    prefix: isUnknown,
+    fuzzy: (term) => isUnknown(term) && 0.25,
+  };
+  return (query) =>
+    index
+      .search(query, options)
+      .slice(0, 20)
+      .map(({ id, terms }) => ({ ...sections[id], terms, passage: bestPassage(sections[id].passages, terms) }));
+}
