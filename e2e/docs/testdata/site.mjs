@@ -1,0 +1,106 @@
+// Tests the documentation site in a browser. To review its design, set LEASEMQ_SCREENSHOTS to a directory.
+//
+// usage: site.mjs CHROMIUM URL
+import assert from "node:assert/strict";
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+
+// Each row has a section, text that it must contain, and queries that must list it among the first three results.
+const answers = [
+  ["high-availability.html#what-happens-in-a-failover", /standby takes over/, "What happens in a failover?", "failover"],
+  ["compatibility.html#upgrade", /backup/, "How do I upgrade?", "upgrade", "upgrading", "upgarde"],
+  ["tls.html#renew-a-certificate", /reload/, "Renew a certificate?", "How do I renew a certificate?", "certificate renewal", "renew cert"],
+  ["troubleshooting.html#a-client-or-device-keeps-disconnecting", /client ID/, "Why does a device keep disconnecting?", "device disconnects"],
+  ["names.html#virtual-hosts", /no virtual hosts/, "Are there virtual hosts?", "virtual hosts", "vhost"],
+  ["limits.html#message-size", /16 MiB/, "How large can a message be?", "message size", "maximum message size", "max_message_size"],
+  ["operations.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
+  ["defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
+  ["dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
+  ["production.html", /backup/, "What must I check before production?", "production", "checklist"],
+  ["configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
+];
+
+const [executablePath, url] = process.argv.slice(2);
+const browser = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
+const page = await browser.newPage({ viewport: { width: 1400, height: 900 }, baseURL: url });
+page.setDefaultTimeout(120_000);
+const failures = [];
+page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
+page.on("request", (r) => r.url().startsWith(url) || failures.push(`external request: ${r.url()}`));
+page.on("response", (r) => r.status() < 400 || failures.push(`status ${r.status()}: ${r.url()}`));
+
+const link = (name) => page.getByRole("link", { name, exact: true }).first();
+const results = page.locator("#results a");
+
+async function screenshot(name) {
+  if (process.env.LEASEMQ_SCREENSHOTS) {
+    await page.screenshot({ path: `${process.env.LEASEMQ_SCREENSHOTS}/docs-${name}.png` });
+  }
+}
+
+// search returns the targets of the first three results.
+async function search(query) {
+  await page.getByRole("searchbox").fill(query);
+  await page.getByRole("status").getByText(`for "${query}"`).waitFor();
+  const targets = await results.evaluateAll((links) => links.map((a) => a.href));
+  return targets.slice(0, 3).map((target) => target.slice(url.length));
+}
+
+// sectionText runs in the browser. It returns the text of the section that the URL selects, or else of the page.
+function sectionText() {
+  const heading = document.querySelector(":target");
+  let text = heading ? "" : document.querySelector("main").innerText;
+  for (let e = heading?.nextElementSibling; e && !e.matches("h2, h3"); e = e.nextElementSibling) {
+    text += e.innerText;
+  }
+  return text;
+}
+
+await page.goto("adr/0001-expire-messages-in-batches.html"); // search must also work from a subfolder
+for (const [section, answer, ...queries] of answers) {
+  let found;
+  for (const query of queries) {
+    found = await search(query);
+    console.log(`${query}: result ${found.indexOf(section) + 1}`);
+    if (!found.includes(section)) {
+      failures.push(`"${query}" finds ${found.join(", ")}; want ${section}`);
+    }
+  }
+  if (found.includes(section)) {
+    await results.nth(found.indexOf(section)).click();
+    await page.waitForURL(url + section);
+    assert.match(await page.evaluate(sectionText), answer);
+  }
+}
+assert.deepEqual(await search("qqqqzzzz"), []);
+
+await link("Ports, sizes and defaults").click();
+await page.waitForURL("defaults.html");
+await screenshot("table");
+const [best] = await search("dead-letter queue");
+await screenshot("search");
+await page.evaluate(axe.source);
+const { violations } = await page.evaluate(() => window.axe.run());
+failures.push(...violations.map((v) => `${v.help}: ${v.nodes[0].html}`));
+await page.keyboard.press("Enter");
+await page.waitForURL(url + best);
+
+await page.goto("architecture.html");
+await page.waitForFunction(() => !document.querySelector(".mermaid:not(:has(> svg))"));
+assert.equal(await page.getByText("Syntax error").count(), 0);
+await page.locator(".mermaid > svg").first().scrollIntoViewIfNeeded();
+await screenshot("diagram");
+
+await page.goto("plugins.html");
+await link("linefrontend").click();
+await link("conformance_test.go").click();
+await page.getByText("func TestConformance").waitFor();
+
+await page.setViewportSize({ width: 390, height: 800 });
+await page.emulateMedia({ colorScheme: "dark" });
+await page.goto("console.html");
+assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+await screenshot("phone");
+
+await browser.close();
+assert.deepEqual(failures, []);
