@@ -74,9 +74,19 @@ function bestPassage(passages, terms) {
   return passages[counts.indexOf(Math.max(...counts))] ?? "";
 }
 
+// countLinks returns the number of pages that link to each URL.
+function countLinks(pages) {
+  const counts = new Map();
+  for (const url of pages.flatMap(({ html }) => [...new Set(html.match(/(?<=href="\/)[^"]+/g))])) {
+    counts.set(url, (counts.get(url) ?? 0) + 1);
+  }
+  return counts;
+}
+
 // createSearch returns a function that finds the best sections for a query.
 export function createSearch(pages) {
   const sections = pages.flatMap(splitPage);
+  const links = countLinks(pages);
   const index = new MiniSearch({ fields: ["heading", "page", "labels", "passages"], tokenize, processTerm: toTerm });
   index.addAll(sections.map((section, id) => ({ id, ...section })));
 
@@ -84,10 +94,10 @@ export function createSearch(pages) {
   const isUnknown = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length === 0;
   const options = {
     boost: { heading: 3, page: 0.7, labels: 0.5 },
+    // The section that other pages link to is usually the main one on its subject.
     boostDocument(id) {
-      const { url, page } = sections[id];
-      const isIntroduction = page === "";
-      return (background.test(url) ? 0.4 : 1) * (isIntroduction ? 1.3 : 1);
+      const { url } = sections[id];
+      return background.test(url) ? 0.4 : 1 + 0.3 * Math.log1p(links.get(url) ?? 0);
     },
     prefix: isUnknown,
     fuzzy: (term) => isUnknown(term) && 0.25,
