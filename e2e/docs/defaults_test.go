@@ -66,7 +66,9 @@ func TestTableOfDefaultsIsTrue(t *testing.T) {
 		expect("Port", p, enabled[p+".listen"])
 		expect("WebSocket port", p, defaults[p+".ws_listen"])
 		expect("TLS port after `broker init`", p, secured[p+".tls_listen"])
-		expect("Connections per listener", p, defaults[p+".max_connections"])
+		if p != "sqs" && p != "admin" { // their limits are not settings
+			expect("Connections per listener", p, defaults[p+".max_connections"])
+		}
 		if p != "sqs" {
 			expect("Largest message", p, defaults["max_message_size"])
 		}

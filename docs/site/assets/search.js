@@ -4,7 +4,7 @@ import { stemmer } from "stemmer/index.js";
 
 const stopWords = new Set(
   `a am an and any are as at be by can could did do does for from has have how i if in into is it its me must my need of on or
-  our s should so t that the their there this to was we what when where which who why will with would you your`.split(/\s+/),
+  our s should so t that the their there this to up was we what when where which who why will with would you your`.split(/\s+/),
 );
 
 // Each word is indexed as the first one of its group.
@@ -17,6 +17,7 @@ const synonyms = new Map(
     ["certificate", "cert"],
     ["configuration", "config"],
     ["authentication", "auth"],
+    ["deploy", "setup"],
     ["tls", "ssl"],
     ["kubernetes", "k8s"],
     ["postgresql", "postgres"],
@@ -31,6 +32,7 @@ export const wordPattern = /([\p{L}\p{N}]+)/gu;
 // tokenize returns the words of a text. It also returns each compound name as a whole, so that max_message_size,
 // --max-message-size and queues.jobs.max_message_size match each other better than they match the three words.
 function tokenize(text) {
+  text = text.replace(/\b(back up|fail over|set up|log in)\b/gi, (verb) => verb.replace(" ", ""));
   const compounds = text.match(/\b[a-z0-9]+([_-][a-z0-9]+)+/gi) ?? [];
   const keys = text.match(/\b\w+(\.\w+)+/g) ?? [];
   return [...(text.match(wordPattern) ?? []), ...compounds.map((name) => name.replaceAll("-", "_")), ...keys];
@@ -74,6 +76,23 @@ function bestPassage(passages, terms) {
   return passages[counts.indexOf(Math.max(...counts))] ?? "";
 }
 
+const phraseOf = (text) => ` ${tokenize(text).map(toTerm).filter(Boolean).join(" ")} `;
+
+// phraseBoost favors a section that has the query's words next to each other, most of all as its heading or as a label.
+function phraseBoost({ heading, labels, passages }, phrase) {
+  const isName = (text) => phraseOf(text) === phrase;
+  if (!phrase.trim().includes(" ")) {
+    return isName(heading) ? 1.1 : 1;
+  }
+  if ([heading, ...labels].some(isName)) {
+    return 3;
+  }
+  if (phraseOf(heading).includes(phrase)) {
+    return 2;
+  }
+  return passages.some((passage) => phraseOf(passage).includes(phrase)) ? 1.5 : 1;
+}
+
 // countLinks returns the number of pages that link to each URL.
 function countLinks(pages) {
   const counts = new Map();
@@ -90,21 +109,24 @@ export function createSearch(pages) {
   const index = new MiniSearch({ fields: ["heading", "page", "labels", "passages"], tokenize, processTerm: toTerm });
   index.addAll(sections.map((section, id) => ({ id, ...section })));
 
-  // Only a word that no page contains is completed or corrected.
-  const isUnknown = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length === 0;
+  // Only a word that almost no section contains is completed or corrected.
+  const isRare = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length < 2;
   const options = {
-    boost: { heading: 3, page: 0.7, labels: 0.5 },
+    boost: { heading: 2.2, page: 0.7, labels: 0.6 },
     // The section that other pages link to is usually the main one on its subject.
     boostDocument(id) {
       const { url } = sections[id];
       return background.test(url) ? 0.4 : 1 + 0.3 * Math.log1p(links.get(url) ?? 0);
     },
-    prefix: isUnknown,
-    fuzzy: (term) => isUnknown(term) && 0.25,
+    prefix: isRare,
+    fuzzy: (term) => isRare(term) && 0.25,
   };
   return (query) =>
     index
       .search(query, options)
+      .slice(0, 60)
+      .map(({ id, terms, score }) => ({ ...sections[id], terms, score: score * phraseBoost(sections[id], phraseOf(query)) }))
+      .sort((a, b) => b.score - a.score)
       .slice(0, 20)
-      .map(({ id, terms }) => ({ ...sections[id], terms, passage: bestPassage(sections[id].passages, terms) }));
+      .map((result) => ({ ...result, passage: bestPassage(result.passages, result.terms) }));
 }
