@@ -53,6 +53,7 @@ func TestConfigurationReference(t *testing.T) {
 			describeItems(&b, f, f.Key, f)
 		}
 	}
+	b.WriteString("\n## Keys of a queue\n\n| Key | Type | Description |\n| --- | --- | --- |\n")
 	for _, f := range configs.QueueFields() {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.Key, f.Kind, settingHelp(f))
 	}
