@@ -9,13 +9,11 @@ uglyURLs: true
 
 markup:
   goldmark:
+    renderer: { unsafe: true } # some table cells contain <br>
     extensions:
       typographer: { disable: true }
       definitionList: false
   highlight: { style: github-dark }
-
-# Comments mark the generated parts of some pages.
-ignoreLogs: [warning-goldmark-raw-html]
 
 module:
   mounts:
