@@ -82,7 +82,7 @@ const phraseOf = (text) => ` ${tokenize(text).map(toTerm).filter(Boolean).join("
 function phraseBoost({ heading, labels, passages }, phrase) {
   const isName = (text) => phraseOf(text) === phrase;
   if (!phrase.trim().includes(" ")) {
-    return isName(heading) ? 1.1 : 1;
+    return [heading, ...labels].some(isName) ? 1.1 : 1;
   }
   if ([heading, ...labels].some(isName)) {
     return 3;
