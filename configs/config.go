@@ -101,7 +101,7 @@ type Cluster struct {
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
 	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
 	Secret       Secret   `yaml:"secret" loadfile:"false" doc:"The shared cluster secret itself, as an alternative to cluster.secret_file."`
-	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it; setting 4GiB or more also enlarges the store's caches. Without this file or cluster.secret, cluster listeners must be on loopback."`
+	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Without this file or cluster.secret, cluster listeners must be on loopback."`
 
 	Shard      int `yaml:"shard" flag:"shard" min:"0" max:"65535" doc:"Number of the shard that this node belongs to; it cannot change after the first start. Each shard has its own primary, standbys and replication log. Shard 0 also serves topics and MQTT."`
 	ShardCount int `yaml:"shard_count" min:"1" max:"256" doc:"Number of shards that shard 0 adds to the cluster by itself, numbered from 0. A retired shard is not added again. To add a shard later, use 'broker shard add' or raise this number."`

@@ -2120,7 +2120,7 @@ components:
       properties:
         version: {type: string}
         name: {type: string, description: Name in the cluster. Absent on a standalone node.}
-        sync: {type: string, description: The cluster.ack setting.}
+        ack: {type: string, description: The cluster.ack setting.}
         listeners: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
         users: {type: boolean, description: Whether an authentication plugin is configured.}
         unapplied: {type: array, items: {type: string}, description: Where this node differs from its configuration.}

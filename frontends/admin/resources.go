@@ -70,7 +70,7 @@ func (s *Server) listPolicies(*backend, *http.Request) (int, any, error) {
 type Node struct {
 	Version   string            `json:"version"`
 	Name      string            `json:"name,omitempty"` // name in the cluster; empty if standalone
-	Sync      string            `json:"sync,omitempty"` // the cluster.ack setting
+	Ack       string            `json:"ack,omitempty"`  // the cluster.ack setting
 	Listeners map[string]string `json:"listeners"`      // address of each listener, keyed by listener name
 	Users     bool              `json:"users"`          // whether an authentication plugin is configured
 	// Unapplied describes where this node differs from its configuration.

@@ -136,7 +136,7 @@ func (n *Node) serveAdmin() (stop func() error) {
 func (n *Node) describe() (d admin.Node, err error) {
 	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: len(n.plugins.auth) > 0, Unapplied: n.unapplied()}
 	if n.config.Clustered() {
-		d.Sync = n.config.Cluster.Ack
+		d.Ack = n.config.Cluster.Ack
 	}
 	d.Plugins, err = n.plugins.describe()
 	return d, err

@@ -48,7 +48,7 @@ export function clusterPage(_, __, { node, refresh }) {
         ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
         ...(st.log.commit_ms ? [['Database commit', milliseconds(st.log.commit_ms)]] : []),
       ], (f) => f[0], metric);
-      const [how, what] = failoverRisk(st, node.sync);
+      const [how, what] = failoverRisk(st, node.ack);
       set(loss, 'class', how);
       setText(loss, what);
       problems.hidden = !st.problems.length;
