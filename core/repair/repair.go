@@ -21,7 +21,11 @@ const batchEdits = 1024
 // Store holds the records that could be read from a damaged store. Any record may be missing or outdated. The
 // records for lanes and body segments are always missing; Repair rebuilds them.
 type Store interface {
-	change.Store
+	change.Index
+	change.Bodies
+	// QueueState and State are those of [change.Store].
+	QueueState(q change.QID) ([]byte, error)
+	State(r change.Ref) (change.MessageState, bool, error)
 	// Scan visits every record of one type in key order. The type is identified by the kind of edit that writes it.
 	Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error
 	Commit(edits []change.Edit) error
@@ -241,7 +245,11 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 		q.rec = &record.Queue{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(settings.DefaultQueueConfig(q.kind))}
 		q.rec.Config.Retention = 0
 	}
-	old, err := record.ReadQueueState(rp.store, qid)
+	var old record.QueueState
+	stored, err := rp.store.QueueState(qid)
+	if err == nil && stored != nil {
+		old, err = record.DecodeQueueState(stored)
+	}
 	if err == nil && old != (record.QueueState{}) {
 		result.Expected = &old.Messages
 	}

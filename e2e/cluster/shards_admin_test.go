@@ -63,7 +63,7 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	runOn(t, home, "topic", "bind", "news/#", "jobs")
 	requireContains(t, runOn(t, node, "topic", "bindings"), "news/#")
 	runOn(t, node, "pub", "jobs", "hello")
-	awaitOutput(t, node, `(?s)role +standby\s+health +degraded.*0 active, 1 active.*messages +1 .*problem +shard 1 differs`, "status")
+	awaitOutput(t, node, `(?s)role +standby\s+health +degraded.*0 active, 1 active.*messages +1 .*problem +configuration mismatch: shard 1 differs`, "status")
 	awaitOutput(t, node, "partition outside shard 0", "queue", "rm", "jobs", "--if-empty")
 	requireContains(t, runOn(t, home, "queue", "peek", "jobs", "--reverse"), "hello")
 	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 .*\s+on shard 0 +0 .*\s+on shard 1 +1 `, "queue", "show", "jobs")
