@@ -133,11 +133,6 @@ func removedVariableError(name string, fields []Field) error {
 // CheckRemovedFlag returns an error that names the replacement if an unknown flag, given without its dashes, belongs to
 // a key that was removed.
 func (c Config) CheckRemovedFlag(name string) error {
-	for _, r := range removedQueueKeys() {
-		if f, ok := r.replacement(QueueFields()); ok && name == flagName(r.key) {
-			return fmt.Errorf("flag --%s was removed; use --%s", name, flagName(f.Key))
-		}
-	}
 	for _, r := range removedKeys() {
 		if name != flagName(r.key) {
 			continue
@@ -146,6 +141,16 @@ func (c Config) CheckRemovedFlag(name string) error {
 			r.advice += " (--" + f.Flag + ")"
 		}
 		return fmt.Errorf("flag --%s: %s was removed; %s", name, r.key, r.advice)
+	}
+	return nil
+}
+
+// CheckRemovedQueueFlag is like [Config.CheckRemovedFlag] for the flags of queue settings.
+func CheckRemovedQueueFlag(name string) error {
+	for _, r := range removedQueueKeys() {
+		if f, ok := r.replacement(QueueFields()); ok && name == flagName(r.key) {
+			return fmt.Errorf("flag --%s was removed; use --%s", name, flagName(f.Key))
+		}
 	}
 	return nil
 }
