@@ -262,12 +262,16 @@ func (p *Policy) Of(user, client string, groups ...string) *Rights {
 // A client must not gain access through its choice of name or ID. For example, the ID "#" would turn "devices/%c" into
 // "devices/#". So expand returns false, and the rule is ignored, if an inserted value:
 //   - is empty
-//   - adds a wildcard or a topic level
+//   - adds a wildcard
+//   - adds a slash to a rule that grants access, since a slash separates topic levels, and the user in "dsub/USER/NAME"
 //   - makes a topic filter start with $
 func (u *rule) expand(user, client string) bool {
-	special := "/+#"
+	special := "+#"
 	if u.queue {
 		special = "*"
+	}
+	if !u.deny {
+		special += "/"
 	}
 	for place, name := range map[string]string{"%u": user, "%c": client} {
 		if strings.Contains(u.pattern, place) && (name == "" || strings.ContainsAny(name, special)) {

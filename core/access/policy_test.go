@@ -149,6 +149,17 @@ func TestQueuePermissions(t *testing.T) {
 	}
 }
 
+func TestSlashInUserNameGrantsNothingAndEvadesNoDenial(t *testing.T) {
+	const name = "dsub/bob/billing/inv"
+	if parse(t, "user *\nqueue read %u").Of(name, "").Queue(Read, name) {
+		t.Errorf("the user %q may read another user's durable subscription", name)
+	}
+	r := parse(t, "user *\nqueue all *\nqueue deny %u.audit\ntopic all #\npattern deny audit/%u").Of("eu/ann", "")
+	if r.Queue(Read, "eu/ann.audit") || r.Topic(Read, "audit/eu/ann") {
+		t.Error("a deny rule does not apply to a user name with a slash")
+	}
+}
+
 func TestNamesWithWildcards(t *testing.T) {
 	for pattern, names := range map[string]map[string]bool{
 		"a":     {"a": true, "ab": false, "": false},
