@@ -1,4 +1,5 @@
-// Package audit records failed logins, denied operations and administrative changes.
+// Package audit records failed logins, denied operations, administrative changes, and the logins and reads of
+// operators.
 package audit
 
 import (
@@ -23,7 +24,13 @@ const (
 	LoginFailed Kind = "login_failed" // a client presented invalid credentials
 	Denied      Kind = "denied"       // a client lacked the permission for an operation
 	Changed     Kind = "changed"      // a client or an operator made an administrative change
+	Login       Kind = "login"        // an operator authenticated to the admin API
+	Logout      Kind = "logout"       // an operator ended a console session
+	Read        Kind = "read"         // an operator read messages or other confidential data
 )
+
+// limited reports whether entries of this kind are rate-limited, because a client without permissions can cause them.
+func (k Kind) limited() bool { return k == LoginFailed || k == Denied }
 
 // Entry describes one event. No field may contain a password, a token or message content.
 type Entry struct {
@@ -35,6 +42,7 @@ type Entry struct {
 	Action   string   // for example "queue.delete"
 	Resource string   // name of the queue, topic or other object
 	Reason   string   // optional explanation
+	Method   string   // for a login, the kind of credentials, such as "password"
 }
 
 // Counter is a key of the map that Log.Counts returns. Entries with the same kind and protocol are counted together.
@@ -55,7 +63,7 @@ type Log struct {
 // New returns a Log that writes to the handler, regardless of the handler's level.
 func New(out slog.Handler) *Log { return &Log{out: out, counts: map[Counter]uint64{}} }
 
-// Record counts the entry and writes it. Failed logins and denials are rate-limited, but changes are always written.
+// Record counts the entry and writes it. Failed logins and denials are rate-limited, but all others are always written.
 func (l *Log) Record(e Entry) {
 	if l == nil {
 		return
@@ -63,13 +71,13 @@ func (l *Log) Record(e Entry) {
 	if e.Kind == LoginFailed && strings.HasPrefix(e.User, "eyJ") && strings.Contains(e.User, ".") {
 		e.User = "(token)" // never log a JWT; clients written for other brokers may send one as the user name
 	}
-	if e.Kind != Changed {
+	if e.Kind.limited() {
 		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)
 	}
 	now, allowed, suppressed := time.Now(), true, 0
 	l.mu.Lock()
 	l.counts[Counter{e.Kind, e.Protocol}]++
-	if e.Kind != Changed {
+	if e.Kind.limited() {
 		allowed, suppressed = l.limiter.allow(now, &e)
 	}
 	l.mu.Unlock()
@@ -101,6 +109,12 @@ func (e *Entry) record(now time.Time) slog.Record {
 		level, message = slog.LevelWarn, "login refused"
 	case Denied:
 		level, message = slog.LevelWarn, "access denied"
+	case Login:
+		message = "operator logged in"
+	case Logout:
+		message = "operator logged out"
+	case Read:
+		message = "administrative read"
 	}
 	if e.Remote != nil {
 		remote = e.Remote.String()
@@ -108,6 +122,9 @@ func (e *Entry) record(now time.Time) slog.Record {
 	r := slog.NewRecord(now, level, message, 0)
 	r.Add("audit", string(e.Kind), "protocol", e.Protocol, "user", e.User, "remote", remote,
 		"action", e.Action, "resource", e.Resource)
+	if e.Method != "" {
+		r.Add("method", e.Method)
+	}
 	if e.Reason != "" {
 		r.Add("reason", e.Reason)
 	}

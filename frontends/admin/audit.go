@@ -1,11 +1,32 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
+	"net"
 	"net/http"
+	"slices"
 	"strings"
+	"sync"
+	"time"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Login methods, as the audit log names them.
+const (
+	methodPassword    = "password"
+	methodToken       = "token"
+	methodJWT         = "jwt"
+	methodCertificate = "certificate"
+)
+
+// Limits of recentLogins.
+const (
+	loginRecordInterval = time.Hour
+	maxRecentLogins     = 4096
 )
 
 // resourceInURL returns the names of the objects that a request's URL refers to.
@@ -33,12 +54,49 @@ func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 	}
 }
 
+// serveAudited runs the handler of an authorized request, and writes the entries that its route requires. A read is
+// recorded before the first byte of the response, so a stream has its entry while it is still running.
+func (s *Server) serveAudited(w http.ResponseWriter, r *http.Request, rt route) {
+	c := callerOf(r)
+	read, change := rt.audited(r)
+	c.reads = read
+	tracked := &trackedWriter{ResponseWriter: w, onSuccess: func() { s.recordRead(r) }}
+	if change {
+		defer func() { s.recordChange(c, tracked.status) }()
+	}
+	rt.handler.ServeHTTP(tracked, r)
+}
+
+// revealContent reports whether a route that is open to monitors may show parts of messages to this caller. If so, the
+// request is audited as a read.
+func (s *Server) revealContent(r *http.Request) bool {
+	c := callerOf(r)
+	c.reads = s.access.callerRole(c) >= roleOperator
+	return c.reads
+}
+
+// recordRead writes the entry of a read, unless it has been written already or another node serves the request.
+func (s *Server) recordRead(r *http.Request) {
+	c := callerOf(r)
+	if !c.reads || c.forwarded {
+		return
+	}
+	c.reads = false
+	e, query := c.entry(audit.Read, c.action, ""), r.URL.Query()
+	if e.Resource == "" {
+		e.Resource = cmp.Or(query.Get("filter"), r.URL.Path)
+	} else if used := slices.DeleteFunc(filterParameters(), func(name string) bool { return !query.Has(name) }); len(used) > 0 {
+		slices.Sort(used)
+		e.Reason = "search by " + strings.Join(used, ", ") // without the values, which are message content
+	}
+	s.options.Audit.Record(e)
+}
+
 // recordChange writes an audit log entry for a request that may have changed the broker's state.
-func (s *Server) recordChange(c *caller, rt route, status int) {
+func (s *Server) recordChange(c *caller, status int) {
 	switch {
-	case c.forwarded || c.dryRun || rt.role == roleMonitor:
-		// Record nothing. If this node relayed the request, the primary writes the audit log entry. A route that needs
-		// only the monitor role changes nothing worth recording: at most, it logs the user out.
+	case c.forwarded || c.dryRun:
+		// Record nothing. If this node relayed the request, the primary writes the audit log entry.
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, ""))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:
@@ -46,4 +104,57 @@ func (s *Server) recordChange(c *caller, rt route, status int) {
 		// a change by disconnecting early.
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, fmt.Sprintf("outcome unknown (status %d)", status)))
 	}
+}
+
+// loginMethod returns the method of a login that an authenticator has accepted.
+func loginMethod(p core.Principal, given plugins.Credentials) string {
+	switch {
+	case given.Cert != nil:
+		return methodCertificate
+	case p.FromJWT:
+		return methodJWT
+	}
+	return methodPassword
+}
+
+// recordLogin writes the entry for a login to the "console" or the "api".
+func (s *Server) recordLogin(c *caller, target string) {
+	e := c.entry(audit.Login, "login", "")
+	e.Resource, e.Method = target, c.method
+	s.options.Audit.Record(e)
+}
+
+// recordCredentials records a request that has its own credentials as a login, unless the same login was recorded
+// recently. A user without a role is not logged in, and gets a rate-limited denial instead.
+func (s *Server) recordCredentials(c *caller) {
+	if c.method == "" || s.access.callerRole(c) < roleMonitor {
+		return
+	}
+	host, _, _ := net.SplitHostPort(c.remote.String())
+	if s.recent.add(loginKey{c.principal.Name, c.method, host}) {
+		s.recordLogin(c, "api")
+	}
+}
+
+type loginKey struct{ user, method, host string }
+
+// recentLogins remembers when logins were recorded. When it is full, it forgets them all, so a login may be recorded
+// again early but is never omitted.
+type recentLogins struct {
+	mu       sync.Mutex
+	recorded map[loginKey]time.Time
+}
+
+// add reports whether the login must be recorded now.
+func (l *recentLogins) add(key loginKey) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if last, ok := l.recorded[key]; ok && time.Since(last) < loginRecordInterval {
+		return false
+	}
+	if l.recorded == nil || len(l.recorded) >= maxRecentLogins {
+		l.recorded = map[loginKey]time.Time{}
+	}
+	l.recorded[key] = time.Now()
+	return true
 }

@@ -56,6 +56,7 @@ type caller struct {
 	remote    net.Addr       // the client's address, even if another node relayed the request
 	principal core.Principal // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
+	method    string         // how this node authenticated the request; empty for a session or a relayed identity
 	// open is true if the client may use the API without logging in, provided that no authentication is configured. The
 	// client then has the admin role.
 	open bool
@@ -63,7 +64,8 @@ type caller struct {
 
 	action    string // the route's action
 	resource  string // name of the queue or other resource that the request acts on, for the audit log
-	dryRun    bool   // the request changes nothing, so it is not audited
+	dryRun    bool   // the request changes nothing, so it is not audited as a change
+	reads     bool   // the request is a read whose audit log entry has not been written yet
 	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
 }
 
@@ -112,12 +114,7 @@ func (s *Server) guard(rt route) http.Handler {
 			defer stop()
 			r = r.WithContext(ctx)
 		}
-		if !readOnly(r) {
-			tracked := &trackedWriter{ResponseWriter: w}
-			defer func() { s.recordChange(c, rt, tracked.status) }()
-			w = tracked
-		}
-		rt.handler.ServeHTTP(w, r)
+		s.serveAudited(w, r, rt)
 	})
 }
 
@@ -130,6 +127,9 @@ func readOnly(r *http.Request) bool {
 func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	if c.source.relay {
 		readRelayedCaller(r, c)
+	}
+	if c.principal.Name == "" { // otherwise, the node that relayed the request has recorded the login
+		defer s.recordCredentials(c)
 	}
 	cert := frontends.PeerCertificate(c.source.conn)
 	if c.open = c.source.open && cert == nil && !s.access.required(); c.open {
@@ -152,7 +152,7 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	case cert == nil:
 		return errNoCredentials
 	case s.options.Auth == nil:
-		c.principal.Name = certPrefix + cert.Subject.CommonName
+		c.principal.Name, c.method = certPrefix+cert.Subject.CommonName, methodCertificate
 	default:
 		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert})
 	}
@@ -167,6 +167,7 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	// an ordinary login, which would leak the token to the audit log or to an external authenticator.
 	for _, secret := range []string{given.Password, given.User} {
 		if p, ok := s.access.token(secret); ok {
+			callerOf(r).method = methodToken
 			return p, nil
 		}
 	}
@@ -186,6 +187,7 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	p, err := s.options.Auth.Authenticate(ctx, given)
 	switch {
 	case err == nil:
+		callerOf(r).method = loginMethod(p, given)
 		p.Name = qualifiedName(p, given)
 		return p, nil
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:

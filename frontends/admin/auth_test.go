@@ -4,13 +4,9 @@ import (
 	"context"
 	"encoding/base64"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -19,7 +15,6 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins"
 )
@@ -217,12 +212,8 @@ func TestRevocationEndsSessionsAndLongPolls(t *testing.T) {
 }
 
 func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
-	file, err := os.Create(filepath.Join(t.TempDir(), "audit"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer file.Close()
-	audited := func(o *admin.Options) { o.Audit = audit.New(slog.NewTextHandler(file, nil)) }
+	log := &auditLog{t: t}
+	audited := log.attach
 	primary := start(t, secured, audited)
 	relay := listen(t, primary.server.ServeRelay)
 	standby, unsecured := serve(t, nil, secured, audited, follows(relay.base)), serve(t, nil, audited, follows(relay.base))
@@ -240,12 +231,13 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	unsecured.expect(204, remove, bearer("operator"))
 	standby.expect(404, remove, bearer("operator"))
 
-	log, err := os.ReadFile(file.Name())
-	got := regexp.MustCompile(`.* audit=| protocol=admin| remote=127.0.0.1:\d+| reason=.*`).ReplaceAllString(string(log), "")
-	const want = "changed user=ann action=queue.create resource=q\n" +
-		"denied user=monitor action=queue.delete resource=q\n" +
-		"changed user=operator action=queue.delete resource=q\n"
-	if err != nil || got != want {
-		t.Errorf("audit log (error %v):\n%swant:\n%s", err, got, want)
-	}
+	log.want(
+		"login user=ann action=login resource=console method=password",
+		"changed user=ann action=queue.create resource=q",
+		"login user=monitor action=login resource=api method=token",
+		`denied user=monitor action=queue.delete resource=q reason="user \"monitor\" needs the operator role in admin.roles"`,
+		"login user=operator action=login resource=api method=token", // at the primary
+		"changed user=operator action=queue.delete resource=q",
+		"login user=operator action=login resource=api method=token", // at the standby
+	)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -141,9 +142,16 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error)
 	if c.principal, err = s.authenticate(r, plugins.Credentials{User: req.User, Password: req.Password}); err != nil {
 		return 0, nil, err
 	}
+	return s.startSession(w, r)
+}
+
+// startSession starts a console session for the authenticated caller, who must have a role.
+func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any, error) {
+	c := callerOf(r)
 	if err := s.authorize(r, c, roleMonitor, "login"); err != nil {
 		return 0, nil, err
 	}
+	s.recordLogin(c, "console")
 	var cookie string
 	c.login, cookie = s.logins.add(c.principal)
 	setCookie(w, r, cookie, loginLifetime)
@@ -164,6 +172,7 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error
 	s.logins.removeIf(func(l *login) bool { return l == current })
 	if current != nil {
 		current.end()
+		s.options.Audit.Record(callerOf(r).entry(audit.Logout, "logout", ""))
 	}
 	setCookie(w, r, "", -time.Second)
 	return http.StatusNoContent, nil, nil

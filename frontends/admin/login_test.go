@@ -44,3 +44,22 @@ func TestConsoleSessionsAreBounded(t *testing.T) {
 		t.Errorf("got %d sessions, want %d", len(s.all), maxLogins)
 	}
 }
+
+func TestRecentLoginsExpireAndAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var recent recentLogins
+		for range 2 {
+			first := recent.add(loginKey{user: "ann"})
+			time.Sleep(loginRecordInterval - time.Second)
+			if second := recent.add(loginKey{user: "ann"}); !first || second {
+				t.Errorf("two logins in one interval are recorded: %t, %t; want only the first", first, second)
+			}
+			time.Sleep(time.Second)
+		}
+		for i := range 2 * maxRecentLogins {
+			if !recent.add(loginKey{user: "ann", host: strconv.Itoa(i)}) || len(recent.recorded) > maxRecentLogins {
+				t.Fatalf("login %d is omitted, or %d remembered logins are too many", i, len(recent.recorded))
+			}
+		}
+	})
+}

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -35,6 +34,19 @@ type route struct {
 	role    role   // the lowest role that may use the route
 	action  string // names the operation in the audit log
 	handler http.Handler
+}
+
+// audited reports whether the audit log records r as a read, as a change, or as both. This follows from the route's
+// role, so a new route is audited without asking for it: monitors cannot see messages, and every route that needs a
+// higher role is assumed to reveal or change something. See also [Server.revealContent].
+func (rt route) audited(r *http.Request) (read, change bool) {
+	switch {
+	case rt.role <= roleMonitor:
+		return false, false
+	case readOnly(r), rt.action == "backup.download", rt.action == "task.preview":
+		return true, false
+	}
+	return rt.action == "queue.receive" || strings.HasPrefix(rt.action, "plugin."), true
 }
 
 // routes lists everything that the admin listener serves.
@@ -115,7 +127,7 @@ func (s *Server) engineRoutes() []route {
 		{"POST /api/v1/queues/{queue}/settle", roleOperator, "queue.settle", withBody((*backend).settle)},
 		{"GET /api/v1/queues/{queue}/tasks", roleMonitor, "task.list", noBody((*backend).listTasks)},
 		{"POST /api/v1/queues/{queue}/tasks", roleOperator, "task.start", withBody((*backend).startTask)},
-		{"POST /api/v1/queues/{queue}/tasks/preview", roleOperator, "task.start", withBody((*backend).previewOverflow)},
+		{"POST /api/v1/queues/{queue}/tasks/preview", roleOperator, "task.preview", withBody((*backend).previewOverflow)},
 		{"DELETE /api/v1/queues/{queue}/tasks/{task}", roleOperator, "task.cancel", noBody((*backend).cancelTask)},
 		{"GET /api/v1/topics/bindings", roleMonitor, "binding.list", noBody((*backend).listBindings)},
 		{"POST /api/v1/topics/bindings", roleOperator, "binding.create", withBody((*backend).bind)},
@@ -277,6 +289,7 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 	prefix := "/api/v1/plugins/" + name
 	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))
 	return route{prefix + "/", roleAdmin, "plugin." + name, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.recordRead(r) // in advance, because a plugin can send data with any status, or hijack the connection
 		tracked := &trackedWriter{ResponseWriter: w}
 		defer func() {
 			v := recover()
@@ -310,17 +323,35 @@ func (s *Server) statusRoute(all route, pattern string) route {
 // trackedWriter records the status of a response.
 type trackedWriter struct {
 	http.ResponseWriter
-	status int // zero until the response has been started
+	status    int    // zero until the response has been started
+	onSuccess func() // if not nil, called before a response that is not an error starts
+}
+
+func (w *trackedWriter) start(status int) {
+	w.status = status
+	if w.onSuccess != nil && status < http.StatusBadRequest {
+		w.onSuccess()
+	}
 }
 
 func (w *trackedWriter) WriteHeader(status int) {
-	w.status = status
+	w.start(status)
 	w.ResponseWriter.WriteHeader(status)
 }
 
 func (w *trackedWriter) Write(b []byte) (int, error) {
-	w.status = cmp.Or(w.status, http.StatusOK)
+	if w.status == 0 {
+		w.start(http.StatusOK)
+	}
 	return w.ResponseWriter.Write(b)
+}
+
+// FlushError supports [http.ResponseController]. A flush also starts the response.
+func (w *trackedWriter) FlushError() error {
+	if w.status == 0 {
+		w.start(http.StatusOK)
+	}
+	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 // Unwrap supports [http.ResponseController].

@@ -197,7 +197,7 @@ func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
 	}
 	page, err := a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: after, Count: true})
 	list := FailureList{Messages: page.Matched, Examined: page.Examined, Damaged: page.Damaged, Next: nextCursor(&page)}
-	isMonitor := s.access.callerRole(callerOf(r)) == roleMonitor
+	isMonitor := !s.revealContent(r)
 	groups := inspect.Failures{}
 	for _, g := range page.Failures {
 		if isMonitor {

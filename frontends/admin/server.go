@@ -36,7 +36,7 @@ const (
 // Options configures a Server. With the zero value, the server provides health checks, metrics and the API.
 type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
-	// Audit records failed logins, denied requests and changes. It may be nil.
+	// Audit records logins, denied requests, reads of messages and changes. It may be nil.
 	Audit *audit.Log
 	// Memory is the budget that connections, requests and responses count against. It may be nil.
 	Memory *budget.Pool
@@ -124,6 +124,7 @@ type Server struct {
 	monitoring  http.Handler // handler for ServeMetrics: only health checks and metrics
 	access      accessControl
 	logins      loginStore
+	recent      recentLogins
 	conns       connections
 	monitors    requestCounts // of users who have only the monitor role
 	watchers    requestCounts

@@ -34,7 +34,7 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 	switch action {
 	case "queue.update", "queue.pause", "queue.resume", "task.cancel":
 		return nil // these lose nothing; see also checkInternalSettings
-	case "queue.purge", "task.start":
+	case "queue.purge", "task.start", "task.preview":
 		if q.Config.Kind != settings.KindMemory {
 			return nil
 		}

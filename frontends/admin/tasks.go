@@ -96,7 +96,11 @@ func checkSelection(body []byte, req *TaskRequest) error {
 // auditTask describes the request for the audit log.
 func auditTask(r *http.Request, req *TaskRequest) {
 	c := callerOf(r)
-	c.dryRun = req.DryRun
+	if req.DryRun {
+		// The number of matches reveals what the messages contain, as a search does.
+		c.action, c.dryRun, c.reads = "task.preview", true, req.Filter != nil
+		return
+	}
 	if req.Delete {
 		c.action = "message.delete"
 	}

@@ -104,7 +104,7 @@ func TestInvalidMoveRequests(t *testing.T) {
 	}
 }
 
-func TestDeletionIsAuditedButItsDryRunIsNot(t *testing.T) {
+func TestDryRunIsNotAuditedAsADeletion(t *testing.T) {
 	file, err := os.Create(filepath.Join(t.TempDir(), "audit"))
 	if err != nil {
 		t.Fatal(err)
