@@ -10,6 +10,7 @@ import "slices"
 type Provenance struct {
 	Explicit []string `json:"explicit,omitzero"`
 	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
+	// The size limits of a memory queue can exceed those in Defaults only as far as a policy allows.
 	Defaults *QueueConfig `json:"defaults,omitzero"`
 	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
 	KindPolicy string `json:"kind_policy,omitzero"`

@@ -112,10 +112,12 @@ func (k *consumer) subscribe(name destination.Name, sel *selector.Selector, info
 		Description: event.Consumer{ID: k.id.String(), Selector: info.Selector, Prefetch: int(info.PrefetchSize), PendingLimit: pendingLimit},
 		ConfigureBuffer: func(cfg *settings.QueueConfig) error {
 			// As in ActiveMQ, the limit excludes prefetched messages; see limitPrefetch.
-			if n := int64(pendingLimit); n > 0 && n <= cfg.MaxMessages {
-				cfg.Defaults = new(*cfg) // a policy does not raise a limit that differs from the default
+			if n := int64(pendingLimit); n > 0 {
+				cfg.Defaults = new(*cfg)  // a policy does not raise a limit that differs from the default
+				if n <= cfg.MaxMessages { // a larger buffer keeps a policy's overflow setting
+					cfg.SetExplicit("overflow")
+				}
 				cfg.MaxMessages = n
-				cfg.SetExplicit("overflow")
 			}
 			return nil
 		},

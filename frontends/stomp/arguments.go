@@ -143,7 +143,7 @@ func (a *queueArguments) limit(name, value string) int64 {
 }
 
 // applyToMemory applies the arguments to cfg, which configures the memory queue of a non-durable topic subscription.
-// The arguments can lower that queue's limits but cannot raise them.
+// The engine caps the requested limits at those of a policy, or else at the defaults.
 func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 	switch {
 	case a == nil:
@@ -153,15 +153,18 @@ func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 	case a.needsStoredQueue():
 		return fail("Unsupported header", "Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
 	}
+	if cfg.Exceeded(a.messages, a.bytes) {
+		cfg.Defaults = new(*cfg)
+	}
 	cfg.SetExplicit(a.explicit...)
 	if a.retention > 0 {
 		cfg.Retention = a.retention
 	}
 	if a.messages > 0 {
-		cfg.MaxMessages = min(cfg.MaxMessages, a.messages)
+		cfg.MaxMessages = a.messages
 	}
 	if a.bytes > 0 {
-		cfg.MaxBytes = min(cfg.MaxBytes, a.bytes)
+		cfg.MaxBytes = a.bytes
 	}
 	if a.dropsOldest {
 		cfg.Overflow = settings.OverflowDropOldest

@@ -10,6 +10,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/frontends/admin"
 )
 
 func TestMaxMessageSizeAppliesToTheAPIAndToEachBatchEntry(t *testing.T) {
@@ -51,4 +52,21 @@ func TestPoliciesLimitMQTTSessionsByName(t *testing.T) {
 	wantSetting(t, n, "mqtt/dev", "max_messages", "7 policy mqtt/#")
 	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
 	wantSetting(t, n, "mqtt/~qos0/1", "overflow", "close policy mqtt/#")
+}
+
+func TestSubscriberGetsTheBufferThatItAsksForUpToTheLimit(t *testing.T) {
+	n := run(t, broker.WithFrontends("stomp"), broker.Set("policies", "[{match: t, max_messages: 500000}]"))
+	defer stompAs(t, n, "ann", "").exchange("SUBSCRIBE\nid:1\ndestination:/topic/t\nx-max-length:200000\nreceipt:r\n\n\x00", "RECEIPT").Close()
+	queue := getAdmin[admin.ConnectionList](t, n, "connections").Connections[0].Consumers[0].Queue
+	wantSetting(t, n, queue, "max_messages", "200000 explicit")
+	for policies, want := range map[string]string{
+		"[{match: t, max_messages: 500000}]":     "200000 explicit",
+		"[{match: t, max_messages: 150000}]":     "150000 policy t",
+		"[{match: t, retention: 1h}]":            "100000 explicit",
+		"[{match: other, max_messages: 500000}]": "100000 explicit",
+		"[]":                                     "100000 explicit",
+	} {
+		noError(t, reloadPolicies(t, n, policies))
+		wantSetting(t, n, queue, "max_messages", want)
+	}
 }
