@@ -167,9 +167,16 @@ func (a *Account) report() {
 // OverShare reports whether the account's user holds too much memory during a shortage. That is the case if the pool is
 // above its capacity and the user holds more than an eighth of the maximum capacity, including what it has borrowed of it.
 func (a *Account) OverShare() bool {
-	if a == nil || a.pool.used.Load() <= a.pool.capacity() {
-		return false
-	}
+	return a != nil && a.pool.used.Load() > a.pool.capacity() && a.heavyUser()
+}
+
+// NearShare is like OverShare, but is already true when less than an eighth of the pool is free. The account should then
+// give up memory that it can do without.
+func (a *Account) NearShare() bool {
+	return a != nil && a.pool.used.Load() > a.pool.capacity()/8*7 && a.heavyUser()
+}
+
+func (a *Account) heavyUser() bool {
 	u := a.user.Load()
 	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.maxCapacity/8
 }

@@ -57,6 +57,7 @@ type Pool struct {
 	recovered        atomic.Bool // a shortage has ended since Run last checked
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
+	shrink           atomic.Pointer[func()] // see BeforeEviction
 
 	connections Counter      // the fixed costs of connections; see Account.LogIn
 	fixed       atomic.Int64 // their total, which the used field excludes
@@ -163,6 +164,16 @@ func (p *Pool) signal() {
 	}
 }
 
+// BeforeEviction makes the pool call shrink before it evicts connections, until stop is called. The function should
+// release memory, and must not block. It replaces any earlier one. The pool may be nil.
+func (p *Pool) BeforeEviction(shrink func()) (stop func()) {
+	if p == nil {
+		return func() {}
+	}
+	p.shrink.Store(&shrink)
+	return func() { p.shrink.CompareAndSwap(&shrink, nil) }
+}
+
 // Run evicts connections as needed until ctx is canceled. It does no work while there is enough memory.
 func (p *Pool) Run(ctx context.Context) {
 	var poll <-chan time.Time
@@ -183,8 +194,12 @@ func (p *Pool) Run(ctx context.Context) {
 		if used > p.capacity() {
 			poll = time.After(pollInterval)
 		}
+		reclaim := used > p.ceiling() || used > p.capacity() && time.Since(shortSince) >= evictAfter
+		if shrink := p.shrink.Load(); reclaim && shrink != nil {
+			(*shrink)()
+		}
 		p.mu.Lock()
-		if used > p.ceiling() || used > p.capacity() && time.Since(shortSince) >= evictAfter {
+		if reclaim {
 			p.reclaimLocked()
 		}
 		doomed := p.doomed

@@ -18,6 +18,10 @@ const (
 	// limit; see MemoryBuffer.Hold.
 	maxSessionBytes       = 192 << 20
 	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
+
+	// A queue that drops its oldest messages exceeds these amounts only while the node has memory to spare.
+	baseMemoryMessages = 10_000
+	baseMemoryBytes    = 16 << 20
 )
 
 // MemoryBuffer enforces the limits of a memory queue. It also keeps the queue's leased messages for possible
@@ -124,6 +128,7 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 	if cfg.Exceeded(1, size) {
 		return false // the message would not even fit in an empty queue
 	}
+	m.DropSurplus(cfg, st, dp, size)
 	if m.mustShrink(cfg, tail) {
 		_ = m.pool.Refuse() // called only to count the drop in the pool's metrics
 		m.dropOldest(st, tail)
@@ -135,6 +140,20 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 		m.dropOldest(st, tail)
 	}
 	return true
+}
+
+// DropSurplus shrinks a large backlog while the node is close to a memory shortage, which would delay publishers and
+// disconnect subscribers. It leaves room for incoming bytes.
+func (m *MemoryBuffer) DropSurplus(cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, incoming int64) {
+	for tail := dp.lanes.Tail; cfg.Overflow == settings.OverflowDropOldest && tail.Window.Len() > 0; {
+		large := st.Bytes+incoming > baseMemoryBytes ||
+			st.Messages > baseMemoryMessages && st.Messages > baseMemoryMessages+int64(m.Uncounted(cfg, dp))
+		if !large || !m.account.NearShare() {
+			return
+		}
+		m.account.CountRefusal()
+		m.dropOldest(st, tail)
+	}
 }
 
 func (m *MemoryBuffer) dropOldest(st *record.QueueState, tail *Lane) {
