@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/internal/status"
 )
 
-// digestMismatches describes each node whose credentials, ACL or policies differ from the primary's. A failover to
+// digestMismatches describes each node whose own settings, such as tokens, differ from the primary's. A failover to
 // such a node would change who can connect or how queues behave.
 //
 // Nodes report these settings as hashes (digests). Nodes that report none are not compared. Such a node is
@@ -38,6 +38,17 @@ func digestMismatches(st *status.Cluster) (problems []string) {
 		if len(differing) > 0 {
 			problems = append(problems, fmt.Sprintf("configuration mismatch: %s differs from primary %s in %s",
 				n.Node, st.Primary, strings.Join(slices.Sorted(maps.Keys(differing)), ", ")))
+		}
+	}
+	return problems
+}
+
+// fileMismatches describes each node whose files differ from the cluster's definitions.
+func fileMismatches(st *status.Cluster) (problems []string) {
+	for _, n := range st.Nodes {
+		if len(n.DifferingFiles) > 0 {
+			problems = append(problems, fmt.Sprintf("configuration mismatch: the files of %s differ from the cluster's definitions in %s",
+				n.Node, strings.Join(n.DifferingFiles, ", ")))
 		}
 	}
 	return problems

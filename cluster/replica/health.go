@@ -241,7 +241,7 @@ func assess(st *status.Cluster, database bool) {
 	if !known {
 		st.Problems = append(st.Problems, noLogLeader)
 	}
-	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
+	st.Problems = slices.Concat(st.Problems, digestMismatches(st), fileMismatches(st), secretMismatches(st))
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}

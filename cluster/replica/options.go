@@ -24,9 +24,11 @@ type Options struct {
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
 	ExtraSecret   []byte // another secret that peers may use during a rotation; may be nil
 
-	// Digests, if set, returns a hash of each authentication or ACL setting, by configuration key. Replica.Status
+	// Digests, if set, returns a hash of each setting that is not replicated, by configuration key. Replica.Status
 	// compares the hashes to find nodes whose settings differ from the primary's.
 	Digests func() map[string]string
+	// DifferingFiles, if set, returns the settings in which this node's files differ from the cluster's definitions.
+	DifferingFiles func() []string
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
 	// Advertise, if set, is the IP address that the node announces to its peers for all of its sockets, whichever

@@ -188,6 +188,14 @@ func (r *Replica) DialAdmin(ctx context.Context) (net.Conn, error) {
 	return r.relay.forwarder.Dial(ctx, adminListener)
 }
 
+// DialHome connects to a listener that the primary of shard 0 has opened in Term.Start.
+func (r *Replica) DialHome(ctx context.Context, listener string) (net.Conn, error) {
+	if r.opts.Shard == 0 {
+		return r.relay.forwarder.Dial(ctx, listener)
+	}
+	return r.shards.home.Dial(ctx, listener)
+}
+
 // DialShardAdmin is like DialAdmin, but connects to the primary of the given shard.
 func (r *Replica) DialShardAdmin(ctx context.Context, shard int) (net.Conn, error) {
 	forwarder, err := r.shards.forwarder(shard)

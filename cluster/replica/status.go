@@ -63,6 +63,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
 			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, DiskFull: s.DiskFull, Digests: s.Digests, Secrets: s.Secrets,
+			DifferingFiles: s.DifferingFiles,
 		}
 		n.LagTime = s.LagMS
 		if s.Behind {
@@ -220,6 +221,9 @@ func (r *Replica) localStatus() peers.Status {
 	}
 	if r.opts.Secret != nil {
 		s.Secrets = r.id.Fingerprints()
+	}
+	if r.opts.DifferingFiles != nil {
+		s.DifferingFiles = r.opts.DifferingFiles()
 	}
 	if r.opts.Digests != nil {
 		s.Digests = r.opts.Digests()

@@ -448,6 +448,11 @@ func handleCatalog(h handlers) {
 }
 
 func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (out inventory, err error) {
+	if after == "" { // the home shard ends its hold after this comparison, so it must get back any policy that it has lost
+		if err := s.router.hold.syncPolicies(ctx); err != nil {
+			return out, err
+		}
+	}
 	definitions := s.router.definitions
 	out.History, _ = s.router.identity.history()
 	names, err := definitions.Names(ctx, after, 4*pageEntries)

@@ -83,8 +83,21 @@ func (h *discardHold) note(shard int) string {
 	return ""
 }
 
-func serveCatalogCurrent(_ context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
+// syncPolicies calls Options.SyncPolicies.
+func (h *discardHold) syncPolicies(ctx context.Context) error {
+	if r := h.router; r.options.SyncPolicies != nil && !r.isHome() {
+		if err := r.options.SyncPolicies(ctx); err != nil {
+			return fmt.Errorf("%w: shard %d cannot compare its policies: %v", core.ErrShardUnavailable, r.shard, err)
+		}
+	}
+	return nil
+}
+
+func serveCatalogCurrent(ctx context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
 	h := &s.router.hold
+	if err := h.syncPolicies(ctx); err != nil {
+		return none{}, err
+	}
 	h.edit(func() { h.source = s })
 	return none{}, nil
 }

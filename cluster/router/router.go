@@ -49,6 +49,9 @@ type Options struct {
 	AwaitStore func(cancel <-chan struct{}, messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
+	// SyncPolicies, if set, is called on a shard other than the home shard. When it succeeds, each of the two has applied
+	// the other's latest policies. Until then, their queue settings discard nothing.
+	SyncPolicies func(context.Context) error
 	// Provision, if set, is called when more queues can be created: on the home shard after [Router.Add] has made a shard
 	// active, and on any shard when it is no longer suspended.
 	Provision func(context.Context)

@@ -48,6 +48,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 			printEscaped(std.err, "moved the previous data to %s; delete it once you no longer need it\n", r.Replaced)
 		}
 		printEscaped(std.err, "restored the backup to %s\n", r.Dir)
+		printEscaped(std.err, "this also restores access rights: users, access keys, permissions, quotas and policies are as in the backup; repeat any later revocation\n")
 		if r.Expiring > 0 {
 			printEscaped(std.err, "warning: %d messages are past their queue's retention, or will be within an hour\n"+
 				"the broker keeps them for node.expiry_grace (default 1h) after it starts; to keep them longer, run 'broker queue set NAME --retention 0s'\n", r.Expiring)

@@ -2258,7 +2258,11 @@ components:
         digests:
           type: object
           additionalProperties: {type: string}
-          description: Hashes of the access settings by name, for comparing nodes.
+          description: Hashes of the settings that are not replicated, by name, for comparing nodes.
+        differing_files:
+          type: array
+          items: {type: string}
+          description: The settings in which the node's files differ from the cluster's definitions.
         secrets:
           type: array
           items: {type: string}

@@ -1,6 +1,16 @@
 package definitions
 
-import "slices"
+import (
+	"cmp"
+	"crypto/pbkdf2"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/go-json-experiment/json"
+)
 
 // maxHistory is how many revisions of an entry are kept.
 const maxHistory = 64
@@ -16,6 +26,13 @@ type record struct {
 	Sealed    []byte     `json:"sealed,omitempty"`   // replaces the Value of an access key outside this process
 	History   []revision `json:"history,omitempty"`  // oldest first; the last is the current one
 	Truncated bool       `json:"truncated,omitzero"` // History has lost its oldest revisions
+	// Rewrites counts the changes since Version that have kept the value, such as a new encryption key. They get no
+	// version of their own, which could win against a removal that a restored writer has not heard of yet.
+	Rewrites int `json:"rewrites,omitzero"`
+
+	encoded []byte
+	sum     uint64 // a hash of encoded
+	oldKey  bool   // Sealed uses a key other than the current one
 }
 
 // revision is one value that an entry has had.
@@ -57,4 +74,73 @@ func (r *record) revise(e Entry, value fingerprint) *record {
 	}
 	next.History = slices.Concat(next.History, []revision{{e.Version, value}})
 	return next
+}
+
+// rewrite returns a copy of r that supersedes it.
+func (r *record) rewrite() *record {
+	next := *r
+	next.Rewrites++
+	return &next
+}
+
+// supersedes reports whether r replaces old, which may be nil. The order is total, so copies that exchange their records
+// become equal. Of two seeds, the earlier one wins.
+func (r *record) supersedes(old *record) bool {
+	return old == nil ||
+		cmp.Or(cmp.Compare(r.Version, old.Version), old.Time.Compare(r.Time), cmp.Compare(r.Rewrites, old.Rewrites), cmp.Compare(r.sum, old.sum)) > 0
+}
+
+// unreadable reports whether r, which may be nil, is an access key that this node cannot decrypt.
+func (r *record) unreadable() bool {
+	return r.exists() && r.Kind == KindAccessKey && Decode[AccessKey](r.Entry).Secret == ""
+}
+
+// storedName returns the name of the record in Storage.
+func (k Key) storedName() string { return string(k.Kind) + "/" + k.Name }
+
+// encode completes a new record.
+func (r *record) encode(keys *Keyring) (err error) {
+	stored := *r
+	if r.Kind == KindAccessKey && r.exists() {
+		if stored.Sealed, err = keys.seal(r.Name, r.Value); err != nil {
+			return err
+		}
+		stored.Value, r.oldKey = nil, false
+	}
+	r.setEncoded(Encode(&stored))
+	return nil
+}
+
+func (r *record) setEncoded(b []byte) {
+	sum := sha256.Sum256(b)
+	r.encoded, r.sum = b, binary.BigEndian.Uint64(sum[:])
+}
+
+// decodeRecord keeps b.
+func decodeRecord(b []byte, keys *Keyring) (*record, error) {
+	r := new(record)
+	if err := json.Unmarshal(b, r); err != nil {
+		return nil, fmt.Errorf("decode a definition: %w", err)
+	}
+	if r.Sealed != nil {
+		if r.Value, r.oldKey = keys.open(r.Name, r.Sealed); r.Value == nil {
+			r.Value = Encode(AccessKey{})
+		}
+	}
+	r.setEncoded(b)
+	return r, nil
+}
+
+// secretRounds makes each guess of an access key's secret cost milliseconds. A password needs no such step, because its
+// entry holds only a hash.
+const secretRounds = 20_000
+
+func fingerprintOf(e Entry) fingerprint {
+	salt := sha256.Sum256([]byte(e.storedName()))
+	sum := sha256.Sum256(slices.Concat(salt[:], e.Value))
+	hash := sum[:]
+	if e.Kind == KindAccessKey {
+		hash, _ = pbkdf2.Key(sha256.New, string(hash), salt[:], secretRounds, sha256.Size) // fails only for invalid lengths
+	}
+	return fingerprint(base64.RawURLEncoding.EncodeToString(hash[:9]))
 }

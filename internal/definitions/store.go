@@ -2,237 +2,299 @@ package definitions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
-	"maps"
+	"log/slog"
+	"net"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
-	"unicode/utf8"
 )
 
-// Options configures a Store. The zero value gives a store that keeps its entries only in memory.
+// chunkBytes is the size at which a write that need not be atomic is divided.
+const chunkBytes = 1 << 20
+
+// Options configures a Store. The zero value gives a standalone store that keeps its entries only in memory.
 type Options struct {
 	// CheckPolicies validates the sorted policies that a write through the API would leave. It may be nil.
 	CheckPolicies func([]Entry) error
+	// Audit, if set, is called on the writer for each entry that the API or an edit of a file has changed. The address
+	// comes from WithRemote, and may be nil.
+	Audit   func(Entry, net.Addr)
+	Keys    *Keyring
+	Cluster *Cluster // nil on a standalone broker
+	Logger  *slog.Logger
+
+	now func() time.Time
 }
+
+// Storage holds the records of one shard.
+type Storage interface {
+	// Scan calls visit for every record, until visit fails. The function may keep the value.
+	Scan(visit func(name string, value []byte) error) error
+	// Write stores all records or none, and waits until they are durable. A nil value deletes its record.
+	Write(records map[string][]byte) error
+}
+
+// noStorage is the Storage of a standalone Store until Open is called.
+type noStorage struct{}
+
+func (noStorage) Scan(func(string, []byte) error) error { return nil }
+func (noStorage) Write(map[string][]byte) error         { return nil }
 
 // Store holds a node's copy of the definitions. It is safe for concurrent use.
 type Store struct {
-	opts Options
+	table
+	opts    Options
+	tracker tracker
+	feed    feed
+	storage atomic.Pointer[Storage] // nil unless the node is a primary
+	terms   atomic.Uint64           // counts the calls of Open
 
-	writing     sync.Mutex
-	subscribers []func([]Entry)
-
-	mu      sync.RWMutex
-	records map[Kind]map[string]*record
-	counts  map[Kind]int
-	version uint64
+	writing lock // held while the records change
+	trusted bool // the records do not come from Preview; guarded by writing
+	// unstored holds the records that have arrived since Open and are not stored yet. It is nil on shard 0, and guarded by
+	// writing.
+	unstored map[Key]*record
 }
 
 // New returns an empty store.
 func New(o Options) *Store {
-	return &Store{opts: o, records: map[Kind]map[string]*record{}, counts: map[Kind]int{}}
-}
-
-// Get returns an entry, and whether it exists.
-func (s *Store) Get(kind Kind, name string) (Entry, bool) {
-	if r := s.record(Key{kind, name}); r.exists() {
-		return r.Entry, true
+	o.Keys, o.Logger = cmp.Or(o.Keys, new(Keyring)), cmp.Or(o.Logger, slog.Default())
+	if o.now == nil {
+		o.now = time.Now
 	}
-	return Entry{}, false
+	s := &Store{opts: o, writing: make(lock, 1)}
+	s.clustered, s.records, s.entries = o.Cluster != nil, map[Kind]map[string]*record{}, map[Kind]map[string]*Entry{}
+	s.tracker.log, s.tracker.baseline.Entries = o.Logger, map[Kind]map[string]tracked{}
+	s.feed.reset(0)
+	if !s.clustered {
+		s.Attach(noStorage{})
+	}
+	return s
 }
 
-func (s *Store) record(k Key) *record {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.records[k.Kind][k.Name]
+// lock is a mutex whose wait can be canceled. Its capacity is 1.
+type lock chan struct{}
+
+func (l lock) do(ctx context.Context, f func() error) error {
+	select {
+	case l <- struct{}{}:
+		defer func() { <-l }()
+		return f()
+	case <-ctx.Done():
+		return fmt.Errorf("%w: %w", ErrUnavailable, ctx.Err())
+	}
 }
 
-// Removed reports whether an entry is known to have been removed.
-func (s *Store) Removed(kind Kind, name string) bool {
-	r := s.record(Key{kind, name})
-	return r != nil && r.Removed()
-}
-
-// Count returns the number of entries of a kind.
-func (s *Store) Count(kind Kind) int {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.counts[kind]
-}
-
-// Enforced reports whether entries of a kind must be enforced even on a node that has no file for them. It stays true
-// after the last entry is removed.
-func (s *Store) Enforced(kind Kind) bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return len(s.records[kind]) > 0
-}
-
-// List returns the entries of a kind, sorted by name.
-func (s *Store) List(kind Kind) (entries []Entry) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for _, name := range slices.Sorted(maps.Keys(s.records[kind])) {
-		if r := s.records[kind][name]; r.exists() {
-			entries = append(entries, r.Entry)
+// Preview puts the records of a starting cluster node into effect, so that it knows its admins without a quorum. The
+// cluster has not accepted that storage yet, so the records are never passed on, and Open or Sync replaces them.
+func (s *Store) Preview(ctx context.Context, storage Storage) error {
+	return s.writing.do(ctx, func() error {
+		if s.trusted {
+			return nil
 		}
-	}
-	return entries
-}
-
-// Page returns up to limit entries of a kind whose names sort after the given one and contain search.
-func (s *Store) Page(kind Kind, search, after string, limit int) (entries []Entry, more bool) {
-	entries = slices.DeleteFunc(s.List(kind), func(e Entry) bool { return e.Name <= after || !strings.Contains(e.Name, search) })
-	return entries[:min(limit, len(entries))], len(entries) > limit
-}
-
-// Subscribe calls apply with all entries, and then with the entries of each change, including removed ones. Calls do not
-// overlap, and a write is confirmed only after they have returned. The function may read the store, but not write to it.
-func (s *Store) Subscribe(apply func(changed []Entry)) {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	s.subscribers = append(s.subscribers, apply)
-	var all []Entry
-	for _, kind := range Kinds() {
-		all = append(all, s.List(kind)...)
-	}
-	apply(all)
-}
-
-// Apply makes all changes or none, on behalf of a user of the API. It works on any node. An Op that would leave its
-// entry as it is succeeds, even if the entry comes from a file. The error of a single Op is an *OpError.
-func (s *Store) Apply(_ context.Context, user string, ops ...Op) (result Result, err error) {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	changed, err := s.plan(ops)
-	if err != nil {
-		return result, err
-	}
-	for i, e := range changed {
-		changed[i].Source.User = user
-		result.Changed = append(result.Changed, e.Key)
-	}
-	s.install(changed)
-	return result, nil
-}
-
-// Plan returns what Apply would change according to this node's copy, or the error that it would return.
-func (s *Store) Plan(ops ...Op) (result Result, err error) {
-	changed, err := s.plan(ops)
-	for _, e := range changed {
-		result.Changed = append(result.Changed, e.Key)
-	}
-	return result, err
-}
-
-// SetFiles makes the entries from files equal to f.
-func (s *Store) SetFiles(f Files) {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	var changed []Entry
-	listed := map[Key]bool{}
-	for _, e := range f.Entries {
-		listed[e.Key] = true
-		if old, _ := s.Get(e.Kind, e.Name); !bytes.Equal(old.Value, e.Value) {
-			changed = append(changed, e)
+		stored, err := s.scan(storage)
+		if err == nil {
+			s.install(stored, true)
 		}
-	}
-	for _, kind := range Kinds() {
-		for _, e := range s.List(kind) {
-			if e.Source.File != "" && !listed[e.Key] {
-				changed = append(changed, Entry{Key: e.Key, Source: e.Source})
-			}
-		}
-	}
-	s.install(changed)
+		return err
+	})
 }
 
-func (s *Store) install(changed []Entry) {
-	s.mu.Lock()
-	s.version++
-	for i, e := range changed {
-		changed[i].Version, changed[i].Time = s.version, time.Now()
-		if s.records[e.Kind] == nil {
-			s.records[e.Kind] = map[string]*record{}
-		}
-		old := s.records[e.Kind][e.Name]
-		if old.exists() {
-			s.counts[e.Kind]--
-		}
-		if !e.Removed() {
-			s.counts[e.Kind]++
-		}
-		s.records[e.Kind][e.Name] = old.revise(changed[i], fromAPI)
-	}
-	s.mu.Unlock()
-	for _, apply := range s.subscribers {
-		apply(changed)
-	}
-}
-
-// plan validates ops and returns the entries that they change.
-func (s *Store) plan(ops []Op) (changed []Entry, err error) {
-	listed := make(map[Key]bool, len(ops))
-	for i, op := range ops {
-		old, _ := s.Get(op.Kind, op.Name)
-		err := op.check(old)
-		if listed[op.Key] {
-			err = fmt.Errorf("%w: %s is listed twice", ErrInvalid, op.Key)
+// Open starts a term. It puts the stored records into effect, and stores those that only this node has. The writer also
+// applies its own files. Call Open before the engine starts, so that no outdated policy can discard a message, and then
+// call Attach.
+func (s *Store) Open(ctx context.Context, storage Storage) error {
+	return s.writing.do(ctx, func() error {
+		stored, err := s.scan(storage)
+		if err == nil && !s.clustered {
+			stored, err = s.dropFileRecords(storage, stored)
 		}
 		if err != nil {
-			return nil, &OpError{i, err}
+			return err
 		}
-		listed[op.Key] = true
-		if !bytes.Equal(old.Value, op.Value) {
-			changed = append(changed, Entry{Key: op.Key, Value: op.Value})
+		s.terms.Add(1)
+		s.merge(stored)
+		if err := writeChunks(storage, s.missingFrom(stored)); err != nil {
+			return err
 		}
-	}
-	if err := s.checkPolicies(changed); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
-	return changed, nil
+		if !s.onHomeShard() {
+			s.unstored = map[Key]*record{}
+			return nil
+		}
+		_, digest := s.state()
+		s.feed.reset(digest)
+		s.tracker.unsettle()
+		s.storage.Store(&storage)
+		defer s.Detach()
+		if _, err := s.applyOwnFiles(ctx); err != nil {
+			return err
+		}
+		return s.reseal(ctx)
+	})
 }
 
-// check returns why op cannot replace old, which is the zero value if there is no such entry.
-func (op Op) check(old Entry) error {
-	switch {
-	case !slices.Contains(Kinds(), op.Kind):
-		return fmt.Errorf("%w: unknown kind %.100q", ErrInvalid, op.Kind)
-	case op.Name == "" || len(op.Name) > MaxNameBytes || !utf8.ValidString(op.Name):
-		return fmt.Errorf("%w: %s: use a name of 1-%d bytes in UTF-8", ErrInvalid, op.Key, MaxNameBytes)
-	case op.Value != nil && (len(op.Value) > MaxValueBytes || op.Value.Kind() != '{' || !op.Value.IsValid()):
-		return fmt.Errorf("%w: %s: use a JSON object of at most %d bytes", ErrInvalid, op.Key, MaxValueBytes)
-	case op.MustExist && old.Removed():
-		return fmt.Errorf("%s: %w", op.Key, ErrNotFound)
-	case old.Source.File != "" && !bytes.Equal(old.Value, op.Value):
-		return fmt.Errorf("%s is %w: edit %s", op.Key, ErrFromFile, old.Source)
-	case op.Create && !old.Removed():
-		return fmt.Errorf("%s %w", op.Key, ErrExists)
-	case op.IfVersion != 0 && op.IfVersion != old.Version:
-		return fmt.Errorf("%s was %w; try again", op.Key, ErrChanged)
+// Attach makes the store write to the storage of a running term, until Detach is called.
+func (s *Store) Attach(storage Storage) { s.storage.Store(&storage) }
+
+// Detach ends a term. The entries stay in effect.
+func (s *Store) Detach() {
+	s.storage.Store(nil)
+	s.feed.wake()
+}
+
+func (s *Store) onHomeShard() bool { return !s.clustered || s.opts.Cluster.Shard == 0 }
+
+func (s *Store) isWriter() bool { return s.onHomeShard() && s.storage.Load() != nil }
+
+var errNotWriter = fmt.Errorf("%w: this node is not the primary of shard 0", ErrUnavailable)
+
+// asWriter calls f with s.writing held, if this node is the writer.
+func (s *Store) asWriter(ctx context.Context, f func() error) error {
+	return s.writing.do(ctx, func() error {
+		if !s.isWriter() {
+			return errNotWriter
+		}
+		return f()
+	})
+}
+
+// scan returns the stored records. It decodes only those that differ from the ones in memory.
+func (s *Store) scan(storage Storage) (stored []*record, err error) {
+	err = storage.Scan(func(storedName string, value []byte) (err error) {
+		kind, name, _ := strings.Cut(storedName, "/")
+		r := s.record(Key{Kind(kind), name})
+		if r == nil || !bytes.Equal(r.encoded, value) {
+			r, err = decodeRecord(value, s.opts.Keys)
+		}
+		stored = append(stored, r)
+		return err
+	})
+	return stored, err
+}
+
+// newer returns the records that supersede this node's.
+func (s *Store) newer(records []*record) []*record {
+	return slices.DeleteFunc(slices.Clone(records), func(r *record) bool { return !r.supersedes(s.record(r.Key)) })
+}
+
+// merge puts into effect, and returns, the records that supersede this node's. The first call must pass a complete copy.
+func (s *Store) merge(records []*record) []*record {
+	if s.trusted {
+		records = s.newer(records)
+	}
+	s.install(records, !s.trusted)
+	s.trusted = true
+	return records
+}
+
+// missingFrom returns this node's records that a complete copy does not have.
+func (s *Store) missingFrom(other []*record) []*record {
+	has := make(map[uint64]bool, len(other))
+	for _, r := range other {
+		has[r.sum] = true
+	}
+	return s.selectRecords(func(r *record) bool { return !has[r.sum] })
+}
+
+// nextVersion returns the version and time of a new write. Versions start at the clock, so that a writer that was
+// restored from a backup does not repeat the versions that it has lost.
+func (s *Store) nextVersion() (uint64, time.Time) {
+	now := s.opts.now().UTC().Truncate(time.Millisecond)
+	version, _ := s.state()
+	return max(version, seedVersion, uint64(max(0, now.UnixMilli()))) + 1, now
+}
+
+// commit encodes, stores and publishes new records. The caller is the writer, and holds s.writing.
+func (s *Store) commit(ctx context.Context, batch []*record, atomically bool) error {
+	for _, r := range batch {
+		if err := r.encode(s.opts.Keys); err != nil {
+			return err
+		}
+	}
+	if err := s.publish(batch, atomically); err != nil {
+		return err
+	}
+	for _, r := range batch {
+		if r.Version != seedVersion && r.Rewrites == 0 {
+			s.audit(ctx, r.Entry)
+		}
 	}
 	return nil
 }
 
-func (s *Store) checkPolicies(changed []Entry) error {
-	if s.opts.CheckPolicies == nil || !slices.ContainsFunc(changed, func(e Entry) bool { return e.Kind == KindPolicy }) {
-		return nil
-	}
-	return s.opts.CheckPolicies(s.policiesAfter(changed))
+type remoteKey struct{}
+
+// WithRemote returns a context for Store.Apply that gives the caller's address to Options.Audit.
+func WithRemote(ctx context.Context, remote net.Addr) context.Context {
+	return context.WithValue(ctx, remoteKey{}, remote)
 }
 
-// policiesAfter returns the sorted policies that the given changes would leave.
-func (s *Store) policiesAfter(changed []Entry) []Entry {
-	byName := map[string]Entry{}
-	for _, e := range slices.Concat(s.List(KindPolicy), changed) {
-		if e.Kind == KindPolicy {
-			byName[e.Name] = e
-		}
+func (s *Store) audit(ctx context.Context, e Entry) {
+	if s.opts.Audit != nil {
+		remote, _ := ctx.Value(remoteKey{}).(net.Addr)
+		s.opts.Audit(e, remote)
 	}
-	policies := slices.DeleteFunc(slices.Collect(maps.Values(byName)), Entry.Removed)
-	SortPolicies(policies)
-	return policies
+}
+
+// publish stores records, puts them into effect and offers them to the followers. The wait for the storage cannot be
+// canceled, because memory and storage would then differ.
+func (s *Store) publish(batch []*record, atomically bool) (err error) {
+	switch storage := s.storage.Load(); {
+	case storage == nil:
+		return errNotWriter
+	case len(batch) == 0:
+		return nil
+	case atomically:
+		err = writeAll(*storage, batch)
+	default:
+		err = writeChunks(*storage, batch)
+	}
+	if err != nil {
+		return err
+	}
+	s.install(batch, false)
+	if s.clustered {
+		_, digest := s.state()
+		s.feed.append(batch, digest)
+	}
+	return nil
+}
+
+func writeAll(storage Storage, batch []*record) error {
+	records, size := make(map[string][]byte, len(batch)), 0
+	for _, r := range batch {
+		records[r.storedName()] = r.encoded
+		size += len(r.Name) + len(r.encoded)
+	}
+	if size > MaxWriteBytes {
+		return fmt.Errorf("%w: the changes take %d bytes, but one request may store at most %d; divide them", ErrInvalid, size, MaxWriteBytes)
+	}
+	return storage.Write(records)
+}
+
+func writeChunks(storage Storage, batch []*record) error {
+	for len(batch) > 0 {
+		n := 0
+		for size := 0; n < len(batch) && size < chunkBytes; n++ {
+			size += len(batch[n].encoded)
+		}
+		if err := writeAll(storage, batch[:n]); err != nil {
+			return err
+		}
+		batch = batch[n:]
+	}
+	return nil
+}
+
+// reseal encrypts with the current key the access keys that use another, so that the other can be retired.
+func (s *Store) reseal(ctx context.Context) error {
+	batch := s.selectRecords(func(r *record) bool { return r.oldKey })
+	for i, r := range batch {
+		batch[i] = r.rewrite()
+	}
+	return s.commit(ctx, batch, false)
 }

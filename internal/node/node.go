@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"net/http"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -45,6 +47,9 @@ type Node struct {
 	policies destinationPolicies
 	queues   declaredQueues
 	reloads  reloadState
+
+	definitions *definitions.Store
+	toWriter    *http.Transport // carries the calls of definitions to the primary of shard 0; nil on a standalone node
 
 	clientSockets, adminSockets sockets
 	homeListeners               []string               // names of the client sockets that are relayed to shard 0
@@ -92,6 +97,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
+		return nil, err
+	}
+	if err = n.openDefinitions(); err != nil {
 		return nil, err
 	}
 	n.setQuotas(n.config.Quotas)
@@ -207,7 +215,9 @@ func (n *Node) serve() {
 	var cause error
 	switch {
 	case n.replica != nil:
+		stopFollowing := n.followDefinitions()
 		cause = n.replica.Run(n.ctx)
+		stopFollowing()
 	case n.opts.simulation.Replicate != nil:
 		cause = n.opts.simulation.Replicate(n.ctx, replicaHost{n}, n.store)
 	default:

@@ -309,7 +309,7 @@ func (n *Node) reportFile(f configs.File, err error) {
 
 // unapplied describes where the node differs from its configuration.
 func (n *Node) unapplied() []string {
-	return append(n.reloads.problems.list(), n.queues.problems.list()...)
+	return slices.Concat(n.reloads.problems.list(), n.queues.problems.list(), n.definitionProblems())
 }
 
 // checkConfiguration is the health check that reports what is unapplied. It never fails, because the node still
@@ -325,6 +325,9 @@ func (n *Node) checkConfiguration() (string, error) {
 // summarizeConfiguration is checkConfiguration for unauthenticated callers. It names no queue, topic or file.
 func (n *Node) summarizeConfiguration() (string, error) {
 	keys := append(n.reloads.problems.keys(), n.queues.problems.keys()...)
+	for _, p := range n.definitions.Problems() {
+		keys = append(keys, settingOf(p.Kind))
+	}
 	if len(keys) == 0 {
 		return "in effect", nil
 	}

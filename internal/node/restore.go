@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/internal/archive"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/storage"
 )
@@ -35,7 +36,7 @@ const (
 )
 
 // Restore puts a backup into a data directory. An error leaves the directory as it was. The subdirectory with the
-// broker's own backups always stays in place.
+// broker's own backups always stays in place, and so does the key that decrypts their access keys.
 type Restore struct {
 	Dir string
 	// Node, if set, prepares Dir for the cluster node with this name, which then starts a new cluster or shard.
@@ -107,7 +108,8 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 		return err
 	}
 	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
-		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, "lost+found"}, e.Name()) || strings.HasPrefix(e.Name(), replacedPrefix)
+		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, definitions.KeyFile, "lost+found"}, e.Name()) ||
+			strings.HasPrefix(e.Name(), replacedPrefix)
 	})
 	if len(old) > 0 {
 		if r.Confirm == nil {

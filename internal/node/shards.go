@@ -28,6 +28,10 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 			status := n.replica.Status(ctx)
 			return status.FailuresTolerated, status.Problems
 		},
+		SyncPolicies: func(ctx context.Context) error {
+			_, err := n.definitions.Sync(ctx)
+			return err
+		},
 		Provision: func(ctx context.Context) {
 			if _, err := t.provision(ctx, false); err != nil {
 				n.log.Error("applying the declared queues failed", "error", err)

@@ -42,6 +42,9 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
+	if err := n.loadDefinitions(ctx, o); err != nil {
+		return nil, err
+	}
 	o.HoldDiscards = n.replica != nil // until the router knows that the queue settings are current
 	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
 	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
@@ -61,6 +64,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 		return nil, fmt.Errorf("open core: %w", err)
 	}
 	n.store.setEngine(engine)
+	n.definitions.Attach(engine.PrivateRecords())
 	t := &term{node: n, engine: engine, failed: make(chan error, len(n.plugins.enabled))}
 	if err = t.openRouter(ctx); err == nil {
 		n.queues.term.Store(t)
@@ -102,6 +106,10 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 			return err
 		}
 		t.router.Serve(ln)
+		if ln, err = relayed(definitionsListener); err != nil {
+			return err
+		}
+		t.running.Go(func() { t.serveDefinitions(ctx, ln) })
 	}
 	for p, frontend := range implementing[plugins.Frontend](n.plugins.enabled) {
 		byName := map[string]net.Listener{}
@@ -227,6 +235,7 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 // engine.
 func (t *term) close() error {
 	t.node.policies.detach(t.engine)
+	t.node.definitions.Detach()
 	t.node.term.CompareAndSwap(t, nil)
 	t.node.queues.term.CompareAndSwap(t, nil)
 	defer t.node.queues.problems.clear() // only the primary knows whether they still exist

@@ -76,6 +76,8 @@ type Node struct {
 	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
 	// compared. It is empty if no cluster secret is configured.
 	Digests map[string]string `json:"digests,omitempty"`
+	// DifferingFiles lists the settings in which the node's files differ from the cluster's definitions.
+	DifferingFiles []string `json:"differing_files,omitempty"`
 	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
 	Secrets []string `json:"secrets,omitempty"`
 

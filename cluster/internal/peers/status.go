@@ -55,8 +55,10 @@ type Status struct {
 	Behind bool  `json:"behind,omitempty"` // the node is a standby that could not take over promptly
 	Paused bool  `json:"paused,omitempty"` // the node has not given up the primary role, but its lease is not valid
 
-	Digests map[string]string `json:"digests,omitempty"` // a hash of each authentication or ACL setting, by configuration key
+	Digests map[string]string `json:"digests,omitempty"` // a hash of each setting that is not replicated, by configuration key
 
+	// DifferingFiles lists the settings in which the node's files differ from the cluster's definitions.
+	DifferingFiles []string `json:"differing_files,omitempty"`
 	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
 	Secrets []string `json:"secrets,omitempty"`
 
@@ -125,6 +127,8 @@ func (s *Status) check() error {
 		return fmt.Errorf("relay_state or store_state field: %w", errField)
 	case !isWord(strings.Join(s.Secrets, "-"), maxSecretsBytes):
 		return fmt.Errorf("secrets field: %w", errField)
+	case !isText(strings.Join(s.DifferingFiles, ","), maxDegradedBytes):
+		return fmt.Errorf("differing_files field: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded field: %w", errField)
 	}

@@ -1,0 +1,110 @@
+package definitions
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"unicode/utf8"
+)
+
+// Apply makes all changes or none, on behalf of a user of the API. It returns once they are stored and in effect on
+// this node, and waits briefly for the other nodes. On any node but the writer, it fails with ErrUnavailable.
+//
+// An Op that would leave its entry as it is succeeds, even if the entry comes from a file. The error of a single Op is
+// an *OpError.
+func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Result, err error) {
+	err = s.asWriter(ctx, func() error {
+		changed, err := s.plan(ops)
+		if err != nil {
+			return err
+		}
+		var batch []*record
+		version, now := s.nextVersion()
+		for _, e := range changed {
+			e.Source, e.Version, e.Time = Source{User: user}, version, now
+			batch = append(batch, s.record(e.Key).revise(e, fromAPI))
+			result.Changed = append(result.Changed, e.Key)
+		}
+		return s.commit(ctx, batch, true)
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx, copyState{})
+	return result, nil
+}
+
+// Plan returns what Apply would change according to this node's copy, or the error that it would return.
+func (s *Store) Plan(ops ...Op) (result Result, err error) {
+	changed, err := s.plan(ops)
+	for _, e := range changed {
+		result.Changed = append(result.Changed, e.Key)
+	}
+	return result, err
+}
+
+// plan validates ops and returns the entries that they change.
+func (s *Store) plan(ops []Op) (changed []Entry, err error) {
+	listed := make(map[Key]bool, len(ops))
+	for i, op := range ops {
+		old, _ := s.Get(op.Kind, op.Name)
+		err := op.check(old)
+		if listed[op.Key] {
+			err = fmt.Errorf("%w: %s is listed twice", ErrInvalid, op.Key)
+		}
+		if err != nil {
+			return nil, &OpError{i, err}
+		}
+		listed[op.Key] = true
+		if !bytes.Equal(old.Value, op.Value) {
+			changed = append(changed, Entry{Key: op.Key, Value: op.Value})
+		}
+	}
+	if err := s.checkPolicies(changed); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return changed, nil
+}
+
+// check returns why op cannot replace old, which is the zero value if there is no such entry.
+func (op Op) check(old Entry) error {
+	switch {
+	case !slices.Contains(Kinds(), op.Kind):
+		return fmt.Errorf("%w: unknown kind %.100q", ErrInvalid, op.Kind)
+	case op.Name == "" || len(op.Name) > MaxNameBytes || !utf8.ValidString(op.Name):
+		return fmt.Errorf("%w: %s: use a name of 1-%d bytes in UTF-8", ErrInvalid, op.Key, MaxNameBytes)
+	case op.Value != nil && (len(op.Value) > MaxValueBytes || op.Value.Kind() != '{' || !op.Value.IsValid()):
+		return fmt.Errorf("%w: %s: use a JSON object of at most %d bytes", ErrInvalid, op.Key, MaxValueBytes)
+	case op.MustExist && old.Removed():
+		return fmt.Errorf("%s: %w", op.Key, ErrNotFound)
+	case old.Source.File != "" && !bytes.Equal(old.Value, op.Value):
+		return fmt.Errorf("%s is %w: edit %s", op.Key, ErrFromFile, old.Source)
+	case op.Create && !old.Removed():
+		return fmt.Errorf("%s %w", op.Key, ErrExists)
+	case op.IfVersion != 0 && op.IfVersion != old.Version:
+		return fmt.Errorf("%s was %w; try again", op.Key, ErrChanged)
+	}
+	return nil
+}
+
+func (s *Store) checkPolicies(changed []Entry) error {
+	if s.opts.CheckPolicies == nil || !slices.ContainsFunc(changed, func(e Entry) bool { return e.Kind == KindPolicy }) {
+		return nil
+	}
+	return s.opts.CheckPolicies(s.policiesAfter(changed))
+}
+
+// policiesAfter returns the sorted policies that the given changes would leave.
+func (s *Store) policiesAfter(changed []Entry) []Entry {
+	byName := map[string]Entry{}
+	for _, e := range slices.Concat(s.List(KindPolicy), changed) {
+		if e.Kind == KindPolicy {
+			byName[e.Name] = e
+		}
+	}
+	policies := slices.DeleteFunc(slices.Collect(maps.Values(byName)), Entry.Removed)
+	SortPolicies(policies)
+	return policies
+}

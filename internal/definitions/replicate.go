@@ -1,0 +1,302 @@
+package definitions
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/internal/wait"
+)
+
+const (
+	followerWait  = 2 * time.Second // how long a write waits for the other nodes
+	watchTime     = 5 * time.Second // how long the writer holds a request that waits for a change
+	syncTimeout   = time.Minute     // enough for a complete copy on a slow link
+	retryInterval = 200 * time.Millisecond
+)
+
+// Cluster describes a node's place in its cluster.
+type Cluster struct {
+	Node    string
+	Shard   int
+	Witness bool
+	// Call passes a request to Store.Handle on the primary of shard 0. The connection must be authenticated and encrypted.
+	Call func(ctx context.Context, request []byte) (response []byte, err error)
+	// Peers lists the other nodes and shards. It is called on the writer.
+	Peers func() []Peer
+}
+
+// Peer is a node or a shard that should apply every write.
+type Peer struct {
+	Node  string // empty for a shard
+	Shard int
+	Alive bool // a write does not wait for other peers
+}
+
+// copyState describes a follower's records.
+type copyState struct {
+	Node   string `json:"node"`
+	Shard  int    `json:"shard"`
+	Digest uint64 `json:"digest"`
+	Stored bool   `json:"stored"` // the follower is a primary, and has stored them
+}
+
+// request is a follower's message to the writer.
+type request struct {
+	From     copyState  `json:"from"`
+	Watch    bool       `json:"watch,omitzero"`    // only wait until the writer's records differ
+	Complete bool       `json:"complete,omitzero"` // send all records
+	Files    submission `json:"files,omitzero"`
+	Returned [][]byte   `json:"returned,omitempty"` // records that the writer has lost
+}
+
+type response struct {
+	Records       [][]byte  `json:"records,omitempty"`
+	Complete      bool      `json:"complete,omitzero"`  // these are all records
+	Outcomes      []outcome `json:"outcomes,omitempty"` // one for each edit
+	PendingShards []int     `json:"pending_shards,omitempty"`
+	PendingNodes  []string  `json:"pending_nodes,omitempty"`
+}
+
+// Handle serves a request that another node has passed to Cluster.Call.
+func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
+	var in request
+	if err := json.Unmarshal(message, &in); err != nil {
+		return nil, err
+	}
+	s.feed.confirm(in.From)
+	var out response
+	if in.Watch {
+		ctx, cancel := context.WithTimeout(ctx, watchTime)
+		defer cancel()
+		s.feed.await(ctx, func() bool { return s.feed.last().digest != in.From.Digest })
+		return json.Marshal(out)
+	}
+	err := s.asWriter(ctx, func() (err error) {
+		out, err = s.respond(ctx, in)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(in.Files.Edits) > 0 {
+		out.PendingShards, out.PendingNodes = s.awaitOthers(ctx, in.From)
+	}
+	return json.Marshal(out)
+}
+
+func (s *Store) respond(ctx context.Context, in request) (out response, err error) {
+	returned, err := s.decodeAll(in.Returned)
+	if err != nil {
+		return out, err
+	}
+	if returned = s.newer(returned); len(returned) > 0 {
+		if err := s.publish(returned, false); err != nil {
+			return out, err
+		}
+		s.opts.Logger.Warn("took newer definitions back from another node", "from", in.From.Node, "entries", len(returned))
+	}
+	batch, outcomes := s.judge(in.Files)
+	if err := s.commit(ctx, batch, false); err != nil {
+		return out, err
+	}
+	records, known := s.feed.since(in.From.Digest)
+	complete := in.Complete || !known
+	if complete {
+		records = s.selectRecords(func(*record) bool { return true })
+	}
+	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes}, nil
+}
+
+func encodings(records []*record) (all [][]byte) {
+	for _, r := range records {
+		all = append(all, r.encoded)
+	}
+	return all
+}
+
+func (s *Store) decodeAll(all [][]byte) (records []*record, err error) {
+	for _, b := range all {
+		r, err := decodeRecord(b, s.opts.Keys)
+		if err != nil {
+			return nil, err
+		}
+		records = append(records, r)
+	}
+	return records, nil
+}
+
+// awaitOthers waits briefly until the followers have the latest write, and returns those that do not. It leaves out the
+// caller, if any, which gets the write with its response.
+func (s *Store) awaitOthers(ctx context.Context, caller copyState) (shards []int, nodes []string) {
+	if !s.clustered {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, followerWait)
+	defer cancel()
+	number := s.feed.last().number
+	pending := slices.DeleteFunc(s.opts.Cluster.Peers(), func(p Peer) bool {
+		return p.Node != "" && p.Node == caller.Node || p.Node == "" && caller.Stored && p.Shard == caller.Shard
+	})
+	s.feed.await(ctx, func() bool {
+		pending = slices.DeleteFunc(pending, func(p Peer) bool { return s.feed.has(p, number) })
+		return !s.isWriter() || !slices.ContainsFunc(pending, func(p Peer) bool { return p.Alive })
+	})
+	for _, p := range pending {
+		if p.Node == "" {
+			shards = append(shards, p.Shard)
+		} else {
+			nodes = append(nodes, p.Node)
+		}
+	}
+	slices.Sort(shards)
+	slices.Sort(nodes)
+	return shards, nodes
+}
+
+// Follow keeps a cluster node's copy current, and submits the edits of its files, until ctx is canceled.
+func (s *Store) Follow(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := s.followOnce(ctx); err != nil {
+			s.opts.Logger.Debug("following the definitions failed", "error", err)
+			wait.For(ctx.Done(), retryInterval)
+		}
+	}
+	version, _ := s.state()
+	s.tracker.close(version)
+}
+
+func (s *Store) followOnce(ctx context.Context) error {
+	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if _, err := s.Sync(syncCtx); err != nil {
+		return err
+	}
+	ctx, cancel = context.WithTimeout(ctx, 2*watchTime)
+	defer cancel()
+	if s.isWriter() {
+		s.feed.await(ctx, func() bool { return !s.isWriter() })
+		return nil
+	}
+	_, err := s.call(ctx, request{Watch: true})
+	return err
+}
+
+// Submit is like Sync, but does not contact the writer if this node's files have no edits.
+func (s *Store) Submit(ctx context.Context) (Report, error) {
+	if s.clustered && len(s.tracker.submission(&s.table, s.opts.Cluster).Edits) == 0 {
+		return Report{}, nil
+	}
+	return s.Sync(ctx)
+}
+
+// Sync submits the edits of this node's files. When it succeeds, this node has every write that was confirmed before the
+// call, and the writer has every record of this node. After an error, Follow submits the edits later.
+func (s *Store) Sync(ctx context.Context) (report Report, err error) {
+	if s.clustered && !s.isWriter() {
+		return s.syncFollower(ctx)
+	}
+	var edited *Report
+	err = s.asWriter(ctx, func() (err error) {
+		edited, err = s.applyOwnFiles(ctx)
+		return err
+	})
+	if edited != nil {
+		report = *edited
+		report.PendingShards, report.PendingNodes = s.awaitOthers(ctx, copyState{})
+	}
+	return report, err
+}
+
+func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
+	// Edits are judged only after the writer has whatever it has lost.
+	_, lost, err := s.exchange(ctx, request{})
+	if err == nil && len(lost) > 0 {
+		_, _, err = s.exchange(ctx, request{Returned: encodings(lost)})
+	}
+	if err != nil {
+		return report, err
+	}
+	// Concurrent calls may submit an edit twice, which has the same effect as a lost acknowledgement.
+	files := s.tracker.submission(&s.table, s.opts.Cluster)
+	var out response
+	if !files.empty() {
+		if out, _, err = s.exchange(ctx, request{Files: files}); err != nil {
+			return report, err
+		}
+	}
+	version, _ := s.state()
+	s.tracker.acknowledge(files.Edits, out.Outcomes, version)
+	report = Report{PendingShards: out.PendingShards, PendingNodes: out.PendingNodes}
+	report.addRefusals(files.Edits, out.Outcomes)
+	return report, nil
+}
+
+// exchange calls the writer and applies the records in its response. It also returns the records that the writer lacks.
+func (s *Store) exchange(ctx context.Context, in request) (out response, lost []*record, err error) {
+	terms := s.terms.Load()
+	if out, err = s.call(ctx, in); err != nil {
+		return out, nil, err
+	}
+	records, err := s.decodeAll(out.Records)
+	if err != nil {
+		return out, nil, err
+	}
+	err = s.writing.do(ctx, func() error {
+		if s.onHomeShard() && s.terms.Load() != terms {
+			return errors.New("this node has become the writer")
+		}
+		// The records take effect before they are stored, so that a slow or full disk cannot delay a revocation.
+		records, all := s.merge(records), records
+		if out.Complete {
+			lost = s.missingFrom(all)
+			s.tracker.unsettle()
+		}
+		return s.storeCopy(records)
+	})
+	return out, lost, err
+}
+
+// storeCopy stores new records if this node is the primary of a shard other than 0.
+func (s *Store) storeCopy(records []*record) error {
+	if s.unstored == nil {
+		return nil
+	}
+	for _, r := range records {
+		s.unstored[r.Key] = r
+	}
+	storage := s.storage.Load()
+	if storage == nil {
+		return nil
+	}
+	err := writeChunks(*storage, slices.Collect(maps.Values(s.unstored)))
+	if err == nil {
+		s.unstored = map[Key]*record{}
+	}
+	return err
+}
+
+func (s *Store) call(ctx context.Context, in request) (out response, err error) {
+	self := s.opts.Cluster
+	err = s.writing.do(ctx, func() error { // with the lock, the subscribers have everything that the digest covers
+		_, digest := s.state()
+		in.From = copyState{self.Node, self.Shard, digest, s.storage.Load() != nil && len(s.unstored) == 0}
+		in.Complete = !s.trusted
+		return nil
+	})
+	if err != nil {
+		return out, err
+	}
+	message, err := self.Call(ctx, Encode(in))
+	if err == nil {
+		err = json.Unmarshal(message, &out)
+	}
+	if err == nil && len(out.Outcomes) != len(in.Files.Edits) {
+		err = errors.New("the response does not match the edits")
+	}
+	return out, err
+}

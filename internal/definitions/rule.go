@@ -1,0 +1,147 @@
+package definitions
+
+import "slices"
+
+// This file holds the rule for edits of files in a cluster; see ADR 41. It does no I/O and reads no clock.
+
+// edit is a change that a node has observed in its files.
+type edit struct {
+	Entry         // what the file has now
+	From  tracked `json:"from"`
+}
+
+// tracked is what a node remembers about one entry of its files.
+type tracked struct {
+	Print    fingerprint   `json:"print,omitempty"`   // the last value that the writer has acknowledged
+	Position uint64        `json:"position,omitzero"` // the version that the file has reached in the entry's history; 0 if unknown
+	Pending  []fingerprint `json:"pending,omitempty"` // the values since then, oldest first
+	Seen     uint64        `json:"seen,omitzero"`     // the latest version that the node knew when it observed the last of them
+}
+
+// latest returns the value that the file has now.
+func (t tracked) latest() fingerprint {
+	if len(t.Pending) == 0 {
+		return t.Print
+	}
+	return t.Pending[len(t.Pending)-1]
+}
+
+// outcome is the writer's decision on an edit.
+type outcome struct {
+	Apply    bool   `json:"apply,omitzero"`
+	Position uint64 `json:"position,omitzero"` // the file's new tracked.Position
+	Refusal  string `json:"refusal,omitempty"` // empty if the entry has the file's value afterward
+}
+
+// Reasons why an edit does not apply.
+const (
+	refusedSuperseded = "the cluster has already replaced this value; to go back to it, first give the file the current value"
+	refusedRemoved    = "the cluster has removed it; to add it again, first remove it from the file"
+	refusedConflict   = "it was changed elsewhere while this node was out of contact; first give the file the current value"
+	refusedTooOld     = "the file is too far behind; first give it the current value"
+	refusedFromAPI    = "it was defined through the API; remove it there"
+)
+
+// decide applies the rule to an edit of r, which may be nil. An edit that applies gets the given version.
+func decide(r *record, e edit, version uint64) outcome {
+	value := e.From.latest()
+	if r == nil {
+		if value == absent {
+			return outcome{}
+		}
+		return outcome{Apply: true, Position: version}
+	}
+	start, at, caughtUp := locate(r.History, e.From)
+	var o outcome
+	if at >= 0 {
+		o.Position = r.History[at].Version
+	}
+	revokes := value == absent && (e.Kind == KindUser || e.Kind == KindAccessKey || e.Kind == KindRole)
+	current := r.current().Print
+	ownEdit := r.Source.Node == e.Source.Node && at == len(r.History)-1
+	switch {
+	case value == current, value == absent && r.Removed():
+	case value == absent && current == fromAPI:
+		o.Refusal = refusedFromAPI
+	case revokes && caughtUp && e.From.Print == current:
+		// The file either repeats an old removal of a credential that came back, or revokes it now. Assume the latter, but
+		// keep the old position, so that a file that goes on to repeat the return does not undo a revocation.
+		o.Apply = true
+	case caughtUp, value == e.From.Print && at == start:
+		o.Refusal = refusedSuperseded
+	case revokes:
+		return outcome{Apply: true, Position: version}
+	case at < 0 && r.Truncated:
+		o.Refusal = refusedTooOld
+	case r.Removed() && e.From.Print != absent && !slices.Contains(e.From.Pending, absent):
+		o.Refusal = refusedRemoved
+	case r.Version > max(e.From.Seen, seedVersion) && !ownEdit:
+		o.Refusal = refusedConflict
+	default:
+		return outcome{Apply: true, Position: version}
+	}
+	return o
+}
+
+// locate follows a file through an entry's history. It returns the file's index before and after the pending values,
+// where -1 is before the first revision, and whether the last value is in the history. Where a value occurs more than
+// once, it assumes that the file is as old as possible.
+func locate(history []revision, t tracked) (start, at int, found bool) {
+	start = slices.IndexFunc(history, func(r revision) bool { return r.Version == t.Position })
+	if start < 0 && t.Print != absent {
+		start = slices.IndexFunc(history, func(r revision) bool { return r.Print == t.Print })
+	}
+	at = start
+	for _, value := range t.Pending {
+		// The search includes the position itself, to which a file returns when a refused edit is undone.
+		from := max(at, 0)
+		i := slices.IndexFunc(history[from:], func(r revision) bool { return r.Print == value })
+		if found = i >= 0; found {
+			at = from + i
+		}
+	}
+	return start, at, found
+}
+
+// baseline is what a node remembers about its files.
+type baseline struct {
+	Known   uint64                      `json:"known"`   // the latest version that the node has had
+	Entries map[Kind]map[string]tracked `json:"entries"` // lacks the kinds for which the node never had a file
+}
+
+// observe records the current entries of one kind, and reports whether any have changed. The first observation of a
+// kind is not an edit.
+func (b *baseline) observe(kind Kind, entries map[string]fileEntry) (changed bool) {
+	all := b.Entries[kind]
+	if all == nil {
+		all = make(map[string]tracked, len(entries))
+		for name, e := range entries {
+			all[name] = tracked{Print: e.print}
+		}
+		b.Entries[kind] = all
+		return true
+	}
+	compare := func(name string) {
+		if t, value := all[name], entries[name].print; t.latest() != value {
+			t.Pending = slices.Concat(t.Pending[max(0, len(t.Pending)-maxHistory):], []fingerprint{value})
+			t.Seen = b.Known
+			all[name], changed = t, true
+		}
+	}
+	for name := range all {
+		compare(name)
+	}
+	for name := range entries {
+		compare(name)
+	}
+	return changed
+}
+
+// acknowledge records the outcome of an edit. Values that were observed in the meantime stay pending.
+func (b *baseline) acknowledge(e edit, o outcome) {
+	t := b.Entries[e.Kind][e.Name]
+	if n := len(e.From.Pending); t.Print == e.From.Print && t.Position == e.From.Position && n <= len(t.Pending) && slices.Equal(t.Pending[:n], e.From.Pending) {
+		t.Print, t.Position, t.Pending = e.From.latest(), o.Position, t.Pending[n:]
+		b.Entries[e.Kind][e.Name] = t
+	}
+}

@@ -1,0 +1,63 @@
+package definitions
+
+import (
+	"maps"
+	"slices"
+)
+
+// kindConfigured has an entry for each kind of access rule that the files of a standalone broker had at its last start.
+const kindConfigured Kind = "configured"
+
+// dropFileRecords deletes what a standalone broker finds of a cluster's files in a restored store, and returns the other
+// records. It warns about each kind of access rule that came from files before, and no longer does.
+func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
+	edits, before, marked := map[string][]byte{}, map[Kind]string{}, map[Kind]bool{}
+	for _, r := range stored {
+		switch {
+		case r.Kind == kindConfigured:
+			before[Kind(r.Name)], marked[Kind(r.Name)] = r.Source.File, true
+		case r.Kind == kindSeeded || r.Source.File != "":
+			before[r.Kind], edits[r.storedName()] = r.Source.File, nil
+		default:
+			kept = append(kept, r)
+		}
+	}
+	for _, kind := range []Kind{KindUser, KindAccessKey, KindPermission, KindRole} {
+		mark := Entry{Key: Key{kindConfigured, string(kind)}, Source: Source{File: s.ownFiles().path(kind)}}
+		if mark.Source.File != "" && (!marked[kind] || before[kind] != mark.Source.File) {
+			edits[mark.storedName()] = Encode(mark)
+		} else if mark.Source.File == "" && before[kind] != "" {
+			s.opts.Logger.Warn("access rules that came from a file are no longer configured, and do not apply", "kind", kind, "file", before[kind])
+			edits[mark.storedName()] = nil
+		}
+	}
+	if len(edits) == 0 {
+		return kept, nil
+	}
+	return kept, storage.Write(edits)
+}
+
+// path returns a file that has entries of a kind, or "".
+func (f fileEntries) path(kind Kind) string {
+	if len(f[kind]) == 0 {
+		return ""
+	}
+	return f[kind][slices.Min(slices.Collect(maps.Keys(f[kind])))].Source.File
+}
+
+// removeShadowed removes the entries from the API that a standalone broker's files have replaced. They would otherwise
+// return when the file drops them.
+func (s *Store) removeShadowed() error {
+	var batch []*record
+	version, now := s.nextVersion()
+	for _, entries := range s.ownFiles() {
+		for _, e := range entries {
+			if r := s.record(e.Key); r.exists() {
+				r = r.revise(Entry{Key: e.Key, Source: e.Source, Version: version, Time: now}, absent)
+				r.setEncoded(Encode(r))
+				batch = append(batch, r)
+			}
+		}
+	}
+	return s.publish(batch, false)
+}

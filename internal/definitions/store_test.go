@@ -1,0 +1,207 @@
+package definitions
+
+import (
+	"bytes"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+)
+
+func set(t *testing.T, s *Store, k Key, value string) Result {
+	t.Helper()
+	op := Remove(k.Kind, k.Name)
+	if value != "" {
+		op = Put(k.Kind, k.Name, AccessKey{value})
+	}
+	result, err := s.Apply(t.Context(), "root", op)
+	must(t, err)
+	return result
+}
+
+type fullStorage struct{ memoryStorage }
+
+func (fullStorage) Write(map[string][]byte) error { return syscall.ENOSPC }
+
+func TestAFailedWriteChangesNothing(t *testing.T) {
+	s, ann := New(Options{}), Key{KindUser, "ann"}
+	s.SetFiles(content{{KindUser, "dev"}: "1"}.files("/etc/users"))
+	set(t, s, ann, "1")
+	s.Attach(fullStorage{})
+	for want, op := range map[error]Op{
+		ErrFromFile:    Remove(KindUser, "dev"),
+		ErrInvalid:     Remove(kindSeeded, "user"),
+		ErrNotFound:    {Key: Key{KindUser, "nobody"}, MustExist: true},
+		ErrExists:      {Key: ann, Value: Encode(User{}), Create: true},
+		ErrChanged:     {Key: ann, IfVersion: 1},
+		syscall.ENOSPC: {Key: ann},
+	} {
+		_, err := s.Apply(t.Context(), "root", Put(KindUser, "bob", User{}), op)
+		if !errors.Is(err, want) || s.Count(KindUser) != 2 || valueOf(s, ann) != "1" {
+			t.Errorf("got %v and %d users, want %v and no change", err, s.Count(KindUser), want)
+		}
+	}
+}
+
+func TestStandaloneFilesAreAuthoritative(t *testing.T) {
+	var log bytes.Buffer
+	storage, ann, rules := memoryStorage{}, Key{KindUser, "ann"}, Key{KindPermission, "user:ann"}
+	start := func(c content) *Store {
+		s := New(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		s.SetFiles(c.files("/etc/file"))
+		must(t, s.Open(t.Context(), storage))
+		s.Attach(storage)
+		return s
+	}
+	set(t, start(nil), ann, "from the API")
+	if got := valueOf(start(nil), ann); got != "from the API" {
+		t.Fatalf("after a restart, the user is %q", got)
+	}
+	s := start(content{ann: "from a file", rules: "1"})
+	if got := valueOf(s, ann); got != "from a file" {
+		t.Fatalf("after an edit, the user is %q", got)
+	}
+	s.Attach(fullStorage{})
+	s.SetFiles(content{rules: "1"}.files("/etc/file"))
+	if got := valueOf(s, ann); got != "" {
+		t.Fatalf("after a removal on a full disk, the user is %q", got)
+	}
+	if s = start(nil); s.Enforced(KindPermission) || s.Count(KindUser) > 0 || !strings.Contains(log.String(), "kind=permission file=/etc/file") {
+		t.Errorf("dropping the settings must remove their entries, with a warning; log: %s", &log)
+	}
+}
+
+func TestOnlyBrokersWithAFileSeedItsKind(t *testing.T) {
+	c, ann, root := newTestCluster(t), Key{KindUser, "ann"}, Key{KindUser, "root"}
+	a := c.add(Cluster{Node: "a"}, nil, KindUser)
+	witness := c.add(Cluster{Node: "w", Witness: true}, content{root: "1"})
+	witness.expect(root, "1")
+	if a.Enforced(KindUser) {
+		t.Fatal("a witness has turned authentication on")
+	}
+	b := c.add(Cluster{Node: "b"}, content{ann: "1", {KindPolicy, "old"}: "1"})
+	a.expect(ann, "1")
+	b.expect(Key{KindPolicy, "old"}, "")
+	b.path = "moved"
+	b.load(b.content)
+	if e, _ := a.Get(KindUser, "ann"); e.Source.String() != "moved on node b" {
+		t.Errorf("the source is %s", e.Source)
+	}
+	if plan := b.PlanFiles(Files{}); len(plan.Changed) != 1 || plan.Changed[0].Key != ann {
+		t.Errorf("the plan is %+v, want the removal of ann", plan)
+	}
+	b.sync()
+	a.expect(ann, "1")
+	b.load(nil)
+	a.restart()
+	if a.Count(KindUser) != 0 || !a.Enforced(KindUser) {
+		t.Error("removing the last user must leave authentication on")
+	}
+}
+
+func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
+	for _, empty := range []bool{false, true} {
+		c, key, jobs := newTestCluster(t), Key{KindAccessKey, "AK"}, Key{KindPolicy, "jobs"}
+		old, copied := content{jobs: "40s"}, memoryStorage{}
+		a, other := c.add(Cluster{Node: "a"}, old), c.add(Cluster{Node: "a1", Shard: 1}, old)
+		other.lead(copied)
+		set(t, a.Store, key, "secret")
+		backup := maps.Clone(c.storage)
+		if empty {
+			clear(backup)
+		}
+		set(t, a.Store, key, "")
+		a.load(content{jobs: "14d"})
+		other.sync()
+
+		c.secrets = [][]byte{[]byte("second"), c.secrets[0]} // the restored writer rewrites the key
+		c.storage, a.baseline, a.content = backup, nil, old
+		a.restart()
+		other.restart()
+		other.lead(copied)
+		other.expect(jobs, "14d")
+		other.sync()
+		a.restart()
+		a.expect(jobs, "14d")
+		a.expect(key, "")
+	}
+}
+
+func TestAPreviewIsNeverPassedOn(t *testing.T) {
+	foreign, c, eve := newTestCluster(t), newTestCluster(t), Key{KindUser, "eve"}
+	foreign.add(Cluster{Node: "a"}, content{eve: "1"})
+	a, b := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "b"}, nil)
+	b.restart()
+	must(t, b.Preview(t.Context(), foreign.storage))
+	b.expect(eve, "1")
+	b.sync()
+	a.expect(eve, "")
+	b.expect(eve, "")
+}
+
+func TestAccessKeysSurviveARotationButNotALostSecret(t *testing.T) {
+	c, inFile, created := newTestCluster(t), Key{KindAccessKey, "FILE"}, Key{KindAccessKey, "API"}
+	a := c.add(Cluster{Node: "a"}, content{inFile: "hunter2"})
+	set(t, a.Store, created, "hunter3")
+	if all := bytes.Join(slices.Collect(maps.Values(c.storage)), a.baseline); bytes.Contains(all, []byte("hunter")) {
+		t.Fatalf("a secret is stored in plain text: %s", all)
+	}
+	for _, secrets := range []string{"first second", "second first", "second"} {
+		c.secrets = bytes.Fields([]byte(secrets))
+		a.restart()
+		a.expect(created, "hunter3")
+	}
+	c.secrets, a.baseline = [][]byte{[]byte("another")}, nil
+	a.restart()
+	a.expect(inFile, "hunter2")
+	a.expect(created, "")
+	if p := a.Problems(); len(p) != 1 || !strings.HasPrefix(p[0].String(), `cannot decrypt access key "API":`) {
+		t.Errorf("problems: %v", p)
+	}
+}
+
+func TestTheKeyFileDecryptsAfterARestart(t *testing.T) {
+	dir := t.TempDir()
+	keys, err := OpenKeyring(dir)
+	must(t, err)
+	sealed, err := keys.seal("AK", []byte("secret"))
+	must(t, err)
+	keys, err = OpenKeyring(dir)
+	must(t, err)
+	for id, want := range map[string]string{"AK": "secret", "OTHER": ""} {
+		if got, _ := keys.open(id, sealed); string(got) != want {
+			t.Errorf("as %s: got %q, want %q", id, got, want)
+		}
+	}
+}
+
+func TestAWriteNamesThoseThatHaveNotAppliedIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ann := newTestCluster(t), Key{KindUser, "ann"}
+		a, primary, standby := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "a1", Shard: 1}, nil), c.add(Cluster{Node: "b2", Shard: 2}, nil)
+		primary.lead(memoryStorage{})
+		c.peers = []Peer{{"", 1, true}, {"", 2, true}, {"a1", 1, true}, {"a2", 2, false}, {"b2", 2, true}}
+		go primary.Follow(t.Context())
+		go standby.Follow(t.Context())
+		synctest.Wait()
+		if got := set(t, a.Store, ann, "1"); !slices.Equal(got.PendingShards, []int{2}) || !slices.Equal(got.PendingNodes, []string{"a2"}) {
+			t.Errorf("got %+v, want shard 2 and node a2", got)
+		}
+		primary.expect(ann, "1")
+		standby.expect(ann, "1")
+	})
+}
+
+func FuzzHandle(f *testing.F) {
+	e := edit{Entry{Key: Key{KindUser, "ann"}}, tracked{Pending: []fingerprint{absent}}}
+	f.Add([]byte(Encode(request{Files: submission{Edits: []edit{e}, Repairs: []edit{e}}, Returned: [][]byte{Encode(e.Entry)}})))
+	f.Fuzz(func(t *testing.T, message []byte) {
+		a := newTestCluster(t).add(Cluster{Node: "a"}, content{e.Key: "1"})
+		_, _ = a.Handle(t.Context(), message)
+		a.restart() // whatever was stored must be readable
+	})
+}

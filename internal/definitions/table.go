@@ -1,0 +1,254 @@
+package definitions
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// fileEntry is an entry of this node's files.
+type fileEntry struct {
+	Entry
+	print fingerprint // set only in a cluster
+}
+
+// fileEntries holds a node's files by kind and name. It lacks the kinds in Files.Unset, and is immutable.
+type fileEntries map[Kind]map[string]fileEntry
+
+// table combines the records with the node's own files into the entries that are in effect.
+//
+// On a standalone broker, the files come first, and only entries from the API have records. In a cluster, the records
+// come first, and the files count only for the kinds that are not seeded.
+type table struct {
+	clustered bool
+
+	updating    sync.Mutex // held from a change until the subscribers have it
+	subscribers []func([]Entry)
+
+	mu       sync.RWMutex
+	records  map[Kind]map[string]*record
+	files    fileEntries
+	entries  map[Kind]map[string]*Entry // those in effect
+	version  uint64                     // the highest of any record
+	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
+	problems *[]Problem                 // cached; nil after a change that can affect them
+}
+
+// Get returns an entry, and whether it exists.
+func (t *table) Get(kind Kind, name string) (Entry, bool) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if e := t.entries[kind][name]; e != nil {
+		return *e, true
+	}
+	return Entry{}, false
+}
+
+// Removed reports whether an entry is known to have been removed, whatever this node's files say.
+func (t *table) Removed(kind Kind, name string) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.records[kind][name] != nil && t.entries[kind][name] == nil
+}
+
+// Count returns the number of entries of a kind.
+func (t *table) Count(kind Kind) int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return len(t.entries[kind])
+}
+
+// Enforced reports whether entries of a kind must be enforced even on a node that has no file for them. It stays true
+// after the last entry is removed, unless all entries came from the files of a standalone broker.
+func (t *table) Enforced(kind Kind) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	emptyFile := (kind == KindUser || kind == KindPermission) && t.seededLocked(kind) // it refuses everything
+	return len(t.records[kind]) > 0 || len(t.entries[kind]) > 0 || emptyFile
+}
+
+// List returns the entries of a kind, sorted by name.
+func (t *table) List(kind Kind) []Entry {
+	return values(t.sorted(kind, func(string) bool { return true }))
+}
+
+// Page returns up to limit entries of a kind whose names sort after the given one and contain search.
+func (t *table) Page(kind Kind, search, after string, limit int) (entries []Entry, more bool) {
+	found := t.sorted(kind, func(name string) bool { return name > after && strings.Contains(name, search) })
+	return values(found[:min(limit, len(found))]), len(found) > limit
+}
+
+func (t *table) sorted(kind Kind, match func(name string) bool) (found []*Entry) {
+	t.mu.RLock()
+	for name, e := range t.entries[kind] {
+		if match(name) {
+			found = append(found, e)
+		}
+	}
+	t.mu.RUnlock()
+	slices.SortFunc(found, func(a, b *Entry) int { return strings.Compare(a.Name, b.Name) })
+	return found
+}
+
+func values(pointers []*Entry) (entries []Entry) {
+	for _, e := range pointers {
+		entries = append(entries, *e)
+	}
+	return entries
+}
+
+// Subscribe calls apply with all entries, and then with the entries of each change, including removed ones. The list is
+// empty if only the results of Removed or Enforced may have changed. Calls do not overlap, and a write is confirmed only
+// after they have returned. The function may read the store, but not write to it.
+func (t *table) Subscribe(apply func(changed []Entry)) {
+	t.updating.Lock()
+	defer t.updating.Unlock()
+	t.subscribers = append(t.subscribers, apply)
+	var all []Entry
+	for _, kind := range Kinds() {
+		all = append(all, t.List(kind)...)
+	}
+	apply(all)
+}
+
+func (t *table) record(k Key) *record {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.records[k.Kind][k.Name]
+}
+
+// selectRecords returns the matching records. The marks of seeded kinds come last, so that storage never has a mark
+// without its entries.
+func (t *table) selectRecords(match func(*record) bool) (found []*record) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	var marks []*record
+	for kind, records := range t.records {
+		for _, r := range records {
+			switch {
+			case !match(r):
+			case kind == kindSeeded:
+				marks = append(marks, r)
+			default:
+				found = append(found, r)
+			}
+		}
+	}
+	return append(found, marks...)
+}
+
+func (t *table) state() (version, digest uint64) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.version, t.digest
+}
+
+func (t *table) ownFiles() fileEntries {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.files
+}
+
+func (t *table) seeded(kind Kind) bool { return t.record(Key{kindSeeded, string(kind)}) != nil }
+
+func (t *table) seededLocked(kind Kind) bool { return t.records[kindSeeded][string(kind)] != nil }
+
+// install puts records into effect. With replace, it forgets all others.
+func (t *table) install(batch []*record, replace bool) {
+	if len(batch) == 0 && !replace {
+		return
+	}
+	t.update(func() (changed []Entry) {
+		if replace {
+			clear(t.records)
+			t.version, t.digest = 0, 0
+		}
+		for _, r := range batch {
+			if old := t.records[r.Kind][r.Name]; old != nil {
+				t.digest -= old.sum
+			}
+			put(t.records, r.Key, r)
+			t.version, t.digest = max(t.version, r.Version), t.digest+r.sum
+			if _, inFile := t.files[r.Kind][r.Name]; inFile || r.Source.File != "" || len(r.History) > 1 || r.Kind == KindAccessKey {
+				t.problems = nil
+			}
+		}
+		if replace || slices.ContainsFunc(batch, func(r *record) bool { return r.Kind == kindSeeded }) {
+			return t.resolveAllLocked()
+		}
+		for _, r := range batch {
+			changed = t.resolveLocked(changed, r.Key)
+		}
+		return changed
+	})
+}
+
+// setFiles replaces the node's own files, and returns the entries in effect that this changes.
+func (t *table) setFiles(files fileEntries) []Entry {
+	return t.update(func() []Entry {
+		t.files = files
+		return t.resolveAllLocked()
+	})
+}
+
+func (t *table) update(change func() []Entry) []Entry {
+	t.updating.Lock()
+	defer t.updating.Unlock()
+	t.mu.Lock()
+	changed := change()
+	t.mu.Unlock()
+	for _, apply := range t.subscribers {
+		apply(changed)
+	}
+	return changed
+}
+
+func (t *table) resolveAllLocked() (changed []Entry) {
+	t.problems = nil
+	for _, kind := range Kinds() {
+		for name := range t.entries[kind] {
+			changed = t.resolveLocked(changed, Key{kind, name})
+		}
+		for name := range t.records[kind] {
+			changed = t.resolveLocked(changed, Key{kind, name})
+		}
+		for name := range t.files[kind] {
+			changed = t.resolveLocked(changed, Key{kind, name})
+		}
+	}
+	slices.SortFunc(changed, func(a, b Entry) int { return a.compare(b.Key) })
+	return changed
+}
+
+// resolveLocked updates the entry in effect for a key, and appends it to changed if it has a new value.
+func (t *table) resolveLocked(changed []Entry, k Key) []Entry {
+	if !slices.Contains(Kinds(), k.Kind) {
+		return changed
+	}
+	old, r := t.entries[k.Kind][k.Name], t.records[k.Kind][k.Name]
+	var next *Entry
+	switch own, inFile := t.files[k.Kind][k.Name]; {
+	case inFile && (!t.clustered || r == nil && !t.seededLocked(k.Kind)):
+		next = new(own.Entry)
+	case r.exists():
+		next = &r.Entry
+	case old == nil:
+		return changed
+	default:
+		delete(t.entries[k.Kind], k.Name)
+		return append(changed, Entry{Key: k, Source: old.Source})
+	}
+	put(t.entries, k, next)
+	if old != nil && bytes.Equal(old.Value, next.Value) {
+		return changed
+	}
+	return append(changed, *next)
+}
+
+func put[V any](m map[Kind]map[string]V, k Key, value V) {
+	if m[k.Kind] == nil {
+		m[k.Kind] = map[string]V{}
+	}
+	m[k.Kind][k.Name] = value
+}

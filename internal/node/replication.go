@@ -1,0 +1,216 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+// This file connects the definitions to the node's storage and to the other nodes.
+
+// definitionsListener is the relayed listener on which the primary of shard 0 serves the other nodes' definitions.Store.
+const definitionsListener = "_definitions"
+
+const (
+	submitTimeout         = 5 * time.Second // how long a reload waits for the primary of shard 0
+	catchUpTimeout        = 2 * time.Second // how long a returning shard does so before it serves clients
+	maxDefinitionsMessage = 1 << 30
+)
+
+// publicSecret encrypts the access keys of a cluster that has no secret, and so protects nothing.
+const publicSecret = "cluster without a secret"
+
+// openDefinitions creates the node's store of definitions.
+func (n *Node) openDefinitions() (err error) {
+	c := n.config
+	o := definitions.Options{Logger: n.log, Audit: n.auditDefinition}
+	switch {
+	case c.Clustered():
+		n.toWriter = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return n.replica.DialHome(ctx, definitionsListener)
+		}}
+		o.Cluster = &definitions.Cluster{Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness, Call: n.callWriter, Peers: n.followers}
+		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret, []byte(publicSecret))
+	case !c.Storage.InMemory:
+		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir)
+	}
+	n.definitions = definitions.New(o)
+	return err
+}
+
+func (n *Node) auditDefinition(e definitions.Entry, remote net.Addr) {
+	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", User: e.Source.User, Remote: remote, Action: string(e.Kind) + ".set", Resource: e.Name}
+	switch {
+	case e.Kind == definitions.KindDisabled && e.Removed():
+		entry.Action = "user.enable"
+	case e.Kind == definitions.KindDisabled:
+		entry.Action = "user.disable"
+	case e.Removed():
+		entry.Action = string(e.Kind) + ".delete"
+	}
+	if e.Source.File != "" {
+		entry.Reason = "edit of " + e.Source.String()
+	}
+	n.audit.Record(entry)
+}
+
+// previewingStore is the storage of a cluster node. It shows the stored definitions to a node that has no quorum yet.
+type previewingStore struct {
+	*store
+	node *Node
+}
+
+func (s previewingStore) OpenReplicated(dir string) error {
+	if err := s.store.OpenReplicated(dir); err != nil {
+		return err
+	}
+	n := s.node
+	if err := n.definitions.Preview(n.ctx, core.PrivateRecordsOf(core.Options{Store: s.db.Load()})); err != nil && n.ctx.Err() == nil {
+		n.log.Warn("cannot read the stored definitions", "error", err) // the cluster replaces a damaged store
+	}
+	return nil
+}
+
+// loadDefinitions puts the definitions into effect before an engine is opened with o.
+func (n *Node) loadDefinitions(ctx context.Context, o core.Options) error {
+	if n.replica != nil && o.Shard != core.HomeShard && !n.replica.Continues() {
+		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+		defer cancel()
+		if _, err := n.definitions.Sync(ctx); err != nil {
+			n.log.Info("shard 0 does not respond; starting with this shard's copy of the definitions")
+		}
+	}
+	if err := n.definitions.Open(context.WithoutCancel(ctx), core.PrivateRecordsOf(o)); err != nil {
+		return fmt.Errorf("load the definitions: %w", err)
+	}
+	for _, p := range n.definitions.Problems() {
+		n.log.Warn("definitions need attention", "problem", p.String())
+	}
+	return nil
+}
+
+// followDefinitions keeps a cluster node's definitions current until the returned function is called.
+func (n *Node) followDefinitions() (stop func()) {
+	ctx, cancel := context.WithCancel(n.ctx)
+	var following sync.WaitGroup
+	following.Go(func() { n.definitions.Follow(ctx) })
+	return func() {
+		cancel()
+		following.Wait()
+		n.toWriter.CloseIdleConnections()
+	}
+}
+
+// submitFiles applies the edits of this node's files to the cluster, and describes what has not taken effect.
+func (n *Node) submitFiles() (warnings []string) {
+	ctx, cancel := context.WithTimeout(n.ctx, submitTimeout)
+	defer cancel()
+	report, err := n.definitions.Submit(ctx)
+	if err != nil && n.replica != nil {
+		n.log.Warn("edits of files wait for the primary of shard 0", "error", err)
+		return []string{"edits of users, permissions, quotas and policies are not in effect yet: they wait for the primary of shard 0"}
+	}
+	warnings = append(report.Refused, n.definitionProblems()...)
+	for _, shard := range report.PendingShards {
+		warnings = append(warnings, fmt.Sprintf("shard %d has not applied the edits yet", shard))
+	}
+	return warnings
+}
+
+func (n *Node) definitionProblems() (texts []string) {
+	for _, p := range n.definitions.Problems() {
+		texts = append(texts, p.String())
+	}
+	return texts
+}
+
+// differingFiles returns the settings in which this node's files differ from the cluster's definitions.
+func (n *Node) differingFiles() (keys []string) {
+	for _, p := range n.definitions.Problems() {
+		if !p.Unreadable {
+			keys = append(keys, settingOf(p.Kind))
+		}
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// settingOf returns the setting that supplies entries of a kind.
+func settingOf(kind definitions.Kind) string {
+	return cmp.Or(map[definitions.Kind]string{
+		definitions.KindUser: "users_file", definitions.KindAccessKey: "sqs.access_keys", definitions.KindPermission: "acl_file",
+		definitions.KindRole: "admin.roles", definitions.KindQuota: "quotas",
+	}[kind], "policies")
+}
+
+// followers implements definitions.Cluster.Peers.
+func (n *Node) followers() (peers []definitions.Peer) {
+	for shard, reachable := range (shardAdmin{n}).Peers() {
+		peers = append(peers, definitions.Peer{Shard: shard, Alive: reachable})
+	}
+	for _, s := range n.replica.Shards() {
+		for _, other := range s.Nodes {
+			if other.Node != n.config.Node.Name {
+				peers = append(peers, definitions.Peer{Node: other.Node, Shard: s.Shard, Alive: other.Alive})
+			}
+		}
+	}
+	return peers
+}
+
+// callWriter implements definitions.Cluster.Call.
+func (n *Node) callWriter(ctx context.Context, message []byte) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://primary/", bytes.NewReader(message))
+	if err != nil {
+		return nil, err
+	}
+	request.Header["Idempotency-Key"] = nil // lets the transport retry if an idle connection led to a former primary
+	response, err := n.toWriter.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxDefinitionsMessage))
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("the primary of shard 0 responded: %.200s", strings.TrimSpace(string(body)))
+	}
+	return body, err
+}
+
+// serveDefinitions serves the other nodes until ctx is canceled. Only they can reach the listener.
+func (t *term) serveDefinitions(ctx context.Context, ln net.Listener) {
+	self := t.engine.Client(core.Principal{Broker: true})
+	server := &http.Server{
+		ReadHeaderTimeout: time.Minute,
+		ErrorLog:          slog.NewLogLogger(t.node.log.Handler(), slog.LevelWarn),
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			message, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxDefinitionsMessage))
+			if err == nil {
+				message, err = t.node.definitions.Handle(r.Context(), message)
+			}
+			// A former primary must not tell a shard that its policies are current.
+			if err = cmp.Or(err, self.ConfirmPrimary()); err != nil {
+				http.Error(w, err.Error(), http.StatusServiceUnavailable)
+				return
+			}
+			_, _ = w.Write(message) // the caller retries
+		}),
+	}
+	defer server.Close()
+	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
+	_ = server.Serve(ln) // a relayed listener fails only when it is closed
+}
