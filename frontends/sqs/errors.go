@@ -270,6 +270,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrDeadLetterQueue, fault: faultInvalidParameter},
 		{err: core.ErrForward, fault: faultInvalidAttributeValue},
 		{err: core.ErrRejected, fault: faultInvalidParameter},
+		{err: core.ErrNotEmpty, fault: faultInvalidParameter},
 		// SQS has no dedicated errors for topics and bindings.
 		{err: core.ErrInvalidTopic, fault: faultInvalidParameter},
 		{err: core.ErrNoService, fault: faultUnknownAction, message: "SNS is turned off by the setting sns.enabled."},
