@@ -7,9 +7,10 @@ import (
 )
 
 // AdminRoles lists who has each role in the admin API. An entry is a user name, the name of a static token, or one of
-// these forms: "cert:NAME" for a client certificate, "jwt:NAME" for a JSON Web Token, or "group:NAME" for a group.
+// these forms: "cert:NAME" for a client certificate, "jwt:NAME" for a JSON Web Token, "oidc:NAME" for single sign-on,
+// or "group:NAME" for a group.
 type AdminRoles struct {
-	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME or group:NAME. Granting any role turns on admin authentication."`
+	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME, oidc:NAME or group:NAME. Granting any role turns on admin authentication."`
 	Operator []string `yaml:"operator" reload:"true" doc:"Users who have the monitor role and can also manage queues, messages, bindings and clients."`
 	Admin    []string `yaml:"admin" reload:"true" doc:"Users who have the operator role and can also manage backups, the cluster and plugins."`
 }
@@ -23,7 +24,7 @@ type AdminToken struct {
 
 // AuthRequired reports whether admin authentication is configured.
 func (a Admin) AuthRequired() bool {
-	return len(a.Roles.Monitor)+len(a.Roles.Operator)+len(a.Roles.Admin)+len(a.Tokens) > 0
+	return len(a.Roles.Monitor)+len(a.Roles.Operator)+len(a.Roles.Admin)+len(a.Tokens) > 0 || a.OIDC.Enabled()
 }
 
 // minTokenBytes is the minimum length of an admin token. A shorter token could be guessed.
@@ -32,9 +33,10 @@ const minTokenBytes = 16
 func (k *checker) admin(a Admin) {
 	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
 		if _, rest, prefixed := strings.Cut(name, ":"); name == "" || name == "*" || prefixed && (rest == "" || rest == "*") {
-			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME or group:NAME", name)
+			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME", name)
 		}
 	}
+	k.oidc(a)
 	seen := map[Secret]bool{}
 	for _, t := range a.Tokens {
 		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })

@@ -133,6 +133,7 @@ type Admin struct {
 
 	MetricsListen string       `yaml:"metrics_listen" flag:"metrics-listen" address:"plain" doc:"Address of a listener that serves only health checks and /metrics, without authentication. Empty: disabled."`
 	Roles         AdminRoles   `yaml:"roles"`
+	OIDC          AdminOIDC    `yaml:"oidc"`
 	Tokens        []AdminToken `yaml:"tokens" reload:"true" doc:"Bearer tokens for the admin API, each with a name and either secret or secret_file. List the name in admin.roles to give the token a role."`
 }
 
@@ -151,7 +152,7 @@ func nodeDefaults() Config {
 		Listen:  "127.0.0.1",
 		Node:    Node{ReceiveBuffers: 512 << 20, ExpiryGrace: time.Hour},
 		Storage: Storage{Dir: "./data", Sync: "commit", SyncInterval: 10 * time.Millisecond},
-		Admin:   Admin{Listen: ":9325", MetricQueues: 200, Console: true},
+		Admin:   Admin{Listen: ":9325", MetricQueues: 200, Console: true, OIDC: defaultOIDC()},
 		Cluster: Cluster{
 			Name:         "leasemq",
 			Listen:       ":6222",

@@ -3,10 +3,13 @@ package security
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
 func sqsFixture(t *testing.T) *fixture { return newFixture(t, driver{name: "sqs", login: loginSQS}) }
@@ -65,4 +68,19 @@ func TestDenyPolicyIsRejectedWithAccessKeys(t *testing.T) {
 	_, err := f.tryAdmin("PATCH", "/api/v1/queues/b-q", `{"sqs_attributes":`+policy("Deny")+`}`)
 	f.wantError(err, rejected)
 	must(t, set("a-q", "Allow"))
+}
+
+func TestAuditRecordsCertificateLoginAndBackupDownload(t *testing.T) {
+	f := newFixture(t, driver{name: "admin"})
+	f.yaml += "\nadmin: {roles: {admin: ['cert:ann']}}"
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{TLSClientConfig: f.startTLS("ann"), DisableKeepAlives: true}}
+	res, err := client.Get("https://" + f.node.Listeners["admin_tls"] + "/api/v1/queues/a-q/export")
+	must(t, err)
+	must(t, res.Body.Close())
+	f.wantAudit("login", "cert:ann", "method=certificate")
+	f.wantAudit("read", "cert:ann", "action=queue.export resource=a-q")
+
+	f.node = harness.StartNode(t, "--data", t.TempDir())
+	f.admin("POST", "/api/v1/backups/download")
+	f.wantAudit("read", `""`, "action=backup.download")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin/sso"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
@@ -319,6 +320,7 @@ func errorTable() []errorMapping {
 		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
 		{plugins.ErrUnauthenticated, http.StatusUnauthorized, "unauthenticated"},
 		{plugins.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
+		{sso.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
 		{errNoRoute, http.StatusNotFound, "no_route"},
 		{errNoCluster, http.StatusNotFound, "no_cluster"},
 		{ErrBackupExists, http.StatusConflict, "backup_exists"},

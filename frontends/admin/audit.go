@@ -21,6 +21,7 @@ const (
 	methodToken       = "token"
 	methodJWT         = "jwt"
 	methodCertificate = "certificate"
+	methodOIDC        = "oidc"
 )
 
 // Limits of recentLogins.

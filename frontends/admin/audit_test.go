@@ -1,7 +1,9 @@
 package admin_test
 
 import (
+	"context"
 	"log/slog"
+	"net"
 	"net/http"
 	"regexp"
 	"slices"
@@ -70,10 +72,17 @@ func TestAuditRecordsEveryRead(t *testing.T) {
 		o.Profiles, o.Plugins = true, map[string]http.Handler{"p": http.NotFoundHandler()}
 	}
 	primary := start(t, secured, log.attach, extras)
-	standby := serve(t, nil, secured, log.attach, extras, follows(listen(t, primary.server.ServeRelay).base))
+	relay := listen(t, primary.server.ServeRelay).base
+	standby := serve(t, nil, secured, log.attach, extras, follows(relay))
+	otherShard := start(t, secured, log.attach, extras, func(o *admin.Options) {
+		o.DialHome = func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, network, strings.TrimPrefix(relay, "http://"))
+		}
+	})
+	otherShard.expect(201, `POST /api/v1/queues {"name":"q"}`, bearer("admin"))
 	primary.expect(201, `POST /api/v1/queues {"name":"q"}`, bearer("admin"))
 	const read = "read user=admin action="
-	for _, n := range []*node{primary, standby} {
+	for _, n := range []*node{primary, standby, otherShard} {
 		n.expect(200, "GET /api/v1/node", bearer("admin"))
 		n.expect(200, "GET /api/v1/node", bearer("monitor"))
 		log.take()

@@ -33,6 +33,7 @@ const loginWait = 10 * time.Second
 const (
 	certPrefix = "cert:"
 	jwtPrefix  = "jwt:"
+	oidcPrefix = "oidc:"
 )
 
 var (

@@ -26,6 +26,12 @@ const (
 	maxLoginBytes    = 32 << 10 // size limit of a login request
 )
 
+// Kinds of cookies.
+const (
+	sessionCookie = "session"
+	oidcCookie    = "oidc" // a single sign-on in progress
+)
+
 // csrfHeader carries a console session's CSRF token.
 const csrfHeader = "X-CSRF-Token"
 
@@ -88,7 +94,7 @@ func (s *loginStore) add(p core.Principal) (*login, string) {
 
 // find returns the session that the request's cookie refers to, or nil. The session may have expired.
 func (s *loginStore) find(r *http.Request) *login {
-	cookie, err := r.Cookie(cookieName(r))
+	cookie, err := r.Cookie(cookieName(r, sessionCookie))
 	if err != nil {
 		return nil
 	}
@@ -107,19 +113,19 @@ func (s *loginStore) removeIf(ended func(*login) bool) {
 	s.all = slices.DeleteFunc(s.all, ended)
 }
 
-// cookieName returns the name of the session cookie, which includes a hash of the host and port. Browsers share cookies
+// cookieName returns the name of a cookie, which includes a hash of the host and port. Browsers share cookies
 // among all ports of a host. With a fixed name, nodes on the same machine would overwrite each other's cookies.
-func cookieName(r *http.Request) string {
-	return fmt.Sprintf("leasemq_session_%.4x", sha256.Sum256([]byte(r.Host)))
+func cookieName(r *http.Request, kind string) string {
+	return fmt.Sprintf("leasemq_%s_%.4x", kind, sha256.Sum256([]byte(r.Host)))
 }
 
-// setCookie sets the session cookie, or deletes it if the lifetime is negative.
+// setCookie sets a cookie, or deletes it if the lifetime is negative.
 //
 // The cookie has no Path attribute, so browsers use the directory of the login URL, normally /api/v1. Unlike a fixed
 // path, this still works if a reverse proxy adds a prefix.
-func setCookie(w http.ResponseWriter, r *http.Request, value string, lifetime time.Duration) {
+func setCookie(w http.ResponseWriter, r *http.Request, kind, value string, lifetime time.Duration) {
 	http.SetCookie(w, &http.Cookie{
-		Name: cookieName(r), Value: value, MaxAge: int(lifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		Name: cookieName(r, kind), Value: value, MaxAge: int(lifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteStrictMode,
 		Secure: frontends.IsTLS(callerOf(r).source.conn) || strings.HasPrefix(r.Header.Get("Origin"), "https:"),
 	})
 }
@@ -130,12 +136,9 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error)
 	if !s.access.required() {
 		return 0, nil, fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)
 	}
-	b, err := readBody(r, maxLoginBytes)
-	if err != nil {
-		return 0, nil, err
-	}
 	var req LoginRequest
-	if err := decode(b, &req); err != nil {
+	err := readLoginRequest(r, &req)
+	if err != nil {
 		return 0, nil, err
 	}
 	c := callerOf(r)
@@ -143,6 +146,15 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error)
 		return 0, nil, err
 	}
 	return s.startSession(w, r)
+}
+
+// readLoginRequest decodes the body of an anonymous request.
+func readLoginRequest(r *http.Request, req any) error {
+	b, err := readBody(r, maxLoginBytes)
+	if err != nil {
+		return err
+	}
+	return decode(b, req)
 }
 
 // startSession starts a console session for the authenticated caller, who must have a role.
@@ -154,7 +166,7 @@ func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any,
 	s.recordLogin(c, "console")
 	var cookie string
 	c.login, cookie = s.logins.add(c.principal)
-	setCookie(w, r, cookie, loginLifetime)
+	setCookie(w, r, sessionCookie, cookie, loginLifetime)
 	return s.identity(w, r)
 }
 
@@ -174,6 +186,6 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error
 		current.end()
 		s.options.Audit.Record(callerOf(r).entry(audit.Logout, "logout", ""))
 	}
-	setCookie(w, r, "", -time.Second)
+	setCookie(w, r, sessionCookie, "", -time.Second)
 	return http.StatusNoContent, nil, nil
 }

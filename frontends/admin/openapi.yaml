@@ -799,6 +799,56 @@ paths:
       responses:
         <<: *errors
         "204": {description: The session has ended.}
+  /api/v1/oidc:
+    get:
+      operationId: getOIDC
+      tags: [login]
+      x-required-role: none
+      summary: Check whether the console offers single sign-on
+      security: []
+      responses:
+        <<: *errors
+        "200":
+          description: The status.
+          content: {application/json: {schema: {$ref: "#/components/schemas/OIDCStatus"}}}
+    post:
+      operationId: startOIDC
+      tags: [login]
+      x-required-role: none
+      summary: Start a login with OpenID Connect
+      description: The response sets a cookie that binds the login to this browser for 15 minutes.
+      security: []
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/OIDCStartRequest"}
+            example: {redirect_url: "https://mq.example.org/console/"}
+      responses:
+        <<: *errors
+        "200":
+          description: The URL that the browser must open.
+          content: {application/json: {schema: {$ref: "#/components/schemas/OIDCStartResponse"}}}
+        "413": *tooLarge
+    put:
+      operationId: finishOIDC
+      tags: [login]
+      x-required-role: none
+      summary: Finish a login with OpenID Connect
+      description: The request needs the cookie from the start of the login. The response sets the session cookie.
+      security: []
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/OIDCFinishRequest"}
+            example: {redirect_url: "https://mq.example.org/console/", code: abc, state: def}
+      responses:
+        <<: *errors
+        "200":
+          description: The user and the CSRF token of the session.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
+        "413": *tooLarge
   /api/v1/node:
     get:
       operationId: getNode
@@ -2101,6 +2151,35 @@ components:
       properties:
         user: {type: string, nullable: true}
         password: {type: string, format: password, nullable: true}
+    OIDCStatus:
+      type: object
+      description: Whether single sign-on is configured.
+      required: [enabled]
+      properties:
+        enabled: {type: boolean}
+    OIDCStartRequest:
+      type: object
+      description: The start of a single sign-on.
+      additionalProperties: false
+      required: [redirect_url]
+      properties:
+        redirect_url: {type: string, description: The URL of the console. It must be in admin.oidc.redirect_urls.}
+    OIDCStartResponse:
+      type: object
+      description: The login page of the provider.
+      required: [url]
+      properties:
+        url: {type: string}
+    OIDCFinishRequest:
+      type: object
+      description: The query parameters that the provider added to the URL of the console.
+      additionalProperties: false
+      required: [redirect_url, code, state]
+      properties:
+        redirect_url: {type: string, description: The same URL as at the start of the login.}
+        code: {type: string}
+        state: {type: string}
+        iss: {type: string, nullable: true}
     Identity:
       type: object
       description: The identity of the client.

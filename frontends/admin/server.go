@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/admin/sso"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -97,8 +98,8 @@ type Options struct {
 	ExplainQueue func(queue string) []plugins.Finding
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
-	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The server reads no
-	// other setting from this value.
+	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The only other
+	// settings that the server reads from this value are those of OpenID Connect.
 	Access configs.Admin
 	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
 	// the node has no authenticators.
@@ -125,6 +126,7 @@ type Server struct {
 	access      accessControl
 	logins      loginStore
 	recent      recentLogins
+	sso         *sso.Client
 	conns       connections
 	monitors    requestCounts // of users who have only the monitor role
 	watchers    requestCounts
@@ -146,6 +148,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.SetAccess(o.Access)
+	s.sso = sso.New(o.Access.OIDC, o.Logger)
 	s.shardClient = newShardClient(o.Shards)
 	s.SetEngine(engine)
 	s.proxy = s.newProxy(o.DialPrimary, "the primary")

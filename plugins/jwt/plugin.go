@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -14,11 +13,11 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/claims"
 	"github.com/leasemq/broker/plugins"
 )
 
 const (
-	maxNameBytes = 128
 	// clockSkew allows for an issuer whose clock is ahead of the broker's. A token is accepted this much earlier than
 	// its "nbf" (not before) claim permits.
 	clockSkew = 30 * time.Second
@@ -124,9 +123,9 @@ func (p *Plugin) Reload(config any) error {
 // Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] if the password is not a token. The
 // identity comes from the token alone; the user name that the client sent is ignored.
 func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
-	from, claims := p.issuer.Load(), jwt.MapClaims{}
+	from, payload := p.issuer.Load(), jwt.MapClaims{}
 	var signer fingerprint
-	token, err := from.parser.ParseWithClaims(c.Password, claims, func(t *jwt.Token) (any, error) {
+	token, err := from.parser.ParseWithClaims(c.Password, payload, func(t *jwt.Token) (any, error) {
 		key, err := from.key(ctx, t)
 		signer = fingerprintOf(key)
 		return key, err
@@ -141,45 +140,18 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	// Check the expiry time again, this time strictly. The parser allows for clock skew, so it accepts a token that has
 	// just expired. The expiry time is never nil here, because the parser rejects tokens that have none.
-	expires, _ := claims.GetExpirationTime()
-	name, _ := claim(claims, from.UserClaim).(string)
+	expires, _ := payload.GetExpirationTime()
+	name, err := claims.UserName(payload, from.UserClaim)
 	switch {
 	case !expires.After(time.Now()):
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, jwt.ErrTokenExpired)
 	case token.Header["crit"] != nil:
 		return core.Principal{}, fmt.Errorf("%w: the token requires an unsupported extension", plugins.ErrUnauthenticated)
-	case name == "" || len(name) > maxNameBytes || strings.ContainsRune(name, 0):
-		return core.Principal{}, fmt.Errorf("%w: claim %q must be a name of 1-%d bytes", plugins.ErrUnauthenticated, from.UserClaim, maxNameBytes)
+	case err != nil:
+		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
 	}
 	return core.Principal{
-		Name: name, FromJWT: true, Groups: groups(claim(claims, from.GroupsClaim)), Expires: expires.UnixMilli(),
+		Name: name, FromJWT: true, Groups: claims.Names(claims.Lookup(payload, from.GroupsClaim)), Expires: expires.UnixMilli(),
 		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
 	}, nil
-}
-
-// claim returns the claim with the given name. If no claim has exactly that name, the name is treated as a
-// dot-separated path into nested objects, as in realm_access.roles.
-func claim(claims map[string]any, name string) any {
-	if value, ok := claims[name]; ok {
-		return value
-	}
-	outer, rest, _ := strings.Cut(name, ".")
-	if nested, ok := claims[outer].(map[string]any); ok {
-		return claim(nested, rest)
-	}
-	return nil
-}
-
-// groups returns the names in a claim that is either one string or a list of strings.
-func groups(claim any) (names []string) {
-	list, ok := claim.([]any)
-	if !ok {
-		list = []any{claim}
-	}
-	for _, item := range list {
-		if name, _ := item.(string); name != "" {
-			names = append(names, name)
-		}
-	}
-	return names
 }

@@ -16,6 +16,7 @@ const answers = [
   ["operations.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
   ["defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
   ["dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
+  ["admin-access.html#single-sign-on-and-ldap", /OpenID Connect/, "Can the console use LDAP or single sign-on?", "LDAP", "SSO", "OIDC"],
   ["production.html", /backup/, "What must I check before production?", "production", "checklist"],
   ["configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
 ];

@@ -3,6 +3,7 @@
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 //        console.mjs CHROMIUM URL --new-shard|--lost-shard|--configuration
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
+//        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -30,7 +31,8 @@ const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m
 // A queue's page refreshes itself periodically, which can happen between the queue's deletion and leaving the page.
 let deleted = false;
 const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queues/50%252F") && m.text().includes("404");
-page.on("console", (m) => m.type() === "error" && !expected(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
+const refusedLogin = (m) => /\/mq\/api\/v1\/oidc$/.test(m.location().url) || /\/mq\/api\//.test(m.location().url) && m.text().includes("401");
+page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !expected(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
@@ -102,6 +104,48 @@ async function checkCharts() {
   await page.waitForFunction(() => document.querySelector(".plot canvas").clientWidth < 390);
   await accessible("the overview with an hour of history");
   await page.unroute(history);
+}
+
+async function checkSingleSignOn() {
+  const [consoleURL, issuer] = process.argv.slice(5);
+  origins.push(new URL(consoleURL).origin, issuer);
+  const start = () => button("Log in with single sign-on").click();
+  await page.goto(`${consoleURL}#/queues`);
+  await start();
+  await page.getByText("provider is unavailable").waitFor();
+  await (await import("./oidc_provider.mjs")).startProvider(issuer, consoleURL);
+
+  await start();
+  await button("Cancel").click();
+  await page.getByText("the provider refused the login: access_denied").waitFor();
+  await start();
+  await button("eve").click();
+  await page.getByText('"oidc:eve@example.org" needs the monitor role').waitFor();
+  await accessible("a refused single sign-on");
+  await context.clearCookies();
+
+  // Without its cookie, the browser is like a victim who follows a link with an attacker's valid code and state.
+  await start();
+  await button("ann").waitFor();
+  await context.clearCookies({ name: /^leasemq_/ });
+  await button("ann").click();
+  await page.getByText("wrong state").waitFor();
+  await context.clearCookies();
+
+  await start();
+  await button("ann").click();
+  await page.getByText("oidc:ann@example.org (operator)").waitFor();
+  assert.equal(page.url(), `${consoleURL}#/queues`);
+  const cookies = (await context.cookies()).filter((c) => c.name.startsWith("leasemq_"));
+  assert.deepEqual(cookies.map((c) => [c.path, c.httpOnly, c.sameSite]), [["/mq/api/v1", true, "Strict"]]);
+  await button("Add a new queue").click();
+  await field("Name").fill("private");
+  await field("Name").press("Enter");
+  await heading("private");
+  await accessible("a session after single sign-on");
+  await button("Log out").click();
+  await button("Log in with single sign-on").waitFor();
+  await accessible("the login page with single sign-on");
 }
 
 // checkDiscards declines and then accepts a setting that discards messages.
@@ -608,7 +652,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

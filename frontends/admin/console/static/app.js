@@ -13,7 +13,7 @@ import { bridgesPage } from './bridgespage.js';
 import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
-import { identify, loginPage } from './loginpage.js';
+import { finishSingleSignOn, identify, loginPage } from './loginpage.js';
 import { overviewPage } from './overviewpage.js';
 import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
@@ -178,5 +178,6 @@ document.addEventListener('keydown', (e) => {
   }
 });
 
+await finishSingleSignOn();
 show();
 loop();

@@ -2,14 +2,48 @@
 
 import { get, identity, request } from './api.js';
 import { el, fill } from './dom.js';
-import { button, field, form, notice, reason, text } from './components.js';
+import { button, field, form, notice, problem, reason, text } from './components.js';
+
+const consoleURL = new URL('.', location.href).href;
+const returnKey = 'page before login';
+let ssoError = null; // why the single sign-on that led to this page load failed
+
+// singleSignOn renders the button that leads to the OpenID Connect provider, if the broker has one.
+function singleSignOn() {
+  const failed = problem();
+  failed.setText(ssoError);
+  const start = async () => {
+    failed.setText(null);
+    const { url } = await request('POST', 'oidc', { redirect_url: consoleURL });
+    sessionStorage.setItem(returnKey, location.hash);
+    location.assign(url);
+  };
+  const node = el('div', { class: 'sso', hidden: true }, button('Log in with single sign-on', () => start().catch(failed.setText), 'main'), failed.node);
+  get('oidc').then(({ enabled }) => { node.hidden = !enabled; }, (err) => notice(reason(err)));
+  return node;
+}
+
+// finishSingleSignOn starts a session if the URL holds the provider's response, and restores the page that the user
+// asked for.
+export async function finishSingleSignOn() {
+  const { code, state, iss, error, error_description: description } = Object.fromEntries(new URLSearchParams(location.search));
+  if (!code && !error) return;
+  const page = sessionStorage.getItem(returnKey);
+  sessionStorage.removeItem(returnKey);
+  history.replaceState(null, '', consoleURL + (page ?? ''));
+  if (code) {
+    await request('PUT', 'oidc', { redirect_url: consoleURL, code, state: state ?? '', iss }).catch((err) => { ssoError = err; });
+  } else if (page !== null) { // otherwise, any link could put its own text on the login page
+    ssoError = new Error(`the provider refused the login: ${description ?? error}`);
+  }
+}
 
 export function loginPage() {
   const user = text({ name: 'username', autocomplete: 'username', autofocus: true });
   const password = text({ name: 'password', type: 'password', autocomplete: 'current-password', required: true });
   return {
     title: 'Log in',
-    node: el('div', { class: 'login' }, form({
+    node: el('div', { class: 'login' }, singleSignOn(), form({
       label: 'Log in',
       fields: [field('User name', user, 'Leave empty to log in with a token.'), field('Password or token', password)],
       command: () => '',
