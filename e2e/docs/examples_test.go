@@ -30,7 +30,7 @@ func TestGoExamplesCompile(t *testing.T) {
 // TestYAMLExamplesAreValid validates each YAML code block in the documentation as a broker configuration, like "broker
 // config check". The files that an example refers to do not have to exist.
 func TestYAMLExamplesAreValid(t *testing.T) {
-	secretFile := regexp.MustCompile(`\b(secret|password)_file: [^\s,}]+`)
+	secretFile := regexp.MustCompile(`\b(secret|client_secret|password)_file: [^\s,}]+`)
 	for _, b := range findBlocks(t, "yaml") {
 		t.Run(fmt.Sprintf("%s:%d", b.page, b.line), func(t *testing.T) {
 			// The configuration loader reads secret files, so point each such setting at a file that exists.
